@@ -32,7 +32,29 @@ impl Backups {
     pub fn lines(&self) -> Vec<String> {
         let newest = self.0["schedule"].is_string().then(|| self.newest());
         let failed = self.0["error"].as_str().map(|why| format!("backup failed: {why}"));
-        newest.into_iter().chain(failed).chain(self.remote()).collect()
+        let checks = self.checks().map(|line| line.unwrap_or_else(|failed| failed));
+        newest.into_iter().chain(failed).chain(self.remote()).chain(checks).collect()
+    }
+
+    /// Returns a line for each place whose backups the member has checked, as an error if the check failed.
+    pub(crate) fn checks(&self) -> impl Iterator<Item = Result<String, String>> {
+        [("folder", "in the folder"), ("url", "at the URL")].into_iter().filter_map(|(key, place)| {
+            let check = &self.0["checks"][key];
+            let when = format!("check of the backup {place} {} ago", time(check["age_seconds"].as_u64()?));
+            if let Some(why) = check["error"].as_str() {
+                return Some(Err(format!("{when} failed: {why}")));
+            }
+            let how = if check["restored"] == true {
+                "restored"
+            } else {
+                "complete, but no key here to restore it"
+            };
+            Some(Ok(format!(
+                "{when}: {how}, revision {}, {}",
+                check["revision"],
+                human(check["bytes"].as_u64()?)
+            )))
+        })
     }
 
     /// Returns the lines about backups at a URL.

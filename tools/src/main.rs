@@ -71,6 +71,9 @@ enum Command {
     /// Backups of the whole state: save, restore, status, verify, diff
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
+    /// Checks that the newest scheduled backup can be restored
+    #[command(subcommand)]
+    Backup(snapshot::BackupVerb),
     #[command(flatten)]
     Image(snapshot::ImageCommand),
     /// Checks a data directory for damage and changes nothing; exit code 3 if it is damaged
@@ -188,6 +191,7 @@ async fn run_bramble(
             import::run(&source, &data_dir, options, connection).await.and_then(done)
         }
         Command::Snapshot(verb) => verb.run(connection).await,
+        Command::Backup(verb) => verb.run().await,
         Command::Image(command) => command.run(output).await,
         Command::Log(verb) => verb.run(output),
         Command::Check { data_dir, log_partition } => {

@@ -257,6 +257,12 @@ fn backups(facts: &mut Facts<'_>, told: &Told) {
     let Some(backups) = Backups::read(told.backups.to_string().as_bytes()) else { return };
     let account = backups.json();
     remote_backups(&account["remote"], facts);
+    for check in backups.checks() {
+        match check {
+            Ok(line) => facts.ok("backup check", line),
+            Err(line) => facts.bad("backup check", line, "mend that, and then run `bramblectl backup check`"),
+        }
+    }
     if !account["schedule"].is_string() {
         return;
     }

@@ -9,7 +9,7 @@ use clap::Args;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use super::{Backup, BackupList, Choice, Identities, PIECES, Storage, name_of, url};
+use super::{Backup, BackupList, Choice, Identities, PIECES, Storage, name_of, passphrase, url};
 use crate::atomic_file::AtomicFile;
 use crate::interruption::result_of;
 use crate::progress::Progress;
@@ -71,6 +71,12 @@ impl ImageOrigin {
     /// Says what is wrong with the URL, or with the backup there.
     pub async fn local(&self, scratch: &Path) -> Result<LocalImage, Failure> {
         let Some(url) = url(&self.file) else {
+            if self.at.is_some() || self.revision.is_some() {
+                let file = self.file.display();
+                return Err(Failure::new(format!(
+                    "{file} is one backup: --at and --revision choose among those at a URL"
+                )));
+            }
             return Ok(LocalImage { path: self.file.clone(), _scratch: None });
         };
         let directory =
@@ -112,6 +118,10 @@ pub async fn fetch(
     let manifest = backup.manifest(storage).await?;
     let what = format!("{}/{}", storage.url(), backup.path());
     let damaged = || Failure::new(format!("{what} is damaged; take another backup"));
+    let identities = match (identities, &manifest.locked_key) {
+        (None, Some(locked)) => Some(passphrase::identities(locked, &what)?),
+        (identities, _) => identities,
+    };
     let (key, about) = (manifest.key(identities.as_ref(), &what)?, manifest.about().ok_or_else(damaged)?);
     let identities = identities.filter(|_| manifest.encrypted);
     let target = AtomicFile::create(to)?;
@@ -140,18 +150,14 @@ pub async fn fetch(
         let Some((name, read)) = under_way.pop_front() else { break };
         let piece = result_of(read.await).and_then(|packed| {
             progress.add(packed.len() as u64);
-            let piece = unpacked(&packed, identities.as_ref())?;
-            match name_of(&key, &piece) == name {
-                true => Ok(piece),
-                false => Err(Failure::new("it has other contents")),
-            }
+            let piece = unpacked(&packed, identities.as_ref()).ok();
+            piece.filter(|piece| name_of(&key, piece) == name).ok_or_else(|| {
+                let next = "move it away, so that the next save can send it again";
+                Failure::new(format!("{}/{folder}{name} is damaged: {next}", storage.url()))
+            })
         });
         let piece = piece.map_err(|failure| {
-            io::Error::other(format!(
-                "{}/{folder}{name}: {}; take another backup",
-                storage.url(),
-                failure.text
-            ))
+            io::Error::other(format!("{}; until then, take another backup", failure.text))
         });
         // If nobody takes it, the result says why.
         if sender.send(piece).await.is_err() {

@@ -7,24 +7,29 @@ use std::path::Path;
 use age::secrecy::SecretString;
 use age::{Callbacks, Decryptor, Encryptor, IdentityFile};
 
+use super::passphrase;
 use crate::report::Failure;
 
-/// The variable with the passphrase of a private key.
-const PASSPHRASE: &str = "BRAMBLE_BACKUP_PASSPHRASE";
+/// The word that asks for a passphrase in place of a public key.
+const PASSPHRASE: &str = "passphrase";
 
 /// For whom a backup is encrypted.
 pub struct Recipients {
     keys: Vec<Box<dyn age::Recipient + Send + Sync>>,
     text: String,
+    /// A passphrase whose key is not among the keys yet.
+    pub(super) passphrase: Option<SecretString>,
+    /// The private key that the passphrase locks.
+    pub(super) locked_key: Option<String>,
 }
 
 impl Recipients {
-    /// Reads public keys (`age1…`), or files that have one in each line.
+    /// Reads public keys (`age1…`), files that have one in each line, or the word `passphrase`.
     ///
     /// # Errors
-    /// Names what is neither.
+    /// Names what is none of these.
     pub fn read(words: &[String]) -> Result<Option<Recipients>, Failure> {
-        let mut all = Vec::new();
+        let (mut all, mut passphrase) = (Vec::new(), None);
         for word in
             words.iter().flat_map(|words| words.split(',')).map(str::trim).filter(|word| !word.is_empty())
         {
@@ -33,6 +38,11 @@ impl Recipients {
             }
             match word.starts_with("age1") {
                 true => all.push(word.to_owned()),
+                // It is not asked for: a slip of the finger would lock the backup for ever.
+                false if word.eq_ignore_ascii_case(PASSPHRASE) => {
+                    let unset = || Failure::new(format!("--encrypt-to {word}: set {}", passphrase::VARIABLE));
+                    passphrase = Some(passphrase::given().ok_or_else(unset)?);
+                }
                 false => {
                     let text = fs::read_to_string(word).map_err(|error| {
                         Failure::new(format!(
@@ -46,7 +56,7 @@ impl Recipients {
                 }
             }
         }
-        if all.is_empty() {
+        if all.is_empty() && passphrase.is_none() {
             return match words.is_empty() {
                 true => Ok(None),
                 // A backup that should be encrypted is never sent as it is.
@@ -56,7 +66,15 @@ impl Recipients {
         all.sort();
         all.dedup();
         let keys = all.iter().map(|key| public_key(key)).collect::<Result<_, _>>()?;
-        Ok(Some(Recipients { keys, text: all.join(",") }))
+        Ok(Some(Recipients { keys, text: all.join(","), passphrase, locked_key: None }))
+    }
+
+    /// Adds a public key whose private key is locked with a passphrase.
+    pub(super) fn add_locked(&mut self, public: &str, locked: String) -> Result<(), Failure> {
+        self.keys.push(public_key(public)?);
+        self.text += public;
+        self.locked_key = Some(locked);
+        Ok(())
     }
 
     /// Returns the public keys as text.
@@ -99,7 +117,7 @@ fn private_key() -> Failure {
 }
 
 /// The private keys that read a backup.
-pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
+pub struct Identities(pub(super) Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
     /// Reads a file that `age-keygen` made. If it is protected with a passphrase, that is taken from the environment or
@@ -110,7 +128,8 @@ impl Identities {
     pub fn read(path: &Path) -> Result<Identities, Failure> {
         let failed = |why: String| Failure::new(format!("--identity {}: {why}", path.display()));
         let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
-        let armored = age::armor::ArmoredReader::new(&bytes[..]);
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let armored = age::armor::ArmoredReader::new(bytes);
         let keys = match Decryptor::new(armored) {
             Ok(decryptor) => {
                 let protected = age::encrypted::EncryptedIdentity::new(decryptor, Ask, None);
@@ -121,8 +140,7 @@ impl Identities {
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
             Err(_) => {
-                let file =
-                    IdentityFile::from_buffer(&bytes[..]).map_err(|error| failed(error.to_string()))?;
+                let file = IdentityFile::from_buffer(bytes).map_err(|error| failed(error.to_string()))?;
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
         };
@@ -158,8 +176,6 @@ impl Callbacks for Ask {
     }
 
     fn request_passphrase(&self, description: &str) -> Option<SecretString> {
-        let given = std::env::var(PASSPHRASE).ok();
-        let asked = || rpassword::prompt_password(format!("{description}: ")).ok();
-        given.or_else(asked).map(SecretString::from)
+        passphrase::given_or_asked(description)
     }
 }

@@ -1,8 +1,9 @@
 //! Finds the backups at a URL.
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::Storage;
 use super::manifest::Manifest;
+use super::{PIECES, Storage, passphrase};
 use crate::report::Failure;
 
 const SUFFIX: &str = ".json";
@@ -41,10 +42,45 @@ impl Backup {
         self.folder.trim_end_matches('/')
     }
 
+    /// Checks that all pieces of the backup are there, which needs no key.
+    ///
+    /// # Errors
+    /// Names a piece that is missing.
+    pub async fn inventory(&self, storage: &Storage) -> Result<Inventory, Failure> {
+        let (manifest, folder) = (self.manifest(storage).await?, format!("{}{PIECES}", self.folder));
+        let found = storage.list(&folder).await?.into_iter();
+        let there: BTreeMap<_, _> = found.map(|found| (found.name, found.bytes)).collect();
+        if let Some(missing) = manifest.pieces.iter().find(|name| !there.contains_key(*name)) {
+            return Err(Failure::new(format!(
+                "the backup of {} lacks {}/{folder}{missing}: turn off any lifecycle rule that removes old files there, \
+                 and save again",
+                self.made_at(),
+                storage.url()
+            )));
+        }
+        let has_passphrase = manifest.locked_key.is_some() && passphrase::given().is_some();
+        Ok(Inventory {
+            keys: manifest.keys,
+            bytes: manifest.pieces.iter().filter_map(|name| there.get(name)).sum(),
+            needs_key: manifest.encrypted && !has_passphrase,
+        })
+    }
+
     pub(super) async fn manifest(&self, storage: &Storage) -> Result<Manifest, Failure> {
         let path = self.path();
         Manifest::read(&storage.read(&path).await?, &format!("{}/{path}", storage.url()))
     }
+}
+
+/// What is known of a complete backup without reading its pieces.
+#[derive(Clone, Copy, Debug)]
+pub struct Inventory {
+    /// Number of keys.
+    pub keys: u64,
+    /// The length of its pieces, as they are stored.
+    pub bytes: u64,
+    /// Whether it is encrypted, and the environment has no passphrase for it.
+    pub needs_key: bool,
 }
 
 /// The backups at a URL, oldest first.

@@ -33,6 +33,9 @@ pub(super) struct Manifest {
     pub(super) encrypted: bool,
     /// The key for the names of the pieces, in hexadecimal; encrypted like the pieces.
     key: String,
+    /// The private key, if a passphrase locks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) locked_key: Option<String>,
     pub(super) pieces: Vec<String>,
 }
 
@@ -67,6 +70,7 @@ impl Manifest {
             content: ended.content,
             encrypted: recipients.is_some(),
             key: super::hex(&key),
+            locked_key: recipients.and_then(|recipients| recipients.locked_key.clone()),
             pieces,
         })
     }
@@ -128,7 +132,7 @@ impl Manifest {
                 ))
             })?,
             (true, None) => {
-                let next = "name the file with its private key (--identity FILE)";
+                let next = "name the file with its private key (--identity FILE); nobody can read it without that key";
                 return Err(Failure::new(format!("{what} is encrypted: {next}")));
             }
         };

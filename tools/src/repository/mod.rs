@@ -12,6 +12,7 @@ mod download;
 mod encryption;
 mod list;
 mod manifest;
+mod passphrase;
 mod prune;
 mod storage;
 mod upload;
@@ -22,7 +23,7 @@ use sha2::{Digest, Sha256};
 
 pub use download::{ImageOrigin, fetch};
 pub use encryption::{Identities, Recipients};
-pub use list::{Backup, BackupList, Choice};
+pub use list::{Backup, BackupList, Choice, Inventory};
 pub use prune::{Pruned, prune};
 pub use storage::Storage;
 pub use upload::{Saved, StreamedImage, save};

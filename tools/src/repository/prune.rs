@@ -20,7 +20,7 @@ pub struct Pruned {
 }
 
 /// Removes backups in each cluster's folder, except those that `retention` keeps. All backups that stay are read first,
-/// so nothing is removed that one of them needs.
+/// so nothing is removed that one of them needs, and nothing at all unless the newest one is complete.
 ///
 /// # Errors
 /// The repository cannot be read, or nothing can be removed there.
@@ -40,6 +40,8 @@ pub async fn prune(
         if go.is_empty() {
             continue;
         }
+        let whole = stay[0].1.inventory(storage).await;
+        whole.map_err(|failure| Failure::new(format!("no older backup was removed: {}", failure.text)))?;
         let mut needed = BTreeSet::new();
         for (_, backup) in &stay {
             needed.extend(backup.manifest(storage).await?.pieces);

@@ -1,7 +1,9 @@
 //! The place that a URL names: S3 and what speaks it, Google, Azure, WebDAV, SFTP or a folder.
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::env;
 use std::error::Error as _;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use opendal::layers::{RetryLayer, TimeoutLayer};
@@ -23,6 +25,18 @@ const PASSWORD: &str = "BRAMBLE_BACKUP_PASSWORD";
 const KINDS: &str = "s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH, webdavs://HOST/PATH, sftp://HOST/PATH, \
                      file:///PATH";
 
+/// Words in the errors of services, and what they mean for the user.
+const CAUSES: [(&[&str], &str); 2] = [
+    (
+        &["No space left", "no space left", "uota exceeded", "QuotaExceeded", "StorageFull", "status: 507"],
+        "there is no space left; make room, for example with `bramblectl snapshot prune URL --keep N`",
+    ),
+    (
+        &["RequestTimeTooSkewed", "not valid yet"],
+        "the server and this machine disagree about the time; set the clock (`timedatectl`)",
+    ),
+];
+
 /// An open place for backups.
 #[derive(Clone, Debug)]
 pub struct Storage {
@@ -30,12 +44,17 @@ pub struct Storage {
     url: String,
     /// What to check when access is denied.
     credentials: &'static str,
+    /// The folder, if it is on this machine.
+    local: Option<PathBuf>,
+    /// The most bytes that are sent in a second.
+    pub(super) rate: Option<NonZeroU64>,
 }
 
 /// A file or folder. The name of a folder ends with a slash.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) name: String,
+    pub(super) bytes: u64,
     pub(super) modified: Option<SystemTime>,
 }
 
@@ -64,7 +83,13 @@ impl Storage {
         let operator = operator
             .layer(TimeoutLayer::new().with_timeout(PATIENCE).with_io_timeout(PATIENCE))
             .layer(retries);
-        Ok(Storage { operator, url: text.trim().to_owned(), credentials })
+        let local = (url.scheme() == "file").then(|| percent_decoded(url.path()).into());
+        Ok(Storage { operator, url: text.trim().to_owned(), credentials, local, rate: None })
+    }
+
+    /// Limits the bytes that a backup sends in a second.
+    pub fn with_rate(self, rate: Option<NonZeroU64>) -> Storage {
+        Storage { rate, ..self }
     }
 
     /// Returns the URL without its options.
@@ -109,10 +134,25 @@ impl Storage {
         };
         let found = entries.into_iter().filter_map(|entry| {
             let name = entry.path().trim_start_matches('/').strip_prefix(folder)?.to_owned();
-            let modified = entry.metadata().last_modified().map(SystemTime::from);
-            (!name.is_empty() && !name.ends_with(PART)).then_some(Found { name, modified })
+            let (bytes, modified) = (entry.metadata().content_length(), entry.metadata().last_modified());
+            let modified = modified.map(SystemTime::from);
+            (!name.is_empty() && !name.ends_with(PART)).then_some(Found { name, bytes, modified })
         });
         Ok(found.collect())
+    }
+
+    pub(super) async fn names(&self, folder: &str) -> Result<BTreeSet<String>, Failure> {
+        Ok(self.list(folder).await?.into_iter().map(|found| found.name).collect())
+    }
+
+    /// Makes the names in a folder on this machine survive a power cut. Servers do that themselves.
+    pub(super) fn sync(&self, folder: &str) -> Result<(), Failure> {
+        let Some(path) = self.local.as_ref().map(|root| root.join(folder)).filter(|path| path.exists())
+        else {
+            return Ok(());
+        };
+        let synced = std::fs::File::open(&path).and_then(|folder| folder.sync_all());
+        synced.map_err(|error| Failure::new(format!("cannot sync {}: {error}", path.display())))
     }
 
     pub(super) async fn remove(&self, path: &str) -> Result<(), Failure> {
@@ -120,10 +160,18 @@ impl Storage {
     }
 
     fn failed(&self, path: &str, error: &opendal::Error) -> Failure {
+        let text = format!("{error:?}");
+        if let Some((_, cause)) =
+            CAUSES.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)))
+        {
+            return Failure::new(format!("{}: {cause}", self.url()));
+        }
         let next = match kind(error) {
             ErrorKind::PermissionDenied => format!("; check {}", self.credentials),
             _ if names_bucket(error) => "; make it first".to_owned(),
-            ErrorKind::NotFound => "; was it removed, for example by a lifecycle rule?".to_owned(),
+            ErrorKind::NotFound => {
+                "; a lifecycle rule may have removed it: turn that off, and save again".to_owned()
+            }
             _ => String::new(),
         };
         Failure::new(format!("{}/{path}: {}{next}", self.url(), reason(error)))
@@ -139,6 +187,9 @@ fn made(url: &Url, options: &HashMap<String, String>) -> opendal::Result<(Operat
     let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
     if host.is_empty() && url.scheme() != "file" {
         return Err(invalid("it names no bucket or host"));
+    }
+    if !host.is_empty() && url.scheme() == "file" {
+        return Err(invalid("name a folder by its whole path, after three slashes: file:///PATH"));
     }
     Ok(match url.scheme() {
         "s3" => {

@@ -1,17 +1,17 @@
 //! Saves an image in a repository: only the pieces that are not there yet.
-use std::collections::BTreeSet;
 use std::io::{self, Read};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_machine::clock::SET_FROM_S;
 use bramble_store::snapshot::image::{Ended, ImageError, split_image};
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use super::list::{Backup, BackupList};
 use super::manifest::Manifest;
-use super::{PIECES, Recipients, SavedCluster, Storage, name_of};
+use super::{PIECES, Recipients, SavedCluster, Storage, name_of, passphrase};
 use crate::interruption::result_of;
 use crate::progress::Progress;
 use crate::report::Failure;
@@ -106,12 +106,15 @@ pub async fn save(
     storage: &Storage,
     cluster: SavedCluster,
     image: impl Read + Send + 'static,
-    recipients: Option<Recipients>,
+    mut recipients: Option<Recipients>,
 ) -> Result<Saved, Failure> {
     let folder = cluster.folder();
     let before = BackupList::of(storage, &folder).await?;
+    if let Some(recipients) = &mut recipients {
+        passphrase::add_key(recipients, storage, &folder).await?;
+    }
     let pieces_folder = format!("{folder}{PIECES}");
-    let mut known = names(storage, &pieces_folder).await?;
+    let mut known = storage.names(&pieces_folder).await?;
     let key = cluster.key(recipients.as_ref().map_or("", Recipients::text));
     let (sender, mut new) = mpsc::channel::<(String, Vec<u8>)>(WAITING);
     let cutter = tokio::task::spawn_blocking(move || {
@@ -135,7 +138,7 @@ pub async fn save(
         CutError::Ended => Failure::new("the pieces were not sent"),
     })?;
     // Someone else may have removed pieces that this backup shares with older ones.
-    let there = names(storage, &pieces_folder).await?;
+    let there = storage.names(&pieces_folder).await?;
     if let Some(missing) = all.iter().find(|name| !there.contains(*name)) {
         return Err(Failure::new(format!(
             "{}/{pieces_folder}{missing} was removed during the backup; try again",
@@ -151,10 +154,14 @@ pub async fn save(
     {
         return Ok(Saved { backup: newest.clone(), unchanged: true, keys, sent, pieces });
     }
-    let made_at_s = made_at_s(&about.1)?;
+    // After a clock was set back, the newest state must still be the last one in the list, which is never pruned.
+    let earlier = before.0.last().filter(|newest| newest.revision <= about.0.revision);
+    let made_at_s = made_at_s(&about.1)?.max(earlier.map_or(0, |newest| newest.made_at_s));
     let manifest = Manifest::of(&about, made_at_s, (&key, recipients.as_ref()), all)?;
     let backup = Backup { made_at_s, revision: manifest.revision, folder };
+    storage.sync(&pieces_folder)?;
     storage.write(&backup.path(), serde_json::to_vec(&manifest)?).await?;
+    storage.sync(&backup.folder).and_then(|()| storage.sync(""))?;
     Ok(Saved { backup, unchanged: false, keys, sent, pieces })
 }
 
@@ -167,12 +174,16 @@ async fn send(
     let mut progress = Progress::without_length(format!("saving to {}", storage.url()));
     let (mut count, mut sent) = (0, 0);
     // Several requests at once hide the time that each takes on its way.
-    let mut under_way = JoinSet::new();
+    let (mut under_way, mut due) = (JoinSet::new(), Instant::now());
     loop {
         if under_way.len() < WAITING
             && let Some((name, packed)) = new.recv().await
         {
             let (storage, path, bytes) = (storage.clone(), format!("{folder}{name}"), packed.len() as u64);
+            if let Some(rate) = storage.rate {
+                sleep_until(due).await;
+                due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
+            }
             under_way.spawn(async move { storage.write(&path, packed).await.map(|()| bytes) });
             continue;
         }
@@ -191,10 +202,6 @@ fn made_at_s(ended: &Ended) -> Result<u64, Failure> {
     known.ok_or_else(|| {
         Failure::new("the clock of this machine was never set; backups are found by their time: set it first")
     })
-}
-
-async fn names(storage: &Storage, folder: &str) -> Result<BTreeSet<String>, Failure> {
-    Ok(storage.list(folder).await?.into_iter().map(|found| found.name).collect())
 }
 
 /// Compresses a piece, and encrypts it if it has to be.

@@ -1,4 +1,5 @@
 //! `bramblectl snapshot`, and the commands that read images. An image is a snapshot in Bramble's own format.
+mod check;
 mod diff;
 mod export;
 mod keys;
@@ -21,6 +22,7 @@ use tempfile::TempDir;
 
 use crate::client::Connection;
 use crate::report::{CommandResult, Failure, Output};
+pub use check::BackupVerb;
 pub use export::Format;
 pub use verify::Level;
 

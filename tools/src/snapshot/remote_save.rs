@@ -1,6 +1,7 @@
 //! `snapshot save URL`: saves the state of a running member, or an image, where only what is new has to be sent.
 use std::fs::File;
 use std::io::{self, Read};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -27,12 +28,16 @@ const READ_AT_ONCE: usize = 256 << 10;
 /// Arguments for backups at a URL.
 #[derive(Debug, Args)]
 pub(super) struct RemoteSave {
-    /// At a URL: encrypts for these public keys of age (age1…), or for those in a file
+    /// At a URL: encrypts for these public keys of age (age1…), for those in a file, or with the word `passphrase` for
+    /// the one in BRAMBLE_BACKUP_PASSPHRASE
     #[arg(long, value_name = "KEY|FILE")]
     encrypt_to: Vec<String>,
     /// At a URL: removes old backups afterwards, except these: a number, or rules such as daily=7,weekly=4,monthly=6
     #[arg(long, value_name = "RULES")]
     keep: Option<Retention>,
+    /// At a URL: sends at most this much in a second, such as 500kB
+    #[arg(long, value_name = "BYTES", value_parser = crate::bytes::rate)]
+    rate: Option<NonZeroU64>,
     /// At a URL: saves this image instead of asking a member; - for standard input
     #[arg(long, value_name = "IMAGE")]
     from: Option<PathBuf>,
@@ -69,10 +74,11 @@ struct SavedAt {
 impl RemoteSave {
     /// Checks that no argument is given that only backups at a URL have.
     pub(super) fn unused(&self) -> Result<(), Failure> {
-        match self.encrypt_to.is_empty() && self.keep.is_none() && self.from.is_none() {
+        match self.encrypt_to.is_empty() && self.keep.is_none() && self.from.is_none() && self.rate.is_none()
+        {
             true => Ok(()),
             false => Err(Failure::new(
-                "--encrypt-to, --keep and --from are for backups at a URL, such as s3://BUCKET/PATH",
+                "--encrypt-to, --keep, --rate and --from are for backups at a URL, such as s3://BUCKET/PATH",
             )),
         }
     }
@@ -81,7 +87,9 @@ impl RemoteSave {
         let mut interruption =
             Interruption::catch("there is no new backup; the next one goes on from there")?;
         let recipients = Recipients::read(&self.encrypt_to)?;
-        let storage = Storage::open(url)?;
+        // Backups hold every secret, so other users must not read those in a folder.
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+        let storage = Storage::open(url)?.with_rate(self.rate);
         let saved = match self.from.as_deref() {
             None => interruption.run(from_member(&storage, connection, recipients)).await?,
             Some(path) if path == Path::new("-") => {

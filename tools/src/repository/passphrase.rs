@@ -1,0 +1,68 @@
+//! Encryption with a passphrase. Deriving a key from one is slow on purpose, too slow to do it for each piece. So the
+//! pieces are encrypted for a key pair, and the passphrase locks its private key. Each backup has a copy of that.
+use age::secrecy::{ExposeSecret, SecretString};
+
+use super::{Identities, Recipients, Storage};
+use crate::report::Failure;
+
+/// The variable with the passphrase of backups, or of a private key.
+pub(super) const VARIABLE: &str = "BRAMBLE_BACKUP_PASSPHRASE";
+/// The locked key for new backups, in the folder of a cluster. `age --decrypt --identity` takes this file.
+const KEY_FILE: &str = "key.age";
+/// scrypt takes 2 to the power of this many KiB: 32 MiB, which the smallest board has to spare.
+const WORK_FACTOR: u8 = 15;
+
+/// Returns the passphrase in the environment, without the line end that a file may have brought along.
+pub(super) fn given() -> Option<SecretString> {
+    let text = std::env::var(VARIABLE).ok()?;
+    let text = text.trim_end_matches(['\r', '\n']);
+    (!text.is_empty()).then(|| text.to_owned().into())
+}
+
+/// Returns the passphrase in the environment, or asks for it on the terminal.
+pub(super) fn given_or_asked(prompt: &str) -> Option<SecretString> {
+    given().or_else(|| rpassword::prompt_password(format!("{prompt}: ")).ok().map(SecretString::from))
+}
+
+/// Adds the key that the passphrase locks to the recipients, if they have a passphrase. Makes a key if the folder has
+/// none, or one for another passphrase: older backups keep their own.
+#[allow(deprecated)] // The classic keys are the ones that every version of age reads.
+pub(super) async fn add_key(
+    recipients: &mut Recipients,
+    storage: &Storage,
+    folder: &str,
+) -> Result<(), Failure> {
+    let Some(passphrase) = recipients.passphrase.take() else { return Ok(()) };
+    let path = format!("{folder}{KEY_FILE}");
+    if storage.names(folder).await?.contains(KEY_FILE) {
+        let locked = String::from_utf8_lossy(&storage.read(&path).await?).into_owned();
+        if let Some(key) = unlock(&locked, passphrase.clone()) {
+            return recipients.add_locked(&key.to_public().to_string(), locked);
+        }
+    }
+    let (key, mut lock) = (age::x25519::Identity::generate(), age::scrypt::Recipient::new(passphrase));
+    lock.set_work_factor(WORK_FACTOR);
+    let locked = age::encrypt_and_armor(&lock, key.to_string().expose_secret().as_bytes())?;
+    storage.write(&path, locked.clone().into_bytes()).await?;
+    recipients.add_locked(&key.to_public().to_string(), locked)
+}
+
+#[allow(deprecated)]
+fn unlock(locked: &str, passphrase: SecretString) -> Option<age::x25519::Identity> {
+    let mut lock = age::scrypt::Identity::new(passphrase);
+    // The default depends on the speed of this machine, and a busy board would refuse its own key.
+    lock.set_max_work_factor(WORK_FACTOR);
+    std::str::from_utf8(&age::decrypt(&lock, locked.as_bytes()).ok()?).ok()?.parse().ok()
+}
+
+/// Unlocks the private key of the backup `what`.
+pub(super) fn identities(locked: &str, what: &str) -> Result<Identities, Failure> {
+    let passphrase = given_or_asked("Passphrase of the backup")
+        .ok_or_else(|| Failure::new(format!("{what} is encrypted with a passphrase: set {VARIABLE}")))?;
+    let key = unlock(locked, passphrase).ok_or_else(|| {
+        Failure::new(format!(
+            "{what} has another passphrase: set {VARIABLE} to the one that it was made with"
+        ))
+    })?;
+    Ok(Identities(vec![Box::new(key)]))
+}

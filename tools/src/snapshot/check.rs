@@ -1,0 +1,163 @@
+//! `backup check`: the drill. It restores the newest backup into a scratch directory, and compares checksum and counts.
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bramble_store::snapshot::image::{open_image_as, prove_image};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{made_at, scratch};
+use crate::backups::time;
+use crate::bytes::human;
+use crate::interruption::{Interruption, ReadMonitor, length};
+use crate::report::{CommandResult, Failure, Report, done};
+use crate::repository::{BackupList, Choice, Identities, Storage, fetch, url};
+
+/// Commands for the backups that a member makes by itself.
+#[derive(Debug, Subcommand)]
+pub enum BackupVerb {
+    /// Restores the newest backup into a scratch directory, and compares checksum and counts; exit code 1 if that fails
+    Check(BackupCheck),
+}
+
+/// Arguments of `backup check`.
+#[derive(Debug, Args)]
+pub struct BackupCheck {
+    /// The URL of --backup-to, the folder of --backup-dir, or one image [default: ETCD_BACKUP_TO, or ETCD_BACKUP_DIR]
+    #[arg(value_name = "URL|FOLDER|FILE")]
+    place: Option<PathBuf>,
+    /// The private key for encrypted backups: a file made by age-keygen
+    #[arg(long, value_name = "FILE", env = "BRAMBLE_BACKUP_IDENTITY")]
+    identity: Option<PathBuf>,
+    /// If there is no key for an encrypted backup, checks only that all its pieces are there
+    #[arg(long)]
+    key_optional: bool,
+    /// Directory for the restored store; it needs room for three times the backup
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    scratch_dir: PathBuf,
+}
+
+struct CheckedBackup {
+    place: String,
+    /// As text, and in seconds since 1970; `None` if the member's clock was not set.
+    made_at: Option<(String, u64)>,
+    revision: i64,
+    keys: u64,
+    bytes: u64,
+    /// The hash of the restored store; `None` if there was no key to restore it with.
+    hash_kv: Option<u32>,
+}
+
+impl BackupVerb {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// Says why the backup cannot be restored.
+    pub async fn run(&self) -> CommandResult {
+        let BackupVerb::Check(check) = self;
+        let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let place = check.place.clone().or_else(|| set("ETCD_BACKUP_TO")).or_else(|| set("ETCD_BACKUP_DIR"));
+        let place =
+            place.ok_or_else(|| Failure::new("name the backups: bramblectl backup check URL, or FOLDER"))?;
+        let mut interruption = Interruption::catch("the backup was not checked")?;
+        done(match url(&place) {
+            Some(url) => check.at_url(url, &mut interruption).await?,
+            None if place.is_dir() => check.restore(newest_in(&place)?, &mut interruption).await?,
+            None => check.restore(place, &mut interruption).await?,
+        })
+    }
+}
+
+impl BackupCheck {
+    async fn at_url(&self, url: &str, interruption: &mut Interruption) -> Result<CheckedBackup, Failure> {
+        let storage = Storage::open(url)?;
+        let backups = interruption.run(BackupList::find(&storage)).await?;
+        let backup = backups.choose(storage.url(), Choice::default())?;
+        let inventory = interruption.run(backup.inventory(&storage)).await?;
+        let identities = self.identity.as_deref().map(Identities::read).transpose()?;
+        let mut hash_kv = None;
+        if !(self.key_optional && inventory.needs_key && identities.is_none()) {
+            let dir = scratch("check", &self.scratch_dir)?;
+            let image = dir.path().join("image");
+            interruption.run(fetch(&storage, backup, identities, &image, dir.path())).await?;
+            hash_kv = self.restore(image, interruption).await?.hash_kv;
+        }
+        Ok(CheckedBackup {
+            place: storage.url().to_owned(),
+            made_at: Some((backup.made_at(), backup.made_at_s)),
+            revision: backup.revision,
+            keys: inventory.keys,
+            bytes: inventory.bytes,
+            hash_kv,
+        })
+    }
+
+    async fn restore(
+        &self,
+        path: PathBuf,
+        interruption: &mut Interruption,
+    ) -> Result<CheckedBackup, Failure> {
+        let (dir, bytes) = (scratch("check", &self.scratch_dir)?, length(&path));
+        let restore = move |reading: &ReadMonitor| {
+            let image = open_image_as(&path, |file| reading.of(file))?;
+            let (proven, ended) = (prove_image(&image, &path, dir.path())?, image.ended());
+            Ok(CheckedBackup {
+                place: path.display().to_string(),
+                made_at: made_at(&ended.label).map(|at| (at, ended.label.made_at_s)),
+                revision: image.head().revision,
+                keys: ended.totals.keys,
+                bytes,
+                hash_kv: Some(proven.hash_kv),
+            })
+        };
+        interruption.run_reading(("restoring the backup".to_owned(), bytes), restore).await
+    }
+}
+
+/// Returns the newest scheduled backup in a folder, by the time at the end of its name: a damaged one must count too.
+fn newest_in(folder: &Path) -> Result<PathBuf, Failure> {
+    let failed = |why: String| Failure::new(format!("{}: {why}", folder.display()));
+    let entries = std::fs::read_dir(folder).map_err(|error| failed(error.to_string()))?;
+    let dated = entries.flatten().filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let (_, when) = name.strip_prefix("bramble-")?.strip_suffix(".image")?.rsplit_once('-')?;
+        Some((when.to_owned(), entry.path()))
+    });
+    let none = "there is no scheduled backup (bramble-….image); name an image, or a folder of --backup-to as file:///PATH";
+    dated.max().map(|(_, path)| path).ok_or_else(|| failed(none.to_owned()))
+}
+
+impl CheckedBackup {
+    fn age_s(&self) -> Option<u64> {
+        SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_secs().checked_sub(self.made_at.as_ref()?.1)
+    }
+}
+
+impl Report for CheckedBackup {
+    fn text(&self) -> String {
+        let CheckedBackup { place, revision, keys, bytes, .. } = self;
+        let result = match self.hash_kv {
+            Some(hash) => {
+                format!("the backup was restored, with the same checksum and counts (hashkv {hash})")
+            }
+            None => {
+                "all pieces of the backup are there; to restore it, name its key with --identity".to_owned()
+            }
+        };
+        let age = self.age_s().map(|age_s| format!(", made {} ago", time(age_s))).unwrap_or_default();
+        format!("{place}: {result}\n  revision {revision}, {keys} keys, {}{age}\n", human(*bytes))
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "place": self.place,
+            "restored": self.hash_kv.is_some(),
+            "hash_kv": self.hash_kv,
+            "revision": self.revision,
+            "keys": self.keys,
+            "bytes": self.bytes,
+            "made_at": self.made_at.as_ref().map(|(text, _)| text),
+            "age_seconds": self.age_s(),
+        })
+    }
+}
