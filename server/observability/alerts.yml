@@ -168,11 +168,21 @@ groups:
         expr: |
           time() - bramble_backup_last_success_timestamp_seconds{job=~".*(bramble|etcd).*"}
             > 2 * bramble_backup_period_seconds
+          or time() - (bramble_remote_backup_last_success_timestamp_seconds{job=~".*(bramble|etcd).*"} > 0)
+            > 2 * bramble_remote_backup_period_seconds
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no fresh backup."
           description: The newest one is {{ $value | humanizeDuration }} old, more than two periods of --backup-schedule.
+
+      - alert: BrambleBackupCheckFails
+        expr: bramble_backup_check_failing{job=~".*(bramble|etcd).*"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The newest backup of {{ $labels.instance }} failed its check.
+          description: It may not be possible to restore it. bramblectl status says why, and what to do.
 
   - name: bramble-device
     rules:

@@ -62,8 +62,14 @@ async fn the_manual_has_all_metrics_and_no_others() {
         url: format!("file://{}", dir.path().join("there").display()),
         encrypt_to: Vec::new(),
         keep: "1".parse().expect("a rule"),
+        bytes_per_s: None,
     };
-    let config = Config { backup: Some(backup), remote_backup: Some(remote), ..Config::default() };
+    let config = Config {
+        backup: Some(backup),
+        remote_backup: Some(remote),
+        backup_check_every: Duration::from_secs(3600),
+        ..Config::default()
+    };
     let node = Node::builder().config(config).data_dir(dir.path().join("data")).in_process_only();
     let node = node.build().await.expect("the node starts");
     node.ready(Duration::from_secs(20)).await.expect("the node gets ready");

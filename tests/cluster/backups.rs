@@ -17,7 +17,7 @@ use crate::data_dir::{Mount, noise};
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the output of `bramblectl status`.
-fn status(server: &Server, arguments: &[&str]) -> String {
+pub fn status(server: &Server, arguments: &[&str]) -> String {
     let mut asked = Command::new(tools::bramblectl());
     asked.args(["status", "--endpoints", &server.url]).args(arguments);
     String::from_utf8(asked.output().expect("bramblectl runs").stdout).expect("text")
@@ -25,18 +25,20 @@ fn status(server: &Server, arguments: &[&str]) -> String {
 
 /// Waits until so many backups have had this outcome, and returns their entry in the status.
 fn ended(server: &Server, outcome: &str, count: u64) -> Value {
+    backups_when(server, |backups| backups["outcomes"][outcome] == count)
+}
+
+/// Waits until the status of the backups is as wanted, and returns it.
+#[track_caller]
+pub fn backups_when(server: &Server, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + WITHIN;
     loop {
-        let status_json: Value = serde_json::from_str(&status(server, &["-o", "json"])).expect("JSON");
-        if status_json["backups"]["outcomes"][outcome] == count {
-            return status_json["backups"].clone();
+        let mut all: Value = serde_json::from_str(&status(server, &["-o", "json"])).expect("JSON");
+        let backups = all["backups"].take();
+        if is_wanted(&backups) {
+            return backups;
         }
-        assert!(
-            Instant::now() < deadline,
-            "no {count} {outcome}: {:#}\n{}",
-            status_json["backups"],
-            server.log()
-        );
+        assert!(Instant::now() < deadline, "{backups:#}\n{}", server.log());
         std::thread::sleep(Duration::from_millis(100));
     }
 }

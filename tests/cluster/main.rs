@@ -1,5 +1,6 @@
 //! Real processes: their requests, their data directories, their start and stop.
 
+mod backup_checks;
 mod backups;
 mod bad_input;
 mod budget;

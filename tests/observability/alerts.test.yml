@@ -329,6 +329,37 @@ tests:
               summary: The newest backup of a failed.
               description: It is tried again at the next time of --backup-schedule. The member's log and bramblectl status say why, and what to do.
 
+  - name: a backup fails its check
+    interval: 1m
+    input_series:
+      - {series: 'bramble_backup_check_failing{job="bramble", instance="a", place="folder"}', values: '0x30'}
+      - {series: 'bramble_backup_check_failing{job="bramble", instance="a", place="url"}', values: '0x9 1x20'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: BrambleBackupCheckFails}
+      - eval_time: 20m
+        alertname: BrambleBackupCheckFails
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble, instance: a, place: url}
+            exp_annotations:
+              summary: The newest backup of a failed its check.
+              description: It may not be possible to restore it. bramblectl status says why, and what to do.
+
+  - name: an upload that never ends, and a member that has just started
+    interval: 1m
+    input_series:
+      - {series: 'bramble_remote_backup_last_success_timestamp_seconds{job="bramble", instance="a"}', values: '60x180'}
+      - {series: 'bramble_remote_backup_period_seconds{job="bramble", instance="a"}', values: '3600x180'}
+      - {series: 'bramble_remote_backup_last_success_timestamp_seconds{job="bramble", instance="b"}', values: '0x180'}
+      - {series: 'bramble_remote_backup_period_seconds{job="bramble", instance="b"}', values: '3600x180'}
+    alert_rule_test:
+      - eval_time: 141m
+        alertname: BrambleBackupOld
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble, instance: a}
+            exp_annotations:
+              summary: a has no fresh backup.
+              description: The newest one is 2h 20m 0s old, more than two periods of --backup-schedule.
+
   - name: an hourly backup that has not come for two hours, and one that has
     interval: 1m
     input_series:

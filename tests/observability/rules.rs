@@ -62,6 +62,9 @@ const BY_OURS: &[(&str, Moves)] = &[
     ("bramble_backup_last_success_timestamp_seconds", Told),
     ("bramble_backup_period_seconds", Is(3600.0)),
     ("bramble_remote_backup_failing", Is(0.0)),
+    ("bramble_remote_backup_last_success_timestamp_seconds", Told),
+    ("bramble_remote_backup_period_seconds", Is(3600.0)),
+    ("bramble_backup_check_failing", Is(0.0)),
 ];
 
 /// This metric exists where the device is visible.
@@ -74,7 +77,15 @@ async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
     let backups = format!("--backup-dir={}", dir.path().display());
     let (remote, schedule) =
         (format!("--backup-to=file://{}/there", dir.path().display()), "--backup-schedule=@hourly");
-    let world = World::start(&[&quota, "--metrics=extensive", &backups, &remote, schedule]).await;
+    let world = World::start(&[
+        &quota,
+        "--metrics=extensive",
+        &backups,
+        &remote,
+        schedule,
+        "--backup-check-every=7d",
+    ])
+    .await;
     let mut scrapes = vec![world.scrape()];
     work(&world, &mut scrapes).await;
     for (name, moves) in BY_ETCDS.iter().chain(BY_OURS) {

@@ -100,6 +100,11 @@ impl Account {
         }
     }
 
+    /// Returns the file of the newest backup.
+    pub(crate) fn newest(&self) -> Option<std::path::PathBuf> {
+        Some(self.settings.dir.join(self.state().last.as_ref()?.name.to_string()))
+    }
+
     /// Returns the state as JSON. Keys are stable; unknown values are `null`.
     pub(crate) fn json(&self, now_s: u64) -> Value {
         let (settings, state) = (&self.settings, self.state());

@@ -43,10 +43,12 @@ pub struct RemoteBackupSettings {
     pub schedule: Schedule,
     /// The URL, as `bramblectl snapshot save` understands it.
     pub url: String,
-    /// Public keys of age, or files with them. Empty = the backups are not encrypted.
+    /// Public keys of age, files with them, or the word `passphrase`. Empty = the backups are not encrypted.
     pub encrypt_to: Vec<String>,
     /// Which backups to keep.
     pub keep: Retention,
+    /// The most bytes that are sent in a second; `None` = no limit.
+    pub bytes_per_s: Option<u64>,
 }
 
 impl RemoteBackupSettings {

@@ -43,6 +43,9 @@ fn tell(services: &Services, scrape: &mut Scrape) {
     if let Some(backups) = &services.backups {
         backups.tell(scrape);
     }
+    if let Some(checks) = &services.backup_checks {
+        checks.tell(scrape);
+    }
     if let Some(backups) = &services.remote_backups {
         backups.tell(scrape);
     }

@@ -12,6 +12,7 @@ use crate::lease::Leases;
 use crate::limits::budget::Budget;
 use crate::media::Choice;
 use crate::replica::Replica;
+use crate::upkeep::backup_checks::BackupChecks;
 use crate::upkeep::backups::Backups;
 use crate::upkeep::remote_backups::RemoteBackups;
 use crate::watch::Watches;
@@ -26,6 +27,8 @@ pub(crate) struct Services {
     pub(crate) backups: Option<Arc<Backups>>,
     /// `None` if no backups are sent to a URL.
     pub(crate) remote_backups: Option<Arc<RemoteBackups>>,
+    /// `None` if backups are not checked.
+    pub(crate) backup_checks: Option<Arc<BackupChecks>>,
     pub(crate) wear: Arc<Wear>,
     pub(crate) passwords: Passwords,
     pub(crate) snapshots: OpenSnapshots,
@@ -51,6 +54,9 @@ impl Services {
         let mut status = self.backups.as_ref().map(|backups| backups.json()).unwrap_or_default();
         if let Some(remote) = &self.remote_backups {
             status["remote"] = remote.json();
+        }
+        if let Some(checks) = &self.backup_checks {
+            status["checks"] = checks.json();
         }
         status
     }

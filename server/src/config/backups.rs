@@ -22,7 +22,10 @@ pub(super) fn read(
     config.backup_periods = keep.periods.clone();
     let (dir, url) = (sources.text("backup-dir").map(PathBuf::from), sources.text("backup-to"));
     let Some(given) = sources.get("backup-schedule").filter(|given| !given.text.is_empty()) else {
-        for flag in ["backup-dir", "backup-to"].iter().filter(|flag| sources.text(flag).is_some()) {
+        for flag in ["backup-dir", "backup-to", "backup-check-every"]
+            .iter()
+            .filter(|flag| sources.text(flag).is_some())
+        {
             notices.push(Notice::Warn(format!("--{flag} has no effect: there is no --backup-schedule")));
         }
         return Ok(());
@@ -37,6 +40,8 @@ pub(super) fn read(
     let encrypt_to = sources.text("backup-encrypt-to").unwrap_or_default();
     let encrypt_to: Vec<String> =
         encrypt_to.split(',').map(str::trim).filter(|key| !key.is_empty()).map(str::to_owned).collect();
+    refuse_secrets(url.as_deref().unwrap_or_default(), &encrypt_to)?;
+    sources.set_duration("backup-check-every", &mut config.backup_check_every);
     match url {
         Some(url) if !url.contains("://") => {
             let why = format!(
@@ -46,7 +51,9 @@ pub(super) fn read(
         }
         Some(url) => {
             let (schedule, keep) = (schedule.clone(), keep.clone());
-            config.remote_backup = Some(RemoteBackupSettings { schedule, url, encrypt_to, keep });
+            let bytes_per_s = sources.text("backup-rate").and_then(|text| values::bytes(&text));
+            config.remote_backup =
+                Some(RemoteBackupSettings { schedule, url, encrypt_to, keep, bytes_per_s });
         }
         None if !encrypt_to.is_empty() => {
             let why = "--backup-encrypt-to needs --backup-to: backups in --backup-dir are not encrypted";
@@ -56,6 +63,20 @@ pub(super) fn read(
     }
     config.backup = dir.map(|dir| BackupSettings { schedule, dir, keep: keep.newest });
     Ok(())
+}
+
+/// Refuses secrets in these flags, without repeating them: the log, the status and the list of processes would show them.
+fn refuse_secrets(url: &str, encrypt_to: &[String]) -> Result<(), ConfigError> {
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    let why = if authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
+        "--backup-to has a password in its URL: set BRAMBLE_BACKUP_USER and BRAMBLE_BACKUP_PASSWORD instead, or for S3 \
+         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    } else if encrypt_to.iter().any(|key| key.to_ascii_uppercase().starts_with("AGE-SECRET-KEY")) {
+        "--backup-encrypt-to is a private key: name the public key (age1…), which `age-keygen -y FILE` prints"
+    } else {
+        return Ok(());
+    };
+    Err(ConfigError::Contradiction(why.to_owned()))
 }
 
 /// Which backups are kept.

@@ -86,6 +86,8 @@ pub struct Config {
     pub backup_periods: BackupPeriods,
     /// Backups that the member sends to a URL by itself; `None` = none.
     pub remote_backup: Option<RemoteBackupSettings>,
+    /// Time between two trial restores of the newest backup; zero = never. They need the program `bramblectl`.
+    pub backup_check_every: Duration,
     /// How often an idle watcher that asked for progress gets a progress mark.
     pub watch_progress: Duration,
     /// Which gRPC methods have handling times in `/metrics`.
@@ -354,6 +356,7 @@ impl Default for Config {
             backup: None,
             backup_periods: BackupPeriods::default(),
             remote_backup: None,
+            backup_check_every: Duration::ZERO,
             watch_progress: Duration::from_secs(600),
             metrics: MetricsDetail::default(),
             warn_apply: Duration::from_millis(100),

@@ -96,6 +96,10 @@ impl Parts {
         if let Some(backups) = services.remote_backups.clone() {
             tasks.push(raft.spawn(remote_backups::keep(replica.clone(), backups, rate)));
         }
+        if let Some(checks) = services.backup_checks.clone() {
+            let (folder, remote) = (services.backups.clone(), services.remote_backups.clone());
+            tasks.push(raft.spawn(checks.run(replica.clone(), folder, remote)));
+        }
         // Nobody can open the status page of a member without listeners.
         let listeners = [&config.listen_client, &config.listen_client_http, &config.listen_metrics];
         if listeners.iter().any(|urls| !urls.is_empty()) {

@@ -48,6 +48,7 @@ use crate::replica::{self, Beginning, Hooks, Replica, Setup};
 use crate::threads::{Tasks, Threads, away};
 use crate::tls::expiries;
 use crate::upkeep::WearObserver;
+use crate::upkeep::backup_checks::BackupChecks;
 use crate::upkeep::backups::Backups;
 use crate::upkeep::device_probe::{self, FoundDevice};
 use crate::upkeep::quota::Quota;
@@ -294,8 +295,8 @@ fn open(
     let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
     let backups = open_backups(builder, (dir.ids(), known.incarnation().id))?;
     let remote = builder.config.remote_backup.clone();
-    let remote =
-        remote.map(|settings| RemoteBackups::new(settings, builder.calendar.clone(), &*builder.threads));
+    let remote = remote
+        .map(|settings| RemoteBackups::new(settings, builder.calendar.clone(), builder.threads.clone()));
     let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
     // The answers for a group of commands are made before the budget can count their memory.
     writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
@@ -395,6 +396,7 @@ async fn assemble(
         cluster: Arc::new(cluster),
         backups: backups.0,
         remote_backups: backups.1,
+        backup_checks: BackupChecks::new(config, environment),
         wear,
         passwords: Passwords::new(config.auth.bcrypt_cost),
         snapshots: OpenSnapshots::default(),

@@ -65,6 +65,8 @@ pub(super) struct RaisedAlarm {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct BackupFacts {
     pub(super) error: Option<String>,
+    /// Why the newest check of a backup failed.
+    pub(super) check_error: Option<String>,
     /// The age of the newest backup if it is older than two periods of the schedule.
     pub(super) too_old: Option<Duration>,
 }

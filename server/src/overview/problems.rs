@@ -260,6 +260,13 @@ fn of_backups(facts: &Facts) -> Option<Problem> {
         let text = format!("The last backup of {name} failed");
         return Some(Problem::new(Severity::Look, text, error.clone()));
     }
+    if let Some(error) = &facts.backups.check_error {
+        return Some(Problem::new(
+            Severity::Look,
+            format!("The newest backup of {name} failed its check"),
+            error.clone(),
+        ));
+    }
     let age = facts.backups.too_old?;
     let text = format!("The newest backup of {name} is {} old", time(age));
     Some(Problem::new(Severity::Look, text, "That is more than two periods of --backup-schedule."))

@@ -137,6 +137,10 @@ fn backup_facts(backups: &Value) -> BackupFacts {
     let period_s = backups["period_seconds"].as_u64().unwrap_or(u64::MAX);
     BackupFacts {
         error: error.map(str::to_owned),
+        check_error: ["folder", "url"]
+            .iter()
+            .find_map(|place| backups["checks"][place]["error"].as_str())
+            .map(str::to_owned),
         too_old: age_s.filter(|age_s| *age_s > period_s.saturating_mul(2)).map(Duration::from_secs),
     }
 }

@@ -8,7 +8,7 @@
 //! (revision, compaction floor, auth) is the state's and the contents that would be written have the file's checksum
 //! and totals.
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ use crate::wear::Calendar;
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Free space that backups leave on the device that holds the data, in bytes: the reserve, what clears its alarm, and
 /// what is synced at once.
-const LEFT_FREE_BYTES: u64 = DISK_RESERVE_BYTES + (32 << 20);
+pub(super) const LEFT_FREE_BYTES: u64 = DISK_RESERVE_BYTES + (32 << 20);
 
 /// The state of scheduled backups that the task shares with requests for their status.
 pub(crate) struct Backups {
@@ -72,6 +72,11 @@ impl Backups {
         let newest_s = newest.map(|(name, _)| name.made_at_s);
         let (folder, files) = (Arc::new(folder), BlockingPool::new(threads, 1)?);
         Ok(Backups { schedule: settings.schedule, folder, account, calendar, newest_s, files })
+    }
+
+    /// Returns the file of the newest backup.
+    pub(super) fn newest(&self) -> Option<PathBuf> {
+        self.account.newest()
     }
 
     /// Returns the status of backups as JSON.

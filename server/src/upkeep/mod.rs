@@ -1,11 +1,12 @@
 //! Tasks by which a member maintains itself: they check its disk space, compact, make backups and probe the device.
 pub(crate) mod auto_compaction;
+pub(crate) mod backup_checks;
 pub(crate) mod backups;
+mod bramblectl;
 pub(crate) mod device_probe;
 mod image_maker;
 pub(crate) mod quota;
 pub(crate) mod remote_backups;
-mod uploader;
 
 use bramble_store::store::Applied;
 

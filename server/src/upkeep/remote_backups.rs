@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::backups::{LOOK_EVERY, until_due};
+use super::bramblectl::Bramblectl;
 use super::image_maker::{Ended, ImageMaker};
-use super::uploader::{Sent, Task, Uploader};
 use crate::backups::{BackupResults, RemoteBackupSettings, ResultChange, Timetable};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::{Kind, Scrape};
@@ -26,6 +26,21 @@ pub(crate) struct RemoteBackups {
     state: Mutex<RemoteState>,
     /// A thread for the pipe to the process that sends them.
     files: BlockingPool,
+    threads: Arc<dyn Threads>,
+    /// The longest time between two runs of the schedule, in seconds.
+    period_s: u64,
+}
+
+/// The result of `bramblectl snapshot save`.
+#[derive(serde::Deserialize)]
+struct Sent {
+    /// The folder of this cluster at the URL.
+    cluster: String,
+    made_at: String,
+    revision: i64,
+    bytes_sent: u64,
+    /// Whether there was a backup of this state already.
+    unchanged: bool,
 }
 
 #[derive(Default)]
@@ -43,18 +58,26 @@ impl RemoteBackups {
     pub(crate) fn new(
         settings: RemoteBackupSettings,
         calendar: Arc<dyn Calendar>,
-        threads: &dyn Threads,
+        threads: Arc<dyn Threads>,
     ) -> io::Result<RemoteBackups> {
         Ok(RemoteBackups {
+            period_s: settings.schedule.period_s(calendar.now_s()),
             settings,
             calendar,
             state: Mutex::default(),
-            files: BlockingPool::new(threads, 1)?,
+            files: BlockingPool::new(&*threads, 1)?,
+            threads,
         })
     }
 
     fn state(&self) -> MutexGuard<'_, RemoteState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the URL of this cluster's backups, once it is known to have one.
+    pub(super) fn own_url(&self) -> Option<String> {
+        let (place, folder) = (self.settings.place(), self.state().last.as_ref()?.0.cluster.clone());
+        Some(format!("{}/{folder}{}", place.trim_end_matches('/'), &self.settings.url[place.len()..]))
     }
 
     /// Returns the status as JSON. Keys are stable; unknown values are `null`.
@@ -64,7 +87,7 @@ impl RemoteBackups {
             json!({
                 "made_at": sent.made_at,
                 "revision": sent.revision,
-                "bytes_sent": sent.bytes,
+                "bytes_sent": sent.bytes_sent,
                 "current_at": date_time(*current_at_s),
             })
         });
@@ -91,6 +114,11 @@ impl RemoteBackups {
             "1 if the newest backup to --backup-to failed, otherwise 0.",
             f64::from(u8::from(state.results.error().is_some())),
         );
+        scrape.gauge(
+            "bramble_remote_backup_period_seconds",
+            "Longest time between two backups to --backup-to.",
+            self.period_s as f64,
+        );
         scrape.family(
             Kind::Counter,
             "bramble_remote_backups_total",
@@ -107,7 +135,7 @@ impl RemoteBackups {
         let result = result.map(|sent| {
             let unchanged = sent.unchanged;
             if !unchanged {
-                tracing::info!(url, revision = sent.revision, bytes = sent.bytes, "a backup was sent");
+                tracing::info!(url, revision = sent.revision, bytes = sent.bytes_sent, "a backup was sent");
             }
             state.last = Some((sent, now_s));
             unchanged
@@ -133,6 +161,10 @@ pub(crate) async fn keep(replica: Arc<Replica>, backups: Arc<RemoteBackups>, byt
         let now_s = until_due(&mut timetable, &*backups.calendar, |_| {}).await;
         let period_s = if is_first { schedule.period_s(now_s) } else { 0 };
         leave_to_leader(&maker.replica).await;
+        if maker.replica.raft.incarnation().id == 0 {
+            // A new cluster draws it just after its first election, and the folder at the URL is named after it.
+            sleep(LOOK_EVERY).await;
+        }
         let sent = match send(&maker, &backups, now_s.saturating_sub(period_s)).await {
             Ok(sent) => Ok(sent),
             Err(Ended::Failed(why)) => Err(why),
@@ -156,10 +188,14 @@ async fn leave_to_leader(replica: &Replica) {
 async fn send(maker: &ImageMaker, backups: &Arc<RemoteBackups>, unless_since_s: u64) -> Result<Sent, Ended> {
     let (view, _) = maker.newest().await?;
     let cluster = maker.replica.ids.cluster;
-    let task = Task { cluster, incarnation: maker.replica.raft.incarnation().id, unless_since_s };
-    let (image, shared) = (maker.image(view, backups.calendar.now_s()), backups.clone());
-    let started = backups.files.work(move || Uploader::start(&shared.settings, &task));
-    let (_, uploader) = maker.make(image, (&backups.files, Some(started.await??))).await?;
-    let uploader = uploader.ok_or(Ended::Stopped)?;
-    backups.files.work(move || uploader.finish()).await?
+    let settings = &backups.settings;
+    let mut arguments = ["snapshot", "save", &settings.url, "--from=-"].map(String::from).to_vec();
+    arguments.push(format!("--of={cluster:x}-{:x}", maker.replica.raft.incarnation().id));
+    arguments.extend([format!("--unless-since={unless_since_s}"), format!("--keep={}", settings.keep)]);
+    arguments.extend(settings.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
+    arguments.extend(settings.bytes_per_s.map(|rate| format!("--rate={rate}")));
+    let (image, threads) = (maker.image(view, backups.calendar.now_s()), backups.threads.clone());
+    let started = backups.files.work(move || Bramblectl::start(&arguments, &*threads));
+    let (_, process) = maker.make(image, (&backups.files, Some(started.await??))).await?;
+    process.ok_or(Ended::Stopped)?.result().await
 }
