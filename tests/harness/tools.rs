@@ -165,6 +165,11 @@ pub fn kubernetes() -> Option<PathBuf> {
     cached("kubernetes.test")
 }
 
+/// Returns the program with Kubernetes' control plane (`tests/kubernetes/plane`).
+pub fn control_plane() -> Option<PathBuf> {
+    cached("control-plane")
+}
+
 /// Returns the folder of a small Debian with systemd: version 13, or the one that `BRAMBLE_DEBIAN` names.
 pub fn debian() -> Option<PathBuf> {
     let suite = std::env::var("BRAMBLE_DEBIAN").unwrap_or_else(|_| "trixie".to_owned());

@@ -1,13 +1,24 @@
 //! Runs a Kubernetes API server on Bramble over TLS; `*_test.go` has the tests themselves.
+mod control_plane;
 mod leaders;
 mod moves;
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use bramble_tests::certs::Certs;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
+
+/// A process that ends with the test.
+struct KilledOnDrop(Child);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
 
 /// Adds TLS with client certificates, and progress notifications every second.
 fn secured(setup: Setup, certs: &Certs) -> Setup {

@@ -2,7 +2,7 @@
 //! clients run.
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bramble_tests::certs::Certs;
@@ -10,20 +10,10 @@ use bramble_tests::kine::Kine;
 use bramble_tests::process::{Kind, Server, Setup, free_port};
 use bramble_tests::tools;
 
-use crate::{as_client, secured, test};
+use crate::{KilledOnDrop, as_client, secured, test};
 
 /// How long a server may take to stop.
 const STOPS_WITHIN: Duration = Duration::from_secs(60);
-
-/// The API server's test. Dropping it kills it.
-struct Client(Child);
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
 
 #[test]
 fn an_api_server_moves_from_etcd_to_it_and_back() {
@@ -84,7 +74,7 @@ fn an_api_server_moves_from_kine_to_it_and_back() {
 /// Runs `TestMove`, and calls `moves` each time it asks for a move.
 pub fn attend(mut command: Command, mut moves: impl FnMut()) {
     let client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-    let mut client = Client(client.expect("the test program runs"));
+    let mut client = KilledOnDrop(client.expect("the test program runs"));
     let mut input = client.0.stdin.take().expect("it was asked for");
     let output = BufReader::new(client.0.stdout.take().expect("it was asked for"));
     for line in output.lines() {
