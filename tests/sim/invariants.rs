@@ -9,6 +9,8 @@ use std::time::Duration;
 use bramble_store::disk::sim::Rng;
 use bramble_store::engine::mem::Mem;
 use bramble_store::engine::{Engine, Family, Read};
+use bramble_store::members::{self, Members};
+use bramble_store::store;
 use bramble_tests::history::{NEVER, Time};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -250,6 +252,16 @@ impl Invariants {
         if let Err(what) = compared {
             self.violated(format_args!("member {who}: {what}"));
         }
+    }
+
+    /// Returns the membership that each running member has applied.
+    pub fn memberships(&self) -> Vec<Members> {
+        let applied = |running: &Running| {
+            // Opening an empty engine would write to it.
+            running.applied.as_ref()?;
+            members::decode(&store::open(running.engine.clone()).ok()?.0.membership()?).ok()
+        };
+        self.seen().running.values().map(|running| applied(running).unwrap_or_default()).collect()
     }
 
     /// Returns the newest revision that any member has applied.

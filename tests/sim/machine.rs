@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bramble_server::config::{Config, Profile};
 use bramble_server::node::{Builder, Node, StartError};
+use bramble_store::data_dir::{member_ids, note, start};
+use bramble_store::disk::Disk;
 use bramble_store::disk::sim::{Rng, SimDisk};
 use bramble_store::engine::mem::Mem;
 use bramble_store::error::Fatal;
@@ -50,6 +52,12 @@ pub struct Recovery {
     pub epoch: u32,
     pub segments: u32,
     pub purged: bool,
+}
+
+/// Returns the last start that a disk has recorded; 0 if there is none.
+pub fn last_start(disk: &SimDisk) -> u64 {
+    let noted = note::read(disk, Path::new(DATA), start::START).ok().flatten().unwrap_or_default();
+    noted.lines().last().map_or(0, |line| u64::from_str_radix(line, 16).expect("a start"))
 }
 
 impl Machine {
@@ -144,6 +152,20 @@ impl Machine {
     pub fn wipe(&mut self) {
         (self.disk, self.engine) = (SimDisk::new(self.rng.number()), Mem::new());
         self.set_free_bytes(u64::MAX);
+    }
+
+    /// Sets the data aside if the member has noted that they are outdated. A start does that by moving folders,
+    /// which neither the simulated disk nor the engine in memory can.
+    pub fn set_outdated_aside(&mut self) {
+        let (disk, dir) = (self.disk.clone(), Path::new(DATA));
+        let Ok(Some(noted)) = note::read(&disk, dir, note::BELONGS) else { return };
+        if member_ids(&disk, dir).is_some_and(|own| noted.starts_with(&format!("data {:016x}", own.instance)))
+        {
+            self.wipe();
+            self.disk.create_dir(dir).and_then(|()| self.disk.sync_dir(Path::new("/"))).expect("a new disk");
+            note::write(&self.disk, dir, note::BELONGS, &noted).expect("a new disk");
+            self.invariants.hit("old copy set aside");
+        }
     }
 
     /// Disconnects it from the network.

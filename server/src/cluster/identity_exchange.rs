@@ -36,6 +36,10 @@ const SILENT: u32 = 3;
 /// Number of checks in a row that must find a member silent before it is logged as missing.
 const MISSED: u32 = 10;
 
+/// How much longer a single member waits at its start once another machine has greeted it as a member. The wait must end:
+/// that machine may be a removed member of an earlier version, which never says what it knows.
+const WHEN_GREETED: Duration = Duration::from_secs(10);
+
 /// Asks silent members for as long as the node runs.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut silent = BTreeMap::new();
@@ -276,7 +280,11 @@ pub(crate) fn before_it_leads_alone(
     let config = config.clone();
     Box::new(move |known, at| {
         let heard = async move {
-            let Ok(Some(theirs)) = timeout(within, startup.listen(within)).await else { return Ok(()) };
+            let mut told = startup.told_within(within).await;
+            if told.is_none() && startup.heard().is_known {
+                told = startup.told_within(WHEN_GREETED).await;
+            }
+            let Some(theirs) = told else { return Ok(()) };
             let own = Own { ids, starts: &starts, urls: &config.advertise_peer, members: &known, at };
             match judge(&own, &theirs) {
                 Verdict::Outdated => match outdated::note(&*disk, &config, ids, &theirs) {

@@ -86,7 +86,8 @@ impl StartupInbox {
         let mut heard = self.0.heard.subscribe();
         let is_known = |heard: &Heard| heard.is_known || heard.identity.is_some() || heard.knocks >= KNOCKS;
         let comes = timeout(within, heard.wait_for(is_known)).await.is_ok_and(|heard| heard.is_ok());
-        if comes && self.heard().identity.is_none() {
+        // A leader's heartbeats arrive before its question who this machine is.
+        if comes && self.told_within(within).await.is_none() {
             self.heard().log_what_to_do();
         }
         match comes {

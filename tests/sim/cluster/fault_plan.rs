@@ -34,7 +34,7 @@ pub enum ClusterFault {
     Quiet,
 }
 
-/// WorldId links are cut.
+/// Which links are cut.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     /// One member is cut off.

@@ -1,5 +1,5 @@
-//! After the faults: all machines run and coverage each other, so every member has to serve, and all have to
-//! coverage the same state.
+//! After the faults: all machines run and reach each other, so every member has to serve, and all have to
+//! reach the same state.
 use std::collections::BTreeSet;
 use std::time::Duration;
 

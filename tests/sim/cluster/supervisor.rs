@@ -9,9 +9,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, sleep};
 
+use super::setup;
 use crate::clients::Shared;
 use crate::faults::Fault;
-use crate::machine::{Life, Machine};
+use crate::machine::{Life, Machine, last_start};
 use crate::world::count_recovery;
 
 /// The time after which a disk call that stalled when the faults ended has returned.
@@ -95,6 +96,8 @@ impl Supervisor {
         loop {
             count_recovery(&self.shared.invariants, &self.machine);
             self.machine.disk.fail_at_call(0, DiskFault::Io);
+            self.machine.disk.cut_at_call(None);
+            self.machine.set_outdated_aside();
             self.doomed = None;
             if self.cuts && self.rng.chance(10) {
                 self.doom();
@@ -126,7 +129,7 @@ impl Supervisor {
             machine.disk.power_on();
             machine.engine = machine.engine.survivor();
         } else if self.put_back && error.to_string().contains(OUTDATED) {
-            invariants.hit("old copy set aside");
+            invariants.note(format_args!("its next start sets the data aside"));
         } else if !matches!(error, StartError::Join(_)) {
             invariants.violated(format_args!("member {} does not start: {error}", machine.number()));
         }
@@ -148,7 +151,7 @@ impl Supervisor {
                 None | Some(Order::End) => Some(Ended::ForGood),
                 Some(Order::Wipe) => Some(Ended::Wiped),
                 Some(Order::Copy) => Some(Ended::Copied),
-                Some(Order::Back) => self.copy.is_some().then_some(Ended::PutBack),
+                Some(Order::Back) => self.copy_is_known_as_old().then_some(Ended::PutBack),
                 Some(Order::Calm) => self.calm(),
                 Some(Order::Retire) => {
                     self.retires = true;
@@ -162,6 +165,16 @@ impl Supervisor {
         }
     }
 
+    /// Whether all members know a later start than the copy has had. One that does not cannot tell the copy from
+    /// a member that has been off since, and the two would be a majority: see the guarantees in the manual.
+    fn copy_is_known_as_old(&self) -> bool {
+        let Some((disk, _)) = &self.copy else { return false };
+        let (number, copied) = (Some(self.machine.number()), last_start(disk));
+        self.shared.invariants.memberships().iter().all(|members| {
+            members.peers.values().any(|peer| setup::number(&peer.peer_urls) == number && peer.start > copied)
+        })
+    }
+
     fn died(&self, why: &str) -> Ended {
         let (number, invariants) = (self.machine.number(), &self.shared.invariants);
         if self.retires && why.contains("was removed from the cluster") {
@@ -169,8 +182,7 @@ impl Supervisor {
             return Ended::Removed;
         }
         if self.put_back && why.contains(OUTDATED) {
-            invariants.hit("old copy set aside");
-            return Ended::Wiped;
+            return Ended::Killed;
         }
         let doomed = self.doomed.is_some_and(|until| Instant::now() < until);
         if !doomed || why.contains("differs from what a majority") {

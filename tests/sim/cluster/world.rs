@@ -193,6 +193,8 @@ impl World {
         }
         self.net.cut(BTreeSet::new(), None);
         let is_back = async {
+            // Until the supervisor has its turn, the member with the old disk would answer.
+            sleep(Duration::from_millis(1)).await;
             while !self.knows_others(who).await {
                 sleep(Duration::from_millis(200)).await;
             }
