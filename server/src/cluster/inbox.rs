@@ -202,6 +202,10 @@ fn is_of_this_cluster(cluster: &Cluster, greeting: &Greeting, ask: &Ask) -> Resu
         return Ok(());
     }
     if !cluster.starts.has_had(greeting.to_start) {
+        // Until it stops, a member that knows no better may still ask for its vote.
+        if let Ask::Append(append) = ask {
+            cluster.replica.raft.note_commit(append);
+        }
         let text =
             format!("member {:x} has older data than it had: they were put back", cluster.replica.ids.member);
         return Err(declined(Reason::OtherInstance, text));

@@ -72,17 +72,13 @@ impl Consensus {
                 ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])),
                 ChangeMembers::AddVoterIds(BTreeSet::from([id])),
             ]),
-            Change::Update(id, peer) => ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])),
+            Change::Update(id, peer) | Change::Renew(id, peer) => {
+                ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
+            }
             Change::Demote(id, peer) => ChangeMembers::Batch(vec![
                 ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])),
                 ChangeMembers::RemoveVoters(BTreeSet::from([id])),
             ]),
-            Change::Renew(id, peer) => {
-                // The member has lost what this leader replicated to it, so openraft must let its progress go back. A
-                // new leader does not remember that progress and needs no permission.
-                let _ = self.core().trigger().allow_next_revert(&id, true).await;
-                ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
-            }
             Change::Relieve { from, to } => ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(BTreeSet::from([to])),
                 ChangeMembers::RemoveVoters(BTreeSet::from([from])),

@@ -463,6 +463,9 @@ fn settings(heartbeat: Duration, election: Duration) -> Result<Config, StartErro
         snapshot_policy: SnapshotPolicy::Never,
         // openraft purges nothing by itself: see `purge`.
         max_in_snapshot_log_to_keep: u64::MAX,
+        // A member may come back without entries that it acknowledged. The leader sends them again; otherwise the two
+        // would repeat the same message for ever. `known_commit` keeps its vote from doing harm until then.
+        allow_log_reversion: Some(true),
         ..Config::default()
     };
     config.validate().map_err(|error| StartError::Settings(error.to_string()))

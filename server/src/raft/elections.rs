@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::known_commit::KnownCommit;
 use crate::peer::words as pb;
 
 /// If nobody asks for votes within this time, the leader kept the leadership that it wanted to hand over.
@@ -43,6 +44,7 @@ pub struct Election {
 /// The newest election. It is kept with its term, because members may ask for votes in vain.
 pub(super) struct Elections {
     pub(super) heard: Heard,
+    pub(super) commit: KnownCommit,
     newest: Mutex<(u64, Election)>,
     /// When the leader said that it hands over.
     handover: Mutex<Option<Instant>>,
@@ -54,6 +56,7 @@ impl Elections {
     pub(super) fn new() -> Elections {
         Elections {
             heard: Heard::now(),
+            commit: KnownCommit::default(),
             newest: Mutex::default(),
             handover: Mutex::default(),
             reason: Mutex::default(),

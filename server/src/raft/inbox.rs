@@ -26,10 +26,14 @@ impl Consensus {
         let said = match ask {
             Ask::Append(append) => {
                 self.elections.heard.leader();
+                self.note_commit(&append);
                 append_one(self.core(), append).await
             }
             Ask::Ballot(ballot) => {
                 self.elections.asked(&ballot);
+                if let Err(why) = self.elections.commit.check(&ballot) {
+                    return decline(Reason::NotNow, why);
+                }
                 vote(self.core(), ballot).await
             }
             Ask::Handover(handover) => {
@@ -42,13 +46,19 @@ impl Consensus {
         answer(said)
     }
 
+    /// Learns from a leader's message what is committed: see `known_commit`.
+    pub(crate) fn note_commit(&self, append: &pb::Append) {
+        self.elections.commit.note(append);
+    }
+
     /// Appends a stream of entries, and answers each message when its entries are on the device. A message that cannot
     /// be read is declined and ends the stream.
     pub fn append(&self, appends: BoxStream<'static, pb::Append>) -> BoxStream<'static, Answer> {
-        let (heard, unread) = (self.elections.heard.clone(), Arc::new(OnceLock::new()));
+        let (elections, unread) = (self.elections.clone(), Arc::new(OnceLock::new()));
         let declines = unread.clone();
         let readable = appends.scan((), move |(), append| {
-            heard.leader();
+            elections.heard.leader();
+            elections.commit.note(&append);
             let read = messages::append_in(append).map_err(|error| unread.set(error.to_string()));
             std::future::ready(read.ok())
         });

@@ -20,6 +20,7 @@ mod eligibility;
 mod forward;
 mod image;
 mod inbox;
+mod known_commit;
 mod log_store;
 mod log_thread;
 mod machine;

@@ -240,6 +240,7 @@ impl PeerLink {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let ballot = messages::ballot_out(&ballot, trial, self.voter_by());
         self.elections.asked(&ballot);
+        self.elections.commit.check(&ballot).map_err(Unreachable::from_string)?;
         match self.ask(Ask::Ballot(ballot), option).await? {
             Say::Balloted(balloted) => messages::balloted_in(balloted).map_err(|error| broken(&error)),
             _ => Err(unexpected()),

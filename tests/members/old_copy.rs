@@ -1,0 +1,28 @@
+//! A copy of a running member's disk is put back, as after `dd` or a snapshot of a virtual machine. It has the member's
+//! newest start, so only its log shows that it is old.
+use std::process::Command;
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::wire::Wire;
+
+use crate::{agree, eventually, here, patient, put};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_gets_again_what_its_disk_has_forgotten() {
+    let mut cluster = Cluster::start(&patient().arg("--media=ssd"), 3);
+    let (urls, leader) = (cluster.all_endpoints(), cluster.leader().await);
+    let (wire, follower, third) = (Wire::connect(&urls[leader]).await, (leader + 1) % 3, (leader + 2) % 3);
+    let (dir, copy) = (cluster.dir(follower), cluster.dir(follower).with_extension("copy"));
+    cluster.server(follower).pause();
+    assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+    cluster.server(follower).resume();
+    // Without the third member, the leader counts on this one's acknowledgement.
+    cluster.kill(third);
+    wire.kv().put(put("k", "after the copy")).await.expect("a write");
+    cluster.kill(follower);
+    std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&copy, &dir)).expect("put back");
+    cluster.restart(follower);
+    eventually("it has the write again", async || here(&urls[follower], "k").await).await;
+    cluster.restart(third);
+    assert_eq!(agree(&urls).await, 2);
+}
