@@ -34,6 +34,12 @@ pub trait Threads: Send + Sync + 'static {
     /// # Errors
     /// The same as for `spawn`.
     fn tasks(&self) -> io::Result<Tasks>;
+
+    /// Returns whether Raft's tasks may wait for the disk now, because nothing else runs on their thread. The only
+    /// member of a cluster then needs fewer threads for a write.
+    fn tasks_may_block(&self) -> bool {
+        false
+    }
 }
 
 /// A thread that was started.
@@ -116,9 +122,13 @@ impl Threads for SystemThreads {
 
     fn tasks(&self) -> io::Result<Tasks> {
         // One worker is enough: openraft's core, the state machine task and the timers pass work to each other, and
-        // none of them ever blocks.
+        // none of them blocks while there are other members.
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         Ok(Tasks::of(builder.worker_threads(1).thread_name("raft").enable_all().build()?))
+    }
+
+    fn tasks_may_block(&self) -> bool {
+        true
     }
 }
 

@@ -16,4 +16,5 @@ mod slow_log;
 mod small_memory;
 mod start_stop;
 mod status;
+mod wakeups;
 mod watch_streams;

@@ -12,6 +12,7 @@ pub const ALL: &[&str] = &[
     "failed write or sync ended the member",
     "disk stalled",
     "thread preempted",
+    "Raft's thread worked in place",
     "whole machine paused",
     "clock too fast",
     "clock too slow",

@@ -153,6 +153,17 @@ impl Invariants {
         Some(Duration::from_millis(1 + seen.rng.below(20)))
     }
 
+    /// Draws whether a single member writes or applies its next entries on Raft's thread. A disk call takes no
+    /// virtual time there, so a third of the worlds never does; the others change between the threads.
+    pub fn works_in_place(&self) -> bool {
+        let mut seen = self.seen();
+        let does = seen.rng.chance([0, 30, 90][(self.seed % 3) as usize]);
+        if does {
+            seen.coverage.hit("Raft's thread worked in place");
+        }
+        does
+    }
+
     /// Notes that a thread's turn begins.
     pub fn turn_begins(&self, thread: &'static str, woken: bool) {
         self.note(format_args!("{thread} turns, {}", if woken { "woken" } else { "by time" }));

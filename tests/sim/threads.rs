@@ -100,6 +100,16 @@ impl Threads for SimThreads {
     fn tasks(&self) -> io::Result<Tasks> {
         Ok(Tasks::at(self.handle.clone()))
     }
+
+    fn tasks_may_block(&self) -> bool {
+        let may = self.invariants.works_in_place();
+        if may {
+            // The work is no turn of a thread, so the invariants are checked before any task that it wakes.
+            let invariants = self.invariants.clone();
+            self.handle.spawn(async move { invariants.turn_ended("raft") });
+        }
+        may
+    }
 }
 
 struct Actor {

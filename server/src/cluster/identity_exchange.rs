@@ -14,7 +14,7 @@ use bramble_store::members::Members;
 use bramble_store::types::LogId;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::identity::{Own, Verdict, judge};
 use super::membership::row;
@@ -31,6 +31,8 @@ use crate::threads::away;
 
 /// Interval between two checks for silent members.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The same while there is no other member.
+const LOOK_WHEN_SINGLE: Duration = Duration::from_secs(60);
 /// Number of heartbeats that a member must be silent before it is asked.
 const SILENT: u32 = 3;
 /// Number of checks in a row that must find a member silent before it is logged as missing.
@@ -44,7 +46,7 @@ const WHEN_GREETED: Duration = Duration::from_secs(10);
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut silent = BTreeMap::new();
     while cluster.replica.alive().is_ok() {
-        sleep(LOOK_EVERY).await;
+        cluster.replica.raft.rest(LOOK_EVERY, LOOK_WHEN_SINGLE).await;
         let known = cluster.replica.raft.members();
         let asked = whom(&cluster, &known);
         if asked.is_empty() && silent.is_empty() {

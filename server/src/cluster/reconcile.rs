@@ -15,6 +15,8 @@ use bramble_store::members::{Members, Peer};
 
 /// Interval between two checks of the membership. It is in memory, so a check costs little.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The same while there is no other member.
+const LOOK_WHEN_SINGLE: Duration = Duration::from_secs(2);
 /// Number of election timeouts after which a leader whose disk does not answer hands over. Until then the other members
 /// store the writes, and clients need not notice. But the leader keeps in memory what its disk has not taken.
 const STUCK: u32 = 5;
@@ -49,7 +51,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         if leader.is_some() && members.peers.len() > 1 && !is_told {
             announce(&cluster).await;
         }
-        sleep(LOOK_EVERY).await;
+        // A single member that has had its first round only has to notice a downgrade.
+        let when_single = if led_for > 1 { LOOK_WHEN_SINGLE } else { LOOK_EVERY };
+        cluster.replica.raft.rest(LOOK_EVERY, when_single).await;
     }
 }
 

@@ -27,7 +27,10 @@ pub(super) async fn run(leases: Arc<Leases>) {
     loop {
         let (change, due) = (replica.raft.standing_change(standing), Instant::now() + SCAN_EVERY);
         let changed = timeout_at(due, change).await;
-        replica.lateness.note(due.elapsed());
+        // In a single member this thread also waits for the disk, and no heartbeat depends on it.
+        if replica.raft.sole_leader().is_none() {
+            replica.lateness.note(due.elapsed());
+        }
         match changed {
             Ok(None) => return,
             Ok(Some(now)) => {

@@ -14,6 +14,7 @@ use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
 use openraft::{Config, Instant as _, Raft, RaftMetrics, ReadPolicy, SnapshotPolicy};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::applied::AppliedState;
 use super::elections::{Election, Elections};
@@ -24,6 +25,7 @@ use super::log_thread::{self, LogCounts, Notes, SharedLog};
 use super::machine::{Inbox, Machine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
+use super::single_member::SingleMember;
 use super::standing::{Metrics, Setback, Standing};
 use super::tail::Tail;
 use super::types::{self, Opaque, Settle, Types};
@@ -110,10 +112,13 @@ pub struct Consensus {
     metrics: Metrics,
     pub(super) applied: Arc<AppliedState>,
     eligibility: Arc<Eligibility>,
+    single: Arc<SingleMember>,
     pub(super) log: Arc<SharedLog>,
     log_thread: Mutex<Option<Box<dyn Thread>>>,
     threads: Arc<dyn Threads>,
     tasks: Tasks,
+    /// Ends the task that would otherwise keep openraft alive.
+    closed: CancellationToken,
     /// Locked while the membership is changed: openraft refuses a second change.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// Sends commands to the leader.
@@ -140,8 +145,16 @@ impl Consensus {
         let config = Arc::new(settings(start.heartbeat, start.election)?);
         let (ids, net) = (start.ids, start.net);
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
-        let store = LogStore::new(shared.clone(), applied.clone(), threads.clone(), eligibility.clone());
-        let machine = Machine::new(applied.clone(), start.apply, shared.clone(), eligibility.clone());
+        let single = SingleMember::new(threads.clone());
+        let store = LogStore::new(
+            shared.clone(),
+            applied.clone(),
+            threads.clone(),
+            eligibility.clone(),
+            single.clone(),
+        );
+        let machine =
+            Machine::new(applied.clone(), start.apply, shared.clone(), eligibility.clone(), single.clone());
         let images = Arc::downgrade(&start.images);
         let known = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());
@@ -172,24 +185,40 @@ impl Consensus {
             raft,
             applied,
             eligibility,
+            single,
             log: shared,
             log_thread: Mutex::new(Some(log_thread)),
             threads,
             tasks,
+            closed: CancellationToken::new(),
             changing: tokio::sync::Mutex::default(),
             forwarder: Mutex::default(),
         };
         consensus.watch_for_death(start.failure);
-        consensus.watch_memberships(start.alone.filter(|_| start.first.is_none())).await?;
-        match start.first {
-            // All founders start with the same membership and elect one of themselves.
-            Some(first) => consensus.raft.initialize(first.peers).await.map_err(state)?,
-            None if consensus.may_vote() && consensus.sole_voter(ids.member).await? => {
-                consensus.raft.trigger().elect(false).await.map_err(state)?;
-            }
-            None => {}
-        }
+        consensus.begin(start.first, start.alone).await?;
         Ok(consensus)
+    }
+
+    /// Starts the tasks beside openraft, and founds the cluster or lets a sole voter elect itself.
+    async fn begin(&self, first: Option<Members>, alone: Option<Alone>) -> Result<(), StartError> {
+        self.watch_memberships(alone.filter(|_| first.is_none())).await?;
+        drop(self.spawn(log_thread::write_in_place(self.log.clone())));
+        let (single, raft, closed) = (self.single.clone(), self.raft.clone(), self.closed.clone());
+        drop(self.spawn(closed.run_until_cancelled_owned(single.follow(raft))));
+        match first {
+            // All founders start with the same membership and elect one of themselves.
+            Some(first) => self.raft.initialize(first.peers).await.map_err(state),
+            None if self.may_vote() && self.sole_voter(self.ids.member).await? => {
+                self.raft.trigger().elect(false).await.map_err(state)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Waits between two rounds of a task that looks after other members: for `pause`, or up to `when_single` as long
+    /// as there are none.
+    pub(crate) async fn rest(&self, pause: Duration, when_single: Duration) {
+        self.single.rest(pause, when_single).await;
     }
 
     /// Asks whether a sole voter may lead alone, and then lets `eligibility` turn elections on and off. Until then
@@ -348,8 +377,12 @@ impl Consensus {
             // server metrics, which are sent just before the full ones.
             let rests = now.leader == leader && !is_told;
             let change = async { if rests { server.changed().await } else { metrics.changed().await } };
-            // The timeout is needed because no metric changes when a leader falls silent.
-            let changed = timeout(self.election, change).await;
+            // The timeout is needed because no metric changes when a leader falls silent. A single member
+            // cannot lose its leader, so its watch streams cause no wake-ups.
+            let changed = match self.sole_leader() {
+                Some(_) if rests => Ok(change.await),
+                _ => timeout(self.election, change).await,
+            };
             is_told = rests && changed.is_ok();
             if let Ok(changed) = changed {
                 changed.ok()?;
@@ -414,6 +447,7 @@ impl Consensus {
             images.end();
         }
         self.eligibility.end();
+        self.closed.cancel();
         self.log.close();
         self.tasks.stop();
     }
@@ -442,7 +476,7 @@ fn spawn_log(
     notes: Notes,
 ) -> std::io::Result<Box<dyn Thread>> {
     let shared = shared.clone();
-    threads.spawn("log", Box::new(move || log_thread::run(log, &shared, &*clock, &notes)))
+    threads.spawn("log", Box::new(move || log_thread::run(log, &shared, clock, notes)))
 }
 
 fn settings(heartbeat: Duration, election: Duration) -> Result<Config, StartError> {

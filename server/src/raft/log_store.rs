@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::applied::AppliedState;
 use super::eligibility::Eligibility;
 use super::log_thread::{Order, SharedLog};
+use super::single_member::SingleMember;
 use super::types::{self, RaftEntry, RaftLogId, RaftVote, Types};
 use crate::threads::{Threads, away};
 
@@ -26,6 +27,7 @@ pub(super) struct LogStore {
     applied: Arc<AppliedState>,
     threads: Arc<dyn Threads>,
     eligibility: Arc<Eligibility>,
+    single: Arc<SingleMember>,
 }
 
 impl LogStore {
@@ -34,8 +36,9 @@ impl LogStore {
         applied: Arc<AppliedState>,
         threads: Arc<dyn Threads>,
         eligibility: Arc<Eligibility>,
+        single: Arc<SingleMember>,
     ) -> LogStore {
-        LogStore { log, applied, threads, eligibility }
+        LogStore { log, applied, threads, eligibility, single }
     }
 
     /// Returns the existing entries of `start..end`. The result may stop early, after about `bytes_max` bytes.
@@ -157,7 +160,7 @@ impl RaftLogStorage<Types> for LogStore {
         };
         let entries: Vec<Entry> = entries.into_iter().inspect(look).map(types::entry).collect();
         let (copy, last) = (entries.clone(), entries.last().map(|entry| entry.id));
-        self.log.give(Order::Append(entries, done), |seen| {
+        self.log.give_to(self.single.executor(), Order::Append(entries, done), |seen| {
             seen.tail.push(&copy);
             seen.last = last.or(seen.last);
         });
@@ -232,14 +235,15 @@ mod tests {
         let applied = Arc::new(AppliedState::new(None, RaftMembership::default()));
         let ids = Ids { cluster: 1, member: 7, instance: 1 };
         let eligibility = Arc::new(Eligibility::new(ids, false));
-        let mut store = LogStore::new(shared.clone(), applied, threads, eligibility);
+        let mut store =
+            LogStore::new(shared.clone(), applied, threads.clone(), eligibility, SingleMember::new(threads));
         let vote = Vote { term: 3, node: 7, committed: false };
         let asked = types::raft_vote(vote);
         let mut saved = pin!(store.save_vote(&asked));
         assert!(saved.as_mut().now_or_never().is_none(), "answered before anybody has written it");
         let thread = std::thread::spawn({
             let shared = shared.clone();
-            move || log_thread::run(log, &shared, &Still, &(Box::new(|_| None) as log_thread::Notes))
+            move || log_thread::run(log, &shared, Arc::new(Still), Box::new(|_| None))
         });
         saved.await.expect("it is saved");
         assert_eq!(open(disk.survivor()).1.vote, Some(vote), "a power cut right after the answer");

@@ -1,10 +1,13 @@
-//! The thread that alone writes and syncs the log.
+//! The thread that writes and syncs the log.
 //!
 //! Everyone else adds orders to a list. The thread takes the whole list, encodes it into one batch, writes and flushes
 //! once, and then calls everyone back. Meanwhile the next list grows. So a slow card gets larger batches by itself, and
 //! no order waits for others to join it.
 //!
+//! In the only member of a cluster, a task on Raft's thread does the same for appends: see `single_member`.
+//!
 //! Invariants:
+//! - only the holder of the [`LogWriter`] takes orders from the list;
 //! - orders are carried out in the order in which they were given (votes and entries share one log);
 //! - no order is reported as done before the flush that covers it;
 //! - after the first failure nothing is written, and no order is reported as done.
@@ -22,8 +25,9 @@ use bramble_store::seams::Clock;
 use bramble_store::types::LogId;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
+use super::single_member::Executor;
 use super::tail::Tail;
 use super::types::Types;
 use crate::failure::Failure;
@@ -34,6 +38,8 @@ use crate::threads::Bell;
 const FILL_STEP_BYTES: u64 = 256 << 10;
 /// Pause between two such steps, so that a slow card is not kept busy.
 const FILL_PAUSE: Duration = Duration::from_millis(20);
+/// Once the ring is filled, writes cause a check for free space and new segments only this often.
+const CHECK_RING_EVERY: Duration = Duration::from_secs(5);
 /// The log is sealed after this long without a write. The seal proves that its last batch was synced.
 const SEAL_AFTER: Duration = Duration::from_secs(60);
 
@@ -50,7 +56,7 @@ pub enum Occasion {
     Nothing,
 }
 
-/// Returns the note to write, if any. It is called on the log thread, so it must not wait.
+/// Returns the note to write, if any. Clients wait for the caller, so it must not wait.
 pub type Notes = Box<dyn Fn(Occasion) -> Option<Bytes> + Send>;
 
 /// A change of the log.
@@ -88,6 +94,8 @@ pub struct LogCounts {
 
 struct SharedLogState {
     orders: Vec<Order>,
+    /// Whether the log thread has to take the orders. Otherwise they wait for [`write_in_place`].
+    for_thread: bool,
     /// The newest committed id that is not in the log yet. It is written with the next batch.
     committed: Option<LogId>,
     seen: VisibleLog,
@@ -98,7 +106,11 @@ struct SharedLogState {
 /// The log as the other threads see it.
 pub(super) struct SharedLog {
     state: Mutex<SharedLogState>,
+    /// `None` before the thread runs, and after the log was closed or has failed.
+    writer: Mutex<Option<LogWriter>>,
     bell: Arc<dyn Bell>,
+    /// Wakes [`write_in_place`].
+    in_place: Notify,
     failure: Failure,
     reader: Reader,
     meter: LogMeter,
@@ -121,9 +133,17 @@ impl SharedLog {
             committed: recovered.committed,
         };
         let counts = LogCounts { usage: log.usage(), ..LogCounts::default() };
-        let state = SharedLogState { orders: Vec::new(), committed: None, seen, closing: false, counts };
+        let state = SharedLogState {
+            orders: Vec::new(),
+            for_thread: false,
+            committed: None,
+            seen,
+            closing: false,
+            counts,
+        };
         let (state, reader) = (Mutex::new(state), log.reader());
-        Arc::new(SharedLog { state, bell, failure, reader, meter })
+        let (writer, in_place) = (Mutex::new(None), Notify::new());
+        Arc::new(SharedLog { state, writer, bell, in_place, failure, reader, meter })
     }
 
     fn lock(&self) -> MutexGuard<'_, SharedLogState> {
@@ -137,6 +157,11 @@ impl SharedLog {
 
     /// Gives the thread an order, and changes what readers see under the same lock.
     pub(super) fn give(&self, order: Order, see: impl FnOnce(&mut VisibleLog)) {
+        self.give_to(Executor::Thread, order, see);
+    }
+
+    /// The same, for either executor. Each of them also carries out the orders that wait for the other.
+    pub(super) fn give_to(&self, executor: Executor, order: Order, see: impl FnOnce(&mut VisibleLog)) {
         let mut state = self.lock();
         if state.closing {
             drop(state);
@@ -144,8 +169,12 @@ impl SharedLog {
         }
         see(&mut state.seen);
         state.orders.push(order);
+        state.for_thread |= executor == Executor::Thread;
         drop(state);
-        self.bell.ring();
+        match executor {
+            Executor::Thread => self.bell.ring(),
+            Executor::InPlace => self.in_place.notify_one(),
+        }
     }
 
     /// Remembers the newest committed entry. It is written with the next batch and causes no write of its own.
@@ -174,12 +203,23 @@ impl SharedLog {
         self.bell.ring();
     }
 
-    fn wait(&self, pause: Duration) -> OrderBatch {
-        let idle = |state: &SharedLogState| state.orders.is_empty() && !state.closing;
-        // The bell may have been rung for orders that an earlier batch took.
-        while idle(&self.lock()) && self.bell.wait(pause) {}
+    /// Waits until the thread may have work. Returns whether the whole pause has passed.
+    fn wait(&self, pause: Duration) -> bool {
+        let state = self.lock();
+        let (has_work, has_orders) = (state.for_thread || state.closing, !state.orders.is_empty());
+        drop(state);
+        if has_orders && !has_work {
+            // The task may have found the writer in use.
+            self.in_place.notify_one();
+        }
+        !has_work && !self.bell.wait(pause)
+    }
+
+    /// Takes all orders, if any of them is for this executor.
+    fn take(&self, executor: Executor) -> OrderBatch {
         let mut state = self.lock();
-        let orders = std::mem::take(&mut state.orders);
+        let takes = std::mem::take(&mut state.for_thread) || state.closing || executor == Executor::InPlace;
+        let orders = if takes { std::mem::take(&mut state.orders) } else { Vec::new() };
         let committed = if orders.is_empty() { None } else { state.committed.take() };
         OrderBatch { orders, committed, closing: state.closing }
     }
@@ -225,40 +265,104 @@ impl FlushWaiters {
     }
 }
 
-/// Runs the log thread until the log is closed or fails.
-pub(super) fn run(mut log: Log, shared: &SharedLog, clock: &dyn Clock, notes: &Notes) {
-    let mut fill = true;
-    let mut sealed = false;
-    let mut last_write = clock.now();
-    shared.meter.begin();
-    loop {
-        let quiet = clock.now().saturating_sub(last_write);
-        let pause = if fill { FILL_PAUSE } else { SEAL_AFTER.saturating_sub(quiet).max(FILL_PAUSE) };
-        let batch = shared.wait(if sealed && !fill { SEAL_AFTER } else { pause });
-        let closing = batch.closing;
-        shared.note_waiting(Some(clock.now()));
+/// The log, and the work that is due when no order waits.
+struct LogWriter {
+    log: Log,
+    clock: Arc<dyn Clock>,
+    notes: Notes,
+    /// When the ring was last found to need no more zeros; `None` = it may need some.
+    filled_at: Option<Duration>,
+    sealed: bool,
+    last_write: Duration,
+    /// Whether the task has written during the thread's pause.
+    written_in_place: bool,
+}
+
+impl LogWriter {
+    fn quiet_for(&self) -> Duration {
+        self.clock.now().saturating_sub(self.last_write)
+    }
+
+    /// Returns how long the thread may sleep.
+    fn pause(&self) -> Duration {
+        match self.filled_at {
+            None => FILL_PAUSE,
+            Some(_) if self.sealed => SEAL_AFTER,
+            Some(_) => SEAL_AFTER.saturating_sub(self.quiet_for()).max(FILL_PAUSE),
+        }
+    }
+
+    /// Carries out the orders. Without any, seals the log if that is due, or else fills it if `may_fill`. Returns
+    /// whether the log stays open.
+    fn step(&mut self, shared: &SharedLog, batch: OrderBatch, may_fill: bool) -> bool {
+        let (now, closing) = (self.clock.now(), batch.closing);
+        shared.note_waiting(Some(now));
         let done = if !batch.orders.is_empty() {
-            fill = true;
-            sealed = false;
-            last_write = clock.now();
-            take_note(&mut log, notes, Occasion::Frames);
-            turn(&mut log, shared, batch)
-        } else if closing || (!sealed && clock.now().saturating_sub(last_write) >= SEAL_AFTER) {
-            sealed = true;
-            let occasion = if log.is_sealed() { Occasion::Nothing } else { Occasion::Seal };
-            take_note(&mut log, notes, occasion);
-            log.seal()
-        } else if fill {
-            log.fill_ahead(FILL_STEP_BYTES).map(|more| fill = more)
+            let is_full = shared.counts().usage.disk_full;
+            self.filled_at.take_if(|at| is_full || now.saturating_sub(*at) >= CHECK_RING_EVERY);
+            (self.sealed, self.last_write) = (false, now);
+            take_note(&mut self.log, &self.notes, Occasion::Frames);
+            turn(&mut self.log, shared, batch)
+        } else if closing || (!self.sealed && self.quiet_for() >= SEAL_AFTER) {
+            self.sealed = true;
+            let occasion = if self.log.is_sealed() { Occasion::Nothing } else { Occasion::Seal };
+            take_note(&mut self.log, &self.notes, occasion);
+            self.log.seal()
+        } else if may_fill && self.filled_at.is_none() {
+            self.log.fill_ahead(FILL_STEP_BYTES).map(|more| self.filled_at = (!more).then_some(now))
         } else {
             Ok(())
         };
         shared.note_waiting(None);
-        match done {
-            Err(fatal) => return shared.fail(&fatal),
-            Ok(()) if closing && sealed => return,
-            Ok(()) => {}
+        done.inspect_err(|fatal| shared.fail(fatal)).is_ok() && !(closing && self.sealed)
+    }
+}
+
+/// Runs the log thread until the log is closed or fails.
+pub(super) fn run(log: Log, shared: &SharedLog, clock: Arc<dyn Clock>, notes: Notes) {
+    let last_write = clock.now();
+    let writer =
+        LogWriter { log, clock, notes, filled_at: None, sealed: false, last_write, written_in_place: false };
+    let mut pause = writer.pause();
+    let slot = || shared.writer.lock().unwrap_or_else(PoisonError::into_inner);
+    shared.meter.begin();
+    *slot() = Some(writer);
+    loop {
+        let rested = shared.wait(pause);
+        let mut slot = slot();
+        // After a panic in the middle of a write, nothing more may be written.
+        let writer = slot.take().filter(|_| !shared.writer.is_poisoned());
+        let Some(mut writer) = writer else { break };
+        let may_fill = !std::mem::take(&mut writer.written_in_place) && rested;
+        if !writer.step(shared, shared.take(Executor::Thread), may_fill) {
+            break;
         }
+        pause = slot.insert(writer).pause();
+    }
+    shared.in_place.notify_one();
+}
+
+/// Carries out the orders for [`Executor::InPlace`] on the caller's thread, until the log is closed or fails.
+pub(super) async fn write_in_place(shared: Arc<SharedLog>) {
+    loop {
+        shared.in_place.notified().await;
+        if shared.lock().closing {
+            return;
+        }
+        // If the thread has the writer, it wakes this task afterwards.
+        if let Ok(mut slot) = shared.writer.try_lock()
+            && let Some(writer) = slot.as_mut()
+        {
+            let was_filled = writer.filled_at.is_some();
+            writer.written_in_place = true;
+            let stays_open = writer.step(&shared, shared.take(Executor::InPlace), false);
+            if !stays_open || (was_filled && writer.filled_at.is_none()) {
+                shared.bell.ring();
+            }
+            slot.take_if(|_| !stays_open);
+        }
+        // Raft commits and applies these entries before the next flush begins.
+        tokio::task::yield_now().await;
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::applied::AppliedState;
 use super::eligibility::Eligibility;
 use super::log_thread::{Order, SharedLog};
+use super::single_member::{Executor, SingleMember};
 use super::stored::Arrived;
 use super::tail::entry_bytes;
 use super::types::{self, RaftLogId, RaftMembership, Types};
@@ -33,6 +34,8 @@ pub struct Group {
     pub entries: Vec<Entry>,
     /// Signalled when the entries are applied and published. Dropped if applying failed.
     pub done: oneshot::Sender<()>,
+    /// The thread that should apply them.
+    pub(crate) executor: Executor,
 }
 
 /// An item for the apply thread.
@@ -44,8 +47,8 @@ pub enum Delivery {
     Image(Box<Arrived>, oneshot::Sender<LogId>),
 }
 
-/// Passes an item to the apply thread without waiting; returns false if that thread has ended. Only one item is under
-/// way at a time, so the queue to the thread never holds more than one.
+/// Passes an item to the apply thread without waiting, or applies it if its [`Executor`] says so; returns false if that
+/// thread has ended. Only one item is under way at a time, so the queue to the thread never holds more than one.
 pub type Inbox = Box<dyn Fn(Delivery) -> bool + Send + Sync>;
 
 /// The data of openraft's snapshot: present only while a snapshot is installed.
@@ -56,6 +59,7 @@ pub(super) struct Machine {
     apply: Inbox,
     log: Arc<SharedLog>,
     eligibility: Arc<Eligibility>,
+    single: Arc<SingleMember>,
 }
 
 impl Machine {
@@ -64,15 +68,20 @@ impl Machine {
         apply: Inbox,
         log: Arc<SharedLog>,
         eligibility: Arc<Eligibility>,
+        single: Arc<SingleMember>,
     ) -> Machine {
-        Machine { applied, apply, log, eligibility }
+        Machine { applied, apply, log, eligibility, single }
     }
 
     async fn hand_over(&self, group: Gathering) -> io::Result<()> {
         let Some(last) = group.entries.last().map(|entry| entry.id) else { return Ok(()) };
         let (done, applied) = oneshot::channel();
         let ended = || io::Error::other("the apply thread has ended");
-        if !(self.apply)(Delivery::Group(Group { entries: group.entries, done })) {
+        if !(self.apply)(Delivery::Group(Group {
+            entries: group.entries,
+            done,
+            executor: self.single.executor(),
+        })) {
             return Err(ended());
         }
         applied.await.map_err(|_| ended())?;

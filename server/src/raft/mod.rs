@@ -11,7 +11,8 @@
 //!               Machine ─► Group ─► apply thread
 //! ```
 //!
-//! openraft runs on its own threads and never touches a disk, so client requests cannot delay it.
+//! openraft runs on its own thread, so client requests cannot delay it. That thread waits for the disk only while there
+//! is no other member: see `single_member`.
 mod applied;
 mod change;
 mod consensus;
@@ -28,6 +29,7 @@ mod messages;
 mod network;
 mod proposal_forwarder;
 mod purge;
+mod single_member;
 mod standing;
 mod stored;
 mod tail;
@@ -39,6 +41,7 @@ pub use elections::Election;
 pub use image::{Images, Offer};
 pub use log_thread::{LogCounts, Notes, Occasion};
 pub use machine::{Delivery, Group, Inbox};
+pub use single_member::Executor;
 pub use standing::{Setback, Standing};
 pub use stored::{Arrived, Pace, Stored};
 pub use tail::entry_bytes;

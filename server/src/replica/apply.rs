@@ -1,10 +1,12 @@
-//! The apply thread: the only writer of the state.
+//! The apply thread, and the [`Applier`]: the only writer of the state.
 //!
 //! It takes groups of committed entries and writes one engine batch for each group. Then it informs, in this order, the
 //! observers, those who wait for a position in the log, and the callers that wait for answers. So when a client has its
 //! answer, the whole member knows of the change. Between groups, the thread does physical compaction in bounded steps.
-use std::sync::Arc;
+//!
+//! In the only member of a cluster, Raft's thread borrows the applier for each group, unless the thread is using it.
 use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bramble_store::command::Entry;
@@ -22,7 +24,7 @@ use super::observers::Observer;
 use super::pending::PendingProposals;
 use crate::failure::Failure;
 use crate::metrics::ApplyMeter;
-use crate::raft::{Arrived, Delivery, Group};
+use crate::raft::{Arrived, Delivery, Executor, Group};
 use crate::threads::{Receiver, Sender};
 
 /// Work for the apply thread. Its queue holds at most one delivery and one item of each other kind.
@@ -31,6 +33,8 @@ pub(super) enum Work {
     Delivery(Delivery),
     /// Write the rows that the next flush has to include. The sender is dropped if that fails.
     PrepareFlush(Sender<()>),
+    /// Check when the next step of physical compaction is due.
+    Reschedule,
     /// End the thread.
     Stop,
 }
@@ -67,6 +71,46 @@ const NUDGE_BYTES: usize = 1 << 20;
 /// The longest sleep without work.
 const IDLE: Duration = Duration::from_secs(3600);
 
+/// The applier, which one thread uses at a time; `None` after it has stopped or failed.
+pub(super) struct SharedApplier(Mutex<Option<Applier>>);
+
+impl SharedApplier {
+    pub(super) fn new(applier: Applier) -> Arc<SharedApplier> {
+        Arc::new(SharedApplier(Mutex::new(Some(applier))))
+    }
+
+    /// Runs the apply thread until it is told to stop or fails.
+    pub(super) fn run(&self, queue: &Receiver<Work>) {
+        let mut work = Ok(Work::Reschedule);
+        loop {
+            let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            // After a panic in the middle of a group, nothing more may be applied.
+            let Some(mut applier) = slot.take().filter(|_| !self.0.is_poisoned()) else { return };
+            if !applier.step(work) {
+                return;
+            }
+            let pause = slot.insert(applier).pause();
+            drop(slot);
+            work = queue.recv_timeout(pause);
+        }
+    }
+
+    /// Applies a group on the caller's thread if it may and the applier is free. Returns what is left for the apply
+    /// thread to do.
+    pub(super) fn try_in_place(&self, delivery: Delivery) -> Option<Work> {
+        let may = matches!(&delivery, Delivery::Group(group) if group.executor == Executor::InPlace);
+        let work = Work::Delivery(delivery);
+        let Some(mut slot) = may.then(|| self.0.try_lock().ok()).flatten() else { return Some(work) };
+        let Some(applier) = slot.as_mut() else { return Some(work) };
+        let was_idle = applier.next_scrub.is_none();
+        if !applier.step(Ok(work)) {
+            *slot = None;
+            return Some(Work::Stop);
+        }
+        (was_idle && applier.next_scrub.is_some()).then_some(Work::Reschedule)
+    }
+}
+
 pub(super) struct Applier {
     writer: Writer<AnyEngine>,
     home: EngineHome,
@@ -91,21 +135,22 @@ impl Applier {
         Applier { writer, home, out, pace, clock, next_scrub, unnudged_bytes: 0 }
     }
 
-    /// Runs the thread until it is told to stop or fails.
-    pub(super) fn run(mut self, work: &Receiver<Work>) {
-        loop {
-            let pause = self.next_scrub.map_or(IDLE, |due| due.saturating_sub(self.clock.now()));
-            let done = match work.recv_timeout(pause) {
-                Ok(Work::Delivery(Delivery::Group(group))) => self.apply_group(group),
-                Ok(Work::Delivery(Delivery::Image(image, done))) => self.install(&image, done),
-                Ok(Work::PrepareFlush(done)) => self.prepare_flush(&done),
-                Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return,
-                Err(RecvTimeoutError::Timeout) => self.scrub(),
-            };
-            if let Err(fatal) = done {
-                return self.out.failure.end(&fatal);
-            }
-        }
+    /// Returns how long the thread may sleep.
+    fn pause(&self) -> Duration {
+        self.next_scrub.map_or(IDLE, |due| due.saturating_sub(self.clock.now()))
+    }
+
+    /// Does the work, or a step of physical compaction if there was none. Returns whether it may do more.
+    fn step(&mut self, work: Result<Work, RecvTimeoutError>) -> bool {
+        let done = match work {
+            Ok(Work::Delivery(Delivery::Group(group))) => self.apply_group(group),
+            Ok(Work::Delivery(Delivery::Image(image, done))) => self.install(&image, done),
+            Ok(Work::PrepareFlush(done)) => self.prepare_flush(&done),
+            Ok(Work::Reschedule) => Ok(()),
+            Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return false,
+            Err(RecvTimeoutError::Timeout) => self.scrub(),
+        };
+        done.inspect_err(|fatal| self.out.failure.end(fatal)).is_ok()
     }
 
     fn prepare_flush(&mut self, done: &Sender<()>) -> Result<(), Fatal> {

@@ -3,7 +3,7 @@
 //! Recovery is ordinary applying: the engine has what it had flushed, and Raft passes the rest of the committed log to
 //! the apply thread, as it does with new entries.
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bramble_store::data_dir::Ids;
 use bramble_store::engine::any::AnyEngine;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::access::{AccessControl, TokenObserver};
-use super::apply::{Applier, Listeners, Pace, Work};
+use super::apply::{Applier, Listeners, Pace, SharedApplier, Work};
 use super::barrier::ReadBarrier;
 use super::engine_tasks::scrub::Scrubber;
 use super::engine_tasks::{EngineTasks, EngineThread};
@@ -125,8 +125,8 @@ pub(crate) async fn start(
     let flusher = writer.flusher();
     let mut threads = ReplicaThreads::new(engine.clone(), pending.clone(), flusher.clone());
     let applier = Applier::new((writer, home), listeners, pace(config), environment.clock.clone());
-    let work = threads.run_applier(applier, environment)?;
-    let raft = start_raft(&setup, beginning, log, (applied, membership), work.clone()).await?;
+    let (work, apply) = threads.run_applier(applier, environment)?;
+    let raft = start_raft(&setup, beginning, log, (applied, membership), apply).await?;
     threads.raft = Some(raft.clone());
     let engine_thread =
         engine_thread(&setup, (engine.clone(), flusher.clone()), raft.clone(), &position, work);
@@ -172,7 +172,7 @@ async fn start_raft(
     Beginning { first, joined, alone, images, net, tasks }: Beginning,
     log: (Log, Recovered),
     (applied, membership): (Option<LogId>, Option<(LogId, Bytes)>),
-    work: Sender<Work>,
+    apply: raft::Inbox,
 ) -> Result<Arc<Consensus>, StartError> {
     let timing = setup.config.timing(setup.media);
     let raft = Consensus::start(raft::Start {
@@ -186,7 +186,7 @@ async fn start_raft(
         log,
         applied,
         membership,
-        apply: inbox(work),
+        apply,
         images: Arc::new(images),
         threads: setup.environment.threads.clone(),
         tasks,
@@ -234,13 +234,8 @@ fn notes(wear: Arc<Wear>) -> raft::Notes {
     })
 }
 
-fn inbox(work: Sender<Work>) -> raft::Inbox {
-    // Raft's tasks share one thread, but the inbox must be usable from any thread.
-    let work = Mutex::new(work);
-    Box::new(move |delivery| {
-        let work = work.lock().unwrap_or_else(PoisonError::into_inner);
-        work.send(Work::Delivery(delivery)).is_ok()
-    })
+fn inbox(applier: Arc<SharedApplier>, thread: Sender<Work>) -> raft::Inbox {
+    Box::new(move |delivery| applier.try_in_place(delivery).is_none_or(|work| thread.send(work).is_ok()))
 }
 
 /// The threads of a replica. Dropping this stops them and waits until they have ended.
@@ -265,11 +260,17 @@ impl ReplicaThreads {
         ReplicaThreads { tasks, pending, applier: None, raft: None, engine: None, flusher, barrier: None }
     }
 
-    fn run_applier(&mut self, applier: Applier, environment: &Environment) -> io::Result<Sender<Work>> {
+    fn run_applier(
+        &mut self,
+        applier: Applier,
+        environment: &Environment,
+    ) -> io::Result<(Sender<Work>, raft::Inbox)> {
         let (work, queue) = queue(environment.threads.bell());
+        let applier = SharedApplier::new(applier);
+        let inbox = inbox(applier.clone(), work.clone());
         let thread = environment.threads.spawn("apply", Box::new(move || applier.run(&queue)))?;
         self.applier = Some((work.clone(), thread));
-        Ok(work)
+        Ok((work, inbox))
     }
 
     /// Stops the read barrier and Raft, which drops the proposals in progress.

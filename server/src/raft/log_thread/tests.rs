@@ -62,7 +62,7 @@ fn day(disk: &SimDisk, note_of: fn(Occasion) -> Option<Bytes>) -> (Vec<Occasion>
         asked.lock().expect("no panic").push(occasion);
         note_of(occasion)
     });
-    run(log, &shared, &*pauses, &notes);
+    run(log, &shared, pauses.clone(), notes);
     let quiet = pauses.quiet.lock().expect("no panic").take().expect("the day was long enough");
     let occasions = occasions.lock().expect("no panic").clone();
     (occasions, disk.counts().writes - quiet.writes)

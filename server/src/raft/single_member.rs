@@ -1,0 +1,80 @@
+//! Saves work while this member is the only one of its cluster, and leads.
+//!
+//! Then no heartbeat and no election is ever due. So openraft's timer stops, and Raft's thread may wait for the disk: it
+//! writes the log and applies the entries itself. The steps of a write and their order stay the same, but a put wakes
+//! two threads instead of six:
+//!
+//! ```text
+//!   several members   net ─► raft ─► log ─► raft ─► apply ─► net, raft
+//!   a single member   net ─► raft (append, flush, commit, apply) ─► net
+//! ```
+//! Proposals that arrive during a flush wait in openraft's queue, which hands them over as one batch.
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Raft, ServerState};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::types::Types;
+use crate::threads::Threads;
+
+/// The thread that writes entries to the log, or applies them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Executor {
+    /// The log thread, or the apply thread.
+    Thread,
+    /// Raft's own thread.
+    InPlace,
+}
+
+/// Knows whether this member is the only one, and leads. It learns of a change a moment after openraft, so it must
+/// only decide where and when work is done.
+pub(super) struct SingleMember {
+    is_single: watch::Sender<bool>,
+    threads: Arc<dyn Threads>,
+}
+
+impl SingleMember {
+    pub(super) fn new(threads: Arc<dyn Threads>) -> Arc<SingleMember> {
+        Arc::new(SingleMember { is_single: watch::Sender::new(false), threads })
+    }
+
+    /// Returns the thread for the next entries.
+    pub(super) fn executor(&self) -> Executor {
+        match *self.is_single.borrow() && self.threads.tasks_may_block() {
+            true => Executor::InPlace,
+            false => Executor::Thread,
+        }
+    }
+
+    /// Follows the membership and the leader until openraft ends.
+    pub(super) async fn follow<M>(self: Arc<Self>, raft: Raft<Types, M>)
+    where
+        M: openraft::storage::RaftStateMachine<Types>,
+    {
+        let mut server = raft.server_metrics();
+        loop {
+            let is_single = {
+                let now = server.borrow_and_update();
+                now.state == ServerState::Leader
+                    && now.membership_config.nodes().map(|(id, _)| *id).eq([now.id])
+            };
+            raft.runtime_config().tick(!is_single);
+            self.is_single.send_replace(is_single);
+            if server.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// See `Consensus::rest`.
+    pub(super) async fn rest(&self, pause: Duration, when_single: Duration) {
+        let mut is_single = self.is_single.subscribe();
+        let joined = async { drop(is_single.wait_for(|is_single| !is_single).await) };
+        if timeout(when_single, joined).await.is_ok() {
+            sleep(pause).await;
+        }
+    }
+}
