@@ -5,7 +5,9 @@ use std::pin::Pin;
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_proto::etcdserverpb::watch_server::Watch;
-use futures_util::{Stream, stream};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{convert, leaderless, next_of, open, status};
@@ -34,13 +36,9 @@ impl Watch for Service {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (caller, asked) = open(request)?;
         let (requests, responses) = self.client.watch(&caller).await.map_err(status::of)?.split();
-        let session = Session {
-            requests: Box::pin(pass_on(asked, requests, self.client.clone())),
-            has_requests: true,
-            responses,
-            burst: 0,
-            leaderless: leaderless(&self.client, &caller),
-        };
+        let reading = pass_on(asked, requests, self.client.clone()).boxed();
+        let leaderless = leaderless(&self.client, &caller).map(|()| Err(status::no_leader())).boxed();
+        let session = Session { beside: [reading, leaderless].into_iter().collect(), responses, burst: 0 };
         let answers = stream::unfold(Some(session), |session| async {
             let mut session = session?;
             match session.next().await {
@@ -57,14 +55,12 @@ const BURST: u32 = 64;
 
 /// One watch stream. Dropping it (the client went away) ends its watchers.
 struct Session {
-    /// Reads the requests. It may have to wait until responses are sent.
-    requests: Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>,
-    /// Whether the client may send more requests. When it has closed that direction its watchers go on, as in etcd.
-    has_requests: bool,
+    /// Reads the requests, and waits for the loss of the leader. An error ends the stream; when the client only closes
+    /// its direction, its watchers go on, as in etcd. The set polls each only when it is woken, not for every event.
+    beside: FuturesUnordered<BoxFuture<'static, Result<(), Status>>>,
     responses: WatchResponses,
     /// Responses since the last look at the requests.
     burst: u32,
-    leaderless: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl Session {
@@ -85,11 +81,7 @@ impl Session {
                     let response = response.ok_or_else(status::stopped)?.map_err(status::of)?;
                     return Ok(convert::watch_response(response));
                 }
-                end = &mut self.requests, if self.has_requests => {
-                    end?;
-                    self.has_requests = false;
-                }
-                () = &mut self.leaderless => return Err(status::no_leader()),
+                Some(end) = self.beside.next() => end?,
             }
         }
     }

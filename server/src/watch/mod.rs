@@ -74,7 +74,6 @@ impl Watches {
             shared: self.pump.clone(),
             reader,
             clock: environment.clock.clone(),
-            entropy: environment.entropy.clone(),
             progress_every: config.watch_progress,
             fragment_bytes: config.request_bytes_max + FRAGMENT_SLACK_BYTES,
             hub_options,

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
-use bramble_store::seams::{Clock, Entropy};
+use bramble_store::seams::Clock;
 use bramble_store::store::{Applied, Reader};
 use bramble_store::types::Changes;
 use bramble_store::watch::{Counts, Hub, HubOptions, StreamId};
@@ -187,7 +187,6 @@ pub(super) struct Pump {
     pub(super) shared: Arc<PumpHandle>,
     pub(super) reader: Reader<AnyEngine>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) entropy: Arc<dyn Entropy>,
     /// Time between two periodic progress responses.
     pub(super) progress_every: Duration,
     /// The size in bytes at which a response is split, for watchers that allow it.
@@ -204,8 +203,7 @@ impl Pump {
 
     fn run(self) {
         let hub = Hub::at(self.reader.view().revision(), self.hub_options);
-        let mut sessions =
-            WatchSessions::new(hub, self.progress_every, self.fragment_bytes, self.entropy.clone());
+        let mut sessions = WatchSessions::new(hub, self.progress_every, self.fragment_bytes);
         let mut pause = IDLE;
         let untaken = loop {
             let inbox = self.shared.wait(pause);

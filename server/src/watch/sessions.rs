@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_store::error::Fatal;
-use bramble_store::seams::Entropy;
 use bramble_store::types::{Changes, RangeEnd};
 use bramble_store::watch::{Delivery, History, Hub, StreamId, WatchSpec, WatcherId, What, fragments};
 use bytes::Bytes;
@@ -51,16 +50,10 @@ pub(super) struct WatchSessions {
     ticks: BTreeSet<(Duration, StreamId)>,
     progress_every: Duration,
     fragment_bytes: usize,
-    entropy: Arc<dyn Entropy>,
 }
 
 impl WatchSessions {
-    pub(super) fn new(
-        hub: Hub,
-        every: Duration,
-        fragment_bytes: usize,
-        entropy: Arc<dyn Entropy>,
-    ) -> WatchSessions {
+    pub(super) fn new(hub: Hub, every: Duration, fragment_bytes: usize) -> WatchSessions {
         let progress_every = every.max(Duration::from_millis(100));
         WatchSessions {
             shown: hub.revision(),
@@ -70,7 +63,6 @@ impl WatchSessions {
             ticks: BTreeSet::new(),
             progress_every,
             fragment_bytes,
-            entropy,
         }
     }
 
@@ -165,7 +157,7 @@ impl WatchSessions {
         let (notify, fragment) = (create.progress_notify, create.fragment);
         session.watchers.insert(watcher, ClientWatcher { id, notify, fragment, cost });
         if notify && session.tick.is_none() {
-            let due = now + jittered(self.progress_every, self.entropy.as_ref());
+            let due = next_progress(now, self.progress_every);
             session.tick = Some(due);
             self.ticks.insert((due, stream));
         }
@@ -212,7 +204,7 @@ impl WatchSessions {
                     self.hub.tick_progress(*watcher);
                 }
             }
-            let next = now + jittered(self.progress_every, self.entropy.as_ref());
+            let next = next_progress(now, self.progress_every);
             session.tick = Some(next);
             self.ticks.insert((next, stream));
             self.due.insert(stream);
@@ -314,10 +306,11 @@ fn header(revision: i64) -> Header {
     Header { revision, ..Header::default() }
 }
 
-/// Extends `every` at random by up to a tenth, so that streams that were opened together do not stay in step.
-fn jittered(every: Duration, entropy: &dyn Entropy) -> Duration {
-    let tenth_ms = (every.as_millis() as u64 / 10).max(1);
-    every + Duration::from_millis(entropy.next_u64() % tenth_ms)
+/// Returns when the next periodic progress is due: after `every` and up to a tenth more, as in etcd. All streams use the
+/// same ten moments of a period, so that the hundred streams of an API server do not each wake the threads.
+fn next_progress(now: Duration, every: Duration) -> Duration {
+    let (due, tenth_ns) = (now + every, (every.as_nanos() / 10).max(1));
+    due + Duration::from_nanos((due.as_nanos().next_multiple_of(tenth_ns) - due.as_nanos()) as u64)
 }
 
 #[cfg(test)]
@@ -352,12 +345,10 @@ mod tests {
         }
     }
 
-    struct NoChance;
-
-    impl Entropy for NoChance {
-        fn next_u64(&self) -> u64 {
-            0
-        }
+    #[test]
+    fn streams_share_the_moments_of_their_progress() {
+        let next = |now_ms| next_progress(Duration::from_millis(now_ms), Duration::from_secs(5)).as_millis();
+        assert_eq!([0, 1, 499, 500, 501].map(next), [5000, 5500, 5500, 5500, 6000]);
     }
 
     fn put_at(main: i64) -> Changes {
@@ -369,7 +360,7 @@ mod tests {
     #[tokio::test]
     async fn from_now_on_is_after_what_the_state_shows() {
         let hub = Hub::at(1, HubOptions::default());
-        let mut sessions = WatchSessions::new(hub, Duration::from_secs(600), 1 << 20, Arc::new(NoChance));
+        let mut sessions = WatchSessions::new(hub, Duration::from_secs(600), 1 << 20);
         let outbox = Arc::new(Outbox::new(Backlog::new(1 << 20)));
         let share = Budget::new(Memory::of(Profile::Default).clients).in_process();
         let permit = share.permit(Kind::WatchStreams).expect("the first one");
