@@ -5,6 +5,7 @@
 //! request's buffer instead of copying. The messages also implement serde for protobuf's JSON mapping with etcd's
 //! choices, which [`json`] describes.
 
+mod codec;
 pub mod json;
 
 /// Includes the generated files of a package. Each package is a module here, because generated code refers to others by

@@ -29,6 +29,7 @@ fn generate_into(dir: &Path) {
         protox::compile(PROTOS, [package_dir().join("proto")]).expect("the .proto files compile");
     tonic_prost_build::configure()
         .bytes(".")
+        .codec_path("crate::codec::SizedCodec")
         // Callers pass their own channel, so the crate does not need tonic's transport.
         .build_transport(false)
         .out_dir(dir)

@@ -112,7 +112,7 @@ pub mod backup_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::codec::SizedCodec::default();
             let path = http::uri::PathAndQuery::from_static("/bramblepb.Backup/Image");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("bramblepb.Backup", "Image"));
@@ -253,7 +253,7 @@ pub mod backup_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -419,7 +419,7 @@ pub mod invitations_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::codec::SizedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/bramblepb.Invitations/Invite",
             );
@@ -556,7 +556,7 @@ pub mod invitations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InviteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

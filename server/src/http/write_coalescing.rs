@@ -16,8 +16,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that are gathered at most; a longer write goes by itself.
-const GATHERED_MAX: usize = 16 << 10;
+/// Bytes that are gathered at most: one full frame of HTTP/2, and a few small ones. A write that does not fit leaves at
+/// once, together with them.
+const GATHERED_MAX: usize = 17 << 10;
 
 /// A stream whose writes are gathered.
 pub(super) struct CoalescingStream<S>(Arc<Mutex<Inner<S>>>);
@@ -91,10 +92,21 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         let fits = self.gathered.len() + bytes <= GATHERED_MAX;
         if self.is_gathering && fits {
+            // This much is a sign of more to come, and each growth of the buffer copies it.
+            if self.gathered.len() + bytes > GATHERED_MAX / 8 {
+                self.gathered.reserve_exact(GATHERED_MAX - self.gathered.len());
+            }
             slices.iter().for_each(|slice| self.gathered.extend_from_slice(slice));
             return Poll::Ready(Ok(bytes));
         }
-        ready!(self.poll_gathered(context))?;
+        while !self.gathered.is_empty() {
+            let together = [&[IoSlice::new(&self.gathered)], slices].concat();
+            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, &together))?;
+            let of_gathered = self.gathered.drain(..written.min(self.gathered.len())).len();
+            if written > of_gathered || written == 0 {
+                return Poll::Ready(Ok(written - of_gathered));
+            }
+        }
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 }

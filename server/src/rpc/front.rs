@@ -36,8 +36,11 @@ use crate::client::Client;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{BudgetPermit, Kind};
 
-/// Responses larger than this are encoded away from the async threads, bytes.
+/// From this many bytes in the budget on, a response gives back what it was made of as soon as it is encoded.
 const HEAVY_BYTES: usize = 512 << 10;
+/// From this many on, it is encoded away from the async threads. For a page of an API server, the change of threads
+/// would cost more than the encoding.
+const ASIDE_BYTES: usize = 2 << 20;
 
 /// All services of the client port.
 #[derive(Clone)]
@@ -253,8 +256,8 @@ fn in_known_words(status: &Status) -> Option<Status> {
     (status.code() == Code::Internal).then(|| Status::internal(text))
 }
 
-/// tonic encodes the message of a unary response when the body is first polled. A large one is polled here, away from
-/// the async threads. After that the budget need no longer count what it was made of.
+/// tonic encodes the message of a unary response when the body is first polled. A large one is polled here, the largest
+/// away from the async threads. After that the budget need no longer count what it was made of.
 async fn encoded_aside(
     response: Response<Body>,
     permit: &Arc<BudgetPermit>,
@@ -265,9 +268,10 @@ async fn encoded_aside(
         return response;
     }
     let (parts, mut body) = response.into_parts();
-    let encoded = match pool.one().await {
-        Ok(thread) => thread.work(move || (body.frame().now_or_never().flatten(), body)).await,
-        Err(stopped) => Err(stopped),
+    let encode = move || (body.frame().now_or_never().flatten(), body);
+    let encoded = match permit.taken(Kind::AnswerBytes) < ASIDE_BYTES {
+        true => Ok(encode()),
+        false => async { pool.one().await?.work(encode).await }.await,
     };
     let (first, rest) = match encoded {
         Ok(encoded) => encoded,
