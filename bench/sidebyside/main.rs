@@ -31,6 +31,10 @@ const IDLE: Duration = Duration::from_secs(3);
 /// about 40 s later.
 const QUIET_AFTER: Duration = Duration::from_secs(120);
 
+/// The processors of `--pinned`.
+const LOAD_PROCESSOR: usize = 0;
+const SERVER_PROCESSOR: usize = 1;
+
 /// Runs the same workloads on Bramble and other servers, in turn, each on a new ext4 file system; needs root
 #[derive(Parser)]
 #[command(name = "sidebyside", version, args_conflicts_with_subcommands = true)]
@@ -49,9 +53,12 @@ struct CommandLine {
     /// Servers to compare
     #[arg(long, value_enum, value_delimiter = ',', default_value = "bramble,etcd,sqlite,echo")]
     rivals: Vec<Rival>,
-    /// Runs only scenes whose name contains this
+    /// Runs each server on one processor and the load on another one, so that they do not share any
+    #[arg(long, conflicts_with_all = ["idle_kubernetes", "many_keys"])]
+    pinned: bool,
+    /// Runs only scenes whose name contains this; may be repeated
     #[arg(long, default_value = "")]
-    only: String,
+    only: Vec<String>,
     /// Directory for the disk images, on the disk to measure
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     within: PathBuf,
@@ -119,8 +126,19 @@ impl CommandLine {
         Lengths { paced, closed }
     }
 
+    /// With `--pinned`, moves this thread to one processor. The threads and servers that it starts inherit that.
+    fn pin(&self, processor: usize) -> Result<(), String> {
+        if !self.pinned {
+            return Ok(());
+        }
+        let mut only = rustix::thread::CpuSet::new();
+        only.set(processor);
+        let moved = rustix::thread::sched_setaffinity(None, &only);
+        moved.map_err(|why| format!("--pinned needs processor {processor}: {why}"))
+    }
+
     fn scenes(&self) -> impl Iterator<Item = &'static Scene> {
-        SCENES.iter().filter(|scene| scene.name.contains(&self.only))
+        SCENES.iter().filter(|scene| self.only.iter().any(|part| scene.name.contains(part)))
     }
 
     fn programs(&self) -> Result<Programs, String> {
@@ -186,7 +204,9 @@ impl CommandLine {
         let storage = self.storage()?;
         let data = storage.files().join("data");
         std::fs::create_dir(&data).map_err(|why| why.to_string())?;
+        self.pin(SERVER_PROCESSOR)?;
         let server = Running::start(rival, programs, &data).await.map_err(|why| why.to_string())?;
+        self.pin(LOAD_PROCESSOR)?;
         quiet(&storage).await?;
         report.add("idle", rival, standing(&server)?);
         for scene in self.scenes().filter(|scene| scene.is_for(rival)) {
@@ -275,9 +295,14 @@ async fn run(line: &CommandLine) -> Result<(), String> {
     }
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    match run(&CommandLine::parse()).await {
+/// Pins this process before it has threads, so that the runtime makes only one.
+fn pin_and_run(line: &CommandLine) -> Result<(), String> {
+    line.pin(LOAD_PROCESSOR)?;
+    tokio::runtime::Runtime::new().map_err(|why| why.to_string())?.block_on(run(line))
+}
+
+fn main() -> ExitCode {
+    match pin_and_run(&CommandLine::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("sidebyside: {why}");
