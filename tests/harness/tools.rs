@@ -181,6 +181,11 @@ pub fn debian() -> Option<PathBuf> {
     }
 }
 
+/// Returns Valgrind, which counts instructions.
+pub fn valgrind() -> Option<PathBuf> {
+    installed("valgrind", "valgrind")
+}
+
 /// Returns git, which applies the planted bugs.
 pub fn git() -> Option<PathBuf> {
     installed("git", "git")

@@ -184,7 +184,8 @@ pub(crate) fn give_back() {
             static etext: u8;
         }
         let (begin, end) = (&raw const __executable_start, &raw const etext);
-        let page = rustix::param::page_size();
+        // SAFETY: it takes no pointer. rustix asks the kernel in a way that crashes under Valgrind.
+        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
         let bytes = (end as usize / page * page).saturating_sub(begin as usize);
         // SAFETY: `malloc_trim` takes no pointer. `madvise` gets pages that nobody can have written to: they are read
         // again from the program's file, which cannot be written to while it runs, either.
