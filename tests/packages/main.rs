@@ -98,10 +98,13 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     machine.sh("bramblectl snapshot restore /tmp/lamp.image --data-dir /var/lib/bramble");
     machine.sh("systemctl start bramble && dpkg --remove bramble");
     machine.sh("! pidof bramble");
-    machine.sh("dpkg --purge bramble && test ! -e /etc/default/bramble");
+    machine.sh("DEBIAN_FRONTEND=noninteractive dpkg --purge bramble && test ! -e /etc/default/bramble");
     machine.sh(&install);
     machine.sh("systemctl start bramble");
-    assert_eq!(machine.sh("bramblectl get lamp"), "lamp\non", "not even a purge removes the data");
+    assert_eq!(machine.sh("bramblectl get lamp"), "lamp\non", "without an answer, a purge keeps the data");
+    machine.sh("echo yes | DEBIAN_FRONTEND=teletype dpkg --purge bramble");
+    assert_eq!(machine.sh("ls -A /var/lib/bramble"), "");
+    machine.sh("ls /var/backups/bramble/*.image");
 }
 
 #[test]
