@@ -77,10 +77,12 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     assert_eq!(machine.sh(owners), "bramble:bramble 700\nbramble:bramble 700");
     assert!(machine.sh("gunzip -c /usr/share/man/man1/bramble.1.gz").contains(r"\fB\-\-data\-dir\fR"));
 
-    machine.sh("sed -i 's/^#ETCD_BACKUP/ETCD_BACKUP/' /etc/default/bramble");
+    machine.sh("sed -i 's/^#ETCD_BACKUP/ETCD_BACKUP/; s|s3://.*|file:///var/backups/bramble/sent|' /etc/default/bramble");
     machine.sh("systemctl enable --now bramble");
     machine.sh("bramblectl put lamp on");
     machine.until("ls /var/backups/bramble/*.image");
+    // The unit's restrictions also hold for the programs that the member starts.
+    machine.until("bramblectl status | grep 'check of the backup at the URL .* ago: restored'");
     let process = || machine.sh("systemctl show --property=MainPID bramble");
     let first = process();
 
