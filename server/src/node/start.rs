@@ -358,11 +358,8 @@ async fn assemble(
     let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
     let (lease_clock, piggyback) = lease::new_clock(environment, config, metrics);
     let quota = Arc::new(Quota::new(config.quota_bytes, environment.disk.clone(), &config.data_dir));
-    let hooks = Hooks {
-        observers: vec![lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()],
-        piggyback: piggyback.clone(),
-        gate: quota.clone(),
-    };
+    let observers = vec![lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()];
+    let hooks = Hooks { observers, piggyback: piggyback.clone(), gate: quota.clone() };
     // Before the parts own the directory: its lock must outlive the engine if one of these fails.
     let tokens = Arc::new(Tokens::open(&config.auth.tokens, environment.clock.clone())?);
     let pools = pools(&*environment.threads).map_err(StartError::Thread)?;
@@ -385,8 +382,7 @@ async fn assemble(
     };
     let (replica, began_restored) =
         start_replica(setup, (&starts, since), data, hooks, contact, &mut parts).await?;
-    let clock = (lease_clock, piggyback);
-    let leases = Arc::new(Leases::new(clock, replica.clone(), environment.clone()));
+    let leases = Arc::new(Leases::new((lease_clock, piggyback), replica.clone(), environment.clone()));
     let known = (starts, client_urls, began_restored);
     let cluster = Cluster::new((replica.clone(), leases.clone()), (config, environment), choice.kind, known);
     let services = Arc::new(Services {
