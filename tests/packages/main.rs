@@ -77,6 +77,14 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     assert_eq!(machine.sh(owners), "bramble:bramble 700\nbramble:bramble 700");
     assert!(machine.sh("gunzip -c /usr/share/man/man1/bramble.1.gz").contains(r"\fB\-\-data\-dir\fR"));
 
+    // This Debian is too small to have certificates.
+    machine.sh("bramblectl snapshot list file:///tmp 2>&1 | grep 'apt install ca-certificates'");
+    let scratch = tempfile::tempdir().expect("a folder");
+    let authority =
+        std::fs::read_to_string(bramble_tests::certs::Certs::make(scratch.path()).authority).expect("made");
+    machine.sh(&format!(
+        "umask 022; mkdir -p /etc/ssl/certs; echo '{authority}' >/etc/ssl/certs/ca-certificates.crt"
+    ));
     machine.sh("sed -i 's/^#ETCD_BACKUP/ETCD_BACKUP/; s|s3://.*|file:///var/backups/bramble/sent|' /etc/default/bramble");
     machine.sh("systemctl enable --now bramble");
     machine.sh("bramblectl put lamp on");
@@ -104,7 +112,8 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     machine.sh(&install);
     machine.sh("systemctl start bramble");
     assert_eq!(machine.sh("bramblectl get lamp"), "lamp\non", "without an answer, a purge keeps the data");
-    machine.sh("echo yes | DEBIAN_FRONTEND=teletype dpkg --purge bramble");
+    machine
+        .sh("echo bramble bramble/purge-data boolean true | debconf-set-selections && dpkg --purge bramble");
     assert_eq!(machine.sh("ls -A /var/lib/bramble"), "");
     machine.sh("ls /var/backups/bramble/*.image");
 }

@@ -75,6 +75,13 @@ impl Storage {
         if let Some(unknown) = options.keys().find(|key| !["endpoint", "region"].contains(&key.as_str())) {
             return Err(wrong(format!("the option {unknown} is unknown; there are endpoint and region")));
         }
+        // opendal makes its HTTP client for every kind of URL, and cannot do that without any authority.
+        if rustls_native_certs::load_native_certs().certs.is_empty() {
+            return Err(wrong(
+                "backups at a URL need the system's certificates: run `sudo apt install ca-certificates`"
+                    .into(),
+            ));
+        }
         // The HTTP client uses the process-wide provider. If there is one already, this fails and changes nothing.
         let _ = bramble_tls::provider().install_default();
         let (operator, credentials) =
