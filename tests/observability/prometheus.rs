@@ -80,14 +80,19 @@ const MUST_FIND: &[(&str, &str)] = &[
     ("BrambleLogRingFull", r#"bramble_log_used_bytes{job=~".*(bramble|etcd).*"} / bramble_log_ring_bytes"#),
 ];
 
-/// The number of alerts in `alerts.yml`: etcd's fifteen, the wear of the device, the log's ring, and two for
+/// The number of alerts in `alerts.yml`: etcd's fifteen, the wear of the device, the log's ring, and three for
 /// backups.
-const ALERTS: usize = 19;
+const ALERTS: usize = 20;
 
 /// Alerts whose expression finds nothing on a single member, without a visible block device, or without
 /// scheduled backups. `alerts.test.yml` tests them.
-const MAY_FIND_NOTHING: &[&str] =
-    &["BrambleSlowPeers", "BrambleCardWear", "BrambleBackupFails", "BrambleBackupOld"];
+const MAY_FIND_NOTHING: &[&str] = &[
+    "BrambleSlowPeers",
+    "BrambleCardWear",
+    "BrambleBackupFails",
+    "BrambleBackupCheckFails",
+    "BrambleBackupOld",
+];
 
 fn observability() -> PathBuf {
     tools::workspace().join("server").join("observability")
