@@ -94,6 +94,17 @@ impl Members {
         }
     }
 
+    /// Returns the incarnation with which one of these members goes on alone. If it is alone since an earlier recovery,
+    /// the new one replaces the same incarnation again, so that the members that were left behind still give way.
+    pub fn recovered(&self, random: u64) -> Incarnation {
+        let earlier = self.incarnation();
+        let new = Incarnation::new(random, Some(earlier));
+        match self.peers.len() == 1 && ![0, Incarnation::UNKNOWN].contains(&earlier.replaces) {
+            true => Incarnation { replaces: earlier.replaces, ..new },
+            false => new,
+        }
+    }
+
     /// Returns whether the member has a vote or will get one.
     pub fn votes(&self, id: u64) -> bool {
         self.is_voter(id) || self.peers.get(&id).is_some_and(|peer| peer.joining)

@@ -12,7 +12,7 @@ use bramble_store::store::Writer;
 
 use super::join::{self, Founder};
 use crate::config::Config;
-use bramble_store::members::{self, Incarnation};
+use bramble_store::members;
 
 /// Bytes of log entries that are applied in one batch.
 const GROUP_BYTES: u64 = 4 << 20;
@@ -34,7 +34,7 @@ pub(crate) fn go_on_alone(
     let founder = Founder {
         client_urls: &config.advertise_client,
         start: starts.now(),
-        incarnation: Incarnation::new(random, Some(known.incarnation())),
+        incarnation: known.recovered(random),
         without_data: &[],
     };
     writer.force_membership(members::encode(&join::alone(config, own, &founder)))?;

@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 
 use crate::peer::words as pb;
 use crate::peer::words::declined::Reason;
-use bramble_store::members::Incarnation;
 use bramble_store::types::LeaseId;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -210,9 +209,21 @@ fn is_of_this_cluster(cluster: &Cluster, greeting: &Greeting, ask: &Ask) -> Resu
             format!("member {:x} has older data than it had: they were put back", cluster.replica.ids.member);
         return Err(declined(Reason::OtherInstance, text));
     }
-    let incarnation = cluster.replica.raft.incarnation();
-    let replaced = if greeting.incarnation == 0 { Incarnation::UNKNOWN } else { greeting.incarnation };
-    if incarnation.replaces != 0 && incarnation.replaces == replaced {
+    let members = cluster.replica.raft.members();
+    let incarnation = members.incarnation();
+    if incarnation.id == 0 || incarnation.id == greeting.incarnation {
+        return Ok(());
+    }
+    // Members of one cluster may differ, too: during a downgrade, or if the entry with its incarnation was not
+    // committed. But they know each other's data.
+    let knows = |id, instance| members.peers.get(&id).is_some_and(|peer| peer.instance == instance);
+    let own = cluster.replica.ids;
+    if greeting.to_instance == 0 && knows(own.member, own.instance) {
+        return Err(declined(Reason::OtherCluster, "it has the data of another cluster with the same ids"));
+    }
+    let is_left_behind =
+        incarnation.replaces == greeting.incarnation || !knows(greeting.from, greeting.from_instance);
+    if incarnation.replaces != 0 && is_left_behind {
         let text = "the cluster was recovered or restored, and goes on without what the speaker has";
         return Err(declined(Reason::OtherCluster, text));
     }

@@ -8,7 +8,7 @@
 use super::{Examination, RepairError, Repaired, Source};
 use crate::codec::STATE_VERSION;
 use crate::command::Payload;
-use crate::members::{self, Incarnation, Members, Peer};
+use crate::members::{self, Members, Peer};
 use crate::types::LogId;
 
 impl Examination {
@@ -55,7 +55,7 @@ impl Examination {
             )));
         }
         let mut members = self.members()?;
-        let incarnation = Incarnation::new(self.chance(), Some(members.incarnation()));
+        let incarnation = members.recovered(self.chance());
         let Some(own) = members.peers.remove(&self.ids.member) else {
             return Err(unfit(format!("{dir} has no record of a cluster with this member")));
         };
