@@ -17,11 +17,12 @@
 //! BOOT      whether the directory changed since its last start; lost in a power cut
 //! JOINED    exists if the member joined an existing cluster and did not found it
 //! BELONGS   the cluster and its addresses, if other members told them to a member that did not know
+//! RESTORED  the restored data with which several machines began the cluster, and who lacked them
 //! aside-1/  data that the member no longer uses: see [`aside`]
 //! ```
 //! Invariants: FORMAT and IDENTITY appear whole or not at all (written under another name, synced, renamed, the
 //! directory synced). They never change, except that an imported directory gets its ids when it is opened for the first
-//! time. Nothing else is made before them, so an interrupted first start can be told from a directory that lost its
+//! time. No data are made before them, so an interrupted first start can be told from a directory that lost its
 //! identity.
 use std::io;
 use std::path::{Path, PathBuf};
@@ -76,7 +77,7 @@ pub struct Ids {
 
 impl Ids {
     /// The ids of an imported directory that was never opened. The first process that opens it sets them.
-    pub(crate) const UNCLAIMED: Ids = Ids { cluster: 0, member: 0, instance: 1 };
+    pub const UNCLAIMED: Ids = Ids { cluster: 0, member: 0, instance: 1 };
 }
 
 /// The reason why a data directory was not opened, and what the user can do.
@@ -267,6 +268,20 @@ impl DataDir {
     /// # Errors
     /// See [`DataDirError`]: each message says what to do next.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, new_ids: Ids) -> Result<DataDir, DataDirError> {
+        DataDir::open_with_notes(disk, path, new_ids, &[])
+    }
+
+    /// Does the same. If the directory gets `new_ids`, these [notes](note) (name and text) are written first, so that no
+    /// power cut leaves the ids without them.
+    ///
+    /// # Errors
+    /// As for [`DataDir::open`].
+    pub fn open_with_notes(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        new_ids: Ids,
+        notes: &[(&str, String)],
+    ) -> Result<DataDir, DataDirError> {
         make_directories(&*disk, path)?;
         let names = disk.list(path).map_err(failed("list", path))?;
         refuse_unfit(&*disk, path, &names)?;
@@ -298,14 +313,11 @@ impl DataDir {
             let what = "the file is missing".to_owned();
             return Err(DataDirError::Damaged { path: path.join("IDENTITY"), what });
         }
-        if fresh {
+        if fresh || read_identity(&*disk, &path.join("IDENTITY"))? == Ids::UNCLAIMED {
+            notes.iter().try_for_each(|(name, body)| note::write(&*disk, path, name, body))?;
             write_whole(&*disk, path, "IDENTITY", &identity_text(new_ids))?;
         }
-        let mut ids = read_identity(&*disk, &path.join("IDENTITY"))?;
-        if ids == Ids::UNCLAIMED {
-            write_whole(&*disk, path, "IDENTITY", &identity_text(new_ids))?;
-            ids = new_ids;
-        }
+        let ids = read_identity(&*disk, &path.join("IDENTITY"))?;
         // Sync even if nothing was written: an earlier start may have been killed between a rename and its sync.
         disk.sync_dir(path).map_err(failed("sync", path))?;
         Ok(DataDir { path: path.to_owned(), ids, fresh, _lock: lock })
@@ -394,7 +406,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version makes a file or folder of that name in a data directory. All others are left alone,
 /// because installers and users keep settings, keys and old backups there.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 17] = [
+    const NAMES: [&str; 18] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -411,6 +423,7 @@ fn is_ours(name: &str) -> bool {
         start::START,
         note::JOINED,
         note::BELONGS,
+        note::RESTORED,
         note::BOOT,
     ];
     let kept = |(what, number): (&str, &str)| {

@@ -1,4 +1,5 @@
 //! A machine: its addresses, its disk, and its service's flags.
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -33,8 +34,8 @@ pub struct Machine {
 pub struct Status {
     pub term: u64,
     pub leads: bool,
-    /// All keys, from a linearizable read.
-    pub keys: Option<Vec<Vec<u8>>>,
+    /// All keys with the revisions that created them, from a linearizable read.
+    pub keys: Option<BTreeMap<Vec<u8>, i64>>,
 }
 
 impl Machine {
@@ -139,7 +140,9 @@ impl Machine {
         };
         let mut kv = wire.kv();
         let rows = tokio::time::timeout(ANSWER, kv.range(range)).await.ok().and_then(Result::ok);
-        let keys = rows.map(|rows| rows.into_inner().kvs.into_iter().map(|kv| kv.key.to_vec()).collect());
+        let keys = rows.map(|rows| {
+            rows.into_inner().kvs.into_iter().map(|kv| (kv.key.to_vec(), kv.create_revision)).collect()
+        });
         let leads =
             status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader);
         Some(Status { term: status.raft_term, leads, keys })

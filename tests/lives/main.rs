@@ -10,6 +10,7 @@
 //!   remove1 obey1     removed, and added again        wipe1 renew1      an empty disk, with the old flags or new ones
 //!   move1 name1       another address; another name   restore12 half12  a snapshot on all disks; on the first only
 //!   load              7 MB are written                recover1          all other disks are lost for ever
+//!   apart12           another snapshot on each disk   over12            a snapshot on all, over the first one's data
 //! ```
 //! After the word `https` members use certificates that they create themselves.
 //! `BRAMBLE_LIFE="begin1 add2 wipe1" cargo test --release -p bramble-tests --test lives` runs another one.
@@ -78,6 +79,17 @@ async fn one_of_three_has_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_have_a_snapshot() {
     live("begin123 restore123").await;
+}
+
+/// The restore raises the revisions beyond those of the store that it replaces, so they differ between the machines.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_replaces_the_data_of_one_and_fills_the_empty_disks_of_two() {
+    live("begin123 over123").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_has_another_snapshot() {
+    live("begin123 apart123").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -23,6 +23,8 @@ pub struct World {
     /// The acknowledged keys, with the machine that acknowledged each.
     acked: Arc<Mutex<BTreeMap<Vec<u8>, usize>>>,
     leaders: BTreeMap<u64, usize>,
+    /// The revision that created each acknowledged key, as the first machine told it.
+    revisions: BTreeMap<Vec<u8>, i64>,
     writers: Vec<tokio::task::JoinHandle<()>>,
     /// The machine whose disk is an old copy. If it was alone then, it may serve until the others contact it,
     /// and its writes would be set aside; so no client writes to it.
@@ -50,7 +52,7 @@ impl World {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let machines = (0..5).map(|number| Machine::new(folder.path(), number, scheme)).collect();
         let (acked, leaders, writers) = (Arc::default(), BTreeMap::new(), Vec::new());
-        World { folder, machines, acked, leaders, writers, old_copy: None }
+        World { folder, machines, acked, leaders, revisions: BTreeMap::new(), writers, old_copy: None }
     }
 
     /// Starts a client for each running machine.
@@ -107,9 +109,12 @@ impl World {
             assert_eq!(leads, at, "two machines lead in term {}", printed.term);
         }
         let Some(keys) = printed.keys else { return machine.member.then(|| machine.last_error()) };
-        let keys: std::collections::BTreeSet<_> = keys.into_iter().collect();
-        let lost = known.iter().filter(|key| !keys.contains(*key)).count();
+        let lost = known.iter().filter(|key| !keys.contains_key(*key)).count();
         assert_eq!(lost, 0, "{} serves, and lacks so many of {} writes", machine.name, known.len());
+        for key in known {
+            let revision = keys[&key];
+            assert_eq!(*self.revisions.entry(key).or_insert(revision), revision, "at {}", machine.name);
+        }
         None
     }
 
@@ -299,7 +304,8 @@ impl World {
                     self.ctl(&["put", &format!("load{number}"), &value]).await;
                 }
             }
-            "half" | "restore" | "recover" => self.go_on_with(verb, these).await,
+            "half" | "restore" | "over" | "recover" => self.go_on_with(verb, these).await,
+            "apart" => self.restore_apart(these).await,
             _ => panic!("there is no action {verb}"),
         }
     }
@@ -330,22 +336,58 @@ impl World {
         if of_image {
             self.ctl(&["snapshot", "save", &image]).await;
         }
+        if verb == "over" {
+            self.ctl(&["put", "after", "the snapshot"]).await;
+        }
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.stop(Signal::KILL);
-            if of_image || at != these[0] {
+            if ["half", "restore"].contains(&verb) || at != these[0] {
                 machine.wipe();
             }
         }
-        for at in if verb == "restore" { these } else { &these[..1] } {
+        for at in if ["restore", "over"].contains(&verb) { these } else { &these[..1] } {
             let words: &[&str] =
                 if of_image { &["snapshot", "restore", &image] } else { &["recover", "--single", "--yes"] };
-            let mut ctl = Command::new(tools::bramblectl());
-            let ran =
-                ctl.args(words).arg("--data-dir").arg(&self.machines[*at].disk).output().expect("it runs");
-            assert!(ran.status.success(), "{ran:?}");
+            self.on_disk(*at, words);
         }
         let service = (!of_image).then(|| self.machines[these[0]].service.clone());
         self.begin(these, service);
+    }
+
+    /// Restores another snapshot on each machine. When they refuse, does what they say.
+    async fn restore_apart(&mut self, these: &[usize]) {
+        self.rest();
+        let images: Vec<_> =
+            these.iter().map(|at| format!("{}/image{at}", self.folder.path().display())).collect();
+        for image in &images {
+            self.ctl(&["put", "before", image]).await;
+            self.ctl(&["snapshot", "save", image]).await;
+        }
+        self.machines.iter_mut().for_each(|machine| machine.stop(Signal::KILL));
+        for (at, image) in these.iter().zip(&images) {
+            self.on_disk(*at, &["snapshot", "restore", image]);
+        }
+        self.begin(these, None);
+        let begun = Instant::now();
+        let refuses =
+            |machine: &mut Machine| machine.has_ended() && machine.last_error().contains("different backups");
+        while !self.machines.iter_mut().any(refuses) {
+            assert!(begun.elapsed() < WRITES, "nobody refuses");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        for at in these {
+            assert!(self.machines[*at].status().await.is_none(), "machine {at} serves");
+            self.machines[*at].stop(Signal::KILL);
+            self.on_disk(*at, &["snapshot", "restore", &images[these.len() - 1]]);
+        }
+        self.begin(these, None);
+    }
+
+    /// Runs a bramblectl command on a machine's data directory.
+    fn on_disk(&self, at: usize, words: &[&str]) {
+        let mut ctl = Command::new(tools::bramblectl());
+        let ran = ctl.args(words).arg("--data-dir").arg(&self.machines[at].disk).output().expect("it runs");
+        assert!(ran.status.success(), "{ran:?}");
     }
 }
 

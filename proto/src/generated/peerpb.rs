@@ -637,6 +637,22 @@ pub struct Identity {
     /// Whether the sender has restored or imported data, and founds a cluster with them or has founded this one.
     #[prost(bool, tag = "6")]
     pub has_data: bool,
+    /// These data; unset = it has none.
+    #[prost(message, optional, tag = "7")]
+    pub restored: ::core::option::Option<Restored>,
+}
+/// The restored or imported data of a founder. Founders compare them before they begin a cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Restored {
+    /// The newest revision. A restore raises it beyond that of the store that it replaces.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// The hash of all keys and their history.
+    #[prost(uint32, tag = "2")]
+    pub history: u32,
+    /// The hash of the whole state, with revision, leases and users.
+    #[prost(uint32, tag = "3")]
+    pub state: u32,
 }
 /// A new machine shows its invitation. The receiver adds it to the cluster and answers with all members.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

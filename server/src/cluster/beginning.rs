@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_store::command::{Entry, Payload};
 use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDirError, Ids, note};
 use bramble_store::engine::any::AnyEngine;
@@ -10,11 +11,12 @@ use bramble_store::error::Fatal;
 use bramble_store::log::Recovered;
 use bramble_store::members::{self, Incarnation, Members};
 use bramble_store::store::Writer;
+use bramble_store::types::LogId;
 
 use super::boot::Since;
+use super::identity_exchange;
 use super::join::{self, ClusterPlace, Founder};
 use super::startup_inbox::StartupInbox;
-use super::{identity_exchange, outdated};
 use crate::config::Config;
 use crate::environment::Environment;
 use crate::peer::PeerNet;
@@ -47,8 +49,6 @@ pub(crate) struct FirstMembership {
     pub(crate) first: Option<Members>,
     pub(crate) joined: bool,
     pub(crate) alone: Option<Alone>,
-    /// Whether the member begins a cluster with imported data, which belonged to no member until now.
-    pub(crate) is_imported: bool,
 }
 
 impl StartingMember<'_> {
@@ -64,18 +64,17 @@ impl StartingMember<'_> {
         let StartingMember { config, environment, ids, starts, .. } = self;
         let is_imported = writer.applied().is_some() && writer.membership().is_none();
         let replaced = is_imported.then(Incarnation::default);
+        let without_data = self.place.restoration.as_ref().map_or(&[][..], |agreed| &agreed.without_data);
         let founder = Founder {
             client_urls: self.client_urls,
             start: starts.now(),
             incarnation: Incarnation::new(environment.entropy.next_u64(), replaced),
-            without_data: &self.place.without_data,
+            without_data,
         };
-        if is_imported {
-            writer.begin_membership(members::encode(&join::first_members(config, ids, &founder)))?;
-            // Flushes at once: no log entry would restore this membership, and another attempt would draw another
-            // incarnation.
-            writer.prepare_flush()?;
-            writer.flusher().flush()?;
+        // The leader's snapshot will replace the data of this member.
+        let gives_way = is_imported && without_data.contains(&config.name);
+        if is_imported && !gives_way {
+            begin_imported(writer, &join::first_members(config, ids, &founder))?;
         }
         let (disk, dir) = (&*environment.disk, &config.data_dir);
         let is_new = writer.applied().is_none() && log.last.is_none() && log.vote.is_none();
@@ -84,10 +83,7 @@ impl StartingMember<'_> {
             true => join::beginning(config, ids, &founder, self.net, self.election).await,
             false => None,
         };
-        if is_new && first.is_none() {
-            if self.place.is_told {
-                outdated::note_members(disk, config)?;
-            }
+        if is_new && first.is_none() || gives_way {
             note::write(disk, dir, note::JOINED, "")?;
             joined = true;
         }
@@ -100,8 +96,25 @@ impl StartingMember<'_> {
             let (own, disk): (_, Arc<_>) = ((ids, starts.clone()), environment.disk.clone());
             identity_exchange::before_it_leads_alone(own, config, disk, startup, listens)
         });
-        Ok(FirstMembership { first, joined, alone, is_imported })
+        Ok(FirstMembership { first, joined, alone })
     }
+}
+
+/// Gives imported data their first membership.
+fn begin_imported(writer: &mut Writer<AnyEngine>, first: &Members) -> Result<(), Fatal> {
+    match writer.applied().filter(|_| first.peers.len() > 1) {
+        // Imported data count as entry 0, which a founder without them may have, too. Raft would take the two for
+        // the same. So the membership becomes the next entry, which no log has: who lacks it gets a snapshot.
+        Some(applied) => {
+            let id = LogId { index: applied.index + 1, ..applied };
+            writer.apply(&[Entry { id, payload: Payload::Membership(members::encode(first)) }])?;
+        }
+        None => writer.begin_membership(members::encode(first))?,
+    }
+    // Flushes at once: no log entry would restore this membership, and another attempt would draw another incarnation.
+    writer.prepare_flush()?;
+    writer.flusher().flush()?;
+    Ok(())
 }
 
 /// Why a member cannot begin.

@@ -4,8 +4,9 @@
 //!   nobody named ─► listens: whoever knows it asks for it soon           nobody came ─► begins alone
 //!   others named ─► asks them    one belongs to a cluster that knows it              ─► belongs to it
 //!                                one belongs to another cluster                      ─► does not begin
-//!                                all begin, and nobody has data, or all have         ─► begin together
-//!                                some have data                                      ─► these begin, the others get it
+//!                                all begin, and nobody has data, or all the same     ─► begin together
+//!                                some have data, or a higher revision of them        ─► these begin, the others get it
+//!                                two have different backups                          ─► do not begin
 //! ```
 //! The machine waits for those that do not answer, but no longer than [`PATIENCE`] if nobody has data.
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::identity::by_url;
 use super::join::{self, ClusterPlace, JoinError};
+use super::restored::Restoration;
 use super::startup_inbox::StartupInbox;
 use crate::config::{Config, InitialMember};
 use crate::peer::words as pb;
@@ -30,10 +32,10 @@ const SAY_EVERY: Duration = Duration::from_secs(10);
 
 /// What another founder answers.
 enum FounderAnswer {
-    /// It has no cluster yet either. True if it has data to begin one with.
-    Begins(bool),
+    /// It has no cluster yet either. It may have data to begin one with.
+    Begins(Option<pb::Restored>),
     Belongs(pb::Identity),
-    /// It belongs to a cluster, but cannot say to which one before it runs.
+    /// It has data, but cannot say yet which, or to which cluster it belongs.
     Starts,
     /// There is no useful answer, for this reason.
     Nothing(String),
@@ -63,56 +65,87 @@ pub(crate) async fn place(
         };
     }
     let (own, begun, mut said_at) = (startup.identity(), Instant::now(), Duration::ZERO);
+    // A founder that had data may be silent in a later round. It still has them.
+    let mut somebody_has_data = own.has_data;
     loop {
         let asked = others.iter().map(|other| ask(other, &own, net, election));
         let said: Vec<_> = others.iter().zip(join_all(asked).await).collect();
+        let members = said.iter().filter_map(|(other, said)| match said {
+            FounderAnswer::Belongs(theirs) => Some((theirs.clone(), other.peer_urls.join(","))),
+            _ => None,
+        });
+        let heard = startup.heard();
+        let members = members.chain(heard.identity.map(|theirs| (theirs, "another member".to_owned())));
+        let (mut waits_for, is_patient) = (Vec::new(), begun.elapsed() < election * PATIENCE);
+        // Only a founder that had the restored data knows them.
+        match members.min_by_key(|(theirs, _)| theirs.restored.is_none()) {
+            Some((theirs, _))
+                if own.has_data && theirs.restored.is_none() && is_patient && may_know_more(&said) => {}
+            Some((theirs, who)) => return beside(config, &theirs, own.restored, &who),
+            None => {}
+        }
         for (other, said) in &said {
-            if let FounderAnswer::Belongs(theirs) = said {
-                return beside(config, theirs, own.has_data, &other.peer_urls.join(","));
+            somebody_has_data |= matches!(said, FounderAnswer::Begins(Some(_)) | FounderAnswer::Starts);
+            if let FounderAnswer::Nothing(why) = said {
+                waits_for.push(format!("{} ({}): {why}", other.name, other.peer_urls.join(",")));
             }
         }
-        if let Some(theirs) = startup.heard().identity {
-            return beside(config, &theirs, own.has_data, "another member");
-        }
-        let silent: Vec<_> = said
-            .iter()
-            .filter_map(|(other, said)| match said {
-                FounderAnswer::Nothing(why) => {
-                    Some(format!("{} ({}): {why}", other.name, other.peer_urls.join(",")))
-                }
-                _ => None,
-            })
-            .collect();
-        let have_data = |wanted| {
-            let those = said
-                .iter()
-                .filter(move |(_, said)| matches!(said, FounderAnswer::Begins(has) if *has == wanted));
-            those.map(|(other, _)| (*other).clone()).collect::<Vec<InitialMember>>()
-        };
-        let (with, without) = (have_data(true), have_data(false));
-        let starts = said.iter().any(|(_, said)| matches!(said, FounderAnswer::Starts));
-        let nobody_has_data = !own.has_data && with.is_empty() && !starts;
-        if nobody_has_data && (silent.is_empty() || begun.elapsed() >= election * PATIENCE) {
+        somebody_has_data |= heard.has_data;
+        if !somebody_has_data && (waits_for.is_empty() || !is_patient) {
             return Ok(join::founded(config));
         }
-        if own.has_data && silent.is_empty() && !starts {
-            return Ok(ClusterPlace { without_data: without, ..join::founded(config) });
+        if let Some(data) = own.restored
+            && let Some(restoration) = compare(config, data, &said)?
+        {
+            return Ok(ClusterPlace { restoration: Some(restoration), ..join::founded(config) });
         }
         if begun.elapsed() >= said_at + SAY_EVERY {
             said_at = begun.elapsed();
-            let (silent, with) =
-                (silent.join("; "), with.iter().map(|member| member.name.as_str()).collect::<Vec<_>>());
-            match nobody_has_data {
-                true => tracing::warn!(silent, "the cluster does not begin yet: it waits for these members"),
-                false => tracing::warn!(
+            let silent = waits_for.join("; ");
+            match somebody_has_data {
+                false => tracing::warn!(silent, "the cluster does not begin yet: it waits for these members"),
+                true => tracing::warn!(
                     silent,
-                    with_data = with.join(", "),
-                    "the cluster does not begin yet: some of its members have data and others none, and all have to be there"
+                    "the cluster does not begin yet: some of its members have data, and all have to be there"
                 ),
             }
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Returns whether a founder has not told yet what it has.
+fn may_know_more(said: &[(&InitialMember, FounderAnswer)]) -> bool {
+    said.iter().any(|(_, said)| matches!(said, FounderAnswer::Starts | FounderAnswer::Nothing(_)))
+}
+
+/// Compares the data of this machine with those of the other founders. Returns `None` until all have told theirs, and if
+/// the cluster is to begin with those of another one.
+///
+/// The same backup gets different revisions if it replaces stores that were not equally far. The highest one counts:
+/// clients may have seen the others.
+fn compare(
+    config: &Config,
+    own: pb::Restored,
+    said: &[(&InitialMember, FounderAnswer)],
+) -> Result<Option<Restoration>, JoinError> {
+    let (mut begins, mut without_data) = (true, Vec::new());
+    for (other, said) in said {
+        match said {
+            FounderAnswer::Begins(Some(theirs)) if *theirs == own => {}
+            FounderAnswer::Begins(Some(theirs)) if theirs.history != own.history => {
+                return Err(JoinError::OtherData { dir: config.data_dir.clone(), who: other.name.clone() });
+            }
+            FounderAnswer::Begins(theirs)
+                if theirs
+                    .is_none_or(|theirs| (theirs.revision, theirs.state) < (own.revision, own.state)) =>
+            {
+                without_data.push(other.name.clone());
+            }
+            _ => begins = false,
+        }
+    }
+    Ok(begins.then_some(Restoration { data: own, without_data }))
 }
 
 async fn ask(
@@ -123,9 +156,10 @@ async fn ask(
 ) -> FounderAnswer {
     match join::asked(&join::address(other), Ask::Identify(own.clone()), within, net).await {
         Ok(Say::Identity(theirs)) if theirs.at.is_some() => FounderAnswer::Belongs(theirs),
-        Ok(Say::Identity(theirs)) => FounderAnswer::Begins(theirs.has_data),
+        Ok(Say::Identity(theirs)) if theirs.has_data && theirs.restored.is_none() => FounderAnswer::Starts,
+        Ok(Say::Identity(theirs)) => FounderAnswer::Begins(theirs.restored),
         // An earlier version does not know the question. `join::beginning` asks it another one.
-        Ok(Say::Declined(declined)) if declined.reason() == Reason::Unknown => FounderAnswer::Begins(false),
+        Ok(Say::Declined(declined)) if declined.reason() == Reason::Unknown => FounderAnswer::Begins(None),
         Ok(Say::Declined(declined)) if declined.reason() == Reason::NotNow => FounderAnswer::Starts,
         Ok(Say::Declined(declined)) => FounderAnswer::Nothing(declined.text),
         Ok(_) => FounderAnswer::Nothing("it answers another question".into()),
@@ -137,25 +171,26 @@ async fn ask(
 fn beside(
     config: &mut Config,
     theirs: &pb::Identity,
-    has_data: bool,
+    own: Option<pb::Restored>,
     who: &str,
 ) -> Result<ClusterPlace, JoinError> {
     let founded = join::founded(config);
     let members = theirs.members.clone().unwrap_or_default();
-    // The others have just founded the cluster that this machine would found, with a vote for it. So it begins with
-    // them.
-    let began_alike = has_data == (theirs.has_data || theirs.replaces != 0);
-    let is_awaited = |row: &pb::PeerRow| row.id == founded.member && row.instance == 0 && row.votes;
-    if began_alike && members.cluster == founded.cluster && members.members.iter().any(is_awaited) {
-        let has_no_vote =
-            |member: &&InitialMember| by_url(&member.peer_urls, &members).is_some_and(|row| !row.votes);
-        let without_data = config.cluster.initial.iter().filter(has_no_vote).cloned().collect();
-        return Ok(ClusterPlace { without_data, ..founded });
+    // The others have just founded the cluster that this machine would found, and have not seen it since.
+    let is_awaited = |row: &&pb::PeerRow| row.id == founded.member && row.instance == 0;
+    let awaited = members.members.iter().find(is_awaited).filter(|_| members.cluster == founded.cluster);
+    match (awaited, own, theirs.restored) {
+        (Some(row), None, None) if row.votes && theirs.replaces == 0 => Ok(founded),
+        (_, None, _) => belongs(config, theirs, who),
+        (Some(row), Some(own), Some(data)) if own == data || own.history == data.history && !row.votes => {
+            let has_no_vote =
+                |member: &&InitialMember| by_url(&member.peer_urls, &members).is_some_and(|row| !row.votes);
+            let lacking = config.cluster.initial.iter().filter(has_no_vote);
+            let without_data = lacking.map(|member| member.name.clone()).collect();
+            Ok(ClusterPlace { restoration: Some(Restoration { data, without_data }), ..founded })
+        }
+        _ => Err(JoinError::HasData { dir: config.data_dir.clone(), who: who.to_owned() }),
     }
-    if has_data {
-        return Err(JoinError::HasData { dir: config.data_dir.clone(), who: who.to_owned() });
-    }
-    belongs(config, theirs, who)
 }
 
 /// Returns the place of this machine in a cluster that knows it. The cluster's leader will send it the data.

@@ -160,7 +160,7 @@ mod tests {
             replaces: incarnation.replaces,
             at: Some(pb::LogId { term: 2, index }),
             current: true,
-            has_data: false,
+            ..pb::Identity::default()
         }
     }
 

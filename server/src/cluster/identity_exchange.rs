@@ -5,6 +5,7 @@
 //! lost its data, and knows no other member, is found soon after its start.
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bramble_store::data_dir::Ids;
@@ -27,7 +28,6 @@ use crate::peer::words::change::Change as MemberChange;
 use crate::peer::words::declined::Reason;
 use crate::peer::{Address, Ask, Say};
 use crate::raft::Alone;
-use crate::threads::away;
 
 /// Interval between two checks for silent members.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let answers = join_all(asked.iter().map(|other| ask(&cluster, other, own.clone()))).await;
         for (other, answer) in asked.iter().zip(&answers) {
             if let Ok(theirs) = answer
-                && learn(&cluster, theirs, &other.urls.join(",")).await == Verdict::Unknown
+                && learn(&cluster, theirs, &other.urls.join(",")) == Verdict::Unknown
             {
                 announce(&cluster, other).await;
             }
@@ -213,20 +213,21 @@ fn identity(cluster: &Cluster, known: &Members, at: LogId, current: bool) -> pb:
         replaces: incarnation.replaces,
         at: Some(pb::LogId { term: at.term, index: at.index }),
         current,
-        has_data: cluster.began_restored,
+        has_data: cluster.restored.is_some(),
+        restored: cluster.restored,
     }
 }
 
 /// Learns from what another machine knows, and returns what this member knows.
 pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: pb::Identity) -> pb::Identity {
     let own = own(cluster).await;
-    learn(cluster, &theirs, "another member").await;
+    learn(cluster, &theirs, "another member");
     own
 }
 
 /// Compares this member's data with what another machine knows, and stops the member if its data are not valid any
 /// more.
-async fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
+fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
     // This uses the log, because after a start the applied state is behind it until there is a leader.
     let ((known, at), urls) = (cluster.replica.raft.membership(), &cluster.config.advertise_peer);
     let verdict =
@@ -250,24 +251,30 @@ async fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
              directory of its own, and a name and address of its own"
         )),
         Verdict::Stranger => {
-            if !cluster.met_strangers.swap(true, std::sync::atomic::Ordering::Relaxed) {
+            if !cluster.met_strangers.swap(true, Ordering::Relaxed) {
                 tracing::error!(
                     "{who} belongs to another cluster that has the same addresses, and neither goes by what the other has: look \
                      at both, and stop the one that is not to be; `bramblectl snapshot save` keeps what it has"
                 );
             }
         }
-        Verdict::Outdated => {
-            let (disk, config, ids, theirs) = (cluster.environment.disk.clone(), cluster.config.clone(), cluster.replica.ids, theirs.clone());
-            let noted = away(&*cluster.environment.threads, move || outdated::note(&*disk, &config, ids, &theirs)).await;
-            match noted {
-                Some(Ok(outdated)) => cluster.replica.failure.trip(&outdated),
-                Some(Err(error)) => cluster.replica.failure.trip(&error),
-                None => {}
-            }
-        }
+        Verdict::Outdated => stop_as_outdated(cluster, theirs.clone()),
     }
     verdict
+}
+
+/// Notes for the next start that the data are outdated, and stops the member. Several members may say so at once, but
+/// only one thread may write the note.
+fn stop_as_outdated(cluster: &Cluster, theirs: pb::Identity) {
+    if cluster.is_outdated.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let (disk, config) = (cluster.environment.disk.clone(), cluster.config.clone());
+    let (ids, failure) = (cluster.replica.ids, cluster.replica.failure.clone());
+    cluster.environment.threads.work(Box::new(move || match outdated::note(&*disk, &config, ids, &theirs) {
+        Ok(outdated) => failure.trip(&outdated),
+        Err(error) => failure.trip(&error),
+    }));
 }
 
 /// Returns a check that a member without others makes before it leads. If its data were restored from an old copy, the

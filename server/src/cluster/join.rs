@@ -6,14 +6,15 @@ use std::time::Duration;
 use crate::peer::words as pb;
 use crate::peer::words::declined::Reason;
 use bramble_store::codec::STATE_VERSION;
-use bramble_store::data_dir::{Ids, member_ids};
+use bramble_store::data_dir::{Ids, is_unclaimed, member_ids};
 use bramble_store::disk::Disk;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::restored::Restoration;
 use super::startup_inbox::StartupInbox;
-use super::{founding, ids};
+use super::{founding, ids, outdated};
 use crate::config::{Config, InitialMember};
 use crate::peer::greeting::greeting;
 use crate::peer::{Address, Answer, Ask, Greeting, PeerNet, Question, Say};
@@ -83,6 +84,18 @@ pub enum JoinError {
         /// The member that says so.
         who: String,
     },
+    /// The machine and another founder were restored from different backups.
+    #[error(
+        "{} and the data directory of {who} were restored from different backups: choose one, run `bramblectl snapshot \
+         restore FILE --data-dir DIR` with it on both machines, and start them again",
+        dir.display()
+    )]
+    OtherData {
+        /// The data directory.
+        dir: PathBuf,
+        /// The other founder.
+        who: String,
+    },
 }
 
 /// The place of a member in a cluster: the ids that its new data directory gets.
@@ -90,15 +103,21 @@ pub enum JoinError {
 pub(crate) struct ClusterPlace {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
-    /// The other founders that have no data, while this one has.
-    pub(crate) without_data: Vec<InitialMember>,
+    /// What this member has agreed on with other founders, if it began with restored data.
+    pub(crate) restoration: Option<Restoration>,
     /// Whether other members told this one where it belongs. Its flags do not say so.
     pub(crate) is_told: bool,
 }
 
 impl ClusterPlace {
     pub(crate) fn new(cluster: u64, member: u64) -> ClusterPlace {
-        ClusterPlace { cluster, member, without_data: Vec::new(), is_told: false }
+        ClusterPlace { cluster, member, restoration: None, is_told: false }
+    }
+
+    /// Returns the notes without which a later start would take the member for a founder like any other.
+    pub(crate) fn notes(&self, config: &Config) -> Vec<(&'static str, String)> {
+        let told = self.is_told.then(|| outdated::note_of_members(config));
+        told.into_iter().chain(self.restoration.as_ref().map(Restoration::note)).collect()
     }
 }
 
@@ -111,8 +130,14 @@ pub(crate) async fn place(
     election: Duration,
 ) -> Result<ClusterPlace, JoinError> {
     match (member_ids(disk, &config.data_dir), startup) {
-        (Some(Ids { cluster, member, .. }), _) => Ok(ClusterPlace::new(cluster, member)),
-        (None, _) if config.cluster.joining => joined(config, net).await,
+        (Some(Ids { cluster, member, .. }), _) => {
+            let restoration = Restoration::noted(disk, &config.data_dir);
+            Ok(ClusterPlace { restoration, ..ClusterPlace::new(cluster, member) })
+        }
+        // Restored data begin a cluster, whatever the flags say, as with etcd.
+        (None, _) if config.cluster.joining && !is_unclaimed(disk, &config.data_dir) => {
+            joined(config, net).await
+        }
         (None, Some(startup)) => founding::place(config, net, startup, election).await,
         (None, None) => Ok(founded(config)),
     }
@@ -294,8 +319,8 @@ pub(crate) struct Founder<'a> {
     /// See [`bramble_store::data_dir::start`].
     pub(crate) start: u64,
     pub(crate) incarnation: Incarnation,
-    /// The founders that have no data, while this one has.
-    pub(crate) without_data: &'a [InitialMember],
+    /// The names of the founders that lack the data of this one.
+    pub(crate) without_data: &'a [String],
 }
 
 /// Returns the first membership of a new cluster: this member alone, or all founders. Every founder must write the same
@@ -307,7 +332,7 @@ pub(crate) fn first_members(config: &Config, own: Ids, founder: &Founder<'_>) ->
     }
     let peer = |member: &InitialMember| {
         let id = ids::member_id(&member.peer_urls, &config.initial_cluster_token);
-        let joining = founder.without_data.iter().any(|other| other.name == member.name);
+        let joining = founder.without_data.contains(&member.name);
         (id, Peer { peer_urls: member.peer_urls.clone(), joining, ..Peer::default() })
     };
     let peers: BTreeMap<u64, Peer> = config.cluster.initial.iter().map(peer).collect();

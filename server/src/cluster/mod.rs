@@ -25,6 +25,7 @@ pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod outdated;
 pub(crate) mod reconcile;
+pub(crate) mod restored;
 pub(crate) mod startup_inbox;
 mod state;
 pub(crate) mod state_transfer;

@@ -34,32 +34,29 @@ pub(crate) fn note(
 ) -> Result<Outdated, DataDirError> {
     let members = theirs.members.iter().flat_map(|members| &members.members);
     let others = members.map(|row| (format!("{:x}", row.id), &row.peer_urls));
-    write(disk, config, format!("data {:016x}\n", ids.instance), others)?;
+    let body = text(config, format!("data {:016x}\n", ids.instance), others);
+    note::write(disk, &config.data_dir, note::BELONGS, &body)?;
     Ok(Outdated { dir: config.data_dir.clone() })
 }
 
-/// Notes who belongs to the cluster, for a member whose flags name no other one.
-///
-/// # Errors
-/// [`DataDirError`]: the disk failed.
-pub(crate) fn note_members(disk: &dyn Disk, config: &Config) -> Result<(), DataDirError> {
+/// Returns the name and the text of a note that says who belongs to the cluster, for a member whose flags may not.
+pub(crate) fn note_of_members(config: &Config) -> (&'static str, String) {
     let others =
         config.cluster.initial.iter().map(|member| (member.name.replace(' ', "-"), &member.peer_urls));
-    write(disk, config, String::new(), others)
+    (note::BELONGS, text(config, String::new(), others))
 }
 
-fn write<'a>(
-    disk: &dyn Disk,
+fn text<'a>(
     config: &Config,
     mut body: String,
     members: impl Iterator<Item = (String, &'a Vec<String>)>,
-) -> Result<(), DataDirError> {
+) -> String {
     let is_other = |urls: &Vec<String>| !urls.iter().any(|url| config.advertise_peer.contains(url));
     for (name, urls) in members.filter(|(_, urls)| is_other(urls)) {
         // Writing to a string cannot fail.
         let _ = writeln!(body, "member {name} {}", urls.join(","));
     }
-    note::write(disk, &config.data_dir, note::BELONGS, &body)
+    body
 }
 
 /// Follows the note of an earlier run: sets outdated data aside, and puts the members of the cluster into `config`.

@@ -25,6 +25,8 @@ pub(crate) struct Heard {
     pub(crate) knocks: u32,
     /// What a member of a cluster has told about that cluster.
     pub(crate) identity: Option<pb::Identity>,
+    /// Whether another founder has said that it has restored data.
+    pub(crate) has_data: bool,
 }
 
 impl Heard {
@@ -54,6 +56,8 @@ struct StartupState {
     member: OnceLock<Inbox>,
     /// Whether this machine has data to begin a cluster with; `None` if it already belongs to one.
     begins: Option<bool>,
+    /// These data, once they are read.
+    restored: OnceLock<pb::Restored>,
     heard: watch::Sender<Heard>,
 }
 
@@ -62,12 +66,23 @@ impl StartupInbox {
     /// belongs to one.
     pub(crate) fn new(begins: Option<bool>) -> StartupInbox {
         let heard = watch::Sender::new(Heard::default());
-        StartupInbox(Arc::new(StartupState { member: OnceLock::new(), begins, heard }))
+        StartupInbox(Arc::new(StartupState {
+            member: OnceLock::new(),
+            begins,
+            restored: OnceLock::new(),
+            heard,
+        }))
     }
 
     /// Returns what this machine says about itself until it belongs to a cluster.
     pub(crate) fn identity(&self) -> pb::Identity {
-        pb::Identity { has_data: self.0.begins != Some(false), ..pb::Identity::default() }
+        let restored = self.0.restored.get().copied();
+        pb::Identity { has_data: self.0.begins != Some(false), restored, ..pb::Identity::default() }
+    }
+
+    /// Tells other founders of these data from now on.
+    pub(crate) fn set_restored(&self, data: pb::Restored) {
+        let _ = self.0.restored.set(data);
     }
 
     /// Passes all further questions to `member`.
@@ -130,6 +145,8 @@ impl StartupInbox {
         if let Some(Ask::Identify(theirs)) = question.ask {
             if theirs.at.is_some() {
                 self.0.heard.send_modify(|heard| heard.identity = Some(theirs));
+            } else if theirs.has_data {
+                self.0.heard.send_modify(|heard| heard.has_data = true);
             }
             return match self.0.begins {
                 Some(_) => Answer { say: Some(Say::Identity(self.identity())) },

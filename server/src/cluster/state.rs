@@ -25,8 +25,8 @@ pub(crate) struct Cluster {
     pub(crate) media: Media,
     /// The recorded starts of the data directory, by which other members recognise an old copy of it.
     pub(crate) starts: Starts,
-    /// Whether this process began the cluster with restored data.
-    pub(crate) began_restored: bool,
+    /// The restored data with which this member and others began the cluster.
+    pub(crate) restored: Option<pb::Restored>,
     /// The URLs that clients are told, with the ports that the system chose.
     pub(crate) client_urls: Vec<String>,
     pub(crate) invitations: Invitations,
@@ -36,6 +36,8 @@ pub(crate) struct Cluster {
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<IncomingImage>>>,
     /// Whether this member has logged that another cluster uses the same addresses.
     pub(crate) met_strangers: AtomicBool,
+    /// Whether this member has learnt that its data are outdated.
+    pub(crate) is_outdated: AtomicBool,
     /// Whether an earlier version of Bramble can open this member's data: see `versions`.
     pub(crate) steps_back: AtomicBool,
     /// How this member fares, for other members that ask: see `health`.
@@ -47,7 +49,7 @@ impl Cluster {
         (replica, leases): (Arc<Replica>, Arc<Leases>),
         (config, environment): (&Arc<Config>, &Environment),
         media: Media,
-        (starts, client_urls, began_restored): (Starts, Vec<String>, bool),
+        (starts, client_urls, restored): (Starts, Vec<String>, Option<pb::Restored>),
     ) -> Cluster {
         Cluster {
             replica,
@@ -56,12 +58,13 @@ impl Cluster {
             environment: environment.clone(),
             media,
             starts,
-            began_restored,
+            restored,
             client_urls,
             invitations: Invitations::default(),
             contacts: Contacts::default(),
             incoming: Arc::default(),
             met_strangers: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             steps_back: AtomicBool::new(false),
             condition: Mutex::default(),
         }

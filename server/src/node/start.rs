@@ -29,7 +29,7 @@ use crate::cluster::beginning::{FirstMembership, StartingMember};
 use crate::cluster::boot::{self, Since};
 use crate::cluster::join::{self, ClusterPlace};
 use crate::cluster::startup_inbox::StartupInbox;
-use crate::cluster::{Cluster, force_new, inbox, outdated, state_transfer};
+use crate::cluster::{Cluster, force_new, inbox, outdated, restored, state_transfer};
 use crate::config::{Config, MetricsDetail};
 use crate::environment::Environment;
 use crate::failure::Failure;
@@ -43,6 +43,7 @@ use crate::media::{Media, Timing};
 use crate::metrics::{ApplyMeter, Device, Kind, MeteredDisk, Metrics};
 use crate::peer::tls::PeerTls;
 use crate::peer::wire::{self, Wire};
+use crate::peer::words as pb;
 use crate::peer::{Metered, PeerNet};
 use crate::replica::{self, Beginning, Hooks, Replica, Setup};
 use crate::threads::{Tasks, Threads, away};
@@ -202,6 +203,12 @@ async fn find_place(
     if let Some(startup) = &startup {
         net.listen(startup.inbox());
     }
+    if let Some(startup) = &startup
+        && begins == Some(true)
+        && (builder.config.others().next().is_some() || builder.config.cluster.invitation.is_some())
+    {
+        startup.set_restored(read_restored(builder).await?);
+    }
     if let Some((members, authority)) = join::accept(&builder.config, disk, net, startup.as_ref()).await? {
         if let Some(tls) = tls.filter(|_| !authority.is_empty()) {
             tls.adopt(&authority)?;
@@ -212,6 +219,23 @@ async fn find_place(
     let patience = builder.config.timing(Media::Ssd).election;
     let place = join::place(&mut builder.config, disk, net, startup.as_ref(), patience).await?;
     Ok((place, startup))
+}
+
+/// Reads the restored data that this machine compares with those of other founders.
+async fn read_restored(builder: &Builder) -> Result<pb::Restored, StartError> {
+    let config = &builder.config;
+    let dir = DataDir::open(builder.disk(), &config.data_dir, Ids::UNCLAIMED)?;
+    let memory = Memory::within(config.profile, config.memory_max_bytes);
+    let home = engine_home(builder, &dir, &memory, config.media.unwrap_or_default());
+    let read = away(&*builder.threads, move || {
+        let _locked = dir;
+        restored::summary(home.open()?)
+    });
+    Ok(read.await.ok_or_else(panicked)??)
+}
+
+fn panicked() -> StartError {
+    StartError::Thread(std::io::Error::other("it panicked while it opened the data"))
 }
 
 /// Opens the data outside the async threads, because it blocks.
@@ -225,7 +249,6 @@ async fn open_aside(
         Ok((opened, data)) => Ok((opened, data, builder)),
         Err(error) => Err(error.advised(&builder.config)),
     });
-    let panicked = || StartError::Thread(std::io::Error::other("it panicked while it opened the data"));
     opening.await.ok_or_else(panicked)?
 }
 
@@ -246,7 +269,7 @@ fn open(
     let has_starts = matches!(builder.storage, Storage::Directory) && builder.has_peers();
     // `boot::since` must run before anything is written to the directory.
     let since = has_starts.then(|| boot::since(&config.data_dir));
-    let dir = DataDir::open(disk.clone(), &config.data_dir, new_ids)?;
+    let dir = DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, &place.notes(config))?;
     if dir.fresh() {
         let path = config.data_dir.display();
         tracing::info!(%path, "there are no data yet: a new store begins in this directory");
@@ -380,10 +403,10 @@ async fn assemble(
         metrics: metrics.clone(),
         wear: wear.clone(),
     };
-    let (replica, began_restored) =
-        start_replica(setup, (&starts, since), data, hooks, contact, &mut parts).await?;
+    let restored = contact.place.restoration.as_ref().map(|agreed| agreed.data);
+    let replica = start_replica(setup, (&starts, since), data, hooks, contact, &mut parts).await?;
     let leases = Arc::new(Leases::new((lease_clock, piggyback), replica.clone(), environment.clone()));
-    let known = (starts, client_urls, began_restored);
+    let known = (starts, client_urls, restored);
     let cluster = Cluster::new((replica.clone(), leases.clone()), (config, environment), choice.kind, known);
     let services = Arc::new(Services {
         replica,
@@ -424,8 +447,7 @@ fn pools(threads: &dyn Threads) -> std::io::Result<(BlockingPool, BlockingPool)>
     Ok((BlockingPool::of_this_machine(threads)?, BlockingPool::new(threads, 1)?))
 }
 
-/// Starts the replica as its place in the cluster requires. Also returns whether it founds a cluster with imported
-/// data.
+/// Starts the replica as its place in the cluster requires.
 async fn start_replica(
     setup: Setup,
     (starts, since): (&Starts, Option<Since>),
@@ -433,7 +455,7 @@ async fn start_replica(
     hooks: Hooks,
     Contact { client_urls, place, startup, net, tasks }: Contact,
     parts: &mut Parts,
-) -> Result<(Arc<Replica>, bool), StartError> {
+) -> Result<Arc<Replica>, StartError> {
     let (ids, environment) = (setup.ids, &setup.environment);
     let starting = StartingMember {
         config: &setup.config,
@@ -457,7 +479,7 @@ async fn start_replica(
     let (scans, entropy) = (setup.pools.1.clone(), environment.entropy.clone());
     let bytes_per_s = setup.media.settings().image_bytes_per_s;
     let images = state_transfer::images(data.reader.clone(), scans, label, entropy, bytes_per_s);
-    let FirstMembership { first, joined, alone, is_imported } = begun;
+    let FirstMembership { first, joined, alone } = begun;
     let beginning = Beginning { first, joined, alone, images, net, tasks };
     let config = setup.config.clone();
     let (replica, threads) = replica::start(setup, data, beginning, hooks).await?;
@@ -467,7 +489,7 @@ async fn start_replica(
         boot::remember(&config.data_dir);
     }
     parts.replica = Some(threads);
-    Ok((Arc::new(replica), is_imported))
+    Ok(Arc::new(replica))
 }
 
 fn serve(

@@ -11,8 +11,16 @@ use super::{DataDirError, failed, is_engine, note, take_lock};
 use crate::disk::Disk;
 
 /// The parts of the data in the order in which they are moved, after the engine's folders.
-const PARTS: [&str; 7] =
-    ["incoming.image", "log", note::JOINED, super::start::START, super::REPLACED, "IDENTITY", "FORMAT"];
+const PARTS: [&str; 8] = [
+    "incoming.image",
+    "log",
+    note::JOINED,
+    note::RESTORED,
+    super::start::START,
+    super::REPLACED,
+    "IDENTITY",
+    "FORMAT",
+];
 
 /// The prefix of the folders that hold such data.
 pub(super) const ASIDE: &str = "aside-";

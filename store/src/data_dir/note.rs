@@ -20,6 +20,9 @@ pub const JOINED: &str = "JOINED";
 /// The name of the note about the cluster that a member belongs to, and the addresses where it finds the cluster.
 pub const BELONGS: &str = "BELONGS";
 
+/// The name of the note about the restored data with which several machines began their cluster.
+pub const RESTORED: &str = "RESTORED";
+
 /// The name of the note by which a server detects a replaced directory. It is never flushed.
 pub const BOOT: &str = "BOOT";
 
