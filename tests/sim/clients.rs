@@ -114,9 +114,10 @@ impl SimClient {
             letters ^= letters << 13;
             letters ^= letters >> 7;
             letters ^= letters << 17;
-            char::from(b'a' + (letters >> 32) as u8 % 26)
+            b'a' + (letters >> 32) as u8 % 26
         };
-        format!("{}-{}-{}", self.number, self.written, (0..length).map(letter).collect::<String>())
+        let letters = String::from_utf8((0..length).map(letter).collect()).expect("letters");
+        format!("{}-{}-{letters}", self.number, self.written)
     }
 
     fn delete(&mut self) -> DeleteRequest {

@@ -200,6 +200,11 @@ impl Invariants {
         }
     }
 
+    /// Forgets what each entry led to: a cluster that was restored or recovered uses indexes again.
+    pub fn forget_entries(&self) {
+        self.seen().positions.clear();
+    }
+
     /// Notes that a member begins to lead, which restarts the time to live of all leases.
     pub fn leader_elected(&self) {
         let now = self.now();
@@ -320,15 +325,13 @@ impl Seen {
     fn note(&mut self, now: Duration, what: Arguments<'_>, verbose: bool) {
         self.line.clear();
         // Writing to a string does not fail.
-        let _ = write!(self.line, "{:>10.3} {what} {}", now.as_secs_f64() * 1000.0, random::drawn());
+        let _ = write!(self.line, "{:>7} {what} {}", now.as_millis() as u64, random::drawn());
         self.hash.write(self.line.as_bytes());
         if verbose {
             println!("{}", self.line);
         }
-        if self.last.len() == SHOWN {
-            self.last.pop_front();
-        }
-        self.last.push_back(self.line.clone());
+        let unused = if self.last.len() == SHOWN { self.last.pop_front() } else { None };
+        self.last.push_back(std::mem::replace(&mut self.line, unused.unwrap_or_default()));
     }
 
     fn look(&mut self, now: Duration, verbose: bool) -> Result<(), String> {

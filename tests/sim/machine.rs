@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bramble_server::config::{Config, Profile};
 use bramble_server::node::{Builder, Node, StartError};
-use bramble_store::data_dir::{member_ids, note, start};
+use bramble_store::data_dir::{DataDir, Ids, member_ids, note, start};
 use bramble_store::disk::Disk;
 use bramble_store::disk::sim::{Rng, SimDisk};
 use bramble_store::engine::mem::Mem;
 use bramble_store::error::Fatal;
 use bramble_store::log::{Log, LogOptions};
-use bramble_store::store;
+use bramble_store::snapshot::etcd::Given;
+use bramble_store::snapshot::image::{Image, load};
+use bramble_store::store::{self, Reader, Writer};
 use bramble_store::watch::HubOptions;
 use tokio::runtime::Handle;
 
@@ -36,7 +38,9 @@ pub struct Machine {
     watch: Option<HubOptions>,
     invariants: Arc<Invariants>,
     /// Its flags, if it belongs to a cluster.
-    setup: Option<Setup>,
+    pub setup: Option<Setup>,
+    /// Whether its data are from before a restore or recovery. The invariants do not hold for them.
+    pub left_behind: bool,
 }
 
 /// One run of a member.
@@ -82,7 +86,18 @@ impl Machine {
         });
         let latency = DiskLatency { rng: Rng::new(seed ^ 0xd15c), sync_ms: 0, stall: None };
         let (disk, engine, latency) = (SimDisk::new(seed), Mem::new(), Arc::new(Mutex::new(latency)));
-        Machine { disk, engine, latency, clock_rate: 1000, rng, log, watch, invariants, setup }
+        Machine {
+            disk,
+            engine,
+            latency,
+            clock_rate: 1000,
+            rng,
+            log,
+            watch,
+            invariants,
+            setup,
+            left_behind: false,
+        }
     }
 
     /// Opens a copy of the data and returns what the next start will find.
@@ -104,7 +119,9 @@ impl Machine {
     /// Starts the member.
     pub async fn start(&mut self) -> Result<Life, StartError> {
         let clock = Arc::new(SimClock::new(&mut self.rng, self.clock_rate));
-        self.invariants.started(self.number(), self.engine.clone());
+        if !self.left_behind {
+            self.invariants.started(self.number(), self.engine.clone());
+        }
         let medium = self.medium();
         let threads = SimThreads { handle: Handle::current(), invariants: self.invariants.clone() };
         let mut config = Config { profile: Profile::Pi, auto_compaction: None, ..Config::default() };
@@ -118,7 +135,7 @@ impl Machine {
             .storage(Arc::new(medium.clone()), self.engine.clone())
             .log(self.log.clone())
             .clock(clock)
-            .calendar(Arc::new(SimCalendar))
+            .calendar(Arc::new(SimCalendar(self.invariants.clone())))
             .entropy(Arc::new(SimEntropy::new(self.rng.number())))
             .threads(Arc::new(threads));
         // A small history and short queues make watchers fall behind often, and rarely for long.
@@ -126,7 +143,7 @@ impl Machine {
             builder = builder.watch(options);
         }
         if let Some(setup) = &self.setup {
-            builder = builder.net(setup.net.plug_in(setup.number));
+            builder = builder.net(setup.net.plug_in(setup.number, self.left_behind));
         }
         let node = builder.build().await?;
         Ok(Life { node, medium })
@@ -154,18 +171,40 @@ impl Machine {
         self.set_free_bytes(u64::MAX);
     }
 
+    /// Replaces its disk by one into which this image is restored. A restore does the same with RocksDB.
+    pub fn restore(&mut self, image: &[u8]) {
+        self.wipe();
+        let image = Image::open(image).expect("an image");
+        load(&image, &self.engine, Given::default()).expect("an empty engine");
+        let (mut writer, _) = store::open(self.engine.clone()).expect("a state");
+        writer.prepare_flush().and_then(|_| writer.flusher().flush()).expect("an engine in memory");
+        let _dir =
+            DataDir::open(Arc::new(self.disk.clone()), Path::new(DATA), Ids::UNCLAIMED).expect("a new disk");
+        let (mut log, _) = open_log(self.disk.clone(), &self.log).expect("a new disk");
+        let applied = writer.applied().expect("restored data count as an entry");
+        log.note_durable(applied);
+        log.reset_to(applied).and_then(|()| log.seal()).expect("a new disk");
+    }
+
+    /// Returns a copy of its state with the whole log applied.
+    pub fn replayed(&self) -> Option<(Writer<Mem>, Reader<Mem>)> {
+        replay(self.engine.survivor(), self.disk.survivor(), &self.log).ok()
+    }
+
     /// Sets the data aside if the member has noted that they are outdated. A start does that by moving folders,
-    /// which neither the simulated disk nor the engine in memory can.
-    pub fn set_outdated_aside(&mut self) {
+    /// which neither the simulated disk nor the engine in memory can. Returns whether it did.
+    pub fn set_outdated_aside(&mut self) -> bool {
         let (disk, dir) = (self.disk.clone(), Path::new(DATA));
-        let Ok(Some(noted)) = note::read(&disk, dir, note::BELONGS) else { return };
+        let Ok(Some(noted)) = note::read(&disk, dir, note::BELONGS) else { return false };
         if member_ids(&disk, dir).is_some_and(|own| noted.starts_with(&format!("data {:016x}", own.instance)))
         {
             self.wipe();
             self.disk.create_dir(dir).and_then(|()| self.disk.sync_dir(Path::new("/"))).expect("a new disk");
             note::write(&self.disk, dir, note::BELONGS, &noted).expect("a new disk");
             self.invariants.hit("old copy set aside");
+            return true;
         }
+        false
     }
 
     /// Disconnects it from the network.
@@ -222,8 +261,13 @@ fn open_log(disk: SimDisk, options: &LogOptions) -> Result<(Log, bramble_store::
 pub fn revision_after_a_cut(medium: &Medium, options: &LogOptions) -> Result<i64, Fatal> {
     let survivor = medium.survivor.lock().expect("one thread runs at a time").clone();
     let engine = survivor.unwrap_or_else(|| medium.engine.survivor());
+    Ok(replay(engine, medium.sim.survivor(), options)?.1.view().revision())
+}
+
+/// Applies the whole log of a disk to an engine.
+fn replay(engine: Mem, disk: SimDisk, options: &LogOptions) -> Result<(Writer<Mem>, Reader<Mem>), Fatal> {
     let (mut writer, reader) = store::open(engine)?;
-    let (log, recovered) = open_log(medium.sim.survivor(), options)?;
+    let (log, recovered) = open_log(disk, options)?;
     let mut next = writer.applied().map_or(0, |applied| applied.index + 1);
     let end = recovered.last.map_or(0, |last| last.index + 1);
     while next < end {
@@ -231,7 +275,7 @@ pub fn revision_after_a_cut(medium: &Medium, options: &LogOptions) -> Result<i64
         writer.apply(&entries)?;
         next += entries.len().max(1) as u64;
     }
-    Ok(reader.view().revision())
+    Ok((writer, reader))
 }
 
 /// The longest time a member may take from its start until it serves, in virtual time.

@@ -1,11 +1,13 @@
 //! The clock, the calendar and the random numbers of one run of a member.
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bramble_server::node::seams::Calendar;
 use bramble_store::disk::sim::Rng;
 use bramble_store::seams::{Clock, Entropy};
 use tokio::time::Instant;
+
+use crate::invariants::Invariants;
 
 /// A monotonic clock that runs a little too fast or too slow.
 pub struct SimClock {
@@ -28,12 +30,12 @@ impl Clock for SimClock {
     }
 }
 
-/// A calendar that stands still, so that what a member counts by day does not depend on the day of the test.
-pub struct SimCalendar;
+/// A calendar that begins on a fixed day, so that nothing depends on the day of the test.
+pub struct SimCalendar(pub Arc<Invariants>);
 
 impl Calendar for SimCalendar {
     fn now_s(&self) -> u64 {
-        20_700 * 86_400
+        20_700 * 86_400 + self.0.now().as_secs()
     }
 }
 

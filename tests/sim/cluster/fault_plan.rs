@@ -1,4 +1,4 @@
-//! What may go wrong in a cluster. Each kind of fault is off in half of the worlds, so that each pair of
+//! What may go wrong in a cluster. Each kind of fault is off in at least half of the worlds, so that each pair of
 //! kinds also occurs without the others.
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,10 +26,14 @@ pub enum ClusterFault {
     Back(usize),
     /// Leadership is moved to this member.
     Lead(usize),
-    /// A member is added and started at a new machine.
+    /// A member is added and started, at a machine that was left behind or at a new one.
     Add,
     /// A member is removed.
     Remove(usize),
+    /// All machines fail, and one member goes on alone.
+    Recover,
+    /// All machines fail, and the founders begin again with an image.
+    Restore,
     /// Nothing happens.
     Quiet,
 }
@@ -67,6 +71,8 @@ pub struct FaultPlan {
     removes: bool,
     wipes: bool,
     copies: bool,
+    recovers: bool,
+    restores: bool,
     full: bool,
     pub slow_watchers: bool,
     pub wrong_clocks: bool,
@@ -95,6 +101,8 @@ impl FaultPlan {
             members: if grows { 1 } else { members },
             faults: 3 + rng.below(9) + if grows { 4 } else { 0 },
             copies,
+            recovers: rng.chance(35),
+            restores: rng.chance(35),
             cuts,
             kills,
             stops,
@@ -123,8 +131,8 @@ impl FaultPlan {
         }
     }
 
-    /// Draws the next fault for a cluster on so many machines.
-    pub fn fault(&self, machines: usize, rng: &mut Rng) -> ClusterFault {
+    /// Draws the next fault for a cluster on so many machines, of which `outside` were left behind.
+    pub fn fault(&self, machines: usize, outside: usize, rng: &mut Rng) -> ClusterFault {
         let who = rng.below(machines as u64) as usize;
         let calls = 1 + rng.below(60);
         let time = Duration::from_millis(500 + rng.below(5000));
@@ -156,6 +164,11 @@ impl FaultPlan {
             (self.copies, ClusterFault::Copy(who)),
             (self.copies, ClusterFault::Back(who)),
             (self.removes, ClusterFault::Remove(who)),
+            (self.recovers && machines > 1, ClusterFault::Recover),
+            (self.restores, ClusterFault::Restore),
+            (outside > 0, ClusterFault::Add),
+            (outside > 0, ClusterFault::Add),
+            (outside > 0, ClusterFault::Add),
             (true, ClusterFault::Quiet),
         ];
         let on: Vec<_> = kinds.into_iter().filter_map(|(on, fault)| on.then_some(fault)).collect();

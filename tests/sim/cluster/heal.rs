@@ -61,6 +61,8 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     }
     alike(world, &members).await;
     world.order_all(Order::End);
+    // A machine that was left behind may be waiting at its start.
+    world.orders.clear();
     while let Some(ended) = world.supervisors.join_next().await {
         if let Err(panicked) = ended {
             shared.invariants.violated(format_args!("a supervisor panicked: {panicked}"));

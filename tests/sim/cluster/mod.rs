@@ -1,4 +1,4 @@
-//! Clusters: whole members that coverage each other over a network in memory, which loses, delays, repeats and
+//! Clusters: whole members that reach each other over a network in memory, which loses, delays, repeats and
 //! cuts off messages, while their machines fail as a single one does.
 //!
 //! ```text
@@ -7,9 +7,11 @@
 //!                             Net: links, partitions ◄─┘─► RaftInvariants: leaders and entries in the messages
 //! ```
 //! Clients, watchers, the recorded truth and its checkers are those of the world with one member.
+mod disaster;
 mod fault_plan;
 mod heal;
 mod hour;
+mod left_behind;
 mod net;
 mod raft_invariants;
 pub mod setup;

@@ -30,6 +30,8 @@ pub struct Conditions {
 pub struct End {
     pub at: usize,
     pub life: u64,
+    /// Whether the member has data from before a restore or recovery.
+    pub left_behind: bool,
 }
 
 pub struct Net {
@@ -43,7 +45,7 @@ struct State {
     conditions: Conditions,
     /// The number of runs of members so far.
     lives: u64,
-    plugged: BTreeMap<usize, (u64, Option<Inbox>)>,
+    plugged: BTreeMap<usize, (u64, Option<(Inbox, End)>)>,
     /// Links that pass nothing, as (from, to).
     cut: BTreeSet<(usize, usize)>,
     /// The period after which the cut links open, and close again.
@@ -68,12 +70,12 @@ impl Net {
     }
 
     /// Connects a member that starts at a machine.
-    pub fn plug_in(self: &Arc<Self>, at: usize) -> Arc<Plug> {
+    pub fn plug_in(self: &Arc<Self>, at: usize, left_behind: bool) -> Arc<Plug> {
         let mut state = self.state();
         state.lives += 1;
         let life = state.lives;
         state.plugged.insert(at, (life, None));
-        Arc::new(Plug { net: self.clone(), end: End { at, life } })
+        Arc::new(Plug { net: self.clone(), end: End { at, life, left_behind } })
     }
 
     /// Disconnects a machine in both directions.
@@ -112,9 +114,15 @@ impl Net {
 
     /// Returns the inbox of the member that listens at a machine.
     pub fn inbox(&self, at: usize) -> Option<(Inbox, End)> {
-        let state = self.state();
-        let (life, inbox) = state.plugged.get(&at)?;
-        Some((inbox.clone()?, End { at, life: *life }))
+        self.state().plugged.get(&at)?.1.clone()
+    }
+
+    /// Checks a request that a member sends. One that has ended sends nothing, and may be of a cluster that is gone.
+    pub fn check(&self, from: End, question: &Question) {
+        let lives = self.state().plugged.get(&from.at).is_some_and(|(life, _)| *life == from.life);
+        if lives && !from.left_behind {
+            self.raft.check(&self.invariants, question);
+        }
     }
 
     /// Draws whether something happens that the conditions make so likely.
@@ -179,7 +187,7 @@ impl PeerNet for Plug {
         if let Some((life, place)) = state.plugged.get_mut(&self.end.at)
             && *life == self.end.life
         {
-            *place = Some(inbox);
+            *place = Some((inbox, self.end));
         }
     }
 
@@ -189,7 +197,7 @@ impl PeerNet for Plug {
         question: Question,
         within: Duration,
     ) -> BoxFuture<'static, Result<Answer, Trouble>> {
-        self.net.raft.check(&self.net.invariants, &question);
+        self.net.check(self.end, &question);
         let (net, from, to) = (self.net.clone(), self.end, setup::number(&to.urls));
         async move {
             let Some(to) = to else { return Err(Trouble::Unreachable("it has no address".into())) };

@@ -34,6 +34,11 @@ impl RaftInvariants {
         self.0.lock().expect("one thread runs at a time").leaders.len()
     }
 
+    /// Forgets everything: a cluster that was restored or recovered uses terms and indexes again.
+    pub fn forget(&self) {
+        *self.0.lock().expect("one thread runs at a time") = Seen::default();
+    }
+
     /// Whether no change of voters is left unfinished.
     pub fn is_settled(&self) -> bool {
         let seen = self.0.lock().expect("one thread runs at a time");

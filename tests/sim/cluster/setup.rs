@@ -20,6 +20,8 @@ pub struct Setup {
     pub initial: Vec<usize>,
     /// Whether the member joins an existing cluster.
     pub joining: bool,
+    /// Whether it starts with `--force-new-cluster`.
+    pub forced: bool,
 }
 
 impl Setup {
@@ -31,6 +33,7 @@ impl Setup {
         let member = |number: &usize| InitialMember { name: name(*number), peer_urls: vec![url(*number)] };
         config.cluster.initial = self.initial.iter().map(member).collect();
         config.cluster.joining = self.joining;
+        config.cluster.forced = self.forced;
         config.cluster.compare_every = COMPARE_EVERY;
     }
 }

@@ -32,8 +32,7 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
     let (ask, asked) = mpsc::channel(UNDER_WAY_MAX);
     let (say, said) = mpsc::channel(UNDER_WAY_MAX);
     let checked = net.clone();
-    let questions =
-        questions.inspect(move |question| checked.raft.check(&checked.invariants, question)).boxed();
+    let questions = questions.inspect(move |question| checked.check(from, question)).boxed();
     let (back, broken) = (net.clone(), say.clone());
     tokio::spawn(async move {
         if carry(&net, (from, to), questions, &ask, |question| question).await.is_err() {

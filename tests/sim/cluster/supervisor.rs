@@ -6,9 +6,9 @@ use bramble_server::node::StartError;
 use bramble_store::disk::sim::{Fault as DiskFault, Rng, SimDisk};
 use bramble_store::engine::mem::Mem;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, sleep};
 
+use super::left_behind::{self, LeftBehind};
 use super::setup;
 use crate::clients::Shared;
 use crate::faults::Fault;
@@ -21,18 +21,27 @@ const CALM: Duration = Duration::from_secs(11);
 /// Part of the message of a member that finds out that its data are an old copy.
 const OUTDATED: &str = "newer data than those in";
 
-/// What a supervisor is ordered to do.
+/// Parts of the messages of a member that the cluster goes on without.
+const REMOVED: &str = "was removed from the cluster";
+const WITHOUT_IT: &str = "recovered or restored without this member";
+
+/// What a supervisor is ordered to do. The end of its orders cuts the power.
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
     Do(Fault),
     /// Replace the disk by an empty one.
     Wipe,
-    /// Stop the member and copy its disk.
+    /// Copy the disk.
     Copy,
     /// Put the copy back.
     Back,
     /// Expect that the member ends, since it is about to be removed from the cluster.
     Retire,
+    /// Turn a machine on or off that was left behind.
+    On,
+    Off,
+    /// Start a machine that was left behind, since it is added again.
+    Return,
     /// End all faults.
     Calm,
     /// Stop the member for good.
@@ -48,78 +57,194 @@ enum Ended {
     Wiped,
     Copied,
     PutBack,
+    Halted,
     ForGood,
     Removed,
 }
 
 /// The content of a disk, and what the engine had made durable.
-pub type Copy = (SimDisk, Mem);
+struct DiskCopy {
+    disk: SimDisk,
+    engine: Mem,
+    /// Whether the cluster was restored or recovered since.
+    left_behind: bool,
+}
 
 pub struct Supervisor {
     pub machine: Machine,
-    pub shared: Shared,
     pub orders: UnboundedReceiver<Order>,
-    pub rng: Rng,
+    /// The time before the next start.
+    pub pause: Duration,
+    /// How many more times the member starts with `--force-new-cluster`.
+    pub forced_starts: u64,
+    shared: Shared,
+    rng: Rng,
     /// Whether the power may fail while the member starts.
-    pub cuts: bool,
+    cuts: bool,
     /// Until then a planned fault may end the member.
-    pub doomed: Option<Instant>,
+    doomed: Option<Instant>,
     /// Whether the member may end because it was removed.
-    pub retires: bool,
-    pub copy: Option<Copy>,
+    retires: bool,
+    copy: Option<DiskCopy>,
     /// Whether the member may find that its data are outdated.
-    pub put_back: bool,
+    put_back: bool,
+    behind: Option<LeftBehind>,
+    /// The number of machines at the last restore or recovery.
+    machines: usize,
+    /// Whether the faults are over.
+    is_calm: bool,
 }
 
 impl Supervisor {
-    /// Runs the member until it is ordered to stop for good.
-    pub async fn run(mut self) {
+    pub fn new(
+        machine: Machine,
+        shared: Shared,
+        orders: UnboundedReceiver<Order>,
+        rng: Rng,
+        cuts: bool,
+    ) -> Supervisor {
+        Supervisor {
+            machine,
+            orders,
+            pause: Duration::ZERO,
+            forced_starts: 0,
+            shared,
+            rng,
+            cuts,
+            doomed: None,
+            retires: false,
+            copy: None,
+            put_back: false,
+            behind: None,
+            machines: 0,
+            is_calm: false,
+        }
+    }
+
+    /// Notes that a cluster on so many machines is restored or recovered.
+    pub fn after_disaster(&mut self, machines: usize) {
+        (self.machines, self.retires, self.put_back) = (machines, false, false);
+        self.copy.iter_mut().for_each(|copy| copy.left_behind = true);
+    }
+
+    /// Notes that the machine's data are from before a restore or recovery.
+    pub fn leave_behind(&mut self, behind: LeftBehind) {
+        (self.behind, self.machine.left_behind) = (Some(behind), true);
+    }
+
+    /// Gives the machine an empty disk and new flags.
+    pub fn begin_anew(&mut self, initial: Vec<usize>, joining: bool) {
+        self.machine.wipe();
+        (self.behind, self.machine.left_behind) = (None, false);
+        let setup = self.machine.setup.as_mut().expect("a machine of a cluster");
+        (setup.initial, setup.joining) = (initial, joining);
+    }
+
+    fn join_anew(&mut self) {
+        self.begin_anew((0..self.machines).collect(), true);
+    }
+
+    /// Runs the member until it is ordered to stop for good, or the orders end.
+    pub async fn run(mut self) -> Supervisor {
         let number = self.machine.number();
         loop {
-            let Some(life) = self.begin().await else { return };
-            self.shared.registry.add(number, &life, self.machine.log_options());
-            let ended = self.live(&life).await;
+            let Some(life) = self.begin().await else { return self };
+            self.forced_starts = self.forced_starts.saturating_sub(1);
+            let ended = if self.forced_starts > 0 {
+                self.shared.invariants.hit("recovered twice in a row");
+                Ended::Killed
+            } else {
+                self.live(&life).await
+            };
             self.shared.invariants.note(format_args!("member {number} ends: {ended:?}"));
             self.shared.registry.remove(number);
             self.end(life, ended).await;
             self.shared.registry.set_medium(number, self.machine.medium(), self.machine.log_options());
-            if matches!(ended, Ended::ForGood | Ended::Removed) {
+            if matches!(ended, Ended::ForGood | Ended::Removed | Ended::Halted) {
                 self.machine.set_free_bytes(u64::MAX);
-                return;
+                return self;
             }
-            sleep(Duration::from_millis(self.rng.below(2500))).await;
+            self.pause = Duration::from_millis(self.rng.below(2500));
         }
     }
 
     /// Starts the member, and again if the power fails meanwhile. Returns `None` if it is to stop for good.
     async fn begin(&mut self) -> Option<Life> {
         loop {
-            count_recovery(&self.shared.invariants, &self.machine);
+            sleep(std::mem::take(&mut self.pause)).await;
             self.machine.disk.fail_at_call(0, DiskFault::Io);
             self.machine.disk.cut_at_call(None);
-            self.machine.set_outdated_aside();
+            self.prepare_disk();
+            if self.behind.is_some_and(|behind| !behind.on) {
+                let order = self.orders.recv().await?;
+                self.obey_while_off(order)?;
+                continue;
+            }
+            if self.orders.is_closed() {
+                return None;
+            }
+            count_recovery(&self.shared.invariants, &self.machine);
             self.doomed = None;
             if self.cuts && self.rng.chance(10) {
                 self.doom();
                 self.machine.disk.cut_at_call(Some(self.machine.disk.calls() + 1 + self.rng.below(40)));
             }
-            match self.machine.start().await {
+            let started = tokio::select! {
+                biased;
+                started = self.machine.start() => started,
+                () = long_after_the_end(&self.orders) => {
+                    self.machine.unplug();
+                    self.shared.invariants.stopped(self.machine.number());
+                    self.machine.disk.kill();
+                    return None;
+                }
+            };
+            match started {
                 Ok(life) => return Some(life),
-                Err(error) => self.not_started(&error).await,
+                Err(error) => self.not_started(&error),
             }
-            match self.orders.try_recv() {
-                Ok(Order::End) | Err(TryRecvError::Disconnected) => return None,
-                Ok(Order::Calm) => drop(self.calm()),
-                Ok(Order::Retire) => self.retires = true,
-                Ok(Order::Wipe) => self.machine.wipe(),
-                Ok(Order::Copy | Order::Back) => {}
-                // Faults do not matter to a member that does not run.
-                Ok(Order::Do(_)) | Err(TryRecvError::Empty) => {}
+            while let Ok(order) = self.orders.try_recv() {
+                self.obey_while_off(order)?;
             }
         }
     }
 
-    async fn not_started(&mut self, error: &StartError) {
+    /// Does what comes before a start: by the member, or by an operator.
+    fn prepare_disk(&mut self) {
+        let is_aside = self.machine.set_outdated_aside();
+        // Without data a machine is no longer of the old cluster, and would join the new one unobserved.
+        let is_empty = || self.machine.replayed().is_none_or(|(writer, _)| writer.applied().is_none());
+        match &mut self.behind {
+            Some(behind) if !behind.awaited => behind.on = behind.on && !is_empty(),
+            Some(_) if is_aside => {
+                (self.behind, self.machine.left_behind) = (None, false);
+                self.shared.invariants.hit("member that was left behind set its data aside");
+            }
+            Some(behind) if self.is_calm && !behind.gives_way || is_empty() => self.join_anew(),
+            _ => {}
+        }
+        self.machine.setup.as_mut().expect("a machine of a cluster").forced = self.forced_starts > 0;
+    }
+
+    /// Returns `None` if the member is to stop for good.
+    fn obey_while_off(&mut self, order: Order) -> Option<()> {
+        match (order, &mut self.behind) {
+            (Order::End, _) => return None,
+            (Order::Calm, _) => drop(self.calm()),
+            (Order::Retire, _) => self.retires = true,
+            (Order::Wipe, _) => self.machine.wipe(),
+            (Order::On | Order::Off, Some(behind)) => behind.on = matches!(order, Order::On),
+            (Order::Return, Some(behind)) if self.rng.chance(60) => {
+                (behind.on, behind.awaited) = (true, true)
+            }
+            (Order::Return, _) => self.join_anew(),
+            // Faults do not matter to a member that does not run.
+            (Order::Do(_) | Order::Copy | Order::Back | Order::On | Order::Off, _) => {}
+        }
+        Some(())
+    }
+
+    fn not_started(&mut self, error: &StartError) {
         let (machine, invariants) = (&mut self.machine, &self.shared.invariants);
         invariants.note(format_args!("member {} does not start: {error}", machine.number()));
         machine.unplug();
@@ -128,12 +253,12 @@ impl Supervisor {
             invariants.hit("power cut during a start");
             machine.disk.power_on();
             machine.engine = machine.engine.survivor();
-        } else if self.put_back && error.to_string().contains(OUTDATED) {
+        } else if (self.put_back || machine.left_behind) && error.to_string().contains(OUTDATED) {
             invariants.note(format_args!("its next start sets the data aside"));
         } else if !matches!(error, StartError::Join(_)) {
             invariants.violated(format_args!("member {} does not start: {error}", machine.number()));
         }
-        sleep(Duration::from_millis(500)).await;
+        self.pause = Duration::from_millis(500);
     }
 
     fn doom(&mut self) {
@@ -141,14 +266,27 @@ impl Supervisor {
     }
 
     async fn live(&mut self, life: &Life) -> Ended {
+        let (invariants, is_behind) = (self.shared.invariants.clone(), self.behind.is_some());
+        if !is_behind {
+            self.shared.registry.add(self.machine.number(), life, self.machine.log_options());
+        }
         loop {
             let order = tokio::select! {
                 biased;
                 why = life.node.failed() => return self.died(&why),
                 order = self.orders.recv() => order,
+                _ = left_behind::write(life.node.client(), &invariants), if is_behind => continue,
             };
             let ended = match order {
-                None | Some(Order::End) => Some(Ended::ForGood),
+                None => Some(Ended::Halted),
+                Some(Order::Off) => self.obey_while_off(Order::Off).map(|()| Ended::Cut),
+                Some(Order::On | Order::Return) => None,
+                Some(Order::Copy) if self.rng.chance(50) => {
+                    invariants.hit("disk copied while its member ran");
+                    self.copy_disk();
+                    None
+                }
+                Some(Order::End) => Some(Ended::ForGood),
                 Some(Order::Wipe) => Some(Ended::Wiped),
                 Some(Order::Copy) => Some(Ended::Copied),
                 Some(Order::Back) => self.copy_is_known_as_old().then_some(Ended::PutBack),
@@ -165,19 +303,36 @@ impl Supervisor {
         }
     }
 
+    fn copy_disk(&mut self) {
+        let Machine { disk, engine, left_behind, .. } = &self.machine;
+        self.copy =
+            Some(DiskCopy { disk: disk.survivor(), engine: engine.survivor(), left_behind: *left_behind });
+    }
+
     /// Whether all members know a later start than the copy has had. One that does not cannot tell the copy from
     /// a member that has been off since, and the two would be a majority: see the guarantees in the manual.
     fn copy_is_known_as_old(&self) -> bool {
-        let Some((disk, _)) = &self.copy else { return false };
+        let Some(DiskCopy { disk, left_behind, .. }) = &self.copy else { return false };
         let (number, copied) = (Some(self.machine.number()), last_start(disk));
-        self.shared.invariants.memberships().iter().all(|members| {
-            members.peers.values().any(|peer| setup::number(&peer.peer_urls) == number && peer.start > copied)
-        })
+        *left_behind
+            || self.shared.invariants.memberships().iter().all(|members| {
+                members
+                    .peers
+                    .values()
+                    .any(|peer| setup::number(&peer.peer_urls) == number && peer.start > copied)
+            })
     }
 
-    fn died(&self, why: &str) -> Ended {
+    fn died(&mut self, why: &str) -> Ended {
         let (number, invariants) = (self.machine.number(), &self.shared.invariants);
-        if self.retires && why.contains("was removed from the cluster") {
+        if let Some(behind) = &mut self.behind
+            && [REMOVED, WITHOUT_IT, OUTDATED].iter().any(|text| why.contains(text))
+        {
+            invariants.hit("member that was left behind ended");
+            behind.on = behind.awaited;
+            return Ended::Killed;
+        }
+        if self.retires && why.contains(REMOVED) {
             invariants.hit("removed member ended");
             return Ended::Removed;
         }
@@ -198,7 +353,7 @@ impl Supervisor {
     }
 
     fn calm(&mut self) -> Option<Ended> {
-        self.cuts = false;
+        (self.cuts, self.is_calm) = (false, true);
         self.doomed = self.doomed.map(|_| Instant::now() + CALM);
         self.machine.disk.cut_at_call(None);
         self.machine.disk.fail_at_call(0, DiskFault::Io);
@@ -206,7 +361,8 @@ impl Supervisor {
         let mut latency = self.machine.latency.lock().expect("one thread runs at a time");
         latency.sync_ms = latency.sync_ms.min(20);
         latency.stall = None;
-        (!self.machine.disk.powered()).then_some(Ended::Cut)
+        let gets_a_new_disk = self.behind.is_some_and(|behind| behind.awaited && !behind.gives_way);
+        (gets_a_new_disk || !self.machine.disk.powered()).then_some(Ended::Cut)
     }
 
     fn inject(&mut self, fault: Fault) -> Option<Ended> {
@@ -246,19 +402,22 @@ impl Supervisor {
 
     async fn end(&mut self, life: Life, ended: Ended) {
         match ended {
-            Ended::Cut => self.machine.end(life, true).await,
+            Ended::Cut | Ended::Halted => self.machine.end(life, true).await,
             Ended::Killed => self.machine.end(life, false).await,
             Ended::Stopped | Ended::ForGood | Ended::Removed => self.machine.stop(life).await,
             Ended::Copied => {
                 self.machine.stop(life).await;
-                self.copy = Some((self.machine.disk.survivor(), self.machine.engine.survivor()));
+                self.copy_disk();
             }
             Ended::PutBack => {
                 self.machine.end(life, true).await;
-                if let Some((disk, engine)) = &self.copy {
+                if let Some(DiskCopy { disk, engine, left_behind }) = &self.copy {
                     (self.machine.disk, self.machine.engine) = (disk.survivor(), engine.survivor());
                     self.machine.set_free_bytes(u64::MAX);
                     self.put_back = true;
+                    if *left_behind {
+                        self.leave_behind(LeftBehind { on: true, awaited: true, gives_way: false });
+                    }
                     self.shared.invariants.hit("old copy of a disk put back");
                 }
             }
@@ -269,4 +428,12 @@ impl Supervisor {
             }
         }
     }
+}
+
+/// Returns when the orders have ended so long ago that a start can only be waiting for other machines.
+async fn long_after_the_end(orders: &UnboundedReceiver<Order>) {
+    while !orders.is_closed() {
+        sleep(Duration::from_secs(1)).await;
+    }
+    sleep(CALM).await;
 }

@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::fault_plan::{ClusterFault, FaultPlan};
-use super::heal;
 use super::net::Net;
 use super::setup::{self, Setup};
 use super::supervisor::{Order, Supervisor};
+use super::{disaster, heal};
 use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::invariants::Invariants;
@@ -39,12 +39,15 @@ pub struct World {
     pub shared: Shared,
     pub net: Arc<Net>,
     pub plan: FaultPlan,
-    pub supervisors: JoinSet<()>,
+    pub supervisors: JoinSet<Supervisor>,
     /// One channel to each machine's supervisor.
-    orders: Vec<UnboundedSender<Order>>,
-    rng: Rng,
+    pub orders: Vec<UnboundedSender<Order>>,
+    /// The machines that a restore or recovery has left behind, and that were not added again.
+    pub outside: BTreeSet<usize>,
+    pub rng: Rng,
     seed: u64,
-    wiped: bool,
+    /// Whether a disk was lost since the cluster began.
+    pub wiped: bool,
 }
 
 /// Runs the whole world of a seed on the current runtime, with `faults` faults or a random number of them.
@@ -85,7 +88,17 @@ impl World {
         }
         let net = Net::new(seed, plan.conditions, invariants);
         let (supervisors, orders) = (JoinSet::new(), Vec::new());
-        let mut world = World { shared, net, plan, supervisors, orders, rng, seed, wiped: false };
+        let mut world = World {
+            shared,
+            net,
+            plan,
+            supervisors,
+            orders,
+            outside: BTreeSet::new(),
+            rng,
+            seed,
+            wiped: false,
+        };
         for number in 0..world.plan.members {
             world.add_machine(number, (0..world.plan.members).collect(), false);
         }
@@ -94,7 +107,7 @@ impl World {
 
     /// Creates a machine and its supervisor.
     fn add_machine(&mut self, number: usize, initial: Vec<usize>, joining: bool) {
-        let setup = Setup { number, net: self.net.clone(), initial, joining };
+        let setup = Setup { number, net: self.net.clone(), initial, joining, forced: false };
         let mut rng = Rng::new(self.seed.wrapping_mul(41).wrapping_add(number as u64));
         let mut machine = Machine::new(rng.number(), self.shared.invariants.clone(), Some(setup));
         machine.latency.lock().expect("one thread runs at a time").sync_ms = self.plan.sync_ms;
@@ -102,10 +115,7 @@ impl World {
             machine.clock_rate = (1000 - CLOCKS_OFF + rng.below(2 * CLOCKS_OFF + 1)) as u32;
         }
         let (sender, orders) = unbounded_channel();
-        let (shared, cuts) = (self.shared.clone(), self.plan.cuts);
-        let (doomed, copy) = (None, None);
-        let supervisor =
-            Supervisor { machine, shared, orders, rng, cuts, doomed, retires: false, copy, put_back: false };
+        let supervisor = Supervisor::new(machine, self.shared.clone(), orders, rng, self.plan.cuts);
         self.supervisors.spawn(supervisor.run());
         self.orders.push(sender);
     }
@@ -123,7 +133,7 @@ impl World {
     async fn chaos(&mut self) {
         sleep(Duration::from_millis(self.rng.below(5000))).await;
         for _ in 0..self.plan.faults {
-            let fault = self.plan.fault(self.orders.len(), &mut self.rng);
+            let fault = self.plan.fault(self.orders.len(), self.outside.len(), &mut self.rng);
             self.shared.invariants.note(format_args!("next: {fault:?}"));
             self.inject(fault).await;
             sleep(Duration::from_millis(100 + self.rng.below(3500))).await;
@@ -161,6 +171,8 @@ impl World {
                 self.wait_for_founder(who).await;
             }
             ClusterFault::Lead(who) => self.lead(who).await,
+            ClusterFault::Recover => disaster::recover(self).await,
+            ClusterFault::Restore => disaster::restore(self).await,
             ClusterFault::Add => self.add().await,
             ClusterFault::Remove(who) => self.remove(who).await,
             ClusterFault::Wipe(_) | ClusterFault::Back(_) | ClusterFault::Quiet => {}
@@ -221,18 +233,22 @@ impl World {
         }
     }
 
-    /// Asks a member to add another one, and starts that at a new machine unless the answer is a clear
-    /// refusal.
+    /// Asks a member to add another one, and starts that unless the answer is a clear refusal. The other machines
+    /// that were left behind are turned off first: a new member cannot tell which of two running clusters is meant.
     async fn add(&mut self) {
         self.shared.registry.quorum.store(0, Ordering::SeqCst);
         let Some(client) = self.shared.registry.client(&mut self.rng) else { return };
-        let (new, anyone) = (self.orders.len(), Caller::default());
+        let (new, anyone) = (self.outside.first().copied().unwrap_or(self.orders.len()), Caller::default());
         let asked = client.add_member(&anyone, vec![setup::url(new)], false);
         let added = timeout(PATIENCE, asked).await;
         self.shared.invariants.note(format_args!("m{new} is added: {added:?}"));
         if !matches!(added, Ok(Err(Error::Members(_) | Error::NotNow(_)))) {
             self.shared.invariants.hit("member added");
-            self.add_machine(new, (0..=new).collect(), true);
+            self.outside.iter().for_each(|who| self.order(*who, Order::Off));
+            match self.outside.remove(&new) {
+                true => self.order(new, Order::Return),
+                false => self.add_machine(new, (0..=new).collect(), true),
+            }
         }
     }
 
