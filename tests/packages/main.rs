@@ -118,6 +118,28 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     machine.sh("ls /var/backups/bramble/*.image");
 }
 
+/// The earlier version had no package. This one is made of today's, with the earlier server and a lower version.
+#[test]
+fn an_upgrade_keeps_what_the_earlier_server_has_stored() {
+    let Some(((debian, packages), older)) = prepared().zip(tools::bramble_older()) else { return };
+    if !debian.ends_with("debian-trixie") {
+        return println!("SKIPPED: the earlier server needs the C library of the machine that built it");
+    }
+    let new = packages.join(package(packages, &format!("_{}.deb", processor())).expect("a package"));
+    let both = tempfile::tempdir().expect("a folder");
+    let repack = r#"cp "$0" new.deb && dpkg-deb --raw-extract new.deb old && strip -o old/usr/bin/bramble "$1" &&
+        sed -i 's/^Version: .*/Version: 0.0.1/' old/DEBIAN/control && dpkg-deb -Znone --build old old.deb"#;
+    succeeds(Command::new("sh").args(["-c", repack]).args([new, older]).current_dir(both.path()));
+    let machine = Machine::boot(&debian, both.path());
+    machine.sh("dpkg --install /packages/old.deb && systemctl enable --now bramble");
+    machine.sh("bramblectl put lamp on && bramblectl put lamp off");
+    let program = || machine.sh("cksum </proc/$(systemctl show --property=MainPID --value bramble)/exe");
+    let earlier = program();
+    machine.sh("dpkg --install /packages/new.deb");
+    assert_ne!(program(), earlier, "the new server runs");
+    assert_eq!(machine.sh("bramblectl get lamp --rev 2 && bramblectl get lamp"), "lamp\non\nlamp\noff");
+}
+
 #[test]
 fn the_image_runs_without_root_and_as_kubeadms_etcd() {
     let Some((_, packages)) = prepared() else { return };
