@@ -4,6 +4,7 @@
 //! ```text
 //! sidebyside --within /var/tmp --runs 3 --paced-seconds 600 --json figures.json > figures.md
 //! ```
+mod goals;
 mod many;
 mod scenes;
 mod soak;
@@ -56,6 +57,9 @@ struct CommandLine {
     /// Runs each server on one processor and the load on another one, so that they do not share any
     #[arg(long, conflicts_with_all = ["idle_kubernetes", "many_keys"])]
     pinned: bool,
+    /// Runs the scenes that Bramble has goals for, shared and then pinned, and compares the results with the goals
+    #[arg(long, conflicts_with_all = ["idle_kubernetes", "many_keys", "pinned", "only"])]
+    goals: bool,
     /// Runs only scenes whose name contains this; may be repeated
     #[arg(long, default_value = "")]
     only: Vec<String>,
@@ -157,6 +161,14 @@ impl CommandLine {
         Ok(Programs { bramble, etcd, bramble_flags, through: Vec::new() })
     }
 
+    /// Draws the charts of `--plots`.
+    fn draw(&self, report: &Report) -> Result<(), String> {
+        let on = self
+            .card
+            .map_or("on a loop device".to_owned(), |card| format!("on {}, a modelled card", card.name));
+        self.plots.as_ref().map_or(Ok(()), |dir| write_plots(dir, report, &on))
+    }
+
     fn storage(&self) -> Result<Storage, String> {
         let bytes = self.mib << 20;
         let storage = match self.card {
@@ -183,18 +195,18 @@ impl CommandLine {
         Ok(report)
     }
 
-    /// Measures the writes of the paced scenes without a server, as plain overwrites of a file.
+    /// Measures the writes of the paced scenes and of a lone client without a server, as plain overwrites of a file.
     async fn overwrites(&self, report: &mut Report) -> Result<(), String> {
-        for scene in self.scenes() {
-            let Some(rate) = scene.rate else { continue };
+        for scene in self.scenes().filter(|scene| scene.rate.is_some() || scene.name == goals::LONE_PUT) {
             let storage = self.storage()?;
             let mut bare = Log::make(Shape::Overwrite4k, &storage.files()).map_err(|why| why.to_string())?;
-            let (before, measured) = (storage.io_counts()?, self.lengths().paced);
+            let (before, measured) = (storage.io_counts()?, self.lengths().of(scene));
             storage.open_account();
-            let times = tokio::task::spawn_blocking(move || bare.run(Some(rate), measured));
+            let times = tokio::task::spawn_blocking(move || bare.run(scene.rate, measured));
             let times = times.await.map_err(|why| why.to_string())?.map_err(|why| why.to_string())?;
             let mut figures: Figures = (storage.io_counts()? - before).figures(times.count as f64).into();
-            figures.extend(storage.account(rate, measured)?);
+            figures.extend(storage.account(scene.rate.unwrap_or(times.per_s), measured)?);
+            figures.insert("p50 µs", times.quantiles_us[0] as f64);
             report.add(scene.name, Rival::Bare, figures);
         }
         Ok(())
@@ -285,24 +297,41 @@ async fn run(line: &CommandLine) -> Result<(), String> {
             if let Some(path) = &line.json {
                 write(path, &format!("{:#}\n", report.json()))?;
             }
-            line.plots.as_ref().map_or(Ok(()), |dir| {
-                let on = line.card.map_or("on a loop device".to_owned(), |card| {
-                    format!("on {}, a modelled card", card.name)
-                });
-                write_plots(dir, &report, &on)
-            })
+            line.draw(&report)
         }
     }
 }
 
 /// Pins this process before it has threads, so that the runtime makes only one.
-fn pin_and_run(line: &CommandLine) -> Result<(), String> {
+fn pin_and_run<T>(line: &CommandLine, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     line.pin(LOAD_PROCESSOR)?;
-    tokio::runtime::Runtime::new().map_err(|why| why.to_string())?.block_on(run(line))
+    tokio::runtime::Runtime::new().map_err(|why| why.to_string())?.block_on(work)
+}
+
+fn compare_with_goals(mut line: CommandLine) -> Result<(), String> {
+    line.only = goals::GOALS.map(|(scene, ..)| scene.to_owned()).into();
+    let shared = pin_and_run(&line, line.compare())?;
+    line.pinned = true;
+    let pinned = pin_and_run(&line, line.compare())?;
+    println!(
+        "{}\n{}{}",
+        goals::table(&shared, &pinned),
+        shared.markdown("shared"),
+        pinned.markdown("pinned")
+    );
+    if let Some(path) = &line.json {
+        write(
+            path,
+            &format!("{:#}\n", serde_json::json!({ "shared": shared.json(), "pinned": pinned.json() })),
+        )?;
+    }
+    line.draw(&shared)
 }
 
 fn main() -> ExitCode {
-    match pin_and_run(&CommandLine::parse()) {
+    let line = CommandLine::parse();
+    let done = if line.goals { compare_with_goals(line) } else { pin_and_run(&line, run(&line)) };
+    match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("sidebyside: {why}");

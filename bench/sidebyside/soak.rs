@@ -60,7 +60,8 @@ async fn one(rival: Rival, storage: Storage, programs: Arc<Programs>, plan: Plan
     quiet(&storage).await?;
     storage.open_account();
     let mut samples = Samples(vec![Sample::look(&server, storage.io_counts()?, 0.0)?]);
-    let begun = Instant::now();
+    let cpu_s = || server.process_usage().map(|usage| usage.cpu_s).map_err(|why| why.to_string());
+    let (begun, cpu_before_s) = (Instant::now(), cpu_s()?);
     let playing = tokio::spawn(async move { idle::play(&channels, &plan).await });
     let mut looks = tokio::time::interval(LOOK.min(plan.measured / LOOKS));
     looks.tick().await;
@@ -74,6 +75,7 @@ async fn one(rival: Rival, storage: Storage, programs: Arc<Programs>, plan: Plan
         return Err(format!("{}: {played}", rival.name()));
     }
     let mut figures = samples.figures();
+    figures.insert("CPU ms/s", (cpu_s()? - cpu_before_s) * 1e3 / begun.elapsed().as_secs_f64());
     figures.extend(written(&samples, &played));
     figures.extend(storage.life(CARD_BYTES, begun.elapsed())?);
     Ok(Course { rival, figures, samples })

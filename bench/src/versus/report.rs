@@ -94,12 +94,18 @@ impl Report {
                 let spreads: Vec<_> = rivals.values().map(|runs| Spread::of(runs, name)).collect();
                 let cells: Vec<_> =
                     spreads.iter().map(|spread| spread.map_or("–".to_owned(), Spread::text)).collect();
-                let ratio = ratio(rivals, name).map_or("–".to_owned(), |ratio| format!("{ratio:.2}"));
+                let ratio = ratio(rivals, Rival::Bramble, name)
+                    .map_or("–".to_owned(), |ratio| format!("{ratio:.2}"));
                 let _ = writeln!(text, "| {name} | {} | {ratio} |", cells.join(" | "));
             }
             text.push('\n');
         }
         text
+    }
+
+    /// Returns the median of a server's figure divided by that of etcd; `None` if one of them was not measured.
+    pub fn ratio_to_etcd(&self, scene: &str, rival: Rival, figure: &str) -> Option<f64> {
+        ratio(&self.scenes.iter().find(|results| results.name == scene)?.rivals, rival, figure)
     }
 
     /// Returns every figure of every run.
@@ -121,9 +127,9 @@ fn figure_names(rivals: &BTreeMap<Rival, Vec<Figures>>) -> Vec<&'static str> {
     names
 }
 
-fn ratio(rivals: &BTreeMap<Rival, Vec<Figures>>, name: &str) -> Option<f64> {
+fn ratio(rivals: &BTreeMap<Rival, Vec<Figures>>, rival: Rival, name: &str) -> Option<f64> {
     let median = |rival| Some(Spread::of(rivals.get(&rival)?, name)?.median);
-    let (ours, theirs) = (median(Rival::Bramble)?, median(Rival::Etcd)?);
+    let (ours, theirs) = (median(rival)?, median(Rival::Etcd)?);
     (theirs > 0.0).then_some(ours / theirs)
 }
 
