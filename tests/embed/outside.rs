@@ -33,7 +33,9 @@ fn a_program_outside_builds_with_the_lines_of_the_manual() {
     fs::copy(tools::workspace().join("Cargo.lock"), path("Cargo.lock")).expect("a lock file");
     let mut cargo = Command::new(tools::cargo());
     let target = tools::profile_folder().parent().expect("a profile lies in the target folder").to_owned();
-    cargo.args(["run", "--release"]).env("CARGO_TARGET_DIR", target.join("outside"));
+    cargo
+        .args(["run", "--config", "profile.dev.debug=false"])
+        .env("CARGO_TARGET_DIR", target.join("outside"));
     // An installed libclang would hide that the build needs one.
     cargo.env("LIBCLANG_PATH", "/nowhere").current_dir(program.path());
     let output = tools::outside_of_tests(&mut cargo).output().expect("cargo runs");

@@ -60,7 +60,7 @@ pub fn cargo() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// Removes the variables that cargo and `.ci/timed` set for a test. Build scripts depend on them, and would
+/// Removes the variables that cargo and `.ci/tests` set for a test. Build scripts depend on them, and would
 /// run again, with everything that needs them, now and at the next build outside of a test.
 pub fn outside_of_tests(command: &mut Command) -> &mut Command {
     let inherited = std::env::vars_os().map(|(name, _)| name).filter(|name| {
