@@ -176,7 +176,9 @@ impl Browser {
     pub fn complaints(&self) -> Vec<String> {
         let lines = self.step("se/log", &json!({ "type": "browser" }));
         let lines = lines.as_array().expect("a list").iter();
-        lines.map(|line| line["message"].as_str().expect("text").to_owned()).collect()
+        let messages = lines.map(|line| line["message"].as_str().expect("text").to_owned());
+        // The browser's own first page complains if there is no network.
+        messages.filter(|message| !message.starts_with("chrome://")).collect()
     }
 }
 
