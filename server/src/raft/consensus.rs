@@ -65,6 +65,8 @@ pub struct Start {
     pub membership: Option<(LogId, Bytes)>,
     /// Takes committed entries to the apply thread.
     pub apply: Inbox,
+    /// The same, but applies them on the caller's thread unless the apply thread is busy.
+    pub(crate) apply_in_place: Inbox,
     /// Makes the snapshots for members that are too far behind.
     pub images: Arc<Images>,
     /// The source of threads.
@@ -153,8 +155,9 @@ impl Consensus {
             eligibility.clone(),
             single.clone(),
         );
+        let apply = [start.apply, start.apply_in_place];
         let machine =
-            Machine::new(applied.clone(), start.apply, shared.clone(), eligibility.clone(), single.clone());
+            Machine::new(applied.clone(), apply, shared.clone(), eligibility.clone(), single.clone());
         let images = Arc::downgrade(&start.images);
         let known = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());

@@ -34,8 +34,6 @@ pub struct Group {
     pub entries: Vec<Entry>,
     /// Signalled when the entries are applied and published. Dropped if applying failed.
     pub done: oneshot::Sender<()>,
-    /// The thread that should apply them.
-    pub(crate) executor: Executor,
 }
 
 /// An item for the apply thread.
@@ -47,8 +45,8 @@ pub enum Delivery {
     Image(Box<Arrived>, oneshot::Sender<LogId>),
 }
 
-/// Passes an item to the apply thread without waiting, or applies it if its [`Executor`] says so; returns false if that
-/// thread has ended. Only one item is under way at a time, so the queue to the thread never holds more than one.
+/// Passes an item to the apply thread without waiting; returns false if that thread has ended. Only one item is under
+/// way at a time, so the queue to the thread never holds more than one.
 pub type Inbox = Box<dyn Fn(Delivery) -> bool + Send + Sync>;
 
 /// The data of openraft's snapshot: present only while a snapshot is installed.
@@ -57,6 +55,7 @@ pub(super) type Data = Option<Box<Arrived>>;
 pub(super) struct Machine {
     applied: Arc<AppliedState>,
     apply: Inbox,
+    apply_in_place: Inbox,
     log: Arc<SharedLog>,
     eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
@@ -65,23 +64,23 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) fn new(
         applied: Arc<AppliedState>,
-        apply: Inbox,
+        [apply, apply_in_place]: [Inbox; 2],
         log: Arc<SharedLog>,
         eligibility: Arc<Eligibility>,
         single: Arc<SingleMember>,
     ) -> Machine {
-        Machine { applied, apply, log, eligibility, single }
+        Machine { applied, apply, apply_in_place, log, eligibility, single }
     }
 
     async fn hand_over(&self, group: Gathering) -> io::Result<()> {
         let Some(last) = group.entries.last().map(|entry| entry.id) else { return Ok(()) };
         let (done, applied) = oneshot::channel();
         let ended = || io::Error::other("the apply thread has ended");
-        if !(self.apply)(Delivery::Group(Group {
-            entries: group.entries,
-            done,
-            executor: self.single.executor(),
-        })) {
+        let apply = match self.single.executor() {
+            Executor::Thread => &self.apply,
+            Executor::InPlace => &self.apply_in_place,
+        };
+        if !apply(Delivery::Group(Group { entries: group.entries, done })) {
             return Err(ended());
         }
         applied.await.map_err(|_| ended())?;

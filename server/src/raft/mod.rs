@@ -41,7 +41,6 @@ pub use elections::Election;
 pub use image::{Images, Offer};
 pub use log_thread::{LogCounts, Notes, Occasion};
 pub use machine::{Delivery, Group, Inbox};
-pub use single_member::Executor;
 pub use standing::{Setback, Standing};
 pub use stored::{Arrived, Pace, Stored};
 pub use tail::entry_bytes;

@@ -22,7 +22,7 @@ use crate::threads::Threads;
 
 /// The thread that writes entries to the log, or applies them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Executor {
+pub(super) enum Executor {
     /// The log thread, or the apply thread.
     Thread,
     /// Raft's own thread.

@@ -24,7 +24,7 @@ use super::observers::Observer;
 use super::pending::PendingProposals;
 use crate::failure::Failure;
 use crate::metrics::ApplyMeter;
-use crate::raft::{Arrived, Delivery, Executor, Group};
+use crate::raft::{Arrived, Delivery, Group};
 use crate::threads::{Receiver, Sender};
 
 /// Work for the apply thread. Its queue holds at most one delivery and one item of each other kind.
@@ -95,12 +95,10 @@ impl SharedApplier {
         }
     }
 
-    /// Applies a group on the caller's thread if it may and the applier is free. Returns what is left for the apply
-    /// thread to do.
+    /// Applies a group on the caller's thread if the applier is free. Returns what is left for the apply thread to do.
     pub(super) fn try_in_place(&self, delivery: Delivery) -> Option<Work> {
-        let may = matches!(&delivery, Delivery::Group(group) if group.executor == Executor::InPlace);
         let work = Work::Delivery(delivery);
-        let Some(mut slot) = may.then(|| self.0.try_lock().ok()).flatten() else { return Some(work) };
+        let Ok(mut slot) = self.0.try_lock() else { return Some(work) };
         let Some(applier) = slot.as_mut() else { return Some(work) };
         let was_idle = applier.next_scrub.is_none();
         if !applier.step(Ok(work)) {

@@ -172,7 +172,7 @@ async fn start_raft(
     Beginning { first, joined, alone, images, net, tasks }: Beginning,
     log: (Log, Recovered),
     (applied, membership): (Option<LogId>, Option<(LogId, Bytes)>),
-    apply: raft::Inbox,
+    [apply, apply_in_place]: [raft::Inbox; 2],
 ) -> Result<Arc<Consensus>, StartError> {
     let timing = setup.config.timing(setup.media);
     let raft = Consensus::start(raft::Start {
@@ -187,6 +187,7 @@ async fn start_raft(
         applied,
         membership,
         apply,
+        apply_in_place,
         images: Arc::new(images),
         threads: setup.environment.threads.clone(),
         tasks,
@@ -234,8 +235,13 @@ fn notes(wear: Arc<Wear>) -> raft::Notes {
     })
 }
 
-fn inbox(applier: Arc<SharedApplier>, thread: Sender<Work>) -> raft::Inbox {
-    Box::new(move |delivery| applier.try_in_place(delivery).is_none_or(|work| thread.send(work).is_ok()))
+/// Returns the inbox of the apply thread, and the one that applies in place.
+fn inboxes(applier: Arc<SharedApplier>, thread: Sender<Work>) -> [raft::Inbox; 2] {
+    let rest = thread.clone();
+    [
+        Box::new(move |delivery| thread.send(Work::Delivery(delivery)).is_ok()),
+        Box::new(move |delivery| applier.try_in_place(delivery).is_none_or(|work| rest.send(work).is_ok())),
+    ]
 }
 
 /// The threads of a replica. Dropping this stops them and waits until they have ended.
@@ -264,13 +270,13 @@ impl ReplicaThreads {
         &mut self,
         applier: Applier,
         environment: &Environment,
-    ) -> io::Result<(Sender<Work>, raft::Inbox)> {
+    ) -> io::Result<(Sender<Work>, [raft::Inbox; 2])> {
         let (work, queue) = queue(environment.threads.bell());
         let applier = SharedApplier::new(applier);
-        let inbox = inbox(applier.clone(), work.clone());
+        let inboxes = inboxes(applier.clone(), work.clone());
         let thread = environment.threads.spawn("apply", Box::new(move || applier.run(&queue)))?;
         self.applier = Some((work.clone(), thread));
-        Ok((work, inbox))
+        Ok((work, inboxes))
     }
 
     /// Stops the read barrier and Raft, which drops the proposals in progress.

@@ -3,6 +3,7 @@
 use std::any::TypeId;
 
 use bramble_server::node::{blocking_pool, budget, desks};
+use bramble_server::raft::Group;
 
 use super::start;
 
@@ -17,6 +18,9 @@ fn earlier_names_are_those_of_the_same_types() {
         assert_eq!(earlier, now);
     }
 }
+
+/// Does not compile if `Group` gets another field.
+const _: fn(Group) -> Group = |Group { entries, done }| Group { entries, done };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn earlier_functions_do_the_same() {
