@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_store::embedded::{Embedded, EmbeddedOptions};
 use bramble_store::log::LogOptions;
-use bramble_store::repair::{Examination, Findings, LEAP, Part, RepairError, Repaired, Source};
+use bramble_store::repair::{Examination, Findings, LEAP, Part, RepairError, RepairSource, Repaired};
 use bramble_store::types::{KeyRange, LeaseId, PutRequest, RangeRequest};
 
 /// A small ring, which wraps around soon.
@@ -205,7 +205,7 @@ fn damage_to_log_entries_that_the_engine_has_loses_nothing() {
     assert_eq!(findings.damages[0].path, path);
     let (from, to) = findings.damages[0].bytes.expect("a range");
     assert!((from..to).contains(&(at as u64)), "{from}..{to} for {at}");
-    assert_eq!((findings.source, findings.loss.is_none()), (Source::Engine, true));
+    assert_eq!((findings.source, findings.loss.is_none()), (RepairSource::Engine, true));
     assert_eq!(repaired.saved_revision, repaired.revision);
     lab.is_whole();
 }
@@ -267,7 +267,7 @@ fn a_log_that_reaches_back_is_all_that_is_needed() {
             lab.examine().repair().expect("repaired");
         } else {
             let (findings, _) = lab.repair();
-            assert_eq!((findings.source, findings.loss.is_none()), (Source::Log, true), "{what}");
+            assert_eq!((findings.source, findings.loss.is_none()), (RepairSource::Log, true), "{what}");
         }
         lab.is_whole();
     }
@@ -305,7 +305,7 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
     let examination = lab.examine();
     let findings = examination.findings().clone();
     println!("{findings:#?}");
-    assert_eq!((findings.source, &findings.damages[0].path), (Source::Rows, &table));
+    assert_eq!((findings.source, &findings.damages[0].path), (RepairSource::Rows, &table));
     let [hole] = &findings.loss.holes[..] else { panic!("{:?}", findings.loss.holes) };
     assert!(hole.after < 252 && hole.before.is_some_and(|before| before > 252 && before < 300), "{hole:?}");
     assert!(findings.loss.entries.is_none() && findings.loss.tables.is_empty());
@@ -355,7 +355,7 @@ fn a_lost_list_of_tables_is_rebuilt() {
         let mut lab = wrapped();
         change(&engine_file(&lab.dir, part), |bytes| bytes.truncate(3));
         let (findings, _) = lab.repair();
-        assert_eq!((findings.source, findings.loss.list), (Source::Rows, true));
+        assert_eq!((findings.source, findings.loss.list), (RepairSource::Rows, true));
         assert!(findings.loss.holes.is_empty() && findings.loss.entries.is_none());
         let newest = lab.newest();
         lab.goes_on_from(newest);
@@ -397,7 +397,7 @@ fn lost_small_files_are_rebuilt() {
     for bit in (0..whole.len() * 8).step_by(7) {
         change(&identity, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
         let examination = lab.examine();
-        assert_eq!(examination.findings().source, Source::Untouched);
+        assert_eq!(examination.findings().source, RepairSource::Untouched);
         if bit % 91 == 0 {
             examination.repair().expect("repaired");
             assert_eq!(fs::read(&identity).expect("a file"), whole, "bit {bit}");

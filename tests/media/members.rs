@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bramble_server::config::{Config, Media};
 use bramble_server::media::others::{Counts, Others};
 use bramble_server::media::warnings::warnings;
-use bramble_server::media::{Choice, Kernel, Measured, Remembered, Source};
+use bramble_server::media::{Choice, Kernel, Measured, MediaSource, Remembered};
 use bramble_server::node::client::{Caller, Consistency};
 use bramble_server::node::{Builder, Node};
 use bramble_store::disk::real::RealDisk;
@@ -72,7 +72,7 @@ fn metric(node: &Node, name: &str) -> f64 {
 }
 
 /// Returns the member's assumption about its device, which must be equal in the metric and in the API.
-fn reckons(node: &Node) -> (Media, Source) {
+fn reckons(node: &Node) -> (Media, MediaSource) {
     let Choice { kind, source, .. } = node.media();
     let row = format!("bramble_media_info{{kind=\"{}\",source=\"{}\"}}", kind.word(), source.word());
     assert!((metric(node, &row) - 1.0).abs() < f64::EPSILON);
@@ -104,7 +104,7 @@ async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_s
     // A small ring fills up quickly.
     let ring = LogOptions { segment_bytes: 1 << 20, ring_segments: 2, ..LogOptions::default() };
     let node = start(builder(dir.path(), &kernel, Config::default()).log(ring.clone())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, Source::Kernel));
+    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
     let (data, deadline) = (dir.path().join("data"), Instant::now() + PROBED_WITHIN);
     let found = loop {
         match Remembered::read(&RealDisk, &data).expect("it is whole") {
@@ -116,11 +116,11 @@ async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_s
     assert!(found.device == "1b534d45" && matches!(found.media, Media::SdA1 | Media::SdBasic), "{found:?}");
     assert!(found.measured.page_scattered > Duration::ZERO, "{found:?}");
     assert!(!data.join("MEDIA.probe").exists());
-    assert_eq!(reckons(&node), (Media::SdBasic, Source::Kernel), "a life is lived with one kind");
+    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel), "a life is lived with one kind");
     node.shutdown().await;
 
     let node = start(builder(dir.path(), &kernel, Config::default()).log(ring)).await;
-    assert_eq!(reckons(&node), (found.media, Source::Probe));
+    assert_eq!(reckons(&node), (found.media, MediaSource::Probe));
     node.shutdown().await;
 }
 
@@ -128,14 +128,14 @@ async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_s
 async fn everything_follows_from_the_kind_that_is_remembered() {
     let (dir, kernel) = (tempfile::tempdir().expect("a directory"), silent());
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::Ssd, Source::Default));
+    assert_eq!(reckons(&node), (Media::Ssd, MediaSource::Default));
     assert_eq!((metric(&node, "bramble_log_ring_bytes"), shortest_ttl_s(&node).await), (67_108_864.0, 2));
     node.shutdown().await;
     remember(dir.path(), Media::SdBasic, "");
 
     // The member still reads frames of the old size, and aligns new ones differently.
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, Source::Probe));
+    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Probe));
     assert_eq!(shortest_ttl_s(&node).await, 8);
     // Four segments of 64 MiB, and an old one that is still needed.
     assert_eq!(metric(&node, "bramble_log_ring_bytes"), 268_435_456.0 + 16_777_216.0);
@@ -147,7 +147,7 @@ async fn everything_follows_from_the_kind_that_is_remembered() {
 
     // The other way round: a card that counted as the poorest kind turns out to be a good one.
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::SdA1, Source::Probe));
+    assert_eq!(reckons(&node), (Media::SdA1, MediaSource::Probe));
     assert_eq!(shortest_ttl_s(&node).await, 3, "a ring that was larger is no reason to refuse a write");
     let frame = frame_of_a_put(&node).await;
     assert!((4096.0..16384.0).contains(&frame) && frame % 4096.0 == 0.0, "{frame} bytes for a put");
@@ -166,14 +166,14 @@ async fn a_flag_has_precedence_over_the_stored_result() {
 
     let flag = Config { media: Some(Media::Emmc), ..Config::default() };
     let node = start(builder(dir.path(), &kernel, flag)).await;
-    assert_eq!(reckons(&node), (Media::Emmc, Source::Flag));
+    assert_eq!(reckons(&node), (Media::Emmc, MediaSource::Flag));
     assert!(!node.media().probe, "nothing is measured");
     assert_eq!((metric(&node, "bramble_log_ring_bytes"), shortest_ttl_s(&node).await), (67_108_864.0, 2));
     node.shutdown().await;
 
     let timed = Config { election: Some(Duration::from_secs(2)), ..Config::default() };
     let node = start(builder(dir.path(), &kernel, timed)).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, Source::Probe));
+    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Probe));
     assert_eq!(shortest_ttl_s(&node).await, 3, "the flag's timing on the kind's ring");
     node.shutdown().await;
 }
@@ -184,7 +184,7 @@ async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
     start(builder(dir.path(), &kernel, Config::default())).await.shutdown().await;
     remember(dir.path(), Media::SdA1, "an old card");
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, Source::Kernel));
+    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
     node.shutdown().await;
 
     remember(dir.path(), Media::SdA1, "a new card");
@@ -192,7 +192,7 @@ async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
     let text = fs::read_to_string(&note).expect("it is there");
     fs::write(&note, text.replace("sd-a1", "ssd")).expect("written");
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, Source::Kernel));
+    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
     assert!(node.media().probe, "it is measured again");
     node.shutdown().await;
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rules::{
     Arrow, FILE_LINES_MAX, NAMES, NEVER_ANYWHERE, PRIVATE_PATHS, SAME_TYPE_NAME_MAX, SERVER_ARROWS,
-    SERVER_GROUND, SHARED_TYPE_NAMES, STORE_ASKS_NOBODY, STORE_DEPENDENCIES, TOP_LEVEL,
+    SERVER_GROUND, STORE_ASKS_NOBODY, STORE_DEPENDENCIES, TOP_LEVEL,
 };
 use crate::tree::Source;
 
@@ -92,11 +92,7 @@ fn type_names(sources: &[Source]) -> Vec<String> {
             places.entry(name).or_default().push(&source.path);
         }
     }
-    let most = |name: &str| {
-        let shared = SHARED_TYPE_NAMES.iter().find(|(shared, _)| *shared == name);
-        shared.map_or(SAME_TYPE_NAME_MAX, |(_, most)| *most)
-    };
-    let many = places.into_iter().filter(|(name, places)| places.len() > most(name));
+    let many = places.into_iter().filter(|(_, places)| places.len() > SAME_TYPE_NAME_MAX);
     many.map(|(name, places)| format!("{name} is the name of {} types: {}", places.len(), places.join(", ")))
         .collect()
 }

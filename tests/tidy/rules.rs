@@ -286,7 +286,3 @@ pub const SERVER_ARROWS: &[Arrow] = &[
 
 /// How many types of product code may have one name.
 pub const SAME_TYPE_NAME_MAX: usize = 2;
-
-/// Names that more types have, and how many: each gRPC service has one in its file, and the others are public names of the
-/// crates. No name is added here, and no number raised.
-pub const SHARED_TYPE_NAMES: &[(&str, usize)] = &[("Service", 9), ("Source", 4), ("Kind", 3)];

@@ -3,7 +3,7 @@ use std::fmt::Write;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, Repaired, Source};
+use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
 use serde_json::{Value, json};
 
 use crate::cluster_record::ClusterRecord;
@@ -225,7 +225,7 @@ fn describe(out: &mut String, findings: &Findings, tense: &str) {
         let range = bytes.map_or(String::new(), |(from, to)| format!(" bytes {from}..{to}"));
         line(out, &format!("  {}: {}{range}: {what}", part_name(*part), path.display()));
     }
-    if findings.source == Source::Untouched {
+    if findings.source == RepairSource::Untouched {
         return line(out, &format!("  log and engine are whole: nothing {tense} lost"));
     }
     if let Some((applied, revision)) = findings.engine {
@@ -233,9 +233,9 @@ fn describe(out: &mut String, findings: &Findings, tense: &str) {
         line(out, &format!("  the engine ends at {applied}, revision {revision}"));
     }
     let source = match findings.source {
-        Source::Engine | Source::Untouched => "the engine as it is",
-        Source::Log => "the log alone, which goes back to the first entry",
-        Source::Rows => "what can be read of the engine",
+        RepairSource::Engine | RepairSource::Untouched => "the engine as it is",
+        RepairSource::Log => "the log alone, which goes back to the first entry",
+        RepairSource::Rows => "what can be read of the engine",
     };
     let replay = match &findings.replay {
         Some(range) => format!(", entries {} of the log", span(range)),
@@ -297,10 +297,10 @@ fn findings_json(findings: &Findings) -> Value {
         })
         .collect();
     let source = match source {
-        Source::Untouched => "untouched",
-        Source::Engine => "engine",
-        Source::Log => "log",
-        Source::Rows => "rows",
+        RepairSource::Untouched => "untouched",
+        RepairSource::Engine => "engine",
+        RepairSource::Log => "log",
+        RepairSource::Rows => "rows",
     };
     let holes: Vec<Value> =
         loss.holes.iter().map(|hole| json!({ "after": hole.after, "before": hole.before })).collect();

@@ -17,7 +17,7 @@ const KNOCKS: u32 = 2;
 
 /// What this machine has heard from others while it starts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct StartupEvidence {
     /// Whether a member looks for a machine with data here, and did not say who belongs to the cluster. Members of an
     /// earlier version cannot say that.
     pub(crate) is_known: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Heard {
     pub(crate) has_data: bool,
 }
 
-impl Heard {
+impl StartupEvidence {
     /// Logs how the machine gets back into a cluster whose members cannot tell it who they are.
     fn log_what_to_do(&self) {
         let waits = "this machine has no data, and waits instead of starting a new cluster";
@@ -58,14 +58,14 @@ struct StartupState {
     begins: Option<bool>,
     /// These data, once they are read.
     restored: OnceLock<pb::Restored>,
-    heard: watch::Sender<Heard>,
+    heard: watch::Sender<StartupEvidence>,
 }
 
 impl StartupInbox {
     /// Creates the inbox. `begins` says whether this machine has data to begin a cluster with; `None` if it already
     /// belongs to one.
     pub(crate) fn new(begins: Option<bool>) -> StartupInbox {
-        let heard = watch::Sender::new(Heard::default());
+        let heard = watch::Sender::new(StartupEvidence::default());
         StartupInbox(Arc::new(StartupState {
             member: OnceLock::new(),
             begins,
@@ -91,7 +91,7 @@ impl StartupInbox {
     }
 
     /// Returns what this machine has heard so far.
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn heard(&self) -> StartupEvidence {
         self.0.heard.borrow().clone()
     }
 
@@ -99,7 +99,8 @@ impl StartupInbox {
     /// contact this machine in that time, it goes on waiting for one that can.
     pub(crate) async fn listen(&self, within: Duration) -> Option<pb::Identity> {
         let mut heard = self.0.heard.subscribe();
-        let is_known = |heard: &Heard| heard.is_known || heard.identity.is_some() || heard.knocks >= KNOCKS;
+        let is_known =
+            |heard: &StartupEvidence| heard.is_known || heard.identity.is_some() || heard.knocks >= KNOCKS;
         let comes = timeout(within, heard.wait_for(is_known)).await.is_ok_and(|heard| heard.is_ok());
         // A leader's heartbeats arrive before its question who this machine is.
         if comes && self.told_within(within).await.is_none() {

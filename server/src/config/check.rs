@@ -10,7 +10,7 @@ use super::settings::{
     QUOTA_BYTES_SUGGESTED_MAX,
 };
 use super::sources::{Notice, Sources};
-use super::table::{Flag, Kind, Policy};
+use super::table::{Flag, Policy, ValueKind};
 use super::urls;
 use super::{auth, backups, cluster, log, tls, values};
 use crate::media::{Media, Timing};
@@ -60,13 +60,13 @@ fn apply_policy(
     policy: Policy,
     default: &str,
     note: &'static str,
-    kind: Kind,
+    kind: ValueKind,
     given: &Given,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
     let same = match kind {
-        Kind::Bool => values::boolean(&given.text) == values::boolean(default),
-        Kind::Duration => values::duration(&given.text) == values::duration(default),
+        ValueKind::Bool => values::boolean(&given.text) == values::boolean(default),
+        ValueKind::Duration => values::duration(&given.text) == values::duration(default),
         _ => given.text == default,
     };
     match policy {

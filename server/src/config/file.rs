@@ -17,7 +17,7 @@ use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use super::error::ConfigError;
 use super::origin::{Origin, Source};
 use super::sources::Sources;
-use super::table::{self, FLAGS, Flag, Kind, Policy};
+use super::table::{self, FLAGS, Flag, Policy, ValueKind};
 use super::values;
 
 /// Blocks of the file: name, then (key inside, flag).
@@ -133,7 +133,7 @@ fn set(
     let text = match node {
         Node::Unset => return Ok(()),
         Node::Scalar(text) => text,
-        Node::List(items) if matches!(flag.kind, Kind::Urls | Kind::List) => items.join(","),
+        Node::List(items) if matches!(flag.kind, ValueKind::Urls | ValueKind::List) => items.join(","),
         Node::List(_) => return Err(malformed(path, format!("{name} takes one value, not a list"))),
         // A block of etcd's whose flags the member refuses.
         Node::Map(entries) if flag.policy == Policy::Refused => match entries.is_empty() {
@@ -142,7 +142,7 @@ fn set(
         },
         Node::Map(_) => return Err(malformed(path, format!("{name} takes a value, not a block"))),
     };
-    let text = if flag.kind == Kind::Duration { values::nanoseconds_as_go(&text) } else { text };
+    let text = if flag.kind == ValueKind::Duration { values::nanoseconds_as_go(&text) } else { text };
     if text.is_empty() {
         return Ok(());
     }
@@ -221,7 +221,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
         let mut map = Vec::new();
         while let Some(key) = entries.next_key::<String>()? {
             let takes_list =
-                table::find(&key).is_none_or(|flag| matches!(flag.kind, Kind::Urls | Kind::List));
+                table::find(&key).is_none_or(|flag| matches!(flag.kind, ValueKind::Urls | ValueKind::List));
             // A string keeps a scalar as written: `007` and not 7.
             let value = if takes_list {
                 entries.next_value()?

@@ -3,7 +3,7 @@ use std::fmt::Write;
 
 use super::error::ConfigError;
 use super::help::{SOURCES, USAGE, in_group};
-use super::table::{FLAGS, Flag, Group, Kind, Policy};
+use super::table::{FLAGS, Flag, Group, Policy, ValueKind};
 use crate::version;
 
 /// The flags that are not in the table.
@@ -115,7 +115,7 @@ fn offered() -> impl Iterator<Item = &'static Flag> {
 /// The values that a flag may have, if they are few.
 fn choices(flag: &Flag) -> Option<String> {
     match flag.kind {
-        Kind::Choice(values) => Some(values.join(" ").trim().to_owned()),
+        ValueKind::Choice(values) => Some(values.join(" ").trim().to_owned()),
         _ => None,
     }
 }
@@ -168,11 +168,11 @@ fn zsh() -> String {
             .fold(summary(flag), |what, special| what.replace(*special, &format!("\\{special}")));
         let what = what.replace('\'', "'\\''");
         let value = match (flag.kind, choices(flag)) {
-            (Kind::Bool, _) => String::new(),
+            (ValueKind::Bool, _) => String::new(),
             (_, Some(choices)) => format!(":value:({choices})"),
             _ => ":value:_files".to_owned(),
         };
-        let sign = if flag.kind == Kind::Bool { "" } else { "=" };
+        let sign = if flag.kind == ValueKind::Bool { "" } else { "=" };
         let _ = writeln!(script, "  '--{}{sign}[{what}]{value}' \\", flag.name);
     }
     let help = HELP.map(|(name, what)| format!("'--{name}[{what}]'"));
@@ -184,7 +184,7 @@ fn fish() -> String {
     for flag in offered() {
         let what = summary(flag).replace('\\', "\\\\").replace('\'', "\\'");
         let value = match (flag.kind, choices(flag)) {
-            (Kind::Bool, _) => String::new(),
+            (ValueKind::Bool, _) => String::new(),
             (_, Some(choices)) => format!(" -x -a '{choices}'"),
             _ => " -r".to_owned(),
         };

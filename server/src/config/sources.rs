@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::origin::Origin;
 pub use super::origin::{Given, Source};
-use super::table::{self, FLAGS, Flag, Kind};
+use super::table::{self, FLAGS, Flag, ValueKind};
 use super::urls::{self, ListenUrl};
 use super::values;
 use crate::peer::invitation::Invitation;
@@ -214,7 +214,7 @@ pub fn read_argv(argv: &[String]) -> Result<(Asked, Vec<Word>), ConfigError> {
                 let flag = table::find(name).ok_or_else(|| unknown_flag(name))?;
                 let text = match (value, flag.kind) {
                     (Some(value), _) => value,
-                    (None, Kind::Bool | Kind::Ignored) => "true".to_owned(),
+                    (None, ValueKind::Bool | ValueKind::Ignored) => "true".to_owned(),
                     (None, _) => words.next().ok_or(ConfigError::NeedsValue { name: flag.name })?.clone(),
                 };
                 flags.push(Word { flag, name: name.to_owned(), text });

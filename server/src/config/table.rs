@@ -7,8 +7,8 @@
 //! - **accepted**: it has no effect, and the log says so if its value is not the default;
 //! - **refused**: the member does not start, since it would not do what the flag asks for.
 use Group::{Cluster, Disk, Legacy, Log, Member, Monitor, Other, Raft, Security};
-use Kind::{Bool, Bytes, Choice, Count, Duration, Ignored, Integer, List, Text, Urls};
 use Policy::{Accepted, Honoured, Refused};
+use ValueKind::{Bool, Bytes, Choice, Count, Duration, Ignored, Integer, List, Text, Urls};
 
 /// One flag.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +16,7 @@ pub struct Flag {
     /// Without dashes; `ETCD_` and upper snake case make the environment variable.
     pub name: &'static str,
     /// What its value looks like.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// As text; empty = unset.
     pub default: &'static str,
     /// Under which heading `--help` shows it.
@@ -29,7 +29,7 @@ pub struct Flag {
 
 /// What a value looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     /// Any text, a path, an address.
     Text,
     /// Go's spellings of true and false; alone it means true.
@@ -51,6 +51,9 @@ pub enum Kind {
     /// Ignored, with or without a value.
     Ignored,
 }
+
+/// The earlier name of [`ValueKind`]. Unlike a type alias, it lets programs import the variants.
+pub use self::ValueKind as Kind;
 
 /// What the member does with a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +115,7 @@ impl Policy {
 const fn flag(
     group: Group,
     name: &'static str,
-    kind: Kind,
+    kind: ValueKind,
     default: &'static str,
     policy: Policy,
     note: &'static str,

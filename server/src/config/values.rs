@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use super::error::ConfigError;
 use super::origin::Given;
-use super::table::{Flag, Kind};
+use super::table::{Flag, ValueKind};
 use super::urls;
 
 /// Checks that a value fits its flag, also for a flag without effect: it may have a typo.
@@ -12,13 +12,13 @@ use super::urls;
 /// `BadValue` with what was wanted.
 pub fn check(flag: &Flag, given: &Given) -> Result<(), ConfigError> {
     let fits = match flag.kind {
-        Kind::Text | Kind::Urls | Kind::List | Kind::Ignored => return Ok(()),
-        Kind::Bool => boolean(&given.text).is_some(),
-        Kind::Count => count(&given.text).is_some(),
-        Kind::Integer => integer(&given.text).is_some(),
-        Kind::Duration => given.text.is_empty() || duration(&given.text).is_some(),
-        Kind::Bytes => given.text.is_empty() || bytes(&given.text).is_some(),
-        Kind::Choice(choices) => choices.contains(&given.text.as_str()),
+        ValueKind::Text | ValueKind::Urls | ValueKind::List | ValueKind::Ignored => return Ok(()),
+        ValueKind::Bool => boolean(&given.text).is_some(),
+        ValueKind::Count => count(&given.text).is_some(),
+        ValueKind::Integer => integer(&given.text).is_some(),
+        ValueKind::Duration => given.text.is_empty() || duration(&given.text).is_some(),
+        ValueKind::Bytes => given.text.is_empty() || bytes(&given.text).is_some(),
+        ValueKind::Choice(choices) => choices.contains(&given.text.as_str()),
     };
     if fits { Ok(()) } else { Err(bad(given, wanted(flag.kind))) }
 }
@@ -33,23 +33,23 @@ pub fn as_meant(flag: &Flag, text: &str) -> String {
         if is_path { in_home(text) } else { text.to_owned() }
     };
     match flag.kind {
-        Kind::Bool => match text.to_ascii_lowercase().as_str() {
+        ValueKind::Bool => match text.to_ascii_lowercase().as_str() {
             "yes" | "on" => "true".to_owned(),
             "no" | "off" => "false".to_owned(),
             lower => if boolean(lower).is_some() { lower } else { text }.to_owned(),
         },
-        Kind::Choice(choices) => {
+        ValueKind::Choice(choices) => {
             let known = choices.iter().find(|choice| choice.eq_ignore_ascii_case(text));
             known.map_or_else(|| text.to_owned(), ToString::to_string)
         }
-        Kind::Count | Kind::Integer if flag.name.ends_with("-bytes") => {
+        ValueKind::Count | ValueKind::Integer if flag.name.ends_with("-bytes") => {
             bytes(text).map_or_else(|| text.to_owned(), |bytes| bytes.to_string())
         }
-        Kind::List if flag.name == "log-outputs" => {
+        ValueKind::List if flag.name == "log-outputs" => {
             list(text).iter().map(|output| in_home(output)).collect::<Vec<_>>().join(",")
         }
-        Kind::Urls => list(text).iter().map(|url| urls::as_meant(url)).collect::<Vec<_>>().join(","),
-        Kind::List if flag.name == "initial-cluster" => {
+        ValueKind::Urls => list(text).iter().map(|url| urls::as_meant(url)).collect::<Vec<_>>().join(","),
+        ValueKind::List if flag.name == "initial-cluster" => {
             let member = |word: &String| match word.split_once('=') {
                 Some((name, url)) => format!("{}={}", name.trim(), urls::as_meant(url.trim())),
                 None => word.clone(),
@@ -76,21 +76,21 @@ pub fn bad(given: &Given, wanted: impl Into<String>) -> ConfigError {
     ConfigError::BadValue { origin: given.origin.clone(), value: given.text.clone(), wanted: wanted.into() }
 }
 
-fn wanted(kind: Kind) -> String {
+fn wanted(kind: ValueKind) -> String {
     match kind {
-        Kind::Bool => "true or false".to_owned(),
-        Kind::Count => "a whole number, 0 or more".to_owned(),
-        Kind::Integer => "a whole number".to_owned(),
-        Kind::Duration => "a time with its unit, such as 500ms, 10s or 1h30m".to_owned(),
-        Kind::Bytes => "a number of bytes with its unit, such as 10TB or 64GiB, more than 0".to_owned(),
-        Kind::Choice(choices) => {
+        ValueKind::Bool => "true or false".to_owned(),
+        ValueKind::Count => "a whole number, 0 or more".to_owned(),
+        ValueKind::Integer => "a whole number".to_owned(),
+        ValueKind::Duration => "a time with its unit, such as 500ms, 10s or 1h30m".to_owned(),
+        ValueKind::Bytes => "a number of bytes with its unit, such as 10TB or 64GiB, more than 0".to_owned(),
+        ValueKind::Choice(choices) => {
             let named: Vec<_> = choices.iter().filter(|choice| !choice.is_empty()).copied().collect();
             match named.as_slice() {
                 [only] => format!("{only}, the only choice"),
                 _ => format!("one of {}", named.join(", ")),
             }
         }
-        Kind::Text | Kind::Urls | Kind::List | Kind::Ignored => "text".to_owned(),
+        ValueKind::Text | ValueKind::Urls | ValueKind::List | ValueKind::Ignored => "text".to_owned(),
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::time::timeout_at;
 use crate::client::Services;
 use crate::cluster::{health, members};
 use crate::error::NotNow;
-use crate::media::Source;
+use crate::media::MediaSource;
 use crate::metrics::SAMPLE_EVERY;
 use crate::peer::words as pb;
 use crate::raft::Standing;
@@ -126,7 +126,7 @@ impl Overview {
     /// Returns how this member fares.
     fn condition(&self) -> pb::Condition {
         let Services { replica, config, environment, media, .. } = &*self.services;
-        let is_known = media.source != Source::Default;
+        let is_known = media.source != MediaSource::Default;
         let (flushes, flush_p99) = replica.metrics.history.flushes();
         pb::Condition {
             version: version::BRAMBLE.to_owned(),

@@ -332,7 +332,7 @@ impl Consensus {
             || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < self.election);
         let is_there = |leader: &u64| match *leader == metrics.id {
             true => is_alone(metrics) || by_majority(),
-            false => self.elections.heard.ago() < self.election * 2,
+            false => self.elections.leader_contact.elapsed() < self.election * 2,
         };
         Standing {
             term: metrics.current_term,
@@ -343,7 +343,7 @@ impl Consensus {
 
     /// Returns whether this member heard from a leader in the last `within`.
     pub fn hears_a_leader(&self, within: Duration) -> bool {
-        self.elections.heard.ago() < within
+        self.elections.leader_contact.elapsed() < within
     }
 
     /// Returns why this term began, or `None` if this member did not notice.

@@ -1,6 +1,6 @@
 //! Records why elections begin: how long the leader had been silent, or that it handed the leadership over.
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,22 +12,21 @@ use crate::peer::words as pb;
 const HANDOVER: Duration = Duration::from_secs(5);
 
 /// The time when this member last heard from a leader.
-#[derive(Clone)]
-pub(super) struct Heard {
+pub(super) struct LeaderContact {
     begun: Instant,
-    ms: Arc<AtomicU64>,
+    ms: AtomicU64,
 }
 
-impl Heard {
-    pub(super) fn now() -> Heard {
-        Heard { begun: Instant::now(), ms: Arc::default() }
+impl LeaderContact {
+    pub(super) fn now() -> LeaderContact {
+        LeaderContact { begun: Instant::now(), ms: AtomicU64::new(0) }
     }
 
-    pub(super) fn leader(&self) {
+    pub(super) fn record(&self) {
         self.ms.store(self.begun.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn ago(&self) -> Duration {
+    pub(super) fn elapsed(&self) -> Duration {
         self.begun.elapsed().saturating_sub(Duration::from_millis(self.ms.load(Ordering::Relaxed)))
     }
 }
@@ -43,7 +42,7 @@ pub struct Election {
 
 /// The newest election. It is kept with its term, because members may ask for votes in vain.
 pub(super) struct Elections {
-    pub(super) heard: Heard,
+    pub(super) leader_contact: LeaderContact,
     pub(super) commit: KnownCommit,
     newest: Mutex<(u64, Election)>,
     /// When the leader said that it hands over.
@@ -55,7 +54,7 @@ pub(super) struct Elections {
 impl Elections {
     pub(super) fn new() -> Elections {
         Elections {
-            heard: Heard::now(),
+            leader_contact: LeaderContact::now(),
             commit: KnownCommit::default(),
             newest: Mutex::default(),
             handover: Mutex::default(),
@@ -70,7 +69,7 @@ impl Elections {
     /// Records that a member, perhaps this one, asks for votes.
     pub(super) fn asked(&self, ballot: &pb::Ballot) {
         let term = ballot.vote.map_or(0, |vote| vote.term);
-        let silence = self.heard.ago();
+        let silence = self.leader_contact.elapsed();
         let mut newest = self.newest();
         if term > newest.0 {
             *newest = (term, Election::default());
@@ -127,7 +126,7 @@ mod tests {
         elections.asked(&ballot(3));
         assert_eq!(elections.of(2), None);
         assert_eq!(elections.of(3).map(|election| election.silence), Some(Duration::from_secs(2)));
-        elections.heard.leader();
+        elections.leader_contact.record();
         elections.handed_over(3, "it stops");
         elections.asked(&ballot(4));
         let told = elections.of(4).expect("recorded");

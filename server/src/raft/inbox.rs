@@ -25,7 +25,7 @@ impl Consensus {
     pub async fn answer(&self, ask: Ask) -> Answer {
         let said = match ask {
             Ask::Append(append) => {
-                self.elections.heard.leader();
+                self.elections.leader_contact.record();
                 self.note_commit(&append);
                 append_one(self.core(), append).await
             }
@@ -57,7 +57,7 @@ impl Consensus {
         let (elections, unread) = (self.elections.clone(), Arc::new(OnceLock::new()));
         let declines = unread.clone();
         let readable = appends.scan((), move |(), append| {
-            elections.heard.leader();
+            elections.leader_contact.record();
             elections.commit.note(&append);
             let read = messages::append_in(append).map_err(|error| unread.set(error.to_string()));
             std::future::ready(read.ok())

@@ -10,14 +10,14 @@ use crate::error::Error;
 
 /// The Auth service.
 #[derive(Clone)]
-pub struct Service {
+pub struct AuthService {
     client: Client,
 }
 
-impl Service {
+impl AuthService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        AuthService { client }
     }
 }
 
@@ -31,7 +31,7 @@ fn respond<T, R>(
 }
 
 #[tonic::async_trait]
-impl Auth for Service {
+impl Auth for AuthService {
     async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,

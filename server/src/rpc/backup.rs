@@ -11,19 +11,19 @@ use crate::client::Client;
 
 /// The Backup service.
 #[derive(Clone)]
-pub struct Service {
+pub struct BackupService {
     client: Client,
 }
 
-impl Service {
+impl BackupService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        BackupService { client }
     }
 }
 
 #[tonic::async_trait]
-impl Backup for Service {
+impl Backup for BackupService {
     type ImageStream = Pin<Box<dyn Stream<Item = Result<pb::ImageResponse, Status>> + Send>>;
 
     async fn image(&self, request: Request<pb::ImageRequest>) -> Result<Response<Self::ImageStream>, Status> {

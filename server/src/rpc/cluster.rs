@@ -8,19 +8,19 @@ use crate::client::{Answer, Client, Member};
 
 /// The Cluster service.
 #[derive(Clone)]
-pub struct Service {
+pub struct ClusterService {
     client: Client,
 }
 
-impl Service {
+impl ClusterService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        ClusterService { client }
     }
 }
 
 #[tonic::async_trait]
-impl Cluster for Service {
+impl Cluster for ClusterService {
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,

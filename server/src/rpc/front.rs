@@ -56,7 +56,7 @@ enum Services {
 struct Member {
     client: Client,
     limits: RpcLimits,
-    keys: KvServer<super::kv::Service>,
+    keys: KvServer<super::kv::KvService>,
     others: Router,
 }
 
@@ -183,7 +183,7 @@ impl Member {
         if call.needs_whole_response {
             request.extensions_mut().insert(InOnePiece);
         }
-        if call.rpc.is_some_and(|rpc| rpc.method.service == KvServer::<super::kv::Service>::NAME) {
+        if call.rpc.is_some_and(|rpc| rpc.method.service == KvServer::<super::kv::KvService>::NAME) {
             let Ok(response) = self.keys.clone().call(request).await;
             return response;
         }

@@ -12,14 +12,14 @@ use crate::client::Client;
 
 /// The Health service.
 #[derive(Clone)]
-pub struct Service {
+pub struct HealthService {
     client: Client,
 }
 
-impl Service {
+impl HealthService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        HealthService { client }
     }
 }
 
@@ -28,7 +28,7 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl Health for Service {
+impl Health for HealthService {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,

@@ -9,19 +9,19 @@ use crate::client::Client;
 
 /// The Invitations service.
 #[derive(Clone)]
-pub struct Service {
+pub struct InvitationsService {
     client: Client,
 }
 
-impl Service {
+impl InvitationsService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        InvitationsService { client }
     }
 }
 
 #[tonic::async_trait]
-impl pb::invitations_server::Invitations for Service {
+impl pb::invitations_server::Invitations for InvitationsService {
     async fn invite(
         &self,
         request: Request<pb::InviteRequest>,

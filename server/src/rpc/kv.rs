@@ -14,20 +14,20 @@ use crate::trace;
 
 /// The KV service.
 #[derive(Clone)]
-pub struct Service {
+pub struct KvService {
     client: Client,
     txn_ops_max: usize,
 }
 
-impl Service {
+impl KvService {
     /// Serves `client`, with at most so many operations in one transaction.
     pub fn new(client: Client, txn_ops_max: usize) -> Self {
-        Service { client, txn_ops_max }
+        KvService { client, txn_ops_max }
     }
 }
 
 #[tonic::async_trait]
-impl Kv for Service {
+impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let in_parts = request.extensions().get::<large_range::InOnePiece>().is_none();
         let (caller, request) = open(request)?;

@@ -12,19 +12,19 @@ use crate::client::{Caller, Client};
 
 /// The Lease service.
 #[derive(Clone)]
-pub struct Service {
+pub struct LeaseService {
     client: Client,
 }
 
-impl Service {
+impl LeaseService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        LeaseService { client }
     }
 }
 
 #[tonic::async_trait]
-impl Lease for Service {
+impl Lease for LeaseService {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,

@@ -15,14 +15,14 @@ use crate::version;
 
 /// The Maintenance service.
 #[derive(Clone)]
-pub struct Service {
+pub struct MaintenanceService {
     client: Client,
 }
 
-impl Service {
+impl MaintenanceService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        MaintenanceService { client }
     }
 
     /// Lists all alarms, or those of one kind.
@@ -44,7 +44,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Maintenance for Service {
+impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         let (caller, request) = open(request)?;
         let (member, kind) = (request.member_id, convert::alarm_kind(request.alarm));

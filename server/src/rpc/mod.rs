@@ -96,23 +96,23 @@ macro_rules! server {
     };
 }
 
-fn keys(client: &Client, limits: RpcLimits) -> KvServer<kv::Service> {
-    server!(KvServer, kv::Service::new(client.clone(), limits.txn_ops_max))
+fn keys(client: &Client, limits: RpcLimits) -> KvServer<kv::KvService> {
+    server!(KvServer, kv::KvService::new(client.clone(), limits.txn_ops_max))
 }
 
 /// All services but the one for keys.
 fn others(client: &Client) -> Router {
     let services = Routes::default()
-        .add_service(server!(WatchServer, watch::Service::new(client.clone())))
-        .add_service(server!(LeaseServer, lease::Service::new(client.clone())))
-        .add_service(server!(ClusterServer, cluster::Service::new(client.clone())))
-        .add_service(server!(MaintenanceServer, maintenance::Service::new(client.clone())))
-        .add_service(server!(BackupServer, backup::Service::new(client.clone())))
-        .add_service(server!(InvitationsServer, invitations::Service::new(client.clone())))
-        .add_service(server!(AuthServer, auth::Service::new(client.clone())))
+        .add_service(server!(WatchServer, watch::WatchService::new(client.clone())))
+        .add_service(server!(LeaseServer, lease::LeaseService::new(client.clone())))
+        .add_service(server!(ClusterServer, cluster::ClusterService::new(client.clone())))
+        .add_service(server!(MaintenanceServer, maintenance::MaintenanceService::new(client.clone())))
+        .add_service(server!(BackupServer, backup::BackupService::new(client.clone())))
+        .add_service(server!(InvitationsServer, invitations::InvitationsService::new(client.clone())))
+        .add_service(server!(AuthServer, auth::AuthService::new(client.clone())))
         .add_service(server!(LockServer, lock_election::Locks::new(client.clone())))
         .add_service(server!(ElectionServer, lock_election::Elections::new(client.clone())))
-        .add_service(server!(HealthServer, health::Service::new(client.clone())));
+        .add_service(server!(HealthServer, health::HealthService::new(client.clone())));
     services.prepare().into_axum_router()
 }
 

@@ -15,19 +15,19 @@ use crate::client::{Client, WatchRequests, WatchResponses};
 
 /// The Watch service.
 #[derive(Clone)]
-pub struct Service {
+pub struct WatchService {
     client: Client,
 }
 
-impl Service {
+impl WatchService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
-        Service { client }
+        WatchService { client }
     }
 }
 
 #[tonic::async_trait]
-impl Watch for Service {
+impl Watch for WatchService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send + 'static>>;
 
     async fn watch(

@@ -16,7 +16,7 @@ use crate::environment::Environment;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::media::judge::judge;
 use crate::media::others::{self, Others};
-use crate::media::{BlockDevice, Choice, Kernel, Media, Remembered, Source, choose, probe, warnings};
+use crate::media::{BlockDevice, Choice, Kernel, Media, MediaSource, Remembered, choose, probe, warnings};
 use crate::metrics::{Kind, Scrape};
 use crate::replica::Replica;
 use crate::threads::away;
@@ -70,7 +70,7 @@ impl FoundDevice {
 pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_given: bool) -> FoundDevice {
     let (flag, dir) = (config.media, &config.data_dir);
     if is_given {
-        let source = if flag.is_some() { Source::Flag } else { Source::Default };
+        let source = if flag.is_some() { MediaSource::Flag } else { MediaSource::Default };
         let choice = Choice { kind: flag.unwrap_or_default(), source, probe: false };
         return FoundDevice { choice, device: None, kernel };
     }

@@ -2,8 +2,11 @@
 #![allow(deprecated)]
 use std::any::TypeId;
 
+use bramble_server::config::table;
+use bramble_server::media;
 use bramble_server::node::{blocking_pool, budget, desks};
 use bramble_server::raft::Group;
+use bramble_store::repair;
 
 use super::start;
 
@@ -13,6 +16,9 @@ fn earlier_names_are_those_of_the_same_types() {
         (TypeId::of::<desks::Desks>(), TypeId::of::<blocking_pool::BlockingPool>()),
         (TypeId::of::<desks::Desk>(), TypeId::of::<blocking_pool::BlockingThread>()),
         (TypeId::of::<budget::Place>(), TypeId::of::<budget::BudgetPermit>()),
+        (TypeId::of::<table::Kind>(), TypeId::of::<table::ValueKind>()),
+        (TypeId::of::<media::Source>(), TypeId::of::<media::MediaSource>()),
+        (TypeId::of::<repair::Source>(), TypeId::of::<repair::RepairSource>()),
     ];
     for (earlier, now) in pairs {
         assert_eq!(earlier, now);

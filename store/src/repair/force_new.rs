@@ -5,7 +5,7 @@
 //! continue, and the others join it as new members.
 //!
 //! As in a repair, a new state is built beside the old one, which is kept.
-use super::{Examination, RepairError, Repaired, Source};
+use super::{Examination, RepairError, RepairSource, Repaired};
 use crate::codec::STATE_VERSION;
 use crate::command::Payload;
 use crate::members::{self, Members, Peer};
@@ -64,7 +64,7 @@ impl Examination {
         let instance = self.ids.instance;
         let own = Peer { joining: false, instance, version: STATE_VERSION, incarnation, ..own };
         self.forced = Some(members::encode(&Members::sole(self.ids.member, own)));
-        self.findings.source = Source::Engine;
+        self.findings.source = RepairSource::Engine;
         self.repair()
     }
 }

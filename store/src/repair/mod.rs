@@ -87,7 +87,7 @@ pub struct Damage {
 
 /// The source of the new state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum RepairSource {
     /// Log and engine stay as they are, because only small files are damaged.
     Untouched,
     /// The engine, which is intact.
@@ -97,6 +97,9 @@ pub enum Source {
     /// The readable rows of the engine.
     Rows,
 }
+
+/// The earlier name of [`RepairSource`]. Unlike a type alias, it lets programs import the variants.
+pub use self::RepairSource as Source;
 
 /// The data that a repair would lose.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,7 +130,7 @@ pub struct Findings {
     /// The damage; empty if the directory is intact.
     pub damages: Vec<Damage>,
     /// The source of the state after a repair.
-    pub source: Source,
+    pub source: RepairSource,
     /// The engine's last entry and revision, if they are readable.
     pub engine: Option<(Option<LogId>, i64)>,
     /// The log entries that a repair applies to the state.
@@ -232,7 +235,7 @@ impl Examination {
         damages.extend(engine.damages);
         let (dropped, membership) = (engine.dropped, engine.readable.membership);
         if damages.iter().all(|damage| matches!(damage.part, Part::Format | Part::Identity)) {
-            findings.source = Source::Untouched;
+            findings.source = RepairSource::Untouched;
         }
         findings.damages = damages;
         let dir = dir.to_owned();
@@ -273,7 +276,7 @@ impl Examination {
             locked::write_format_and_ids(&*self.disk, &stage, self.ids)?;
         }
         let mut revisions = None;
-        if self.findings.source != Source::Untouched {
+        if self.findings.source != RepairSource::Untouched {
             revisions = Some(self.build(&stage)?);
         }
         let kept_at = swap_files::swap(&self.dir, "damaged")?;
@@ -287,11 +290,11 @@ impl Examination {
             (self.dir.join("engine"), stage.join("engine"), stage.join("damaged-engine"));
         let open = || Rocks::open(&new, RocksOptions::default());
         let engine = match self.findings.source {
-            Source::Engine if old.exists() => {
+            RepairSource::Engine if old.exists() => {
                 files::stage(&old, &new)?;
                 open()?
             }
-            Source::Rows => {
+            RepairSource::Rows => {
                 let engine = open()?;
                 let (rows_left, _) = open_broken(&old, &staged, &self.dropped)?;
                 rows::copy(&rows_left.view(), &engine)?;
@@ -299,7 +302,7 @@ impl Examination {
                 std::fs::remove_dir_all(&staged).map_err(failed("remove", &staged))?;
                 engine
             }
-            Source::Engine | Source::Log | Source::Untouched => open()?,
+            RepairSource::Engine | RepairSource::Log | RepairSource::Untouched => open()?,
         };
         let (mut writer, _) = store::open(engine)?;
         if let Some(replay) = &self.findings.replay {
@@ -465,13 +468,13 @@ fn plan(log: &Salvage, found: &EngineReport) -> Result<Findings, RepairError> {
     // The last entry that the engine's rows and the log entries after them would reach.
     let with_engine = log.follow(applied).map(|range| *range.end()).max(applied.map(|id| id.index));
     let source = match () {
-        () if whole => Source::Engine,
-        () if reaches.is_some() && reaches >= with_engine => Source::Log,
-        () if applied.is_some() => Source::Rows,
-        () if all.is_some() => Source::Log,
+        () if whole => RepairSource::Engine,
+        () if reaches.is_some() && reaches >= with_engine => RepairSource::Log,
+        () if applied.is_some() => RepairSource::Rows,
+        () if all.is_some() => RepairSource::Log,
         () => return Err(hopeless(log, engine)),
     };
-    let base = if source == Source::Log { None } else { applied };
+    let base = if source == RepairSource::Log { None } else { applied };
     let replay = log.follow(base);
     let last = replay.as_ref().map(|range| *range.end()).max(base.map(|id| id.index));
     let lost_first = last.map_or(0, |last| last + 1);
@@ -479,7 +482,7 @@ fn plan(log: &Salvage, found: &EngineReport) -> Result<Findings, RepairError> {
         highest.filter(|highest| last.is_none_or(|last| last < *highest)).map(|highest| lost_first..=highest);
     let maybe_more = log.damage().is_some() && !log.ends_whole() || log.is_empty() && applied.is_some();
     let mut loss = Loss { maybe_more, entries, ..Loss::default() };
-    if source == Source::Rows {
+    if source == RepairSource::Rows {
         (loss.holes, loss.tables, loss.list) = (engine.holes.clone(), engine.lost.clone(), found.relisted);
     }
     Ok(Findings { damages: Vec::new(), source, engine: engine.meta, replay, loss })

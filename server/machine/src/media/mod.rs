@@ -157,7 +157,7 @@ impl Media {
 
 /// Where the kind of device comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum MediaSource {
     /// The flag `--media`.
     Flag,
     /// A probe during an earlier run.
@@ -168,14 +168,17 @@ pub enum Source {
     Default,
 }
 
-impl Source {
+/// The earlier name of [`MediaSource`]. Unlike a type alias, it lets programs import the variants.
+pub use self::MediaSource as Source;
+
+impl MediaSource {
     /// Returns the name for metrics and logs.
     pub fn word(self) -> &'static str {
         match self {
-            Source::Flag => "flag",
-            Source::Probe => "probe",
-            Source::Kernel => "kernel",
-            Source::Default => "default",
+            MediaSource::Flag => "flag",
+            MediaSource::Probe => "probe",
+            MediaSource::Kernel => "kernel",
+            MediaSource::Default => "default",
         }
     }
 }
@@ -186,7 +189,7 @@ pub struct Choice {
     /// The kind.
     pub kind: Media,
     /// Where it comes from.
-    pub source: Source,
+    pub source: MediaSource,
     /// A probe should measure the device for the next run.
     pub probe: bool,
 }
@@ -194,10 +197,10 @@ pub struct Choice {
 impl std::fmt::Display for Choice {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let says = match self.source {
-            Source::Flag => "by --media",
-            Source::Probe => "as measured",
-            Source::Kernel => "as the kernel has it",
-            Source::Default => "not known yet",
+            MediaSource::Flag => "by --media",
+            MediaSource::Probe => "as measured",
+            MediaSource::Kernel => "as the kernel has it",
+            MediaSource::Default => "not known yet",
         };
         write!(f, "{}, {says}", self.kind.word())
     }
@@ -207,18 +210,18 @@ impl std::fmt::Display for Choice {
 /// description of the device.
 pub fn choose(flag: Option<Media>, remembered: Option<&Remembered>, device: Option<&BlockDevice>) -> Choice {
     if let Some(media) = flag {
-        return Choice { kind: media, source: Source::Flag, probe: false };
+        return Choice { kind: media, source: MediaSource::Flag, probe: false };
     }
     // If the data directory was copied to another card, the stored result belongs to the old one.
     let identity = device.map_or("", |device| &device.identity);
     if let Some(remembered) = remembered.filter(|remembered| remembered.device == identity) {
-        return Choice { kind: remembered.media, source: Source::Probe, probe: false };
+        return Choice { kind: remembered.media, source: MediaSource::Probe, probe: false };
     }
     match device.and_then(BlockDevice::hint) {
-        Some(device::Hint::Ssd) => Choice { kind: Media::Ssd, source: Source::Kernel, probe: false },
-        Some(device::Hint::Mmc) => Choice { kind: Media::Emmc, source: Source::Kernel, probe: true },
-        Some(device::Hint::Sd) => Choice { kind: Media::SdBasic, source: Source::Kernel, probe: true },
-        None => Choice { kind: Media::Ssd, source: Source::Default, probe: true },
+        Some(device::Hint::Ssd) => Choice { kind: Media::Ssd, source: MediaSource::Kernel, probe: false },
+        Some(device::Hint::Mmc) => Choice { kind: Media::Emmc, source: MediaSource::Kernel, probe: true },
+        Some(device::Hint::Sd) => Choice { kind: Media::SdBasic, source: MediaSource::Kernel, probe: true },
+        None => Choice { kind: Media::Ssd, source: MediaSource::Default, probe: true },
     }
 }
 
@@ -237,13 +240,18 @@ mod tests {
         let note = remembered(Media::SdA1, &card.identity);
         let choice = |kind, source, probe| Choice { kind, source, probe };
         let cases = [
-            (Some(Media::Ssd), Some(&note), Some(&card), choice(Media::Ssd, Source::Flag, false)),
-            (None, Some(&note), Some(&card), choice(Media::SdA1, Source::Probe, false)),
-            (None, None, Some(&card), choice(Media::SdBasic, Source::Kernel, true)),
-            (None, None, Some(&hinting(Hint::Mmc)), choice(Media::Emmc, Source::Kernel, true)),
-            (None, None, Some(&hinting(Hint::Ssd)), choice(Media::Ssd, Source::Kernel, false)),
-            (None, None, None, choice(Media::Ssd, Source::Default, true)),
-            (None, Some(&remembered(Media::SdBasic, "")), None, choice(Media::SdBasic, Source::Probe, false)),
+            (Some(Media::Ssd), Some(&note), Some(&card), choice(Media::Ssd, MediaSource::Flag, false)),
+            (None, Some(&note), Some(&card), choice(Media::SdA1, MediaSource::Probe, false)),
+            (None, None, Some(&card), choice(Media::SdBasic, MediaSource::Kernel, true)),
+            (None, None, Some(&hinting(Hint::Mmc)), choice(Media::Emmc, MediaSource::Kernel, true)),
+            (None, None, Some(&hinting(Hint::Ssd)), choice(Media::Ssd, MediaSource::Kernel, false)),
+            (None, None, None, choice(Media::Ssd, MediaSource::Default, true)),
+            (
+                None,
+                Some(&remembered(Media::SdBasic, "")),
+                None,
+                choice(Media::SdBasic, MediaSource::Probe, false),
+            ),
         ];
         for (flag, note, device, expected) in cases {
             assert_eq!(choose(flag, note, device), expected);
@@ -254,7 +262,7 @@ mod tests {
     fn what_was_found_of_another_card_is_not_believed() {
         let note = remembered(Media::SdA1, "mmcblk0 another card");
         let choice = choose(None, Some(&note), Some(&hinting(Hint::Sd)));
-        assert_eq!(choice, Choice { kind: Media::SdBasic, source: Source::Kernel, probe: true });
+        assert_eq!(choice, Choice { kind: Media::SdBasic, source: MediaSource::Kernel, probe: true });
     }
 
     #[test]
