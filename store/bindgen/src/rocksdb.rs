@@ -13,14 +13,30 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-/// The number of groups. Fewer groups share more headers; more groups use more processors.
-const GROUPS: usize = 16;
+/// The most sources in one group. Larger groups share more headers; smaller ones use more processors and less memory.
+const GROUP_SOURCES: usize = 28;
 /// The optimization level, as in RocksDB's own release builds. It does not depend on cargo's profile, so all builds share
 /// one archive.
 const OPT_LEVEL: u32 = 2;
-/// The sources that Bramble runs rarely (checkpoints) or never (transactions, the backup engine).
-const RARE: &str = "utilities/";
-const RARE_OPT_LEVEL: u32 = 1;
+/// The optimization level of [`RARE`]. Not 0: the linker keeps any one copy of an inline function, also for the others.
+const RARE_OPT_LEVEL: &str = "g";
+/// The prefixes of the sources that do no work for each key. Bramble runs them once for a start, a flush or a compaction,
+/// or never.
+#[rustfmt::skip]
+const RARE: [&str; 52] = [
+    "cache/clock_cache", "cache/compressed_secondary", "cache/secondary", "cache/tiered",
+    "db/blob/", "db/compaction/compaction_picker", "db/compaction/compaction_service", "db/db_filesnapshot",
+    "db/db_impl/compacted", "db/db_impl/db_impl_compaction_flush", "db/db_impl/db_impl_debug",
+    "db/db_impl/db_impl_experimental", "db/db_impl/db_impl_files", "db/db_impl/db_impl_follower",
+    "db/db_impl/db_impl_open", "db/db_impl/db_impl_readonly", "db/db_impl/db_impl_secondary", "db/db_info_dumper",
+    "db/error_handler", "db/event_helpers", "db/experimental", "db/external_sst", "db/flush_job", "db/forward_iterator",
+    "db/import_column", "db/internal_stats", "db/log_", "db/repair", "db/transaction_log", "db/version_builder",
+    "db/version_edit", "db/wal_", "db/wide/",
+    "env/env_chroot", "env/env_encryption", "env/fs_on_demand", "env/fs_remap", "env/mock_env",
+    "logging/", "memtable/hash_", "memtable/vectorrep", "options/",
+    "table/adaptive/", "table/cuckoo/", "table/external_table", "table/plain/", "table/sst_file_dumper",
+    "table/sst_file_reader", "test_util/", "tools/", "trace_replay/", "utilities/",
+];
 /// The features of librocksdb-sys that are supported here, as cargo names them for a build script.
 const FEATURES: [&str; 5] = ["BINDGEN_RUNTIME", "BINDGEN_STATIC", "LZ4", "LZ4_SYS", "STATIC"];
 /// Processor features, and the compiler flags for them.
@@ -135,7 +151,7 @@ fn name(version: &str, build: &cc::Build) -> Result<String, String> {
     let compiler = build.try_get_compiler().map_err(|why| why.to_string())?;
     let said = compiler.to_command().arg("--version").output().map_err(|why| why.to_string())?;
     let mut hash = DefaultHasher::new();
-    (GROUPS, RARE_OPT_LEVEL, said.stdout, compiler.path()).hash(&mut hash);
+    (GROUP_SOURCES, RARE_OPT_LEVEL, &RARE[..], said.stdout, compiler.path()).hash(&mut hash);
     // Paths differ between users' cargo directories and do not affect the contents.
     compiler.args().iter().filter(|word| !word.to_string_lossy().contains('/')).for_each(|word| word.hash(&mut hash));
     Ok(format!("rocksdb-{version}-{}-{:016x}", cargo("TARGET"), hash.finish()))
@@ -170,22 +186,20 @@ fn compile(version: &str, mut build: cc::Build, out: &Path) -> Result<(), String
     let folder = out.join("groups");
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(&folder).map_err(failed)?;
+    let (rare_sources, frequent_sources): (Vec<_>, Vec<_>) =
+        sources.iter().partition(|source| RARE.iter().any(|prefix| source.starts_with(prefix)));
     let mut rare = build.clone();
-    rare.opt_level(RARE_OPT_LEVEL).out_dir(&folder);
-    for (number, group) in sources.chunks(sources.len().div_ceil(GROUPS)).enumerate() {
-        let text: String = group.iter().map(|source| format!("#include \"rocksdb/{source}\"\n")).collect();
-        let file = folder.join(format!("group_{number:02}.cc"));
-        fs::write(&file, text).map_err(failed)?;
-        match group.iter().all(|source| source.starts_with(RARE)) {
-            true => rare.file(file),
-            false => build.file(file),
-        };
-    }
+    // For Clang, `g` means 1; and Zig, which builds the packages, would take it for a debug build.
+    let is_gcc = build.get_compiler().is_like_gnu();
+    rare.opt_level_str(if is_gcc { RARE_OPT_LEVEL } else { "1" }).out_dir(&folder);
+    rare.files(write_groups(&folder, "rare", &rare_sources).map_err(failed)?);
+    build.files(write_groups(&folder, "frequent", &frequent_sources).map_err(failed)?);
     build.file("build_version.cc").out_dir(&folder);
+    let parts = build.get_files().count() + rare.get_files().count();
     let begun = Instant::now();
     let done = thread::scope(|scope| {
         let (end, ended) = mpsc::channel::<()>();
-        scope.spawn(|| report(version, &folder, ended));
+        scope.spawn(|| report(version, &folder, parts, ended));
         let done = rare.try_compile_intermediates().and_then(|objects| {
             build.objects(objects);
             build.try_compile("rocksdb")
@@ -200,13 +214,24 @@ fn compile(version: &str, mut build: cc::Build, out: &Path) -> Result<(), String
     fs::remove_dir_all(&folder).map_err(failed)
 }
 
+/// Writes files that include the sources between them, and returns their paths.
+fn write_groups(folder: &Path, name: &str, sources: &[&str]) -> io::Result<Vec<PathBuf>> {
+    let groups = sources.len().div_ceil(GROUP_SOURCES);
+    let write = |(number, group): (usize, &[&str])| {
+        let text: String = group.iter().map(|source| format!("#include \"rocksdb/{source}\"\n")).collect();
+        let file = folder.join(format!("{name}_{number}.cc"));
+        fs::write(&file, text).map(|()| file)
+    };
+    sources.chunks(sources.len().div_ceil(groups)).enumerate().map(write).collect()
+}
+
 /// Prints the progress until `ended` closes.
-fn report(version: &str, folder: &Path, ended: mpsc::Receiver<()>) {
+fn report(version: &str, folder: &Path, parts: usize, ended: mpsc::Receiver<()>) {
     say(&format!("compiling RocksDB (librocksdb-sys {version}), once for this account: some minutes"));
     while ended.recv_timeout(REPORT_EVERY) == Err(RecvTimeoutError::Timeout) {
         let files = fs::read_dir(folder).into_iter().flatten().flatten();
         let objects = files.filter(|file| file.path().extension().is_some_and(|end| end == "o")).count();
-        say(&format!("compiling RocksDB: {objects} of {} parts are done", GROUPS + 1));
+        say(&format!("compiling RocksDB: {objects} of {parts} parts are done"));
     }
 }
 
