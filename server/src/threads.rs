@@ -12,6 +12,10 @@ use std::time::Duration;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
+/// A `nice` value. Beside a busy thread of normal priority, a thread with it gets about a third as much time, and it
+/// yields to a thread that wakes up.
+const LOW_PRIORITY: i32 = 5;
+
 /// The code that a thread runs.
 pub type Body = Box<dyn FnOnce() + Send>;
 
@@ -22,6 +26,19 @@ pub trait Threads: Send + Sync + 'static {
     /// # Errors
     /// The system cannot create another thread.
     fn spawn(&self, name: &'static str, body: Body) -> io::Result<Box<dyn Thread>>;
+
+    /// Starts a thread that yields the processor to those of `spawn`.
+    ///
+    /// # Errors
+    /// The same as for `spawn`.
+    fn spawn_low_priority(&self, name: &'static str, body: Body) -> io::Result<Box<dyn Thread>> {
+        let lowered = move || {
+            // If this is not permitted, other threads are served a little later.
+            let _ = rustix::process::nice(LOW_PRIORITY);
+            body();
+        };
+        self.spawn(name, Box::new(lowered))
+    }
 
     /// Runs code that may block outside the async threads. Must be called inside a runtime.
     fn work(&self, body: Body);

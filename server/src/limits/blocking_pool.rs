@@ -14,9 +14,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use crate::error::NotNow;
 use crate::threads::{Body, Receiver, Sender, Threads, queue};
 
-/// The `nice` value of the pool's threads. Beside a busy thread of normal priority, one of them gets about a third as
-/// much time, and it yields to a thread that wakes up.
-const NICE: i32 = 5;
 /// The most threads. Large answers exist twice while they are made, and the budget does not count one of the copies.
 const NUMBER_MAX: usize = 8;
 const NUMBER_MIN: usize = 2;
@@ -65,7 +62,7 @@ impl BlockingPool {
     pub(crate) fn new(threads: &dyn Threads, number: usize) -> io::Result<BlockingPool> {
         let start = |_| {
             let (jobs, queue) = queue(threads.bell());
-            threads.spawn("blocking", Box::new(move || run_jobs(&queue))).map(|_| jobs)
+            threads.spawn_low_priority("blocking", Box::new(move || run_jobs(&queue))).map(|_| jobs)
         };
         let threads = (0..number).map(start).collect::<io::Result<_>>()?;
         let (free, idle) = (Arc::new(Semaphore::new(number)), Mutex::new((0..number).collect()));
@@ -104,8 +101,6 @@ impl BlockingPool {
 }
 
 fn run_jobs(queue: &Receiver<Body>) {
-    // If this is not permitted, other threads are served a little later.
-    let _ = rustix::process::nice(NICE);
     loop {
         match queue.recv_timeout(REST) {
             // If the job panics, its answer channel is dropped, which tells the caller that waits for it.
