@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ceiling ─┬─ the program, compactions                  as much as they take
-//!            ├─ memtables, block cache                    a sixteenth each
+//!            ├─ memtables, read caches                    a sixteenth each
 //!            ├─ queues: log, watches, JSON                their part of the profile's
 //!            └─ clients: connections, requests, watches   what is left, each kind its part
 //! ```
@@ -32,7 +32,7 @@ const UNREAD_ONE_IN: usize = 16;
 /// How much each part may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// Memtables and block cache.
+    /// Memtables and the caches for reads.
     pub engine: EngineMemory,
     /// The limits for clients, in the order of [`KINDS`].
     pub clients: [Limit; KINDS.len()],

@@ -42,11 +42,18 @@ const ZERO_INSIDE: [u8; 2] = [0, 0xff];
 /// Returns the row of a version in `rev`: main ‖ sub, big-endian, followed by `t` for a tombstone.
 pub(crate) fn rev_row(at: Revision, tombstone: bool) -> Vec<u8> {
     let mut row = Vec::with_capacity(REVISION_BYTES + 1);
-    row.extend_from_slice(&at.main.to_be_bytes());
-    row.extend_from_slice(&at.sub.to_be_bytes());
+    row.extend_from_slice(&record_row(at));
     if tombstone {
         row.push(TOMBSTONE_MARK);
     }
+    row
+}
+
+/// Returns the row in `rev` of a version that is no tombstone.
+pub(crate) fn record_row(at: Revision) -> [u8; REVISION_BYTES] {
+    let mut row = [0; REVISION_BYTES];
+    row[..8].copy_from_slice(&at.main.to_be_bytes());
+    row[8..].copy_from_slice(&at.sub.to_be_bytes());
     row
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 #[cfg(feature = "rocks")]
 use super::rocks::{Rocks, RocksCursor, RocksView};
 use super::{
-    Batch, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Part, Read, Readback,
+    Batch, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Part, Read, Readback, RecordRow,
     mem::{Mem, MemCursor, MemView},
 };
 use crate::error::Fatal;
@@ -134,6 +134,10 @@ impl Read for AnyView {
 
     fn get_many<K: AsRef<[u8]>>(&self, family: Family, keys: &[K]) -> Result<Vec<Option<Bytes>>, Fatal> {
         either!(self, AnyView, view => view.get_many(family, keys))
+    }
+
+    fn get_records(&self, rows: &[RecordRow]) -> Result<Vec<Option<Bytes>>, Fatal> {
+        either!(self, AnyView, view => view.get_records(rows))
     }
 
     fn cursor(&self, family: Family) -> AnyCursor<'_> {

@@ -69,8 +69,29 @@ pub trait Read {
         keys.iter().map(|key| self.get(family, key.as_ref())).collect()
     }
 
+    /// Returns rows of [`Family::Rev`] whose revisions the caller has found in this view, in their order. Such rows never
+    /// change, so an engine may answer from a cache.
+    ///
+    /// # Errors
+    /// As for [`Read::get`].
+    fn get_records(&self, rows: &[RecordRow]) -> Result<Vec<Option<Bytes>>, Fatal> {
+        read_records(self, rows)
+    }
+
     /// Returns a cursor without a position; seek first.
     fn cursor(&self, family: Family) -> Self::Cursor<'_>;
+}
+
+/// The name of a record's row in [`Family::Rev`]: its revision.
+pub type RecordRow = [u8; 16];
+
+/// Reads records without a cache.
+fn read_records<R: Read + ?Sized>(view: &R, rows: &[RecordRow]) -> Result<Vec<Option<Bytes>>, Fatal> {
+    match rows {
+        // For a single row, `get` is faster than `get_many`.
+        [row] => Ok(vec![view.get(Family::Rev, row)?]),
+        _ => view.get_many(Family::Rev, rows),
+    }
 }
 
 /// A position in one family of a view.
@@ -104,11 +125,10 @@ impl Profile {
     /// Returns the memory budget of the profile.
     pub fn memory(self) -> Memory {
         const MIB: usize = 1024 * 1024;
-        let memtable_bytes = match self {
-            Profile::Pi => 16 * MIB,
-            Profile::Default => 24 * MIB,
-        };
-        Memory { memtable_bytes, block_cache_bytes: 16 * MIB }
+        match self {
+            Profile::Pi => Memory { memtable_bytes: 16 * MIB, block_cache_bytes: 16 * MIB },
+            Profile::Default => Memory { memtable_bytes: 24 * MIB, block_cache_bytes: 32 * MIB },
+        }
     }
 }
 
@@ -117,7 +137,7 @@ impl Profile {
 pub struct Memory {
     /// Bytes of memtables: flush when [`EngineSize::unflushed_bytes`] reaches this.
     pub memtable_bytes: usize,
-    /// Bytes of file blocks that are kept in memory.
+    /// Bytes that are kept in memory for reads: half of them file blocks, half single records.
     pub block_cache_bytes: usize,
 }
 

@@ -18,32 +18,32 @@ use bytes::Bytes;
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompactionStyle,
-    DBCompressionType, DBRawIterator, ErrorKind, FlushOptions, LiveFile, LogLevel, Options, ReadOptions,
-    Snapshot, UniversalCompactOptions, WriteBatch, WriteOptions, properties,
+    DBCompressionType, DBRawIterator, ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, Snapshot,
+    UniversalCompactOptions, WriteBatch, WriteOptions, properties,
 };
 use self_cell::self_cell;
 
 use super::{
     Batch, Change, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Memory, Part, Profile, Read,
-    Readback,
+    Readback, RecordRow, read_records,
 };
 use crate::disk::real::make_private_dir;
 use crate::error::Fatal;
 use folders::Database;
+use record_cache::RecordCache;
 
 mod compaction_stats;
 pub mod files;
 pub(crate) mod folders;
 mod manifest;
+mod parts;
 mod readback;
+mod record_cache;
 pub(crate) mod table_writer;
 
 const REV: &str = "rev";
 const IDX: &str = "idx";
 const MIB: usize = 1024 * 1024;
-/// Bytes of files that are defragmented in one step. A flush that becomes due waits for at most twice as many bytes of
-/// writes, and the step needs about as much free space.
-const PART_BYTES: usize = 64 * MIB;
 /// Number of rows that are read together. Their blocks stay in the cache until the values are copied.
 const TOGETHER_MAX: usize = 128;
 
@@ -66,6 +66,7 @@ pub struct RocksOptions {
 #[derive(Clone)]
 pub struct Rocks {
     db: Arc<Database>,
+    records: Arc<RecordCache>,
     /// The options of the database. They own the counters of flushes and compactions.
     options: Arc<Options>,
     /// Bytes of tables that were written outside of RocksDB and ingested.
@@ -94,7 +95,7 @@ impl Rocks {
         // RocksDB creates its files readable for everybody, so the folder must keep other users out.
         make_private_dir(path).map_err(files::io("create directory", path))?;
         let memory = options.memory.unwrap_or(options.profile.memory());
-        let cache = Cache::new_lru_cache(memory.block_cache_bytes);
+        let (cache, records) = caches(memory.block_cache_bytes);
         let families = [
             ColumnFamilyDescriptor::new(REV, family_options(Family::Rev, memory, &cache)?),
             ColumnFamilyDescriptor::new(IDX, family_options(Family::Idx, memory, &cache)?),
@@ -103,12 +104,12 @@ impl Rocks {
         let options = database_options(options.profile, memory, options.rate_bytes_max)?;
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
         refuse_unless_atomic(path)?;
-        Ok(Rocks::of(db, options, step_bytes))
+        Ok(Rocks::of(db, records, options, step_bytes))
     }
 
-    fn of(db: DB, options: Options, step_bytes: usize) -> Rocks {
+    fn of(db: DB, records: RecordCache, options: Options, step_bytes: usize) -> Rocks {
         let (db, options) = (Arc::new(db.into()), Arc::new(options));
-        Rocks { db, options, ingested_bytes: Arc::default(), step_bytes }
+        Rocks { db, records: Arc::new(records), options, ingested_bytes: Arc::default(), step_bytes }
     }
 
     /// Gives the database up: cancels background work and flushes, and removes the files when the last view is dropped.
@@ -180,7 +181,8 @@ impl Engine for Rocks {
     }
 
     fn view(&self) -> RocksView {
-        RocksView { pinned: Arc::new(Pinned::new(Arc::clone(&self.db), |db| SnapshotReader::of(db))) }
+        let pinned = Pinned::new(Arc::clone(&self.db), |db| SnapshotReader::of(db));
+        RocksView { pinned: Arc::new(pinned), records: self.records.clone() }
     }
 
     fn flush(&self) -> Result<(), Fatal> {
@@ -209,7 +211,7 @@ impl Engine for Rocks {
 
     fn parts(&self) -> Result<Vec<Part>, Fatal> {
         let files = self.db.live_files().map_err(fatal)?;
-        Ok([Family::Rev, Family::Idx].into_iter().flat_map(|family| parts(family, &files)).collect())
+        Ok([Family::Rev, Family::Idx].into_iter().flat_map(|family| parts::of(family, &files)).collect())
     }
 
     fn defragment(&self, part: &Part) -> Result<(), Fatal> {
@@ -229,36 +231,6 @@ impl Engine for Rocks {
     fn abandon(&self) {
         self.db.cancel_all_background_work(false);
     }
-}
-
-/// Divides the files of a family into parts of about [`PART_BYTES`]. Universal compaction always rewrites all files, so
-/// `idx` is a single part.
-fn parts(family: Family, files: &[LiveFile]) -> Vec<Part> {
-    let bytes_max = match family {
-        Family::Rev => PART_BYTES,
-        Family::Idx => usize::MAX,
-    };
-    let mut ranges: Vec<_> = files
-        .iter()
-        .filter(|file| file.column_family_name == name(family))
-        .filter_map(|file| Some((file.start_key.as_ref()?, file.end_key.as_ref()?, file.size)))
-        .collect();
-    ranges.sort_unstable();
-    let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
-    for (first, last, size) in ranges {
-        let (first, last) = (Bytes::copy_from_slice(first), Bytes::copy_from_slice(last));
-        match parts.last_mut().filter(|_| bytes < bytes_max) {
-            Some(part) => {
-                bytes += size;
-                part.last = part.last.clone().max(last);
-            }
-            None => {
-                bytes = size;
-                parts.push(Part { family, first, last });
-            }
-        }
-    }
-    parts
 }
 
 self_cell!(
@@ -297,6 +269,7 @@ impl<'a> SnapshotReader<'a> {
 #[derive(Clone)]
 pub struct RocksView {
     pinned: Arc<Pinned>,
+    records: Arc<RecordCache>,
 }
 
 impl std::fmt::Debug for RocksView {
@@ -330,6 +303,10 @@ impl Read for RocksView {
             }
         }
         Ok(values)
+    }
+
+    fn get_records(&self, rows: &[RecordRow]) -> Result<Vec<Option<Bytes>>, Fatal> {
+        self.records.get_or_read(rows, |rows| read_records(self, rows))
     }
 
     fn cursor(&self, family: Family) -> RocksCursor<'_> {
@@ -407,6 +384,11 @@ fn fatal(error: rocksdb::Error) -> Fatal {
         }
         _ => Fatal::Engine(error.into_string()),
     }
+}
+
+/// Returns the caches for blocks and for records, which have `bytes` bytes together.
+fn caches(bytes: usize) -> (Cache, RecordCache) {
+    (Cache::new_lru_cache(bytes / 2), RecordCache::new(bytes / 2))
 }
 
 /// Parses options for which the binding has no setter.

@@ -211,7 +211,7 @@ pub(crate) fn live_version<R: Read>(read: &R, key: &[u8], main: i64) -> Result<O
 
 /// Returns the record of a live version, with its value.
 pub(crate) fn record<R: Read>(read: &R, version: &Version) -> Result<KeyValue, Fatal> {
-    record_from(version, read.get(Family::Rev, &rows::rev_row(version.at, false))?)
+    record_from(version, read.get_records(&[rows::record_row(version.at)])?.pop().flatten())
 }
 
 /// Returns the records of many live versions, in their order.
@@ -219,13 +219,8 @@ pub(crate) fn records<'a, R: Read>(
     read: &R,
     versions: impl Iterator<Item = &'a Version> + Clone,
 ) -> Result<Vec<KeyValue>, Fatal> {
-    let names: Vec<_> = versions.clone().map(|version| rows::rev_row(version.at, false)).collect();
-    if let [name] = &names[..] {
-        // For a single row, `get` is faster than `get_many`.
-        let found = read.get(Family::Rev, name)?;
-        return versions.map(|version| record_from(version, found.clone())).collect();
-    }
-    let found = read.get_many(Family::Rev, &names)?;
+    let names: Vec<_> = versions.clone().map(|version| rows::record_row(version.at)).collect();
+    let found = read.get_records(&names)?;
     versions.zip(found).map(|(version, bytes)| record_from(version, bytes)).collect()
 }
 

@@ -7,7 +7,9 @@ use std::path::Path;
 
 use rocksdb::{ColumnFamilyDescriptor, DB};
 
-use super::{Cache, Family, IDX, MIB, REV, Rocks, database_options, family_options, fatal, manifest};
+use super::{
+    Cache, Family, IDX, MIB, REV, RecordCache, Rocks, database_options, family_options, fatal, manifest,
+};
 use crate::disk::{Disk, real::RealDisk};
 use crate::engine::Profile;
 use crate::error::Fatal;
@@ -90,7 +92,7 @@ impl Rocks {
     /// # Errors
     /// `Fatal::EngineDamaged` when a file is missing or damaged.
     pub fn open_read_only(path: &Path) -> Result<Rocks, Fatal> {
-        Rocks::open_for_reading(path, false, Profile::Default.memory().block_cache_bytes)
+        Rocks::open_for_reading(path, false, Profile::Pi.memory().block_cache_bytes)
     }
 
     /// As [`Rocks::open_read_only`], with or without direct I/O, and with a block cache of `cache_bytes` bytes.
@@ -111,7 +113,7 @@ impl Rocks {
         options.create_missing_column_families(false);
         options.set_use_direct_reads(direct);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(fatal)?;
-        Ok(Rocks::of(db, options, MIB))
+        Ok(Rocks::of(db, RecordCache::new(0), options, MIB))
     }
 }
 

@@ -1,0 +1,95 @@
+//! Keeps records that were read, by revision. A look-up in RocksDB searches a memtable or a block, and copies the value.
+//! Here it takes a hash and a reference count.
+//!
+//! A record never changes, and only readers that found its revision in their own view ask for it. So all views share the
+//! cache, and a write need not touch it.
+use std::hash::{BuildHasherDefault, DefaultHasher};
+
+use bytes::Bytes;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+
+use crate::engine::RecordRow;
+use crate::error::Fatal;
+
+/// Bytes that an entry takes besides its record: its place in the cache, and what the allocator adds.
+const ENTRY_BYTES: u64 = 192;
+/// The usual size of a Kubernetes object in bytes. It sets how many evicted revisions the cache remembers.
+const RECORD_BYTES: usize = 2 << 10;
+/// Each shard has its own lock and its part of the budget. A record that is larger than that part is not kept.
+const SHARDS: usize = 4;
+
+#[derive(Clone)]
+struct ByBytes;
+
+impl Weighter<RecordRow, Bytes> for ByBytes {
+    fn weight(&self, _: &RecordRow, record: &Bytes) -> u64 {
+        record.len() as u64 + ENTRY_BYTES
+    }
+}
+
+/// See the module. The hasher has fixed keys: the store reads no random numbers.
+pub(super) struct RecordCache(Cache<RecordRow, Bytes, ByBytes, BuildHasherDefault<DefaultHasher>>);
+
+impl RecordCache {
+    /// Creates a cache of at most `bytes` bytes.
+    pub(super) fn new(bytes: usize) -> RecordCache {
+        let mut options = OptionsBuilder::new();
+        options.shards(SHARDS).estimated_items_capacity(bytes / RECORD_BYTES).weight_capacity(bytes as u64);
+        let options = options.build().expect("both capacities are set");
+        RecordCache(Cache::with_options(options, ByBytes, Default::default(), DefaultLifecycle::default()))
+    }
+
+    /// Returns the records of `rows`. Calls `read` for those that it lacks, and keeps them.
+    pub(super) fn get_or_read(
+        &self,
+        rows: &[RecordRow],
+        read: impl FnOnce(&[RecordRow]) -> Result<Vec<Option<Bytes>>, Fatal>,
+    ) -> Result<Vec<Option<Bytes>>, Fatal> {
+        let mut records: Vec<_> = rows.iter().map(|row| self.0.get(row)).collect();
+        let lacking = rows.iter().zip(&mut records).filter(|(_, record)| record.is_none());
+        let (rows, places): (Vec<RecordRow>, Vec<_>) = lacking.unzip();
+        if !rows.is_empty() {
+            for ((row, place), record) in rows.iter().zip(places).zip(read(&rows)?) {
+                *place = record.inspect(|record| self.0.insert(*row, record.clone()));
+            }
+        }
+        Ok(records)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Asks for the records of these numbers, and returns those that had to be read. There is no record 0.
+    fn read(cache: &RecordCache, numbers: &[u8], bytes: usize) -> Vec<u8> {
+        let record = |number: u8| (number > 0).then(|| Bytes::from(vec![number; bytes]));
+        let (rows, mut read): (Vec<RecordRow>, _) =
+            (numbers.iter().map(|number| [*number; 16]).collect(), vec![]);
+        let found = cache.get_or_read(&rows, |rows| {
+            read.extend(rows.iter().map(|row| row[0]));
+            Ok(rows.iter().map(|row| record(row[0])).collect())
+        });
+        assert_eq!(found.expect("read"), numbers.iter().copied().map(record).collect::<Vec<_>>());
+        read
+    }
+
+    #[test]
+    fn only_records_that_it_lacks_are_read() {
+        let cache = RecordCache::new(1 << 20);
+        assert_eq!(read(&cache, &[2, 0, 4], 100), [2, 0, 4]);
+        assert_eq!(read(&cache, &[4, 3, 0, 2, 1], 100), [3, 0, 1]);
+        assert_eq!(read(&cache, &[1, 2, 3, 4], 100), []);
+    }
+
+    #[test]
+    fn it_stays_within_its_bytes() {
+        let all: Vec<u8> = (1..=255).collect();
+        for (bytes, record_bytes) in [(1 << 20, 30_000), (1 << 20, 2 << 20), (0, 1)] {
+            let cache = RecordCache::new(bytes);
+            read(&cache, &all[..(8_000_000 / record_bytes).min(255)], record_bytes);
+            assert!(cache.0.iter().map(|(_, record)| record.len()).sum::<usize>() <= bytes);
+        }
+    }
+}
