@@ -17,6 +17,7 @@ mod check;
 mod clients;
 mod cluster;
 mod convert;
+mod coroutines;
 mod coverage;
 mod faults;
 mod heal;
