@@ -1,6 +1,8 @@
 //! Runs many seeds, each in a process of its own: those that once failed, new ones, and some twice.
-use std::collections::{BTreeMap, VecDeque};
-use std::process::{Child, Command, Stdio};
+use std::collections::BTreeMap;
+use std::process::{Command, Output, Stdio};
+use std::sync::Mutex;
+use std::thread;
 use std::time::Instant;
 
 use bramble_tests::rng::Rng;
@@ -14,8 +16,6 @@ const CLUSTERS: u64 = 100;
 const LONG: u64 = 4;
 /// The number of new seeds that run twice.
 const PAIRS: usize = 5;
-/// The number of worlds at once: they are bound by the processor.
-const AT_ONCE: usize = 2;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
 const LENGTH_MAX: u64 = 4;
 /// The seeds that once failed.
@@ -103,25 +103,31 @@ fn world(which: WorldId) -> Command {
     command
 }
 
+/// Runs the worlds, as many at a time as there are processors. After a failure no further one begins.
 fn live_all(seeds: Vec<WorldId>) -> Vec<(WorldId, WorldReport)> {
-    let mut waiting = seeds.into_iter();
-    let mut under_way = VecDeque::new();
-    let mut report = Vec::new();
-    loop {
-        while under_way.len() < AT_ONCE
-            && let Some(seed) = waiting.next()
-        {
-            let child = world(seed).stdout(Stdio::piped()).spawn().expect("this binary runs");
-            under_way.push_back((seed, child));
+    let waiting = Mutex::new(seeds.into_iter());
+    let waiting = || waiting.lock().expect("nobody panics with it");
+    let live_some = || {
+        let mut outputs = Vec::new();
+        while let Some(seed) = { waiting().next() } {
+            let output = world(seed).output().expect("this binary runs");
+            if !output.status.success() {
+                waiting().by_ref().for_each(drop);
+            }
+            outputs.push((seed, output));
         }
-        let Some((seed, child)) = under_way.pop_front() else { return report };
-        report.push((seed, listen(seed, child)));
-    }
+        outputs
+    };
+    let outputs: Vec<_> = thread::scope(|scope| {
+        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..processors).map(|_| scope.spawn(live_some)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("its outputs")).collect()
+    });
+    outputs.into_iter().map(|(seed, output)| (seed, read_report(seed, &output))).collect()
 }
 
-/// Waits for a world and reads its results.
-fn listen(seed: WorldId, child: Child) -> WorldReport {
-    let output = child.wait_with_output().expect("its output");
+/// Reads the results of a world.
+fn read_report(seed: WorldId, output: &Output) -> WorldReport {
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success(),
