@@ -69,7 +69,7 @@ pub(super) struct Limits {
     pub connection_window: u32,
 }
 
-/// What one listener serves: gRPC by its content type, all else as HTTP.
+/// The services of one listener. It recognises gRPC by its content type, and serves all else as HTTP.
 #[derive(Clone)]
 pub(super) struct App {
     /// gRPC, where it is served.
@@ -98,7 +98,8 @@ impl HttpConnection {
         let is_grpc = request.version() == Version::HTTP_2 && is_grpc(request.headers());
         match self.app.rpc.as_ref().filter(|_| is_grpc) {
             Some(rpc) => self.answer_grpc(rpc, request).await,
-            None => self.answer_http(request).await,
+            // In a box, so that the far more frequent calls need not make room for it.
+            None => Box::pin(self.answer_http(request)).await,
         }
     }
 
@@ -152,7 +153,7 @@ pub(super) fn not_found() -> Router {
     Router::new().fallback(|| async { super::text(StatusCode::NOT_FOUND, "404 page not found\n") })
 }
 
-/// What all connections share.
+/// The state that all connections share.
 struct Server {
     limits: Limits,
     stop: CancellationToken,
@@ -165,7 +166,7 @@ pub(super) struct Listener {
     pub context: ConnectionContext,
 }
 
-/// What serves the connections of a listener.
+/// The services, limits and TLS identity for the connections of a listener.
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
     pub app: App,

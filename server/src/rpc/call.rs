@@ -1,5 +1,5 @@
-//! What the header of a request says of its call, read once and handed down: the RPC, the deadline, the encoding, and who
-//! calls. The connection adds where the call comes from, and its permit.
+//! Reads the header of a request once, for all later steps: the RPC, the deadline, the encoding, and the
+//! caller. The connection adds where the call comes from, and its permit.
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -24,10 +24,10 @@ pub struct Call {
     /// Whether the caller needs the response as one message in memory, as the JSON gateway does.
     pub(super) needs_whole_response: bool,
     client_version: Option<HeaderValue>,
-    /// Who calls. Its permit is the call's.
+    /// The caller, with the permit of the call.
     pub(super) caller: Caller,
     pub(super) remote: Option<Remote>,
-    /// What is wrong with the header.
+    /// The response to a malformed header.
     pub(super) refusal: Option<Refusal>,
     /// Whether a gateway calls: the certificate of its connection names nobody.
     is_from_gateway: bool,
@@ -57,35 +57,36 @@ impl Refusal {
 impl Call {
     /// Reads the path and the header of a request.
     pub(crate) fn read(path: &str, headers: &HeaderMap) -> Call {
+        let header = CallHeader::of(headers);
         let mut call = Call {
             rpc: Rpc::find(path),
             deadline: None,
             is_gzip: false,
             needs_whole_response: false,
-            client_version: headers.get("client-api-version").cloned(),
+            client_version: header.client_version.cloned(),
             caller: Caller {
-                identity: token(headers).map_or(Identity::Nobody, Identity::Token),
-                require_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
+                identity: header.token().map_or(Identity::Nobody, Identity::Token),
+                require_leader: header.has_leader.is_some_and(|value| value == "true"),
                 ..Caller::default()
             },
             remote: None,
             refusal: None,
-            is_from_gateway: headers.contains_key("grpcgateway-accept"),
+            is_from_gateway: header.gateway_accept.is_some(),
         };
-        call.refusal = call.read_terms(headers).err();
+        call.refusal = call.read_terms(&header).err();
         call
     }
 
     /// Reads what a header may have wrong, in the order in which gRPC and etcd refuse it.
-    fn read_terms(&mut self, headers: &HeaderMap) -> Result<(), Refusal> {
-        if let Some(value) = headers.get("grpc-timeout") {
+    fn read_terms(&mut self, header: &CallHeader<'_>) -> Result<(), Refusal> {
+        if let Some(value) = header.timeout {
             let timeout = timeout::parse(value.as_bytes()).map_err(|why| Refusal {
                 status: Status::internal(format!("malformed grpc-timeout: {why}")),
                 http: StatusCode::BAD_REQUEST,
             })?;
             self.end_at(timeout::deadline(timeout))?;
         }
-        self.is_gzip = is_gzip(headers)?;
+        self.is_gzip = header.is_gzip()?;
         // The version becomes a label of a metric.
         if self.client_version().is_none() {
             return Err(Status::invalid_argument("etcdserver: invalid client api version").into());
@@ -107,12 +108,12 @@ impl Call {
         version.unwrap_or(Ok("unknown")).ok()
     }
 
-    /// What the call takes a permit of.
+    /// Returns the kind of permit that the call needs.
     pub(crate) fn kind(&self) -> Kind {
         self.rpc.map_or(Kind::Requests, Rpc::kind)
     }
 
-    /// Who calls, for requests that are no RPCs.
+    /// Returns the caller, for requests that are no RPCs.
     pub(crate) fn into_caller(self) -> Caller {
         self.caller
     }
@@ -144,24 +145,57 @@ impl Call {
     }
 }
 
-/// Whether messages may be compressed.
-fn is_gzip(headers: &HeaderMap) -> Result<bool, Status> {
-    match headers.get("grpc-encoding").map(HeaderValue::as_bytes) {
-        None | Some(b"" | b"identity") => Ok(false),
-        Some(b"gzip") => Ok(true),
-        Some(other) => {
-            let other = String::from_utf8_lossy(other);
-            let text = format!("grpc: Decompressor is not installed for grpc-encoding {other:?}");
-            Err(Status::unimplemented(text))
-        }
-    }
+/// The first value of each field that a call depends on. A header has few fields, so one pass over them costs less than a
+/// look-up for each name.
+#[derive(Default)]
+struct CallHeader<'a> {
+    timeout: Option<&'a HeaderValue>,
+    encoding: Option<&'a HeaderValue>,
+    client_version: Option<&'a HeaderValue>,
+    has_leader: Option<&'a HeaderValue>,
+    token: Option<&'a HeaderValue>,
+    authorization: Option<&'a HeaderValue>,
+    gateway_accept: Option<&'a HeaderValue>,
 }
 
-/// The token of a call, as it stands there: `Bearer ` in front belongs to later versions than the one that the server
-/// reports. etcd's own header counts before HTTP's. A token that is not text is refused as an unknown one.
-fn token(headers: &HeaderMap) -> Option<String> {
-    let token = headers.get("token").or_else(|| headers.get("authorization"))?;
-    Some(String::from_utf8_lossy(token.as_bytes()).into_owned())
+impl<'a> CallHeader<'a> {
+    fn of(headers: &'a HeaderMap) -> CallHeader<'a> {
+        let mut header = CallHeader::default();
+        for (name, value) in headers {
+            let field = match name.as_str() {
+                "grpc-timeout" => &mut header.timeout,
+                "grpc-encoding" => &mut header.encoding,
+                "client-api-version" => &mut header.client_version,
+                "hasleader" => &mut header.has_leader,
+                "token" => &mut header.token,
+                "authorization" => &mut header.authorization,
+                "grpcgateway-accept" => &mut header.gateway_accept,
+                _ => continue,
+            };
+            field.get_or_insert(value);
+        }
+        header
+    }
+
+    /// Whether messages may be compressed.
+    fn is_gzip(&self) -> Result<bool, Status> {
+        match self.encoding.map(HeaderValue::as_bytes) {
+            None | Some(b"" | b"identity") => Ok(false),
+            Some(b"gzip") => Ok(true),
+            Some(other) => {
+                let other = String::from_utf8_lossy(other);
+                let text = format!("grpc: Decompressor is not installed for grpc-encoding {other:?}");
+                Err(Status::unimplemented(text))
+            }
+        }
+    }
+
+    /// The token of a call, as it stands there: `Bearer ` in front belongs to later versions than the one that the server
+    /// reports. etcd's own header counts before HTTP's. A token that is not text is refused as an unknown one.
+    fn token(&self) -> Option<String> {
+        let token = self.token.or(self.authorization)?;
+        Some(String::from_utf8_lossy(token.as_bytes()).into_owned())
+    }
 }
 
 #[cfg(test)]

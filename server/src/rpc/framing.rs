@@ -1,6 +1,7 @@
 //! gRPC's framing: five bytes stand before each message, a flag and the length, big-endian. No other file knows them.
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
+use tonic::Status;
 
 /// Bytes before each message.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -9,7 +10,7 @@ pub(super) const PREFIX_BYTES: usize = 5;
 pub(super) const PLAIN: u8 = 0;
 pub(super) const COMPRESSED: u8 = 1;
 
-/// What stands before a message.
+/// The prefix of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Prefix {
     pub(super) flag: u8,
@@ -43,10 +44,45 @@ pub(super) fn framed(message: &[u8]) -> Bytes {
 /// Encodes a message behind its prefix.
 pub(crate) fn encoded(message: &impl Message) -> Bytes {
     let message_bytes = message.encoded_len();
-    let mut wire = BytesMut::with_capacity(PREFIX_BYTES + message_bytes);
+    let mut wire = Vec::with_capacity(PREFIX_BYTES + message_bytes);
     wire.put_slice(&Prefix::plain(message_bytes).bytes());
-    message.encode(&mut wire).expect("the buffer grows as needed");
-    wire.freeze()
+    // `encode` would measure the message again.
+    message.encode_raw(&mut wire);
+    wire.into()
+}
+
+/// The error for a request that ends inside a message.
+pub(super) fn torn() -> Status {
+    Status::internal("Unexpected EOF decoding stream.")
+}
+
+/// Gathers one message from its pieces.
+#[derive(Default)]
+pub(super) struct OneMessage {
+    /// Its length, once the prefix has come.
+    length: Option<usize>,
+    bytes: Vec<u8>,
+}
+
+impl OneMessage {
+    /// Adds a piece. The first one has the whole prefix, whose length the caller has checked.
+    pub(super) fn push(&mut self, mut piece: &[u8]) {
+        if let (None, Some((prefix, rest))) = (self.length, piece.split_first_chunk()) {
+            let length = *self.length.insert(Prefix::parse(*prefix).message_bytes);
+            self.bytes.reserve_exact(length);
+            piece = rest;
+        }
+        self.bytes.extend_from_slice(piece);
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.length.is_some()
+    }
+
+    /// Returns the message without its prefix, if all of it has come.
+    pub(super) fn whole(self) -> Option<Bytes> {
+        (self.length == Some(self.bytes.len())).then(|| self.bytes.into())
+    }
 }
 
 /// Takes the first message off a buffer, without its prefix; `None` until it is whole.
@@ -67,7 +103,7 @@ pub(super) struct MessageReader {
     message_left: usize,
 }
 
-/// What the next bytes of a piece are.
+/// The meaning of the next bytes of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// So many bytes of a prefix that is not whole.

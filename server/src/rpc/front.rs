@@ -1,20 +1,18 @@
 //! The way of every call, from a connection or the JSON gateway to its handler and back:
 //!
 //! ```text
-//! header ─► Call ─► may the caller? ─► RequestBody ─► tonic ─► handler
-//!             └─► refused        └─► refused                     │
-//!           counted, logged if slow ◄─ ResponseBody ◄─ tonic ◄───┘ or its deadline is over
+//! header ─► Call ─► may the caller? ─► RequestBody ─► decoder ─► handler
+//!             └─► refused        └─► refused                       │
+//!           counted, logged if slow ◄─ ResponseBody ◄─ encoder ◄───┘ or its deadline is over
 //! ```
 //!
-//! Nearly all calls are for keys. Those go straight to their service, the others through a router, which takes the path
-//! apart again.
+//! Nearly all calls are for keys. Those go straight to their service, the others through tonic and its router.
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::{BoxError, Router};
-use bramble_proto::etcdserverpb::kv_server::KvServer;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -22,16 +20,16 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
-use tonic::server::NamedService;
 use tonic::{Code, Status};
 use tower::Service;
 
 use super::call::Call;
-use super::large_range::{InOnePiece, InParts};
+use super::kv::{self, KvService};
+use super::large_range::InParts;
 use super::request_body::{RequestBody, Terms};
 use super::response_body::{CallCount, ResponseBody};
 use super::slow_log::{self, SlowCallReport};
-use super::{RpcLimits, keys, others, status, timeout};
+use super::{RpcLimits, messages, others, status, timeout};
 use crate::client::Client;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{BudgetPermit, Kind};
@@ -56,7 +54,7 @@ enum Services {
 struct Member {
     client: Client,
     limits: RpcLimits,
-    keys: KvServer<super::kv::KvService>,
+    keys: KvService,
     others: Router,
 }
 
@@ -70,7 +68,7 @@ impl From<Router> for Front {
 impl Front {
     /// Serves `client`, and counts in its metrics.
     pub fn new(client: Client, limits: RpcLimits) -> Front {
-        let (keys, others) = (keys(&client, limits), others(&client));
+        let (keys, others) = (KvService::new(client.clone(), limits.txn_ops_max), others(&client));
         Front(Services::Member(Arc::new(Member { client, limits, keys, others })))
     }
 
@@ -83,7 +81,7 @@ impl Front {
         match &self.0 {
             Services::Member(member) => member.answer(call, request).await,
             Services::Routes(routes) => {
-                let response = routed(routes, request).await;
+                let response = Box::pin(routed(routes, request)).await;
                 response.map(|body| ResponseBody::new(body, None, None, None))
             }
         }
@@ -127,7 +125,7 @@ impl Member {
         let is_stream = call.kind() != Kind::Requests;
         let source = (call.rpc.map_or("", |rpc| rpc.method.path), call.remote.take());
         // Pinned here, since each function that it were moved to would make room for it again.
-        let serving = pin!(self.serve(call, request));
+        let serving = pin!(self.serve(&call, request));
         let ((response, deadline), report) = match is_stream {
             false => slow_log::observe(serving, source, self.limits.slow).await,
             // A stream lasts as long as its client likes.
@@ -137,34 +135,30 @@ impl Member {
     }
 
     /// Serves a call until its response begins. Its body has to end at the deadline that is returned.
-    async fn serve<B>(&self, call: Call, request: Request<B>) -> (Response<Body>, Option<Instant>)
+    async fn serve<B>(&self, call: &Call, request: Request<B>) -> (Response<Body>, Option<Instant>)
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
     {
-        let (kind, deadline, permit) = (call.kind(), call.deadline, call.caller.place.clone());
-        let mut response = until(deadline, pin!(self.handle(call, request))).await;
-        let in_parts = response.extensions_mut().remove::<InParts>();
-        if let Some(body) = in_parts.and_then(InParts::into_body) {
-            return (response.map(|_| body), deadline);
-        }
-        match permit {
-            _ if kind != Kind::Requests => (response, deadline),
-            None => (response, None),
-            Some(permit) => {
+        let response = until(call.deadline, pin!(self.handle(call, request))).await;
+        let is_in_parts = response.extensions().get::<InParts>().is_some();
+        match &call.caller.place {
+            _ if is_in_parts || call.kind() != Kind::Requests => (response, call.deadline),
+            Some(permit) if is_heavy(&response, permit) => {
                 let pool = self.client.blocking_pool();
-                (until(deadline, pin!(encoded_aside(response, &permit, &pool))).await, None)
+                (until(call.deadline, Box::pin(encoded_aside(response, permit, &pool))).await, None)
             }
+            Some(_) | None => (response, None),
         }
     }
 
     /// Has the handler answer, if the caller may call it.
-    async fn handle<B>(&self, call: Call, request: Request<B>) -> Response<Body>
+    async fn handle<B>(&self, call: &Call, request: Request<B>) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
     {
-        if let Err(refusal) = self.authorize(&call).await {
+        if let Err(refusal) = self.authorize(call).await {
             return refusal.into_http();
         }
         let terms = Terms {
@@ -174,20 +168,21 @@ impl Member {
             permit: call.caller.place.clone(),
             meter: call.rpc.map(|rpc| (self.client.metrics().calls.clone(), rpc.id)),
         };
+        if let Some(rpc) = call.rpc.filter(|rpc| rpc.method.service == kv::SERVICE) {
+            let message = messages::read_one(&mut RequestBody::new(request.into_body(), terms)).await;
+            let handled = match message {
+                Ok(message) => self.keys.answer(rpc.method.method, call, message).await,
+                Err(refusal) => Err(refusal),
+            };
+            return handled.unwrap_or_else(Status::into_http);
+        }
         let mut request = request.map(|body| RequestBody::new(body, terms));
         if call.is_gzip {
             // tonic gets decompressed messages.
             request.headers_mut().remove("grpc-encoding");
         }
-        request.extensions_mut().insert(call.caller);
-        if call.needs_whole_response {
-            request.extensions_mut().insert(InOnePiece);
-        }
-        if call.rpc.is_some_and(|rpc| rpc.method.service == KvServer::<super::kv::KvService>::NAME) {
-            let Ok(response) = self.keys.clone().call(request).await;
-            return response;
-        }
-        routed(&self.others, request).await
+        request.extensions_mut().insert(call.caller.clone());
+        Box::pin(routed(&self.others, request)).await
     }
 
     async fn authorize(&self, call: &Call) -> Result<(), Status> {
@@ -245,7 +240,7 @@ async fn until(deadline: Option<Instant>, response: impl Future<Output = Respons
     }
 }
 
-/// etcd's words for what tonic's decoder says in its own. Only transactions nest, and one that nests too deeply is beyond
+/// etcd's words for what prost's decoder says in its own. Only transactions nest, and one that nests too deeply is beyond
 /// any bound on operations.
 fn in_known_words(status: &Status) -> Option<Status> {
     if status.message().contains("recursion limit") {
@@ -256,17 +251,19 @@ fn in_known_words(status: &Status) -> Option<Status> {
     (status.code() == Code::Internal).then(|| Status::internal(text))
 }
 
-/// tonic encodes the message of a unary response when the body is first polled. A large one is polled here, the largest
-/// away from the async threads. After that the budget need no longer count what it was made of.
+/// Returns whether the budget counts much for a response. An error has no message to encode, and a read that outlives its
+/// deadline gives back itself what it has taken.
+fn is_heavy(response: &Response<Body>, permit: &BudgetPermit) -> bool {
+    permit.taken(Kind::AnswerBytes) >= HEAVY_BYTES && !http_body::Body::is_end_stream(response.body())
+}
+
+/// The message of a unary response is encoded when the body is first polled. A large one is polled here, the largest away
+/// from the async threads. After that the budget need no longer count what it was made of.
 async fn encoded_aside(
     response: Response<Body>,
     permit: &Arc<BudgetPermit>,
     pool: &BlockingPool,
 ) -> Response<Body> {
-    // An error has no message to encode, and a read that outlives its deadline gives back itself what it has taken.
-    if permit.taken(Kind::AnswerBytes) < HEAVY_BYTES || http_body::Body::is_end_stream(response.body()) {
-        return response;
-    }
     let (parts, mut body) = response.into_parts();
     let encode = move || (body.frame().now_or_never().flatten(), body);
     let encoded = match permit.taken(Kind::AnswerBytes) < ASIDE_BYTES {

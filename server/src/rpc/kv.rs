@@ -1,44 +1,64 @@
 //! Range, RangeStream, Put, DeleteRange, Txn, Compact.
-use std::pin::Pin;
-
+//!
+//! Nearly all calls are for keys, so the front calls this service itself: see `messages`.
 use bramble_proto::etcdserverpb as pb;
-use bramble_proto::etcdserverpb::kv_server::Kv;
 use bramble_store::mvcc::check;
-use futures_util::{Stream, stream};
-use tonic::{Request, Response, Status};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use tonic::Status;
 
-use super::{convert, large_range, leaderless, open, slow_log, status};
-use crate::client::Client;
+use super::call::Call;
+use super::messages::{self, Handled, decode};
+use super::{convert, framing, large_range, leaderless, slow_log, status};
+use crate::client::{Caller, Client};
 use crate::error::{Error, NotNow};
 use crate::trace;
 
+/// The name of the service.
+pub(super) const SERVICE: &str = "etcdserverpb.KV";
+
 /// The KV service.
-#[derive(Clone)]
-pub struct KvService {
+pub(super) struct KvService {
     client: Client,
     txn_ops_max: usize,
 }
 
 impl KvService {
     /// Serves `client`, with at most so many operations in one transaction.
-    pub fn new(client: Client, txn_ops_max: usize) -> Self {
+    pub(super) fn new(client: Client, txn_ops_max: usize) -> Self {
         KvService { client, txn_ops_max }
     }
-}
 
-#[tonic::async_trait]
-impl Kv for KvService {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let in_parts = request.extensions().get::<large_range::InOnePiece>().is_none();
-        let (caller, request) = open(request)?;
+    /// Answers a call of `method` with this message. Each method has its own box, of the size that it needs.
+    pub(super) fn answer<'a>(
+        &'a self,
+        method: &str,
+        call: &'a Call,
+        message: Bytes,
+    ) -> BoxFuture<'a, Handled> {
+        let caller = &call.caller;
+        match method {
+            "Range" => Box::pin(self.range(caller, message, !call.needs_whole_response)),
+            "Txn" => Box::pin(self.txn(caller, message)),
+            "Put" => Box::pin(self.put(caller, message)),
+            "DeleteRange" => Box::pin(self.delete_range(caller, message)),
+            "RangeStream" => Box::pin(self.range_stream(caller, message)),
+            "Compact" => Box::pin(self.compact(caller, message)),
+            _ => Box::pin(std::future::ready(Err(Status::unimplemented("")))),
+        }
+    }
+
+    async fn range(&self, caller: &Caller, message: Bytes, may_be_in_parts: bool) -> Handled {
+        let request: pb::RangeRequest = decode(message)?;
         slow_log::note_range(&request);
         let consistency = convert::consistency(request.serializable);
         let request = convert::range(request)?;
-        let answer = match in_parts && check::paged(&request).is_ok() {
-            false => self.client.range(&caller, request, consistency).await,
-            true => match self.client.range_that_fits(&caller, request.clone(), consistency).await {
+        let answer = match may_be_in_parts && check::paged(&request).is_ok() {
+            false => self.client.range(caller, request, consistency).await,
+            true => match self.client.range_that_fits(caller, request.clone(), consistency).await {
                 Err(Error::NotNow(NotNow::AnswerTooLarge { .. })) => {
-                    return large_range::range(&self.client, caller, request, consistency).await;
+                    return Box::pin(large_range::range(&self.client, caller, request, consistency)).await;
                 }
                 answer => answer,
             },
@@ -47,67 +67,53 @@ impl Kv for KvService {
         slow_log::note_records(answer.body.kvs.len() as i64);
         let response = convert::range_response(convert::header(answer.header), answer.body);
         trace::step("assemble the response");
-        Ok(Response::new(response))
+        Ok(messages::one(response))
     }
 
-    type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
-
-    async fn range_stream(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (caller, request) = open(request)?;
+    async fn range_stream(&self, caller: &Caller, message: Bytes) -> Handled {
+        let request: pb::RangeRequest = decode(message)?;
         let consistency = convert::consistency(request.serializable);
         let request = convert::range(request)?;
-        let chunks = self.client.range_stream(&caller, request, consistency).await.map_err(status::of)?;
-        let leaderless = leaderless(&self.client, &caller);
-        let answers = stream::unfold(Some((chunks, leaderless)), |open| async {
-            let (mut chunks, mut leaderless) = open?;
+        let chunks = self.client.range_stream(caller, request, consistency).await.map_err(status::of)?;
+        let leaderless = leaderless(&self.client, caller);
+        let chunks = stream::unfold((chunks, leaderless), |(mut chunks, mut leaderless)| async {
             let chunk = tokio::select! {
                 chunk = chunks.next() => chunk?.map(convert::range_chunk).map_err(status::of),
                 () = &mut leaderless => Err(status::no_leader()),
             };
-            let goes_on = chunk.is_ok();
-            Some((chunk, goes_on.then_some((chunks, leaderless))))
+            Some((chunk.map(|chunk| framing::encoded(&chunk)), (chunks, leaderless)))
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(messages::streamed(chunks))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        let (caller, request) = open(request)?;
+    async fn put(&self, caller: &Caller, message: Bytes) -> Handled {
+        let request: pb::PutRequest = decode(message)?;
         slow_log::note_put(&request);
-        let answer = self.client.put(&caller, convert::put(request)).await.map_err(status::of)?;
-        Ok(Response::new(convert::put_response(convert::header(answer.header), answer.body)))
+        let answer = self.client.put(caller, convert::put(request)).await.map_err(status::of)?;
+        Ok(messages::one(convert::put_response(convert::header(answer.header), answer.body)))
     }
 
-    async fn delete_range(
-        &self,
-        request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (caller, request) = open(request)?;
+    async fn delete_range(&self, caller: &Caller, message: Bytes) -> Handled {
+        let request: pb::DeleteRangeRequest = decode(message)?;
         slow_log::note_delete(&request);
-        let answer = self.client.delete(&caller, convert::delete(request)).await.map_err(status::of)?;
+        let answer = self.client.delete(caller, convert::delete(request)).await.map_err(status::of)?;
         slow_log::note_records(answer.body.deleted);
-        Ok(Response::new(convert::delete_response(convert::header(answer.header), answer.body)))
+        Ok(messages::one(convert::delete_response(convert::header(answer.header), answer.body)))
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let (caller, request) = open(request)?;
+    async fn txn(&self, caller: &Caller, message: Bytes) -> Handled {
+        let request: pb::TxnRequest = decode(message)?;
         let consistency = convert::txn_consistency(&request);
         let asked = request.clone();
         let request = convert::txn(request, self.txn_ops_max)?;
         slow_log::note_txn(asked, request.is_read_only());
-        let answer = self.client.txn(&caller, request, consistency).await.map_err(status::of)?;
-        Ok(Response::new(convert::txn_response(convert::header(answer.header), answer.body)))
+        let answer = self.client.txn(caller, request, consistency).await.map_err(status::of)?;
+        Ok(messages::one(convert::txn_response(convert::header(answer.header), answer.body)))
     }
 
-    async fn compact(
-        &self,
-        request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let (caller, request) = open(request)?;
-        let answer =
-            self.client.compact(&caller, request.revision, request.physical).await.map_err(status::of)?;
-        Ok(Response::new(pb::CompactionResponse { header: Some(convert::header(answer.header)) }))
+    async fn compact(&self, caller: &Caller, message: Bytes) -> Handled {
+        let pb::CompactionRequest { revision, physical } = decode(message)?;
+        let answer = self.client.compact(caller, revision, physical).await.map_err(status::of)?;
+        Ok(messages::one(pb::CompactionResponse { header: Some(convert::header(answer.header)) }))
     }
 }

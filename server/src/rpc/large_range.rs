@@ -3,41 +3,24 @@
 //!
 //! A message begins with its length, so the server reads everything twice, at one revision. Each part is a message
 //! itself: protobuf takes messages that follow each other for one.
-use std::sync::{Arc, Mutex, PoisonError};
-
 use bramble_proto::etcdserverpb as pb;
 use bramble_store::types::RangeRequest;
 use bytes::Bytes;
-use futures_util::stream;
-use http_body::Frame;
-use http_body_util::StreamBody;
+use futures_util::{StreamExt, stream};
 use prost::Message;
-use tonic::body::Body;
-use tonic::{Response, Status};
 
 use super::framing::Prefix;
-use super::response_body::trailers;
-use super::{convert, status};
+use super::messages::Handled;
+use super::{convert, messages, status};
 use crate::client::{Caller, Client, Consistency, RangeChunk, RangeEndOfStream};
 use crate::error::NotNow;
 
 /// Go's clients take no longer message, however they are configured.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// An extension of requests whose caller needs the response in memory, as the JSON gateway does.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct InOnePiece;
-
-/// An extension of responses: the body to send in place of their message.
-#[derive(Clone)]
-pub(super) struct InParts(Arc<Mutex<Option<Body>>>);
-
-impl InParts {
-    /// The body, for the first caller.
-    pub(super) fn into_body(self) -> Option<Body> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-}
+/// Marks a response whose message is read while it is sent.
+#[derive(Clone, Copy)]
+pub(super) struct InParts;
 
 /// Reads a range that `check::paged` allows, and answers in parts.
 ///
@@ -45,11 +28,11 @@ impl InParts {
 /// Those of [`Client::range_stream`] and its chunks, before the response has begun.
 pub(super) async fn range(
     client: &Client,
-    caller: Caller,
+    caller: &Caller,
     mut request: RangeRequest,
     consistency: Consistency,
-) -> Result<Response<pb::RangeResponse>, Status> {
-    let mut chunks = client.range_stream(&caller, request.clone(), consistency).await.map_err(status::of)?;
+) -> Handled {
+    let mut chunks = client.range_stream(caller, request.clone(), consistency).await.map_err(status::of)?;
     let (mut bytes, mut end) = (0, None);
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(status::of)?;
@@ -64,22 +47,14 @@ pub(super) async fn range(
     if request.revision <= 0 {
         request.revision = end.header.revision;
     }
-    let chunks =
-        client.range_stream(&caller, request, Consistency::Serializable).await.map_err(status::of)?;
-    let rest = stream::unfold(Some(chunks), move |chunks| async move {
-        let mut chunks = chunks?;
-        let frame = match chunks.next().await {
-            Some(Ok(chunk)) => return Some((Ok(Frame::data(encoded(part(chunk, Some(end))))), Some(chunks))),
-            Some(Err(error)) => trailers(&status::of(error)),
-            None => trailers(&Status::ok("")),
-        };
-        Some((frame, None))
+    let chunks = client.range_stream(caller, request, Consistency::Serializable).await.map_err(status::of)?;
+    let parts = stream::unfold(chunks, move |mut chunks| async move {
+        let chunk = chunks.next().await?.map_err(status::of);
+        Some((chunk.map(|chunk| part(chunk, Some(end)).encode_to_vec().into()), chunks))
     });
     let prefix = Bytes::copy_from_slice(&Prefix::plain(bytes).bytes());
-    let first = stream::iter([Ok(Frame::data(prefix))]);
-    let body = Body::new(StreamBody::new(futures_util::StreamExt::chain(first, rest)));
-    let mut response = Response::new(pb::RangeResponse::default());
-    response.extensions_mut().insert(InParts(Arc::new(Mutex::new(Some(body)))));
+    let mut response = messages::streamed(stream::iter([Ok(prefix)]).chain(parts));
+    response.extensions_mut().insert(InParts);
     Ok(response)
 }
 
@@ -87,8 +62,4 @@ pub(super) async fn range(
 fn part(chunk: RangeChunk, end: Option<RangeEndOfStream>) -> pb::RangeResponse {
     let chunk = RangeChunk { end: chunk.end.and(end), ..chunk };
     convert::range_chunk(chunk).range_response.unwrap_or_default()
-}
-
-fn encoded(message: pb::RangeResponse) -> Bytes {
-    message.encode_to_vec().into()
 }

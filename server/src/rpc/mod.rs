@@ -1,8 +1,8 @@
 //! etcd's gRPC API: each service is the in-process [`Client`] plus conversion.
 //!
 //! ```text
-//! front ─► tonic, prost ─► a service ─► convert ─► Client ─► convert ─► tonic, prost ─► front
-//!                                                    └ errors ─► status (etcd's codes and texts)
+//! front ─► decoder ─► a service ─► convert ─► Client ─► convert ─► encoder ─► front
+//!                                               └ errors ─► status (etcd's codes and texts)
 //! ```
 //!
 //! The services decide nothing about keys, leases or members: [`Client`] has the checks, since embedders need them, too.
@@ -21,6 +21,7 @@ mod large_range;
 mod lease;
 mod lock_election;
 mod maintenance;
+mod messages;
 mod methods;
 mod request_body;
 mod response_body;
@@ -34,7 +35,6 @@ use bramble_proto::bramblepb::backup_server::BackupServer;
 use bramble_proto::bramblepb::invitations_server::InvitationsServer;
 use bramble_proto::etcdserverpb::auth_server::AuthServer;
 use bramble_proto::etcdserverpb::cluster_server::ClusterServer;
-use bramble_proto::etcdserverpb::kv_server::KvServer;
 use bramble_proto::etcdserverpb::lease_server::LeaseServer;
 use bramble_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use bramble_proto::etcdserverpb::watch_server::WatchServer;
@@ -94,10 +94,6 @@ macro_rules! server {
     ($server:ident, $service:expr) => {
         $server::new($service).max_decoding_message_size(usize::MAX).max_encoding_message_size(usize::MAX)
     };
-}
-
-fn keys(client: &Client, limits: RpcLimits) -> KvServer<kv::KvService> {
-    server!(KvServer, kv::KvService::new(client.clone(), limits.txn_ops_max))
 }
 
 /// All services but the one for keys.

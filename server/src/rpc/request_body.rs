@@ -1,9 +1,9 @@
-//! The messages of a request on their way to tonic's decoder.
+//! The messages of a request on their way to their decoder.
 //!
 //! - No message is longer than the bound. A longer one ends the body with gRPC's error before any of its bytes is kept.
 //!   tonic has a bound, too, but gives another code and text.
 //! - A compressed message (`grpc-encoding: gzip`, which etcd's server knows as well) is decompressed here, up to the same
-//!   bound: so tonic sees only plain ones, and errors have gRPC's texts. 2 KiB may hold 2 MiB, which take milliseconds, so
+//!   bound: so the decoder sees only plain ones, and errors have gRPC's texts. 2 KiB may hold 2 MiB, which take milliseconds, so
 //!   other tasks run in between.
 //! - The connection's share of the budget counts the bytes of a message before they come. A message that has begun, and
 //!   the only message of a unary call, have to arrive within [`MESSAGE_TIMEOUT`].
@@ -23,7 +23,7 @@ use http_body::{Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
-use super::framing::{COMPRESSED, MessageReader, PLAIN, PREFIX_BYTES, Prefix, Step, framed};
+use super::framing::{COMPRESSED, MessageReader, PLAIN, PREFIX_BYTES, Prefix, Step, framed, torn};
 use super::status;
 use crate::error::{NotNow, Unknown};
 use crate::limits::budget::{BudgetPermit, Kind};
@@ -37,7 +37,7 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server waits for the end of a unary request behind its message.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the messages of a request may be.
+/// The limits for the messages of a request.
 pub(super) struct Terms {
     /// Bytes of the longest message.
     pub(super) message_bytes_max: usize,
@@ -45,7 +45,7 @@ pub(super) struct Terms {
     pub(super) is_gzip: bool,
     /// Whether there may be any number of messages at any time. A unary call has one.
     pub(super) is_stream: bool,
-    /// What counts their bytes.
+    /// The permit that counts their bytes.
     pub(super) permit: Option<Arc<BudgetPermit>>,
     /// Where they are counted for `/metrics`.
     pub(super) meter: Option<(Arc<CallMeter>, MethodId)>,
@@ -55,7 +55,7 @@ pub(super) struct Terms {
 pub(super) struct RequestBody<B> {
     body: B,
     messages: Messages,
-    /// What has come of the body and is not looked at yet.
+    /// The received bytes that were not read yet.
     piece: Bytes,
     decompression: Option<Decompression>,
     timeout: Option<Pin<Box<Sleep>>>,
@@ -141,11 +141,9 @@ where
                 });
             }
             let Some(frame) = ready!(polled) else {
-                // tonic has not seen these bytes, and would take this for a clean end.
+                // The decoder has not seen these bytes, and would take this for a clean end.
                 let is_torn = this.messages.reader.is_in_prefix();
-                return Poll::Ready(
-                    is_torn.then(|| Err(Status::internal("Unexpected EOF decoding stream."))),
-                );
+                return Poll::Ready(is_torn.then(|| Err(torn())));
             };
             match frame.into_data() {
                 Ok(_) if is_complete => {}
@@ -164,7 +162,7 @@ where
     }
 }
 
-/// What has come of the messages.
+/// A received part of the messages.
 #[derive(Debug)]
 enum Received {
     /// Bytes for the decoder.
@@ -177,7 +175,7 @@ enum Received {
 struct Messages {
     terms: Terms,
     reader: MessageReader,
-    /// What has come of the present message, if it is compressed.
+    /// The received bytes of the current message, if it is compressed.
     compressed: Option<BytesMut>,
     /// Messages that have come whole.
     whole: u64,

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use http_body::{Body as _, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
@@ -17,6 +17,8 @@ use super::slow_log::SlowCallReport;
 use super::timeout;
 use crate::metrics::{CallMeter, MethodId};
 
+/// The field with the code that a call ends with.
+pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// A client's clock starts before its request arrives, and its cancellation takes as long. If a call is cancelled this
 /// shortly before its deadline, the deadline was the reason.
 const DEADLINE_SLACK: Duration = Duration::from_millis(10);
@@ -145,5 +147,5 @@ impl http_body::Body for ResponseBody {
 }
 
 fn code(trailers: &HeaderMap) -> Option<Code> {
-    trailers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()))
+    trailers.get(GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
 }

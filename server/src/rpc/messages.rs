@@ -1,0 +1,137 @@
+//! Reads the one message of a request, and writes those of a response, for the service that tonic does not route.
+//!
+//! `request_body` has checked and decompressed the messages already. tonic's own way would box the request, its decoder
+//! and three futures, and hand the caller down in a hash map.
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::framing::{self, OneMessage};
+use super::response_body::{GRPC_STATUS, trailers};
+
+/// The response to a call, or its refusal.
+pub(super) type Handled = Result<Response<Body>, Status>;
+
+/// Reads a request to its end, and returns its message in a buffer of its own: a slice would keep the connection's
+/// whole buffer in memory.
+pub(super) async fn read_one<B>(body: &mut B) -> Result<Bytes, Status>
+where
+    B: http_body::Body<Data = Bytes, Error = Status> + Unpin,
+{
+    let mut message = OneMessage::default();
+    while let Some(frame) = body.frame().await {
+        match frame?.into_data() {
+            Ok(piece) => message.push(&piece),
+            Err(_trailers) => break,
+        }
+    }
+    match message.has_begun() {
+        true => message.whole().ok_or_else(framing::torn),
+        false => Err(Status::internal("Missing request message.")),
+    }
+}
+
+/// Decodes a request.
+pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Returns a response with one message. It is encoded when the body is first polled.
+pub(super) fn one(message: impl Message + Unpin + 'static) -> Response<Body> {
+    response(Body::new(UnaryBody { message: Some(message), has_ended: false }))
+}
+
+/// Returns a response with these bytes of messages. The first error ends it.
+pub(super) fn streamed(pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<Body> {
+    let frames = stream::unfold(Some(pieces.boxed()), |pieces| async {
+        let mut pieces = pieces?;
+        Some(match pieces.next().await {
+            Some(Ok(piece)) => (Ok(Frame::data(piece)), Some(pieces)),
+            Some(Err(status)) => (trailers(&status), None),
+            None => (Ok(success()), None),
+        })
+    });
+    response(Body::new(StreamBody::new(frames)))
+}
+
+fn response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+/// Returns the last frame of a call that has succeeded.
+fn success() -> Frame<Bytes> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(GRPC_STATUS, HeaderValue::from_static("0"));
+    Frame::trailers(trailers)
+}
+
+/// A message, and then the status.
+struct UnaryBody<M> {
+    message: Option<M>,
+    has_ended: bool,
+}
+
+impl<M: Message + Unpin> http_body::Body for UnaryBody<M> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = match self.message.take() {
+            Some(message) => Some(Frame::data(framing::encoded(&message))),
+            None => (!std::mem::replace(&mut self.has_ended, true)).then(success),
+        };
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(pieces: &[&'static [u8]]) -> Result<Bytes, String> {
+        let frames = pieces.iter().map(|piece| Ok(Frame::data(Bytes::from_static(piece))));
+        read_one(&mut StreamBody::new(stream::iter(frames)))
+            .await
+            .map_err(|status| status.message().to_owned())
+    }
+
+    #[tokio::test]
+    async fn a_request_needs_one_whole_message() {
+        assert_eq!(read(&[b"\0\0\0\0\x03", b"a", b"bc"]).await, Ok("abc".into()));
+        assert_eq!(read(&[b"\0\0\0\0\x03abc"]).await, Ok("abc".into()));
+        assert_eq!(read(&[b"\0\0\0\0\0"]).await, Ok("".into()));
+        assert_eq!(read(&[]).await, Err("Missing request message.".into()));
+        assert_eq!(read(&[b"\0\0\0\0\x03", b"ab"]).await, Err("Unexpected EOF decoding stream.".into()));
+    }
+
+    #[tokio::test]
+    async fn a_response_ends_with_its_status() {
+        let ended = async |response: Response<Body>| {
+            let all = response.into_body().collect().await.expect("frames");
+            (all.trailers().expect("a status")[GRPC_STATUS].clone(), all.to_bytes())
+        };
+        assert_eq!(ended(one(true)).await, (0.into(), Bytes::from_static(b"\0\0\0\0\x02\x08\x01")));
+        let piece = |text| Ok(Bytes::from_static(text));
+        assert_eq!(ended(streamed(stream::iter([piece(b"a"), piece(b"b")]))).await, (0.into(), "ab".into()));
+        let fails = stream::iter([piece(b"a"), Err(Status::unavailable("")), piece(b"b")]);
+        assert_eq!(ended(streamed(fails)).await, (14.into(), "a".into()));
+    }
+}
