@@ -25,7 +25,7 @@ fuzz_target!(|input: &[u8]| {
             let _ = write.shutdown().await;
         };
         let mut sink = [0; 4096];
-        // Whoever still waits for events after the end is sent away by closing.
+        // Closing the connection ends the calls that still wait for events.
         let heard = tokio::time::timeout(Duration::from_millis(50), async {
             while let Ok(1..) = read.read(&mut sink).await {}
         });

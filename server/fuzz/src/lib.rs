@@ -1,4 +1,4 @@
-//! What the targets share: a member that is made anew now and then; inputs are cut as the store's are.
+//! The targets share a member, which is created anew now and then. They cut their inputs as the store's targets do.
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};

@@ -30,7 +30,7 @@ const fn gate(name: &'static str, maturity: Maturity, flag: Option<&'static str>
 const CHECKPOINT: &str = "LeaseCheckpoint";
 const CHECKPOINT_PERSIST: &str = "LeaseCheckpointPersist";
 
-/// Those of etcd 3.6 and 3.7.
+/// The feature gates of etcd 3.6 and 3.7.
 const GATES: [Gate; 9] = [
     gate("CompactHashCheck", Maturity::Alpha, None),
     gate("FastLeaseKeepAlive", Maturity::Beta, None),

@@ -21,7 +21,7 @@ variables, and variables override the file.
 /// A flag, an example of a value, and what it is for.
 type Example = (&'static str, &'static str, &'static str);
 
-/// What most people need, under headings.
+/// The flags that most people need, under headings.
 const FIRST: &[(&str, &[Example])] = &[
     (
         "The member",

@@ -1,4 +1,4 @@
-//! What packages install beside the program, made of the table: the manual page and completions for shells.
+//! Makes the manual page and the completions for shells from the table of flags. Packages install them.
 use std::fmt::Write;
 
 use super::error::ConfigError;

@@ -6,7 +6,7 @@ use super::settings::{LogFormat, LogLevel, LogOutput, LogRotation, LogSettings};
 use super::sources::Sources;
 use super::values;
 
-/// What etcd's rotation takes for a `maxsize` of 0, MiB.
+/// The size in MiB that etcd's rotation uses for a `maxsize` of 0.
 const MAXSIZE_DEFAULT: u64 = 100;
 
 /// `--log-rotation-config-json`, by etcd's names in small letters.

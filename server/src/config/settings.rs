@@ -222,7 +222,7 @@ pub enum Profile {
 /// Which gRPC methods have handling times in `/metrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MetricsDetail {
-    /// Those that were called.
+    /// The methods that were called.
     #[default]
     Basic,
     /// All of them, from the start.

@@ -15,7 +15,7 @@ use ValueKind::{Bool, Bytes, Choice, Count, Duration, Ignored, Integer, List, Te
 pub struct Flag {
     /// Without dashes; `ETCD_` and upper snake case make the environment variable.
     pub name: &'static str,
-    /// What its value looks like.
+    /// The form of its value.
     pub kind: ValueKind,
     /// As text; empty = unset.
     pub default: &'static str,
@@ -27,7 +27,7 @@ pub struct Flag {
     pub note: &'static str,
 }
 
-/// What a value looks like.
+/// The form of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
     /// Any text, a path, an address.

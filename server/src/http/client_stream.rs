@@ -68,7 +68,7 @@ struct FirstBytes {
     _silent: SilentConnection,
 }
 
-/// What the client speaks.
+/// The protocol of the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     /// So many bytes of HTTP/2's preface have come.

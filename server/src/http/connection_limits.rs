@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::limits::budget::{Budget, Kind, Share};
 
-/// What is still open this long after the server was told to stop is closed: watches, and requests without a quorum.
+/// This long after it was told to stop, the server closes what is still open: watches, and requests without a quorum.
 pub(super) const GRACE: Duration = Duration::from_secs(3);
 /// Silent connections in all: more than an API server opens at once.
 const SILENT_MAX: usize = 1024;
@@ -46,7 +46,7 @@ struct ConnectionCounts {
 #[derive(Default)]
 struct AddressCounts {
     all: usize,
-    /// What closes the silent ones, in the order in which they came.
+    /// The tokens that close silent connections, oldest first.
     silent: BTreeMap<u64, CancellationToken>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct SilentConnection {
     evicted: CancellationToken,
 }
 
-/// What goes with a connection that leaves HTTP behind, as a WebSocket does: it still counts, and ends with the server.
+/// Keeps a connection counted, and ends it with the server, also after an upgrade to a WebSocket.
 pub(super) struct OpenConnection {
     connection: Connection,
     stop: CancellationToken,

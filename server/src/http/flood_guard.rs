@@ -29,11 +29,11 @@ const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 const DEFAULT_PING_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Frames that begin in one turn, and those that come in the same read as the last of them.
 const TURN_FRAMES: u32 = 128;
-/// What a frame without content costs: the server reads 20,000 a second.
+/// The cost of a frame without content: the server reads 20,000 a second.
 const EMPTY_FRAME_COST: Duration = Duration::from_micros(50);
-/// What a reset costs: the server reads 500 a second.
+/// The cost of a reset: the server reads 500 a second.
 const RESET_COST: Duration = Duration::from_millis(2);
-/// What a frame with headers or data pays for.
+/// The credit for a frame with headers or data.
 const CONTENT_CREDIT: Duration = Duration::from_micros(100);
 /// How far ahead of the bounded rate a client may be.
 const BURST: Duration = Duration::from_millis(250);

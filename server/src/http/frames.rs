@@ -5,7 +5,7 @@
 //! preface (24 bytes) | frame: length 3 | kind 1 | flags 1 | stream 4 | payload | frame …
 //! ```
 
-/// What an HTTP/2 client sends first.
+/// The first bytes of an HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
 

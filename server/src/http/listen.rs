@@ -66,7 +66,7 @@ pub struct Apps {
     pub access: Access,
 }
 
-/// What a listener is for.
+/// The purpose of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Client,

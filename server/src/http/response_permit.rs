@@ -129,7 +129,7 @@ mod tests {
         let hogged = hog.permit(Kind::Requests).expect("a permit");
         assert!(hogged.take(Kind::AnswerBytes, hogged.most(Kind::AnswerBytes)));
         let permit = share.permit(Kind::WatchStreams).expect("a permit");
-        // What is sure for a connection is used up, too.
+        // The connection has also used up its guaranteed part.
         let _more = permit.borrow_anyway(1 << 20);
         let mut body = PermitBody::new(Body::from("hello"), permit);
         let waited = tokio::time::timeout(Duration::from_secs(9), body.frame()).await;

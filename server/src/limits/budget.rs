@@ -53,7 +53,7 @@ pub struct Limit {
     pub all: usize,
     /// For one connection; [`Kind::Connections`] is limited per client address.
     pub one: usize,
-    /// What a connection may have even if the member has nothing left.
+    /// The amount that a connection may have even if the member has nothing left.
     pub sure: usize,
 }
 
@@ -135,7 +135,7 @@ impl Budget {
     }
 }
 
-/// What one connection has taken.
+/// The part of the budget that one connection has taken.
 #[derive(Debug)]
 pub struct Share {
     budget: Arc<Budget>,
@@ -190,7 +190,7 @@ impl Drop for Share {
 #[deprecated(note = "it is `BudgetPermit` now")]
 pub type Place = BudgetPermit;
 
-/// What one request or stream has taken. Dropping it gives everything back.
+/// The part of the budget that one request or stream has taken. Dropping it gives everything back.
 #[derive(Debug)]
 pub struct BudgetPermit {
     share: Arc<Share>,

@@ -32,7 +32,7 @@ use facts::{Names, RaisedAlarm};
 
 /// All requests in this time get the same answer.
 const FRESH_FOR: Duration = Duration::from_secs(2);
-/// What clients have written by prefix is kept at every 60th sample, six times: for the last hour.
+/// The writes by prefix are kept at every 60th sample, six times: for the last hour.
 const PREFIXES_STEP: usize = 60;
 const PREFIXES_MAX: usize = 6;
 
@@ -91,7 +91,7 @@ impl Overview {
     /// # Errors
     /// The member stops.
     pub(crate) async fn json(self: &Arc<Overview>) -> Result<Bytes, NotNow> {
-        // Whoever comes meanwhile waits for this answer, too, and causes no work of its own.
+        // Requests that arrive meanwhile wait for this answer, too, and cause no work of their own.
         let mut latest = self.latest.lock().await;
         if let Some((at, json)) = &*latest
             && at.elapsed() < FRESH_FOR
@@ -173,7 +173,7 @@ impl Overview {
     fn note_changes(&self, before: &Sampled, now: &Sampled) {
         let own = self.services.replica.ids.member;
         let mut texts = changes::of_alarms(&before.alarms, &now.alarms, &now.names);
-        // What this member applies again after a start happened before it.
+        // The entries that this member applies again after a start are older than that start.
         if before.has_had_leader {
             texts.extend(changes::of_members(&before.members, &now.members, &now.names, own));
             texts.extend(changes::removed(&before.members, &now.members, &before.names));

@@ -24,7 +24,7 @@ pub(super) enum Guest {
 #[derive(Clone)]
 pub struct PeerTls {
     files: Arc<PeerFiles>,
-    /// What the listener shows and accepts.
+    /// The certificates that the listener shows and accepts.
     pub(super) server: Arc<Identity>,
 }
 

@@ -11,7 +11,7 @@ use bramble_store::auth::Need;
 use crate::limits::budget::Kind;
 use crate::metrics::MethodId;
 
-/// What a caller needs while auth is on.
+/// The permission that a caller needs while auth is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     /// Nothing.
@@ -20,7 +20,7 @@ enum Access {
     AnyUser,
     /// The role `root`.
     Root,
-    /// What the keys, leases and names in the request need.
+    /// The permissions for the keys, leases and names in the request.
     ByRequest,
 }
 
@@ -90,7 +90,7 @@ const ACCESS: &[(&str, Access)] = &[
     ("/grpc.health.v1.Health/Watch", Open),
 ];
 
-/// What a member without a vote serves. Of ranges it serves those that need no agreement.
+/// The RPCs that a member without a vote serves. Of ranges it serves those that need no agreement.
 const SERVED_BY_LEARNERS: [&str; 5] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Snapshot",
@@ -128,7 +128,7 @@ impl Rpc {
         RPCS.get(path)
     }
 
-    /// What a call takes a permit of.
+    /// Returns the kind of permit that a call needs.
     pub(super) fn kind(&self) -> Kind {
         match self.method {
             Method { service: "etcdserverpb.Watch", .. } => Kind::WatchStreams,
@@ -137,7 +137,7 @@ impl Rpc {
         }
     }
 
-    /// What the front checks of its callers while auth is on.
+    /// Returns the permission that the front checks while auth is on.
     pub(super) fn need(&self) -> Option<Need> {
         match self.access {
             Open | ByRequest => None,
@@ -147,7 +147,7 @@ impl Rpc {
     }
 }
 
-/// What a call to this path takes a permit of.
+/// Returns the kind of permit that a call to this path needs.
 pub(crate) fn kind_of(path: &str) -> Kind {
     Rpc::find(path).map_or(Kind::Requests, Rpc::kind)
 }

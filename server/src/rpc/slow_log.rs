@@ -123,7 +123,7 @@ impl What {
         }
     }
 
-    /// What etcd writes before a slow read.
+    /// Returns the words that etcd writes before a slow read.
     fn read_prefix(&self) -> Option<&'static str> {
         match self {
             What::Range { .. } => Some("read-only range "),
@@ -243,7 +243,7 @@ pub(super) async fn observe<T>(
     (response, Some(Box::new(report)))
 }
 
-/// What the log says of a slow request. Dropping it writes the lines: when the response has ended, or its client has
+/// The log lines for a slow request. Dropping it writes the lines: when the response has ended, or its client has
 /// stopped waiting for that.
 pub(super) struct SlowCallReport {
     path: &'static str,

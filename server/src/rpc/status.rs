@@ -20,13 +20,13 @@ pub fn of(error: impl Into<Error>) -> Status {
     Status::new(code, text)
 }
 
-/// How a stream or a request ends when the member stops. It must not be Canceled or OK: a client would think that it had
+/// The status of a stream or a request when the member stops. It must not be Canceled or OK: a client would think that it had
 /// ended the call itself, and not try again.
 pub fn stopped() -> Status {
     of(NotNow::Stopped)
 }
 
-/// How a stream that requires a leader ends when there is none.
+/// The status of a stream that requires a leader when there is none.
 pub fn no_leader() -> Status {
     of(NotNow::NoLeader)
 }

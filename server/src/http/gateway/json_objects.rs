@@ -53,7 +53,7 @@ pub(super) enum End {
     Silent,
     /// There is no memory for it: many others are being read.
     Crowded,
-    /// What comes is not an object.
+    /// The next value is not an object.
     Malformed(Malformed),
     /// It is longer than the bound, by an unknown length.
     TooLong {

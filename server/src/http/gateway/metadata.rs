@@ -1,4 +1,4 @@
-//! What a call takes over from the HTTP request that it is made for.
+//! Derives the metadata of a call from its HTTP request.
 //!
 //! ```text
 //! Authorization: <token>              authorization: <token>
@@ -26,13 +26,13 @@ const PREFIX: &str = "grpc-metadata-";
 /// gRPC sets these headers itself, and a client must not.
 const RESERVED: [&str; 6] = ["content-type", "te", "user-agent", "host", "connection", "content-length"];
 
-/// What goes with a call beside its messages.
+/// The metadata of a call.
 pub(super) struct Context {
     /// As headers.
     metadata: HeaderMap,
     /// Where the request comes from. Never whom its certificate names.
     remote: Option<Remote>,
-    /// What the request may take of the budget.
+    /// The request's permit in the budget.
     pub permit: Option<Arc<BudgetPermit>>,
     /// When the call has to be answered.
     pub deadline: Option<Instant>,

@@ -64,7 +64,7 @@ pub fn parse(path: &str, json: &[u8]) -> Option<Result<Bytes, Malformed>> {
     Some((route.request)(json).map(message))
 }
 
-/// What a request to this path takes a permit of: the same as its RPC.
+/// Returns the kind of permit that a request to this path needs: that of its RPC.
 pub(super) fn kind_of(path: &str) -> Kind {
     let path = of_today(path);
     let route = ROUTES.iter().find(|route| route.paths.contains(&path.as_ref()));
