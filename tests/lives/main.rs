@@ -72,6 +72,17 @@ async fn an_old_copy_of_a_lone_member_is_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_from_before_a_restore_is_put_back() {
+    live("begin123 copy1 restore123 back1").await;
+}
+
+/// The copy needs nobody else to lead, and the restored cluster has another id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_lone_member_from_before_a_restore_is_put_back() {
+    live("begin1 copy1 add2 restore2 add1 add3 back1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_three_has_a_snapshot() {
     live("begin123 half123").await;
 }

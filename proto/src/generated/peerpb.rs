@@ -640,6 +640,9 @@ pub struct Identity {
     /// These data; unset = it has none.
     #[prost(message, optional, tag = "7")]
     pub restored: ::core::option::Option<Restored>,
+    /// The newest revision that the sender has applied; 0 = it does not tell.
+    #[prost(int64, tag = "8")]
+    pub revision: i64,
 }
 /// The restored or imported data of a founder. Founders compare them before they begin a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

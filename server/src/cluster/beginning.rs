@@ -93,7 +93,8 @@ impl StartingMember<'_> {
         let needs_nobody = is_imported || since == Since::Nothing || config.cluster.forced;
         let may_have_others = self.startup.filter(|_| !needs_nobody);
         let alone = may_have_others.map(|startup| {
-            let (own, disk): (_, Arc<_>) = ((ids, starts.clone()), environment.disk.clone());
+            let (own, disk): (_, Arc<_>) =
+                ((ids, starts.clone(), writer.revision()), environment.disk.clone());
             identity_exchange::before_it_leads_alone(own, config, disk, startup, listens)
         });
         Ok(FirstMembership { first, joined, alone })

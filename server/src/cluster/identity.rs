@@ -9,9 +9,12 @@
 //!             ├─ judge ─► it is the same │ it was removed │ its data are not those that the others know: set aside
 //!   theirs ───┘
 //! ```
+use std::collections::BTreeSet;
+
 use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::members::{Incarnation, Members};
+use bramble_store::repair::LEAP;
 use bramble_store::types::LogId;
 
 use crate::peer::words as pb;
@@ -97,6 +100,48 @@ pub(crate) fn judge(own: &Own<'_>, theirs: &pb::Identity) -> Verdict {
     }
 }
 
+/// Returns whether the other machine belongs to another cluster that has a leader, and had other data on this machine.
+/// One of the two has then replaced the other. A restore does not know which incarnation it replaces, so `judge` takes
+/// them for strangers.
+fn has_run_here(own: &Own<'_>, theirs: &pb::Identity) -> bool {
+    let here = theirs.members.as_ref().and_then(|members| by_url(own.urls, members));
+    let had_other_data = here.is_some_and(|row| ![0, own.ids.instance].contains(&row.instance));
+    had_other_data && theirs.current && judge(own, theirs) == Verdict::Stranger
+}
+
+/// Returns whether their cluster was restored after data at `revision` were written: each restore raises the revisions by
+/// [`LEAP`].
+fn was_restored_since(revision: i64, theirs: &pb::Identity) -> bool {
+    theirs.revision.saturating_sub(revision) > LEAP / 2
+}
+
+/// Returns whether a member that starts as the only voter, with data at `revision`, must give way to the cluster that
+/// has contacted it.
+pub(crate) fn is_old_copy(own: &Own<'_>, revision: i64, theirs: &pb::Identity) -> bool {
+    judge(own, theirs) == Verdict::Outdated
+        || was_restored_since(revision, theirs) && has_run_here(own, theirs)
+}
+
+/// Returns a cluster that has taken the place of this member's, if the `answers` from the addresses of its voters show
+/// one. Call it only while this member, whose data are at `revision`, has no leader.
+///
+/// Unless the revisions show a later restore, either cluster may be the older one. Then the other must have been recovered
+/// or restored, and have a majority of the machines.
+pub(crate) fn successor<'a>(
+    own: &Own<'_>,
+    revision: i64,
+    answers: &[(u64, &'a pb::Identity)],
+) -> Option<&'a pb::Identity> {
+    let taken =
+        || answers.iter().filter(|(id, theirs)| own.members.is_voter(*id) && has_run_here(own, theirs));
+    let is_majority =
+        |voters: &BTreeSet<u64>| 2 * taken().filter(|(id, _)| voters.contains(id)).count() > voters.len();
+    let has_majority = own.members.voters.iter().all(is_majority);
+    let is_later =
+        |theirs: &pb::Identity| was_restored_since(revision, theirs) || has_majority && theirs.replaces != 0;
+    taken().map(|(_, theirs)| *theirs).find(|theirs| is_later(theirs))
+}
+
 /// Returns whether their cluster is the one that this member knows from before it had an incarnation: both know the same
 /// data of a member.
 fn got_its_incarnation_later(own: &Own<'_>, theirs: &pb::Identity) -> bool {
@@ -121,7 +166,7 @@ pub(crate) fn by_url<'a>(urls: &[String], members: &'a pb::Members) -> Option<&'
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeMap;
     use std::path::Path;
 
     use bramble_store::disk::Disk;
@@ -215,6 +260,50 @@ mod tests {
             Verdict::Outdated,
             "it is let in again"
         );
+    }
+
+    #[test]
+    fn data_from_before_a_restore_give_way_to_the_cluster_on_their_machines() {
+        let gives_way = |theirs: &pb::Identity, at: &[u64]| {
+            let (members, starts) = (&members(FIRST, &[(7, 70), (8, 80), (9, 90)]), &Starts::default());
+            let own =
+                Own { ids: IDS, starts, urls: &url(7), members, at: Some(LogId { term: 2, index: 20 }) };
+            successor(&own, 900, &at.iter().map(|id| (*id, theirs)).collect::<Vec<_>>()).is_some()
+        };
+        let restored = |id, instances: &[(u64, u64)]| pb::Identity {
+            revision: LEAP + 100,
+            ..says(Incarnation { id, replaces: 0 }, 10, instances)
+        };
+        let theirs = restored(6, &[(7, 71), (8, 81), (9, 91)]);
+        assert!(gives_way(&theirs, &[8]));
+        assert!(!gives_way(&theirs, &[3]), "that machine was no voter");
+        let recovered = pb::Identity { revision: 1000, replaces: 4, ..theirs.clone() };
+        assert!(!gives_way(&recovered, &[8]), "that one may be the old card");
+        assert!(gives_way(&recovered, &[8, 9]));
+        for (theirs, why) in [
+            (pb::Identity { current: false, ..theirs.clone() }, "they have no leader either"),
+            (pb::Identity { revision: 1000, ..theirs.clone() }, "they began with nothing"),
+            (restored(6, &[(8, 81), (9, 91)]), "they do not know this machine"),
+            (restored(6, &[(7, 0), (8, 81), (9, 91)]), "it never had their data"),
+            (restored(5, &[(7, 70), (8, 80), (9, 90)]), "it is the same cluster"),
+        ] {
+            assert!(!gives_way(&theirs, &[8, 9]), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_single_member_gives_way_only_to_a_cluster_that_was_restored_later() {
+        let restored = |id| Incarnation { id, replaces: Incarnation::UNKNOWN };
+        let (members, starts) = (&members(restored(5), &[(7, 70)]), &Starts::default());
+        let own = Own { ids: IDS, starts, urls: &url(7), members, at: Some(LogId { term: 2, index: 20 }) };
+        let gives_way = |revision, instance| {
+            let theirs = pb::Identity { revision, ..says(restored(6), 30, &[(7, instance), (8, 81)]) };
+            is_old_copy(&own, LEAP + 900, &theirs)
+        };
+        assert!(gives_way(2 * LEAP + 100, 71));
+        assert!(!gives_way(2 * LEAP + 100, 0), "this machine never had their data");
+        assert!(!gives_way(LEAP + 5000, 71), "the same backup may have been restored again");
+        assert!(!gives_way(100, 71) && !gives_way(0, 71), "they are the older ones, or do not tell");
     }
 
     #[test]

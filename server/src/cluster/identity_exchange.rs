@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::identity::{Own, Verdict, judge};
+use super::identity::{Own, Verdict, is_old_copy, judge, successor};
 use super::membership::row;
 use super::startup_inbox::StartupInbox;
 use super::state::Cluster;
@@ -63,6 +63,15 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             {
                 announce(&cluster, other).await;
             }
+        }
+        let told =
+            asked.iter().zip(&answers).filter_map(|(other, answer)| Some((other.id, answer.as_ref().ok()?)));
+        let told: Vec<_> = told.collect();
+        if cluster.replica.raft.standing().leader.is_none()
+            && let Ok(view) = cluster.replica.view()
+            && let Some(theirs) = with_own(&cluster, |own| successor(own, view.revision(), &told))
+        {
+            stop_as_outdated(&cluster, theirs.clone());
         }
         let unheard = asked.iter().zip(&answers).filter_map(|(other, answer)| {
             let why = answer.as_ref().err()?;
@@ -215,6 +224,7 @@ fn identity(cluster: &Cluster, known: &Members, at: LogId, current: bool) -> pb:
         current,
         has_data: cluster.restored.is_some(),
         restored: cluster.restored,
+        revision: cluster.replica.view().map_or(0, |view| view.revision()),
     }
 }
 
@@ -225,13 +235,17 @@ pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: pb::Identity) -> pb::
     own
 }
 
+/// Calls `look` with what this member knows about itself.
+fn with_own<T>(cluster: &Cluster, look: impl FnOnce(&Own<'_>) -> T) -> T {
+    // This uses the log, because after a start the applied state is behind it until there is a leader.
+    let ((known, at), urls) = (cluster.replica.raft.membership(), &cluster.config.advertise_peer);
+    look(&Own { ids: cluster.replica.ids, starts: &cluster.starts, urls, members: &known, at })
+}
+
 /// Compares this member's data with what another machine knows, and stops the member if its data are not valid any
 /// more.
 fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
-    // This uses the log, because after a start the applied state is behind it until there is a leader.
-    let ((known, at), urls) = (cluster.replica.raft.membership(), &cluster.config.advertise_peer);
-    let verdict =
-        judge(&Own { ids: cluster.replica.ids, starts: &cluster.starts, urls, members: &known, at }, theirs);
+    let (verdict, urls) = (with_own(cluster, |own| judge(own, theirs)), &cluster.config.advertise_peer);
     let (dir, name) = (cluster.config.data_dir.display(), &cluster.config.name);
     match verdict {
         Verdict::Same | Verdict::Unknown => {}
@@ -280,7 +294,7 @@ fn stop_as_outdated(cluster: &Cluster, theirs: pb::Identity) {
 /// Returns a check that a member without others makes before it leads. If its data were restored from an old copy, the
 /// cluster may have gained members since. These contact this one soon, so it waits for them.
 pub(crate) fn before_it_leads_alone(
-    (ids, starts): (Ids, Starts),
+    (ids, starts, revision): (Ids, Starts, i64),
     config: &Config,
     disk: Arc<dyn Disk>,
     startup: StartupInbox,
@@ -295,12 +309,12 @@ pub(crate) fn before_it_leads_alone(
             }
             let Some(theirs) = told else { return Ok(()) };
             let own = Own { ids, starts: &starts, urls: &config.advertise_peer, members: &known, at };
-            match judge(&own, &theirs) {
-                Verdict::Outdated => match outdated::note(&*disk, &config, ids, &theirs) {
-                    Ok(outdated) => Err(outdated.to_string()),
-                    Err(error) => Err(error.to_string()),
-                },
-                _ => Ok(()),
+            if !is_old_copy(&own, revision, &theirs) {
+                return Ok(());
+            }
+            match outdated::note(&*disk, &config, ids, &theirs) {
+                Ok(outdated) => Err(outdated.to_string()),
+                Err(error) => Err(error.to_string()),
             }
         };
         heard.boxed()
