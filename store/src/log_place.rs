@@ -212,7 +212,7 @@ fn recorded(disk: &dyn Disk, dir: &Path) -> Result<Option<Recorded>, PlaceError>
     let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let id = value("partition").and_then(|hex| u64::from_str_radix(hex, 16).ok());
     match (text.as_str(), id, value("device")) {
-        ("directory\n", _, _) => Ok(Some(Recorded::Directory)),
+        (note::IN_DIRECTORY, _, _) => Ok(Some(Recorded::Directory)),
         (_, Some(id), Some(device)) => Ok(Some(Recorded::Partition(id, PathBuf::from(device)))),
         _ => Err(damaged("it names no place that this version knows".to_owned()).into()),
     }
@@ -238,7 +238,7 @@ fn note_partition(
 /// Records that the log is in the directory, whatever a partition contains.
 #[cfg(feature = "rocks")]
 pub(crate) fn note_directory(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
-    note::write(disk, dir, PLACE, "directory\n")
+    note::write(disk, dir, PLACE, note::IN_DIRECTORY)
 }
 
 fn claim(disk: &dyn Disk, device: &Path) -> Result<Claimed, PlaceError> {

@@ -83,6 +83,16 @@ async fn a_copy_of_a_lone_member_from_before_a_restore_is_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_recovered_member_is_put_back() {
+    live("begin1 recover1 copy1 add2 add3 back1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_replaces_recovered_data() {
+    live("begin1 recover1 over1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_three_has_a_snapshot() {
     live("begin123 half123").await;
 }

@@ -11,9 +11,10 @@ use super::{DataDirError, failed, is_engine, note, take_lock};
 use crate::disk::Disk;
 
 /// The parts of the data in the order in which they are moved, after the engine's folders.
-const PARTS: [&str; 8] = [
+const PARTS: [&str; 9] = [
     "incoming.image",
     "log",
+    note::PLACE,
     note::JOINED,
     note::RESTORED,
     super::start::START,
@@ -32,7 +33,7 @@ pub(super) const ASIDE: &str = "aside-";
 /// continues where a failed call stopped.
 pub fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DataDirError> {
     let _lock = take_lock(disk, dir)?;
-    if dir.join(note::PLACE).exists() {
+    if note::log_is_elsewhere(disk, dir) {
         return Err(DataDirError::LogNotAside { path: dir.to_owned() });
     }
     let aside = next_folder(dir);
@@ -63,6 +64,18 @@ fn next_folder(dir: &Path) -> PathBuf {
 mod tests {
     use super::*;
     use crate::disk::real::RealDisk;
+
+    /// A repair and a recovery note that the log is in the directory.
+    #[test]
+    fn only_a_log_on_a_partition_cannot_be_set_aside() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let with_place = |place| {
+            note::write(&RealDisk, dir.path(), note::PLACE, place).expect("noted");
+            set_aside(&RealDisk, dir.path())
+        };
+        assert!(matches!(with_place("partition 1\n"), Err(DataDirError::LogNotAside { .. })));
+        assert!(with_place(note::IN_DIRECTORY).expect("set aside").join(note::PLACE).exists());
+    }
 
     #[test]
     fn data_are_set_aside_whole_wherever_it_was_cut_short() {

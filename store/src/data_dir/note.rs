@@ -13,6 +13,8 @@ pub const MEDIA: &str = "MEDIA";
 
 /// The name of the note about the location of the log: see [`crate::log_place`].
 pub const PLACE: &str = "PLACE";
+/// The text of [`PLACE`] for a log in the data directory.
+pub(crate) const IN_DIRECTORY: &str = "directory\n";
 
 /// The name of the note of a member that joined an existing cluster and did not found it.
 pub const JOINED: &str = "JOINED";
@@ -25,6 +27,12 @@ pub const RESTORED: &str = "RESTORED";
 
 /// The name of the note by which a server detects a replaced directory. It is never flushed.
 pub const BOOT: &str = "BOOT";
+
+/// Returns whether the log of `dir` is on a partition, or may be because [`PLACE`] cannot be read. A repair and a recovery
+/// write that note for a log in the directory, too.
+pub(crate) fn log_is_elsewhere(disk: &dyn Disk, dir: &Path) -> bool {
+    read(disk, dir, PLACE).map_or(true, |place| place.is_some_and(|place| place != IN_DIRECTORY))
+}
 
 /// Reads the note `name` in the directory `dir`; `None` when there is none.
 ///

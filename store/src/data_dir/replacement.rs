@@ -87,7 +87,7 @@ impl Leftover {
 pub(crate) fn lock_old(disk: &dyn Disk, target: &Path) -> Result<Box<dyn LockGuard>, DataDirError> {
     let lock = take_lock(disk, target)?;
     keep_private(disk, target, &disk.list(target).map_err(failed("list", target))?)?;
-    match disk.exists(&target.join(note::PLACE)).map_err(failed("look for", target))? {
+    match note::log_is_elsewhere(disk, target) {
         true => Err(DataDirError::LogElsewhere { path: target.to_owned() }),
         false => Ok(lock),
     }
