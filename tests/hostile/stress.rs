@@ -160,7 +160,7 @@ impl StressTest {
 
     /// Waits until the server's budgets are as they were before.
     fn all_given_back(&self, name: &str) {
-        let deadline = Instant::now() + GIVEN_BACK_WITHIN;
+        let deadline = Instant::now() + times::promised(GIVEN_BACK_WITHIN);
         loop {
             let now = self.attackers.block_on(budgets(self.server.address()));
             if now == self.at_rest {
