@@ -19,7 +19,8 @@ use crate::report::{self, Failure};
 use crate::scratch_file::ScratchFile;
 
 /// Default of `--bump-revision`: far more revisions than a cluster writes between its last snapshot and its end.
-pub const RAISE: i64 = 1_000_000_000;
+/// Members recognise a later restore by a raise of this size.
+pub const RAISE: i64 = bramble_store::repair::LEAP;
 
 /// What was imported, and into which directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
