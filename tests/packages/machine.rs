@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// How long anything may take on a busy machine.
-const WITHIN: Duration = Duration::from_secs(60);
+const WITHIN: Duration = Duration::from_secs(180);
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Dropping it ends all its processes and forgets what they have written.
@@ -58,12 +58,20 @@ impl Machine {
 
     /// Runs a program in the machine, as root.
     pub fn run(&self, program: &[&str]) -> Output {
+        self.enter(&["--all", "--root", "--wd"], program)
+    }
+
+    /// Gives the machine an address besides 127.0.0.1. Only its own programs reach it.
+    pub fn add_address(&self, address: &str) {
+        let output = self.enter(&["--net"], &["ip", "address", "add", address, "dev", "lo"]);
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    fn enter(&self, namespaces: &[&str], program: &[&str]) -> Output {
         let mut enter = Command::new("nsenter");
-        enter
-            .arg("--target")
-            .arg(self.first.as_raw_nonzero().to_string())
-            .args(["--all", "--root", "--wd", "--"]);
-        enter.args(program).env_clear().envs([("PATH", PATH), ("DEBIAN_FRONTEND", "noninteractive")]);
+        enter.arg("--target").arg(self.first.as_raw_nonzero().to_string()).args(namespaces).arg("--");
+        let variables = [("PATH", PATH), ("HOME", "/root"), ("DEBIAN_FRONTEND", "noninteractive")];
+        enter.args(program).env_clear().envs(variables);
         enter.stdin(Stdio::null()).output().expect("Linux has nsenter")
     }
 
@@ -78,7 +86,10 @@ impl Machine {
 
     /// Waits until a command line succeeds.
     pub fn until(&self, line: &str) {
-        wait(line, || self.run(&["/bin/sh", "-c", line]).status.success());
+        if !becomes_true(|| self.run(&["/bin/sh", "-c", line]).status.success()) {
+            // Shows why it fails.
+            self.sh(line);
+        }
     }
 
     fn journal(&self) -> String {
@@ -106,10 +117,18 @@ fn removed(cgroup: &Path) -> bool {
 }
 
 /// Waits until the condition is true.
-pub fn wait(what: &str, mut is_true: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WITHIN;
-    while !is_true() {
-        assert!(Instant::now() < deadline, "not within {WITHIN:?}: {what}");
-        std::thread::sleep(Duration::from_millis(100));
+pub fn wait(what: &str, is_true: impl FnMut() -> bool) {
+    assert!(becomes_true(is_true), "not within {WITHIN:?}: {what}");
+}
+
+/// Asks less and less often, so that the questions leave a busy machine time for the answer.
+fn becomes_true(mut is_true: impl FnMut() -> bool) -> bool {
+    let begun = Instant::now();
+    while begun.elapsed() < WITHIN {
+        if is_true() {
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(100).max(begun.elapsed() / 5));
     }
+    false
 }

@@ -1,0 +1,176 @@
+//! Runs the commands of the manual's pages for Kubernetes distributions as they are written: a cluster moves to the
+//! installed package and back. `node/prepare` says which programs are real.
+//!
+//! Each start of an API server takes several seconds of processor time, so only kubeadm's page runs by default.
+//! `BRAMBLE_PAGES=all` or `BRAMBLE_PAGES=NAME,NAME` selects others.
+use std::fs;
+use std::path::Path;
+
+use bramble_tests::tools;
+use tempfile::TempDir;
+
+use crate::machine::Machine;
+use crate::{package, prepared, processor};
+
+/// The address of the node; kubeadm refuses loopback.
+const ADDRESS: &str = "10.0.0.1";
+
+/// A step of the person who follows a page.
+enum Step {
+    /// Runs a block of code: the one with this number under this heading.
+    Block(&'static str, usize),
+    /// Saves a block as the file with this path.
+    Save(&'static str, usize, &'static str),
+    /// Runs a command for what the page says in words.
+    Words(&'static str),
+}
+use Step::{Block, Save, Words};
+
+/// A way from a distribution's own store to Bramble and back.
+struct Way {
+    /// The argument of `node/prepare`.
+    name: &'static str,
+    page: &'static str,
+    there: &'static [Step],
+    back: &'static [Step],
+    /// Whether the way back keeps what was written on Bramble.
+    keeps_changes: bool,
+}
+
+const WAYS: &[Way] = &[
+    Way {
+        name: "kubeadm",
+        page: "kubeadm.md",
+        there: &[Block("Stacked", 0), Block("Stacked", 1)],
+        back: &[Block("Go back", 0)],
+        keeps_changes: true,
+    },
+    Way {
+        name: "kube-apiserver",
+        page: "kube-apiserver.md",
+        there: &[
+            Words("systemctl stop kube-apiserver"),
+            Block("Move", 0),
+            Words("systemctl stop etcd"),
+            Block("Move", 1),
+            Words("systemctl start kube-apiserver"),
+        ],
+        back: &[
+            Words("systemctl stop kube-apiserver"),
+            Block("Go back", 0),
+            Words("systemctl start etcd kube-apiserver"),
+        ],
+        keeps_changes: true,
+    },
+    Way {
+        name: "k3s",
+        page: "k3s.md",
+        there: &[Block("From SQLite", 0)],
+        back: &[Block("Go back", 0)],
+        keeps_changes: true,
+    },
+    Way {
+        name: "k3s-etcd",
+        page: "k3s.md",
+        there: &[Block("From embedded etcd", 0)],
+        back: &[Block("Go back", 1)],
+        keeps_changes: true,
+    },
+    Way {
+        name: "k0s",
+        page: "k0s.md",
+        there: &[Block("Move", 0), Save("Move", 1, "/etc/k0s/k0s.yaml"), Block("Move", 2)],
+        back: &[Words(": >/etc/k0s/k0s.yaml"), Block("Go back", 1), Block("Go back", 2)],
+        keeps_changes: true,
+    },
+    Way {
+        name: "microk8s",
+        page: "microk8s.md",
+        there: &[Block("Move", 0), Block("Move", 1)],
+        back: &[Block("Go back", 0)],
+        keeps_changes: false,
+    },
+];
+
+/// Returns the blocks of code under a heading.
+fn blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
+    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    let fenced = section.unwrap_or_else(|| panic!("no heading {heading}")).split("```").skip(1).step_by(2);
+    fenced.map(|block| block.split_once('\n').expect("a line for the language").1).collect()
+}
+
+impl Way {
+    /// Returns a script for the steps. It begins with the page's preparations, and ends at the first failure.
+    fn script(&self, steps: &[Step]) -> String {
+        let page =
+            fs::read_to_string(tools::workspace().join("server/docs").join(self.page)).expect("a page");
+        let steps = steps.iter().map(|step| match *step {
+            Block(heading, number) => blocks(&page, heading)[number].replace("ADDRESS", ADDRESS),
+            Save(heading, number, path) => format!("echo '{}' >{path}\n", blocks(&page, heading)[number]),
+            Words(command) => format!("{command}\n"),
+        });
+        format!("set -e; cd\n{}{}", blocks(&page, "Before you begin").concat(), steps.collect::<String>())
+    }
+
+    fn follow(&self, debian: &Path, files: &Path) {
+        println!("{}", self.name);
+        let machine = Machine::boot(debian, files);
+        machine.add_address(ADDRESS);
+        machine.sh(&format!("/packages/prepare {}", self.name));
+        // Returns the names of the earlier notes, and stores another one.
+        let note = |name: &str| {
+            machine.until("kubectl get --raw /readyz");
+            machine.until("kubectl get namespace default");
+            let earlier = machine.sh("kubectl get configmaps --output=jsonpath={..metadata.name}");
+            machine.until(&format!("kubectl get configmap {name} || kubectl create configmap {name}"));
+            earlier
+        };
+        assert_eq!(note("before"), "");
+        machine.sh(&self.script(self.there));
+        assert_eq!(note("between"), "before");
+        let stored =
+            self.script(&[Words("bramblectl get --prefix --keys-only /registry/configmaps/default/")]);
+        assert!(machine.sh(&stored).ends_with("/between"));
+        machine.sh("pidof bramble && ! pidof etcd kine");
+        machine.sh(&self.script(self.back));
+        assert_eq!(note("later"), if self.keeps_changes { "before between" } else { "before" });
+        machine.sh("pidof etcd kine && ! pidof bramble");
+    }
+}
+
+/// Returns a folder with the package, the scripts of `node/` and the other programs.
+fn files(packages: &Path) -> Option<TempDir> {
+    let [_, etcd] = tools::etcds_of_other_versions()?;
+    let deb = package(packages, &format!("_{}.deb", processor())).expect("a package");
+    let programs = [
+        (packages.join(deb), "bramble.deb"),
+        (tools::control_plane()?, "control-plane"),
+        (tools::etcdutl()?, "etcdutl"),
+        (tools::kine()?, "kine"),
+        (etcd, "etcd"),
+    ];
+    let folder = tempfile::tempdir().expect("a folder");
+    let put = |from: &Path, name: &Path| {
+        let to = folder.path().join(name);
+        fs::hard_link(from, &to).or_else(|_| fs::copy(from, &to).map(drop)).expect("a copy");
+    };
+    programs.iter().for_each(|(program, name)| put(program, name.as_ref()));
+    for script in fs::read_dir(tools::workspace().join("tests/packages/node")).expect("the scripts").flatten()
+    {
+        put(&script.path(), script.file_name().as_ref());
+    }
+    Some(folder)
+}
+
+#[test]
+fn a_cluster_moves_there_and_back_as_the_manual_says() {
+    let Some((debian, packages)) = prepared() else { return };
+    let Some(files) = files(packages) else { return };
+    match std::env::var("BRAMBLE_PAGES").as_deref().unwrap_or("kubeadm") {
+        "all" => WAYS.iter().for_each(|way| way.follow(&debian, files.path())),
+        names => names.split(',').for_each(|name| {
+            let way = WAYS.iter().find(|way| way.name == name).expect("the name of a way");
+            way.follow(&debian, files.path());
+        }),
+    }
+}
