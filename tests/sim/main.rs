@@ -119,8 +119,9 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
     random::seed(seed);
     if verbose {
         let layer = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
-        // At debug level openraft logs a hundred times as much as everything else; its warnings show enough.
-        let levels = Targets::new().with_default(Level::DEBUG).with_target("openraft", Level::WARN);
+        // At debug level openraft logs a hundred times as much as everything else; its warnings mostly show enough.
+        let raft = env::var("BRAMBLE_SIM_RAFT").map_or(Level::WARN, |name| name.parse().expect("a level"));
+        let levels = Targets::new().with_default(Level::DEBUG).with_target("openraft", raft);
         tracing_subscriber::registry().with(layer.with_filter(levels)).init();
     }
     let mut builder = tokio::runtime::Builder::new_current_thread();
