@@ -29,6 +29,7 @@ mod messages;
 mod network;
 mod proposal_forwarder;
 mod purge;
+mod revocable;
 mod single_member;
 mod standing;
 mod stored;

@@ -22,6 +22,7 @@ use super::elections::Elections;
 use super::image::{self, Images, Unsent};
 use super::machine::Data;
 use super::messages::{self, unreadable};
+use super::revocable::revocable;
 use super::standing::Metrics;
 use super::types::{self, RaftLogId, RaftVote, Types};
 use crate::peer::greeting::greeting;
@@ -149,6 +150,9 @@ impl RaftNetworkV2<Types> for PeerLink {
 
     /// Sends messages without waiting for the answers to earlier ones. Otherwise the network delay and the follower's
     /// flush would add up for each message.
+    ///
+    /// The input ends when openraft drops the answers. All inputs for a member take from one position in the log, so one
+    /// that the network still read would take entries from the next, and nobody would send them again.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -160,14 +164,19 @@ impl RaftNetworkV2<Types> for PeerLink {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let other = self.other.clone();
+        let (other, (input, revoker)) = (self.other.clone(), revocable(input));
         let questions = input.map(move |append| other.question(Ask::Append(messages::append_out(append))));
         let talk = self.net.talk(&self.other.address(), questions.boxed());
         async move {
             let answers = talk.await.map_err(|trouble| Unreachable::from_string(trouble.to_string()))?;
-            let appended = answers.map(|answer| match said(answer)? {
-                Say::Appended(appended) => messages::appended_in(appended).map_err(|error| broken(&error)),
-                _ => Err(unexpected()),
+            let appended = answers.map(move |answer| {
+                let _lives_as_long_as_the_answers = &revoker;
+                match said(answer)? {
+                    Say::Appended(appended) => {
+                        messages::appended_in(appended).map_err(|error| broken(&error))
+                    }
+                    _ => Err(unexpected()),
+                }
             });
             Ok(appended.boxed())
         }
