@@ -92,11 +92,16 @@ impl Machine {
 
     pub fn stop(&mut self, how: Signal) {
         self.on = false;
+        self.signal(how);
         let Some(mut process) = self.process.take() else { return };
+        process.wait().expect("our own child can be waited for");
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        let Some(process) = &self.process else { return };
         let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw).expect("a process id");
         // The process may have ended by itself.
-        let _ = kill_process(pid, how);
-        process.wait().expect("our own child can be waited for");
+        let _ = kill_process(pid, signal);
     }
 
     pub fn wipe(&mut self) {

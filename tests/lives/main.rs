@@ -11,6 +11,7 @@
 //!   move1 name1       another address; another name   restore12 half12  a snapshot on all disks; on the first only
 //!   load              7 MB are written                recover1          all other disks are lost for ever
 //!   apart12           another snapshot on each disk   over12            a snapshot on all, over the first one's data
+//!   snap1             the disk is copied, as by a snapshot of a volume, and the member runs on
 //! ```
 //! After the word `https` members use certificates that they create themselves.
 //! `BRAMBLE_LIFE="begin1 add2 wipe1" cargo test --release -p bramble-tests --test lives` runs another one.
@@ -69,6 +70,18 @@ async fn an_old_copy_is_put_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_lone_member_is_put_back() {
     live("begin1 copy1 add2 add3 back1").await;
+}
+
+/// The other member has no leader then.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_of_the_first_of_two_is_put_back() {
+    live("begin1 copy1 add2 back1").await;
+}
+
+/// The others know no later start of it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_lone_member_that_ran_on_is_put_back() {
+    live("begin1 snap1 add2 add3 back1").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -286,6 +286,12 @@ impl World {
                 copy(&machine.disk, &machine.copy());
                 machine.start(None);
             }
+            "snap" => {
+                let machine = &self.machines[one];
+                machine.signal(Signal::STOP);
+                copy(&machine.disk, &machine.copy());
+                machine.signal(Signal::CONT);
+            }
             "back" => {
                 let machine = &mut self.machines[one];
                 machine.stop(Signal::KILL);

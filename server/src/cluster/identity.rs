@@ -78,6 +78,9 @@ pub(crate) fn judge(own: &Own<'_>, theirs: &pb::Identity) -> Verdict {
     let is_open = row.instance == 0 && row.id == own.ids.member;
     let began_alone = is_same_cluster && incarnation.replaces == 0 && own.members.peers.len() == 1;
     match () {
+        () if is_named && is_here && is_later && at > own.at && went_on_without_its_vote(own, theirs) => {
+            Verdict::Outdated
+        }
         () if is_known => Verdict::Same,
         // These data are a copy from before any membership named them.
         () if !is_named && theirs.current && row.instance == own.ids.instance => match is_here {
@@ -98,6 +101,13 @@ pub(crate) fn judge(own: &Own<'_>, theirs: &pb::Identity) -> Verdict {
         () if began_alone => Verdict::Outdated,
         () => Verdict::Stranger,
     }
+}
+
+/// Returns whether a later membership of theirs shows that these data are an old copy, even if they have no leader. The only
+/// voter has every committed entry, and a member that has applied anything tells only a committed membership.
+fn went_on_without_its_vote(own: &Own<'_>, theirs: &pb::Identity) -> bool {
+    let is_only_voter = own.members.voters == [BTreeSet::from([own.ids.member])];
+    is_only_voter && (theirs.current || theirs.revision > 1)
 }
 
 /// Returns whether the other machine belongs to another cluster that has a leader, and had other data on this machine.
@@ -304,6 +314,25 @@ mod tests {
         assert!(!gives_way(2 * LEAP + 100, 0), "this machine never had their data");
         assert!(!gives_way(LEAP + 5000, 71), "the same backup may have been restored again");
         assert!(!gives_way(100, 71) && !gives_way(0, 71), "they are the older ones, or do not tell");
+    }
+
+    #[test]
+    fn the_only_voter_is_outdated_if_it_lacks_a_committed_membership() {
+        let alone = members(FIRST, &[(7, 70)]);
+        let leaderless = |index, revision| pb::Identity {
+            current: false,
+            revision,
+            ..says(FIRST, index, &[(7, 70), (8, 80)])
+        };
+        assert_eq!(judged(&alone, &leaderless(30, 50)), Verdict::Outdated);
+        assert_eq!(
+            judged(&alone, &leaderless(30, 1)),
+            Verdict::Same,
+            "it may have sent that and never flushed it"
+        );
+        assert_eq!(judged(&alone, &leaderless(20, 50)), Verdict::Same, "it has that membership");
+        let among_others = members(FIRST, &[(7, 70), (8, 80), (9, 90)]);
+        assert_eq!(judged(&among_others, &leaderless(30, 50)), Verdict::Same, "it was only away");
     }
 
     #[test]
