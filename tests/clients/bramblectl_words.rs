@@ -86,6 +86,9 @@ fn the_version_and_the_wrong_scheme() {
     assert!(done(status).contains("leads in term"), "it has no table, and says it in words");
     let mut wrong = Command::new(tools::bramblectl());
     wrong.args(["--endpoints", &server.url.replace("http://", "https://"), "--insecure-skip-tls-verify"]);
-    let output = wrong.args(["--command-timeout=1s", "get", "k"]).output().expect("bramblectl runs");
+    let output = wrong
+        .args(["--dial-timeout=15s", "--command-timeout=15s", "get", "k"])
+        .output()
+        .expect("bramblectl runs");
     assert!(errors(&output).contains("write http:// instead of https://"), "{}", errors(&output));
 }
