@@ -140,8 +140,8 @@ async fn by_hand(dir: &Path, lease_checkpoints: bool) -> (Node, Arc<ManualClock>
     let builder = Node::builder().config(config).data_dir(dir).in_process_only().clock(clock.clone());
     let node = builder.build().await.expect("the node starts");
     node.ready(PATIENCE).await.expect("the node gets ready");
-    // The node has now taken over its leases, so new ones end by this clock.
-    node.client().leases(&anyone()).await.expect("answered");
+    // The answer waits until the node has taken over its leases, which gives each of them its whole time again.
+    left_of(&node, LeaseId(1)).await;
     (node, clock)
 }
 
