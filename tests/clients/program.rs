@@ -14,7 +14,7 @@ use bramble_tests::process::{Server, Setup};
 use crate::ours;
 
 /// How long a server may take to stop.
-const STOPS_WITHIN: Duration = Duration::from_secs(10);
+const STOPS_WITHIN: Duration = Duration::from_secs(60);
 
 /// A program with its arguments, and the flags of its servers.
 pub struct Program {

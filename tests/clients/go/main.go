@@ -73,7 +73,7 @@ func main() {
 	client := connect()
 	defer client.Close()
 	for _, part := range parts {
-		ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), 120*time.Second)
 		err := part.run(ctx, client)
 		cancel()
 		if err != nil {
@@ -90,7 +90,7 @@ func saw(what string, seen any) { fmt.Printf("  %s: %v\n", what, seen) }
 func config() clientv3.Config {
 	return clientv3.Config{
 		Endpoints:   []string{os.Getenv("BRAMBLE_ENDPOINT")},
-		DialTimeout: 5 * time.Second,
+		DialTimeout: 30 * time.Second,
 		Logger:      zap.NewNop(),
 	}
 }

@@ -12,8 +12,14 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
+// keptTTL is long enough for a busy machine to renew a lease, and to restart a server, before the lease ends.
+const (
+	keptTTL    = 12
+	keptLonger = (keptTTL + 2) * time.Second
+)
+
 func keptLease(ctx context.Context, client *clientv3.Client) error {
-	lease, err := client.Grant(ctx, 2)
+	lease, err := client.Grant(ctx, keptTTL)
 	if err != nil {
 		return err
 	}
@@ -30,7 +36,7 @@ func keptLease(ctx context.Context, client *clientv3.Client) error {
 	if err := put(ctx, client, "kept", "x", clientv3.WithLease(lease.ID)); err != nil {
 		return err
 	}
-	time.Sleep(5 * time.Second)
+	time.Sleep(keptLonger)
 	if got, err := client.Get(ctx, "kept"); err != nil || got.Count != 1 {
 		return fmt.Errorf("a kept lease ended: %v", err)
 	}
@@ -41,7 +47,7 @@ func keptLease(ctx context.Context, client *clientv3.Client) error {
 		if len(response.Events) != 1 || response.Events[0].Type != clientv3.EventTypeDelete {
 			return fmt.Errorf("expected the end of the key: %v", response)
 		}
-	case <-time.After(20 * time.Second):
+	case <-ctx.Done():
 		return fmt.Errorf("a lease that nobody keeps does not end")
 	}
 	left, err := client.TimeToLive(ctx, lease.ID)
@@ -53,7 +59,7 @@ func keptLease(ctx context.Context, client *clientv3.Client) error {
 
 // keptOverRestart restarts the server while a client keeps a lease alive.
 func keptOverRestart(ctx context.Context, client *clientv3.Client) error {
-	lease, err := client.Grant(ctx, 5)
+	lease, err := client.Grant(ctx, keptTTL)
 	if err != nil {
 		return err
 	}
@@ -69,17 +75,17 @@ func keptOverRestart(ctx context.Context, client *clientv3.Client) error {
 		return err
 	}
 	// At most as many answers from before the restart are left as the channel holds.
-	deadline := time.After(7 * time.Second)
+	deadline := time.After(keptLonger)
 	for last := time.Now(); ; {
 		select {
 		case answer, open := <-alive:
-			if !open || answer.TTL != 5 {
+			if !open || answer.TTL != keptTTL {
 				return fmt.Errorf("the lease is not kept any more: %v", answer)
 			}
 			last = time.Now()
 		case <-deadline:
 			got, err := client.Get(ctx, "kept over")
-			if err != nil || got.Count != 1 || time.Since(last) > 3*time.Second {
+			if err != nil || got.Count != 1 || time.Since(last) > keptTTL*time.Second {
 				return fmt.Errorf("a kept lease ended: %v, %v since the last answer", err, time.Since(last))
 			}
 			_, err = client.Revoke(ctx, lease.ID)

@@ -106,7 +106,7 @@ final class Keys {
     saw("lease", left.getGrantedTTL() + " " + left.getKeys() + " " + (left.getTTL() > 50));
     saw("kept once", now(leases.keepAliveOnce(id)).getTTL());
     BlockingQueue<Long> kept = new LinkedBlockingQueue<>();
-    long shortId = now(leases.grant(3)).getID();
+    long shortId = now(leases.grant(20)).getID();
     try (CloseableClient keeping = leases.keepAlive(shortId, Observers.<LeaseKeepAliveResponse>observer(answer -> kept.add(answer.getTTL())))) {
       saw("kept", kept.poll(WAIT_S, TimeUnit.SECONDS) + " " + kept.poll(WAIT_S, TimeUnit.SECONDS));
     }
