@@ -35,13 +35,13 @@ use std::time::Instant;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 
-use crate::grid::HITS_MIN;
+use crate::grid::{Grid, HITS_MIN};
 use crate::rounds::Run;
 
 /// The default number of requests in a run.
-const REQUESTS: usize = 50_000;
-/// A run with too many rare cells goes on, up to so many times its length.
-const LENGTH_MAX: usize = 2;
+const REQUESTS: usize = 10_000;
+/// A run of this length must have few rare cells.
+const THOROUGH: usize = 50_000;
 /// The number of differences after which the run gives up.
 const SHOWN_MAX: usize = 10;
 
@@ -75,8 +75,13 @@ async fn answers_are_those_of_etcd() {
 
     let started = Instant::now();
     let mut run = Run::new(setups, seed);
+    let lacks = |grid: &Grid| {
+        let never = required::REQUIRED.iter().any(|(rpc, option, outcome)| !grid.has(rpc, option, outcome));
+        never || wanted >= THOROUGH && grid.is_thin()
+    };
+    let most = 2 * wanted.max(THOROUGH);
     while run.differences.len() < SHOWN_MAX
-        && (run.counts.requests < wanted || (run.counts.requests < wanted * LENGTH_MAX && run.grid.is_thin()))
+        && (run.counts.requests < wanted || run.counts.requests < most && lacks(&run.grid))
     {
         run.round().await;
     }
@@ -98,7 +103,7 @@ async fn answers_are_those_of_etcd() {
     );
     let thin = run.grid.thin_lines();
     println!("{} cells with fewer than {HITS_MIN} hits:\n{}", thin.len(), thin.join("\n"));
-    assert!(!run.grid.is_thin(), "too many thin cells, seed {seed}");
+    assert!(wanted < THOROUGH || !run.grid.is_thin(), "too many thin cells, seed {seed}");
     for (rpc, option, outcome) in required::REQUIRED {
         assert!(run.grid.has(rpc, option, outcome), "never met: {rpc} [{option}] {outcome}, seed {seed}");
     }

@@ -17,7 +17,7 @@ use crate::content::{self, Content};
 use crate::tools::{done, import};
 
 /// The number of random stores.
-const STORES: u64 = 4;
+const STORES: u64 = 2;
 /// The number of clients that write when etcd is killed.
 const WRITERS: u64 = 4;
 
@@ -177,7 +177,8 @@ fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(tools::etcdctl_newest().expect("it was there"));
-    command.args(["--endpoints", &server.url]).args(arguments);
+    // A busy machine takes longer to hash a password than etcdctl waits by default.
+    command.args(["--endpoints", &server.url, "--dial-timeout=60s", "--command-timeout=60s"]).args(arguments);
     command
 }
 

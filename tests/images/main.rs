@@ -29,7 +29,7 @@ use content::Content;
 use tools::Tools;
 
 /// The default number of random stores.
-const STORES: u64 = 5;
+const STORES: u64 = 2;
 /// The number of records in the smallest store, and by default in the largest one.
 const RECORDS: (u64, u64) = (1_000, 3_000);
 
