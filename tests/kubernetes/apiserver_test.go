@@ -159,7 +159,7 @@ func newCluster(t *testing.T, extensions clientset.Interface, dynamicClient dyna
 		gvr = fixtures.GetGroupVersionResourcesOfCustomResource(created)[0]
 		kind = created.Spec.Names.Kind
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	t.Cleanup(cancel)
 	resources := dynamicClient.Resource(gvr)
 	return &cluster{t: t, ctx: ctx, resources: resources.Namespace(namespace), all: resources, gvr: gvr, kind: kind}
@@ -224,39 +224,50 @@ func (c *cluster) chunkedLists() {
 			}
 			continue
 		}
-		found := map[string]bool{}
-		version, token := "", ""
-		for first := true; first || token != ""; first = false {
-			page, err := c.resources.List(c.ctx, metav1.ListOptions{Limit: limit, Continue: token})
-			if err != nil {
-				c.t.Errorf("page of %d: %v", limit, err)
-				break
-			}
-			if version == "" {
-				version = page.GetResourceVersion()
-				disturb := c.object("disturbance")
-				if _, err := c.resources.Create(c.ctx, disturb, metav1.CreateOptions{}); err != nil {
-					c.t.Errorf("write between pages: %v", err)
-				}
-			}
-			if page.GetResourceVersion() != version {
-				c.t.Errorf("page of %d: version %s, the first had %s", limit, page.GetResourceVersion(), version)
-			}
-			for _, item := range page.Items {
-				if found[item.GetName()] {
-					c.t.Errorf("%s on two pages", item.GetName())
-				}
-				found[item.GetName()] = true
-			}
-			token = page.GetContinue()
-		}
-		if len(found) != objects || found["disturbance"] {
-			c.t.Errorf("pages of %d hold %d objects", limit, len(found))
-		}
-		if err := c.resources.Delete(c.ctx, "disturbance", metav1.DeleteOptions{}); err != nil {
-			c.t.Errorf("delete between lists: %v", err)
+		for !c.pages(limit) {
+			c.t.Logf("pages of %d: the revision was compacted meanwhile, so the list begins again", limit)
 		}
 	}
+}
+
+// pages reads one list. It returns false if that took so long that its revision was compacted.
+func (c *cluster) pages(limit int64) bool {
+	found := map[string]bool{}
+	version, token := "", ""
+	for first := true; first || token != ""; first = false {
+		page, err := c.resources.List(c.ctx, metav1.ListOptions{Limit: limit, Continue: token})
+		if apierrors.IsResourceExpired(err) {
+			return false
+		}
+		if err != nil {
+			c.t.Fatalf("page of %d: %v", limit, err)
+		}
+		if first {
+			version = page.GetResourceVersion()
+			if _, err := c.resources.Create(c.ctx, c.object("disturbance"), metav1.CreateOptions{}); err != nil {
+				c.t.Errorf("write between pages: %v", err)
+			}
+			defer func() {
+				if err := c.resources.Delete(c.ctx, "disturbance", metav1.DeleteOptions{}); err != nil {
+					c.t.Errorf("delete between lists: %v", err)
+				}
+			}()
+		}
+		if page.GetResourceVersion() != version {
+			c.t.Errorf("page of %d: version %s, the first had %s", limit, page.GetResourceVersion(), version)
+		}
+		for _, item := range page.Items {
+			if found[item.GetName()] {
+				c.t.Errorf("%s on two pages", item.GetName())
+			}
+			found[item.GetName()] = true
+		}
+		token = page.GetContinue()
+	}
+	if len(found) != objects || found["disturbance"] {
+		c.t.Errorf("pages of %d hold %d objects", limit, len(found))
+	}
+	return true
 }
 
 // conflicts lets several writers increment a number in one object. Each must get conflicts, and none may

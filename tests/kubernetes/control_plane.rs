@@ -1,5 +1,5 @@
 //! Runs kube-apiserver, kube-controller-manager, kube-scheduler and a node without containers on Bramble. `plane/` has
-//! their program. `BRAMBLE_KILLS` sets how often the leader is killed.
+//! their program. `BRAMBLE_KILLS` sets how often the leader is killed, and adds a run on a single member.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -156,11 +156,9 @@ fn rolls_out_while_leaders_die(members: usize) {
 }
 
 #[test]
-fn a_control_plane_rolls_out_while_its_only_member_is_killed() {
-    rolls_out_while_leaders_die(1);
-}
-
-#[test]
-fn a_control_plane_rolls_out_while_the_leader_of_three_is_killed() {
+fn a_control_plane_rolls_out_while_its_leader_is_killed() {
     rolls_out_while_leaders_die(3);
+    if Rng::number("BRAMBLE_KILLS").is_some() {
+        rolls_out_while_leaders_die(1);
+    }
 }

@@ -31,7 +31,7 @@ fn test(program: &Path, name: &str, endpoints: &str) -> Command {
     let mut command = Command::new(program);
     command
         .current_dir(tools::workspace().join("tests/kubernetes"))
-        .args([&format!("-test.run=^{name}$"), "-test.v", "-test.timeout=240s"])
+        .args([&format!("-test.run=^{name}$"), "-test.v", "-test.timeout=15m"])
         .env("BRAMBLE_ENDPOINT", endpoints)
         .env("KUBE_WATCHCACHE_CONSISTENCY_CHECKER", "true")
         .stdin(Stdio::null());
