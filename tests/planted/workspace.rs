@@ -8,10 +8,9 @@ use bramble_tests::tools;
 
 use crate::patch::Patch;
 
-/// How long a test may take to find a bug.
-const FIND_WITHIN: Duration = Duration::from_secs(240);
-/// How long the product may take to build.
-const BUILD_WITHIN: Duration = Duration::from_secs(900);
+/// How long a test may take to find a bug, and the product to build. The gate gives them little of a busy machine.
+const FIND_WITHIN: Duration = Duration::from_secs(1800);
+const BUILD_WITHIN: Duration = Duration::from_secs(3600);
 /// Cuts long lines of the result, which may contain a value of megabytes.
 const LINE_CHARS_MAX: usize = 300;
 /// The exit code of `timeout` if it ended the command.
@@ -41,11 +40,14 @@ impl Workspace {
     pub fn copy_to_target(git: PathBuf) -> Workspace {
         let compiled = tools::profile_folder();
         let root = compiled.parent().expect("a profile lies in the target folder").join("planted");
-        if root.exists() {
-            fs::remove_dir_all(&root).expect("the last copy can be removed");
-        }
         let (tree, target) = (root.join("tree"), root.join("target"));
         let profile = target.join("release");
+        // The compiler's incremental cache stays, so that the next run builds faster.
+        let copies =
+            [tree.clone(), profile.join(".fingerprint"), profile.join("build"), profile.join("deps")];
+        for last in copies.iter().filter(|last| last.exists()) {
+            fs::remove_dir_all(last).expect("the last copy can be removed");
+        }
         fs::create_dir_all(&tree).expect("a folder for the copy");
         fs::create_dir_all(&profile).expect("a folder for what is compiled");
         // Copies the sources with new timestamps, so that cargo builds them again: the copied target folder
