@@ -90,7 +90,9 @@ impl StartingMember<'_> {
         let since = self.since.unwrap_or(Since::Boot);
         // Replaced files are probably an old copy. Other members may take some time to contact this one, so it waits longer.
         let listens = self.election * if since == Since::Files { FOR_OTHERS } else { 1 };
-        let needs_nobody = is_imported || since == Since::Nothing || config.cluster.forced;
+        // A member with a new directory has listened before it made that.
+        let needs_nobody =
+            is_imported || !self.place.is_stored || since == Since::Nothing || config.cluster.forced;
         let may_have_others = self.startup.filter(|_| !needs_nobody);
         let alone = may_have_others.map(|startup| {
             let (own, disk): (_, Arc<_>) =

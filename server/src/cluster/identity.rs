@@ -104,10 +104,10 @@ pub(crate) fn judge(own: &Own<'_>, theirs: &pb::Identity) -> Verdict {
 }
 
 /// Returns whether a later membership of theirs shows that these data are an old copy, even if they have no leader. The only
-/// voter has every committed entry, and a member that has applied anything tells only a committed membership.
+/// voter has every committed entry, and a member tells its revision only with a committed membership.
 fn went_on_without_its_vote(own: &Own<'_>, theirs: &pb::Identity) -> bool {
     let is_only_voter = own.members.voters == [BTreeSet::from([own.ids.member])];
-    is_only_voter && (theirs.current || theirs.revision > 1)
+    is_only_voter && (theirs.current || theirs.revision > 0)
 }
 
 /// Returns whether the other machine belongs to another cluster that has a leader, and had other data on this machine.
@@ -128,7 +128,10 @@ fn was_restored_since(revision: i64, theirs: &pb::Identity) -> bool {
 /// Returns whether a member that starts as the only voter, with data at `revision`, must give way to the cluster that
 /// has contacted it.
 pub(crate) fn is_old_copy(own: &Own<'_>, revision: i64, theirs: &pb::Identity) -> bool {
-    judge(own, theirs) == Verdict::Outdated
+    // The copy was made in the first start, before the log had an entry.
+    let is_empty = own.at.is_none() && revision <= 1;
+    is_empty && theirs.members.as_ref().is_some_and(|members| row(own, members).is_some())
+        || judge(own, theirs) == Verdict::Outdated
         || was_restored_since(revision, theirs) && has_run_here(own, theirs)
 }
 
@@ -325,8 +328,9 @@ mod tests {
             ..says(FIRST, index, &[(7, 70), (8, 80)])
         };
         assert_eq!(judged(&alone, &leaderless(30, 50)), Verdict::Outdated);
+        assert_eq!(judged(&alone, &leaderless(30, 1)), Verdict::Outdated, "they may have users and leases");
         assert_eq!(
-            judged(&alone, &leaderless(30, 1)),
+            judged(&alone, &leaderless(30, 0)),
             Verdict::Same,
             "it may have sent that and never flushed it"
         );

@@ -201,11 +201,10 @@ pub(crate) async fn own(cluster: &Cluster) -> pb::Identity {
     let agreed =
         cluster.replica.view().ok().and_then(|view| Some((members::agreed(&view)?, view.membership()?.0)));
     // After a start, the applied state may be behind the log until there is a leader.
-    match agreed
-        .or_else(|| cluster.replica.raft.membership().1.map(|at| (cluster.replica.raft.members(), at)))
-    {
-        Some((known, at)) => identity(cluster, &known, at, current),
-        None => pb::Identity::default(),
+    match (agreed, cluster.replica.raft.membership()) {
+        (Some((known, at)), _) => identity(cluster, &known, at, current),
+        (None, (known, Some(at))) => pb::Identity { revision: 0, ..identity(cluster, &known, at, current) },
+        (None, _) => pb::Identity::default(),
     }
 }
 

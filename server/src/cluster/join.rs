@@ -107,11 +107,13 @@ pub(crate) struct ClusterPlace {
     pub(crate) restoration: Option<Restoration>,
     /// Whether other members told this one where it belongs. Its flags do not say so.
     pub(crate) is_told: bool,
+    /// Whether an earlier start gave the directory these ids.
+    pub(crate) is_stored: bool,
 }
 
 impl ClusterPlace {
     pub(crate) fn new(cluster: u64, member: u64) -> ClusterPlace {
-        ClusterPlace { cluster, member, restoration: None, is_told: false }
+        ClusterPlace { cluster, member, restoration: None, is_told: false, is_stored: false }
     }
 
     /// Returns the notes without which a later start would take the member for a founder like any other.
@@ -132,7 +134,7 @@ pub(crate) async fn place(
     match (member_ids(disk, &config.data_dir), startup) {
         (Some(Ids { cluster, member, .. }), _) => {
             let restoration = Restoration::noted(disk, &config.data_dir);
-            Ok(ClusterPlace { restoration, ..ClusterPlace::new(cluster, member) })
+            Ok(ClusterPlace { restoration, is_stored: true, ..ClusterPlace::new(cluster, member) })
         }
         // Restored data begin a cluster, whatever the flags say, as with etcd.
         (None, _) if config.cluster.joining && !is_unclaimed(disk, &config.data_dir) => {

@@ -35,8 +35,8 @@ use crate::peer::PeerNet;
 use crate::threads::{Tasks, Thread, Threads, away};
 use bramble_store::members::Members;
 
-/// Asks whether this member may lead alone. It is called before a member that has data and is the only voter leads,
-/// with the membership that it knows and the entry that made it. An error says why it must not lead.
+/// Asks whether this member may lead alone. It is called before a member that is the only voter leads, with the
+/// membership that it knows and the entry that made it, if any. An error says why it must not lead.
 pub type Alone = Box<dyn FnOnce(Members, Option<LogId>) -> BoxFuture<'static, Result<(), String>> + Send>;
 
 /// Everything that Raft needs to start.
@@ -203,7 +203,12 @@ impl Consensus {
     }
 
     /// Starts the tasks beside openraft, and founds the cluster or lets a sole voter elect itself.
-    async fn begin(&self, first: Option<Members>, alone: Option<Alone>) -> Result<(), StartError> {
+    async fn begin(&self, first: Option<Members>, mut alone: Option<Alone>) -> Result<(), StartError> {
+        if let Some(first) = first.as_ref().filter(|first| first.peers.len() == 1)
+            && let Some(alone) = alone.take()
+        {
+            alone(first.clone(), None).await.map_err(StartError::Alone)?;
+        }
         self.watch_memberships(alone.filter(|_| first.is_none())).await?;
         drop(self.spawn(log_thread::write_in_place(self.log.clone())));
         let (single, raft, closed) = (self.single.clone(), self.raft.clone(), self.closed.clone());
