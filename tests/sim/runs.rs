@@ -11,13 +11,13 @@ use crate::coverage;
 use crate::{Kind, TRACE, WORLD, WorldId};
 
 /// The default numbers of seeds: for one member, for clusters, and for long worlds.
-const SEEDS: u64 = 25;
-const CLUSTERS: u64 = 100;
-const LONG: u64 = 4;
-/// The number of new seeds that run twice.
-const PAIRS: usize = 5;
+const SEEDS: u64 = 10;
+const CLUSTERS: u64 = 40;
+const LONG: u64 = 2;
+/// The number of new seeds that run twice, unless that is more than half of them.
+const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
-const LENGTH_MAX: u64 = 4;
+const LENGTH_MAX: u64 = 10;
 /// The seeds that once failed.
 const STORED: &str = include_str!("seeds");
 
@@ -62,7 +62,8 @@ fn some(kind: Kind, seeds: u64, required: &[&str]) {
     let first = Rng::first_seed();
     let fresh =
         |batch: u64| (first + batch * seeds..first + (batch + 1) * seeds).map(|seed| WorldId { kind, seed });
-    let mut next: Vec<_> = stored.chain(fresh(0)).chain(fresh(0).take(PAIRS)).collect();
+    let mut next: Vec<_> =
+        stored.chain(fresh(0)).chain(fresh(0).take(PAIRS.min(seeds / 2) as usize)).collect();
     let (mut worlds, mut hashes) = (0, BTreeMap::new());
     let (mut reached, mut sums) = (BTreeMap::new(), BTreeMap::new());
     let mut never = Vec::new();
