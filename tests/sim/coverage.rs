@@ -67,6 +67,7 @@ pub const IN_CLUSTERS: &[&str] = &[
     "disk replaced by an empty one",
     "old copy of a disk put back",
     "old copy set aside",
+    "copy of a lone founder put back",
     "disk copied while its member ran",
     "recovered",
     "recovered twice in a row",

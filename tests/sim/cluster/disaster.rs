@@ -78,10 +78,10 @@ pub async fn restore(world: &mut World) {
 }
 
 /// Cuts the power of all machines, and returns their supervisors and the machine with the newest entry. Does nothing
-/// before the cluster has data.
+/// before the cluster has data or has lost a disk.
 async fn halt(world: &mut World) -> Option<(Vec<Supervisor>, usize)> {
     let invariants = world.shared.invariants.clone();
-    if invariants.revision() < 2 {
+    if invariants.revision() < 2 && !world.wiped {
         return None;
     }
     world.shared.registry.quorum.store(0, Ordering::SeqCst);

@@ -70,7 +70,7 @@ pub struct FaultPlan {
     adds: bool,
     removes: bool,
     wipes: bool,
-    copies: bool,
+    pub copies: bool,
     recovers: bool,
     restores: bool,
     full: bool,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bramble_server::node::StartError;
 use bramble_store::disk::sim::{Fault as DiskFault, Rng, SimDisk};
 use bramble_store::engine::mem::Mem;
+use bramble_store::members::{Members, Peer};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
@@ -31,8 +32,10 @@ pub enum Order {
     Do(Fault),
     /// Replace the disk by an empty one.
     Wipe,
-    /// Copy the disk.
-    Copy,
+    /// Copy the disk; `alone` if the cluster has never had another machine.
+    Copy {
+        alone: bool,
+    },
     /// Put the copy back.
     Back,
     /// Expect that the member ends, since it is about to be removed from the cluster.
@@ -55,7 +58,7 @@ enum Ended {
     Killed,
     Stopped,
     Wiped,
-    Copied,
+    Copied { alone: bool },
     PutBack,
     Halted,
     ForGood,
@@ -68,6 +71,8 @@ struct DiskCopy {
     engine: Mem,
     /// Whether the cluster was restored or recovered since.
     left_behind: bool,
+    /// Whether the cluster had no other machine yet.
+    alone: bool,
 }
 
 pub struct Supervisor {
@@ -239,7 +244,7 @@ impl Supervisor {
             }
             (Order::Return, _) => self.join_anew(),
             // Faults do not matter to a member that does not run.
-            (Order::Do(_) | Order::Copy | Order::Back | Order::On | Order::Off, _) => {}
+            (Order::Do(_) | Order::Copy { .. } | Order::Back | Order::On | Order::Off, _) => {}
         }
         Some(())
     }
@@ -281,14 +286,14 @@ impl Supervisor {
                 None => Some(Ended::Halted),
                 Some(Order::Off) => self.obey_while_off(Order::Off).map(|()| Ended::Cut),
                 Some(Order::On | Order::Return) => None,
-                Some(Order::Copy) if self.rng.chance(50) => {
+                Some(Order::Copy { alone }) if self.rng.chance(50) => {
                     invariants.hit("disk copied while its member ran");
-                    self.copy_disk();
+                    self.copy_disk(alone);
                     None
                 }
                 Some(Order::End) => Some(Ended::ForGood),
                 Some(Order::Wipe) => Some(Ended::Wiped),
-                Some(Order::Copy) => Some(Ended::Copied),
+                Some(Order::Copy { alone }) => Some(Ended::Copied { alone }),
                 Some(Order::Back) => self.copy_is_known_as_old().then_some(Ended::PutBack),
                 Some(Order::Calm) => self.calm(),
                 Some(Order::Retire) => {
@@ -303,24 +308,30 @@ impl Supervisor {
         }
     }
 
-    fn copy_disk(&mut self) {
+    fn copy_disk(&mut self, alone: bool) {
         let Machine { disk, engine, left_behind, .. } = &self.machine;
-        self.copy =
-            Some(DiskCopy { disk: disk.survivor(), engine: engine.survivor(), left_behind: *left_behind });
+        self.copy = Some(DiskCopy {
+            disk: disk.survivor(),
+            engine: engine.survivor(),
+            left_behind: *left_behind,
+            alone,
+        });
     }
 
-    /// Whether all members know a later start than the copy has had. One that does not cannot tell the copy from
-    /// a member that has been off since, and the two would be a majority: see the guarantees in the manual.
+    /// Whether all members know a later start than the copy has had, or a member that the only voter would know. One that
+    /// does not cannot tell the copy from a member that has been off since, and the two would be a majority: see the
+    /// guarantees in the manual.
     fn copy_is_known_as_old(&self) -> bool {
-        let Some(DiskCopy { disk, left_behind, .. }) = &self.copy else { return false };
+        let Some(DiskCopy { disk, left_behind, alone, .. }) = &self.copy else { return false };
         let (number, copied) = (Some(self.machine.number()), last_start(disk));
-        *left_behind
-            || self.shared.invariants.memberships().iter().all(|members| {
-                members
-                    .peers
-                    .values()
-                    .any(|peer| setup::number(&peer.peer_urls) == number && peer.start > copied)
-            })
+        let started_later = |peer: &Peer| setup::number(&peer.peer_urls) == number && peer.start > copied;
+        let knows = |members: &Members| {
+            *alone && members.peers.len() > 1 || members.peers.values().any(started_later)
+        };
+        let memberships = self.shared.invariants.memberships();
+        // Of two members, only the founder gets a copy back.
+        let is_enough = memberships.len() > 2 || *alone && !left_behind;
+        is_enough && (*left_behind || memberships.iter().all(knows))
     }
 
     fn died(&mut self, why: &str) -> Ended {
@@ -405,16 +416,19 @@ impl Supervisor {
             Ended::Cut | Ended::Halted => self.machine.end(life, true).await,
             Ended::Killed => self.machine.end(life, false).await,
             Ended::Stopped | Ended::ForGood | Ended::Removed => self.machine.stop(life).await,
-            Ended::Copied => {
+            Ended::Copied { alone } => {
                 self.machine.stop(life).await;
-                self.copy_disk();
+                self.copy_disk(alone);
             }
             Ended::PutBack => {
                 self.machine.end(life, true).await;
-                if let Some(DiskCopy { disk, engine, left_behind }) = &self.copy {
+                if let Some(DiskCopy { disk, engine, left_behind, alone }) = &self.copy {
                     (self.machine.disk, self.machine.engine) = (disk.survivor(), engine.survivor());
                     self.machine.set_free_bytes(u64::MAX);
                     self.put_back = true;
+                    if *alone {
+                        self.shared.invariants.hit("copy of a lone founder put back");
+                    }
                     if *left_behind {
                         self.leave_behind(LeftBehind { on: true, awaited: true, gives_way: false });
                     }

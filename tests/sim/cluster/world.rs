@@ -132,8 +132,14 @@ impl World {
 
     async fn chaos(&mut self) {
         sleep(Duration::from_millis(self.rng.below(5000))).await;
-        for _ in 0..self.plan.faults {
-            let fault = self.plan.fault(self.orders.len(), self.outside.len(), &mut self.rng);
+        // People copy a card before they add members. Chance alone rarely does that and then puts this copy back.
+        let copies_first = self.plan.copies && self.plan.members == 1 && self.seed.is_multiple_of(2);
+        for number in 0..self.plan.faults {
+            let fault = match self.plan.fault(self.orders.len(), self.outside.len(), &mut self.rng) {
+                _ if copies_first && number == 0 => ClusterFault::Copy(0),
+                ClusterFault::Copy(_) | ClusterFault::Back(_) if copies_first => ClusterFault::Back(0),
+                fault => fault,
+            };
             self.shared.invariants.note(format_args!("next: {fault:?}"));
             self.inject(fault).await;
             sleep(Duration::from_millis(100 + self.rng.below(3500))).await;
@@ -156,20 +162,15 @@ impl World {
             ClusterFault::Mend => self.net.cut(BTreeSet::new(), None),
             // A world loses one disk only: a second loss before the first member has its data again would
             // lose acknowledged writes.
-            ClusterFault::Wipe(who) if !self.wiped && self.all_know(who).await => {
+            ClusterFault::Wipe(who) if !self.wiped && self.orders.len() > 2 && self.all_know(who).await => {
                 self.wiped = true;
                 self.shared.registry.quorum.store(0, Ordering::SeqCst);
                 self.order(who, Order::Wipe);
                 self.wait_for_founder(who).await;
             }
-            ClusterFault::Copy(who) => self.order(who, Order::Copy),
+            ClusterFault::Copy(who) => self.order(who, Order::Copy { alone: self.orders.len() == 1 }),
             // The copy lacks later writes, so it counts as a lost disk.
-            ClusterFault::Back(who) if !self.wiped && self.all_know(who).await => {
-                self.wiped = true;
-                self.shared.registry.quorum.store(0, Ordering::SeqCst);
-                self.order(who, Order::Back);
-                self.wait_for_founder(who).await;
-            }
+            ClusterFault::Back(who) if !self.wiped && self.all_know(who).await => self.put_back(who).await,
             ClusterFault::Lead(who) => self.lead(who).await,
             ClusterFault::Recover => disaster::recover(self).await,
             ClusterFault::Restore => disaster::restore(self).await,
@@ -177,6 +178,22 @@ impl World {
             ClusterFault::Remove(who) => self.remove(who).await,
             ClusterFault::Wipe(_) | ClusterFault::Back(_) | ClusterFault::Quiet => {}
         }
+    }
+
+    /// Puts the copy of a disk back. The other one of two members has no majority then, so the operator recovers it.
+    async fn put_back(&mut self, who: usize) {
+        let (invariants, is_pair) = (self.shared.invariants.clone(), self.orders.len() == 2);
+        // Until then it cannot lift an alarm either, which counts as one more volume without space.
+        let alarm = self.orders.len();
+        invariants.set_enough_space(alarm, !is_pair || invariants.shortages().is_empty());
+        self.wiped = true;
+        self.shared.registry.quorum.store(0, Ordering::SeqCst);
+        self.order(who, Order::Back);
+        self.wait_for_founder(who).await;
+        if is_pair {
+            disaster::recover(self).await;
+        }
+        invariants.set_enough_space(alarm, true);
     }
 
     /// Whether all members know this one's identity. One that does not would take an empty disk for the same
@@ -194,7 +211,7 @@ impl World {
                 return false;
             }
         }
-        clients.len() == self.orders.len() && clients.len() > 2
+        clients.len() == self.orders.len() && clients.len() > 1
     }
 
     /// Lets a founder whose flags name nobody else get back into its cluster. If no other member can reach it then, it
