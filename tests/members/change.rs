@@ -317,6 +317,35 @@ async fn a_survivor_is_recovered() {
     assert!(ended.code() == Some(4) && server.log().contains("without this member"), "{}", server.log());
 }
 
+/// Backups go by the incarnation, and members recognise their cluster by it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_incarnation_stays_when_the_founder_is_removed() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 1);
+    let url = cluster.all_endpoints()[0].clone();
+    Wire::connect(&url).await.kv().put(put("k", "v")).await.expect("a write");
+    cluster.kill(0);
+    let first = incarnation(&cluster, 0);
+    assert_ne!(first.id, 0);
+    cluster.restart(0);
+    cluster.wait_all();
+    let id = list(&url).await[0].id;
+    let (seat, peer_url) = cluster.add_member_slot();
+    add(&url, &peer_url, false).await;
+    cluster.join(seat);
+    let urls = cluster.all_endpoints();
+    let wire = Wire::connect_later(&urls[seat]);
+    eventually("it votes", async || wire.kv().put(put("k", "v")).await.ok()).await;
+    eventually("the founder is removed", async || {
+        let _ = wire.cluster().member_remove(pb::MemberRemoveRequest { id }).await;
+        let left = wire.cluster().member_list(pb::MemberListRequest { linearizable: true }).await.ok()?;
+        (left.into_inner().members.len() == 1).then_some(())
+    })
+    .await;
+    eventually("it goes on alone", async || wire.kv().put(put("k", "v")).await.ok()).await;
+    cluster.kill(seat);
+    assert_eq!(incarnation(&cluster, seat), first);
+}
+
 /// Returns the cluster's incarnation as a stopped member knows it.
 fn incarnation(cluster: &Cluster, at: usize) -> Incarnation {
     let found = Examination::of(&cluster.dir(at)).and_then(|found| found.members());

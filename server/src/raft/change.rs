@@ -63,36 +63,35 @@ impl Consensus {
         let _alone = self.changing.lock().await;
         // A member that loses its vote stays as a learner, unless the change removes it.
         let stays = !matches!(change, Change::Remove(_));
+        // Each record carries the version and the incarnation, so that they stay when the other members are removed.
+        let known = self.members();
+        let record = |id, peer| {
+            BTreeMap::from([(
+                id,
+                Peer { version: known.version(), incarnation: known.incarnation(), ..peer },
+            )])
+        };
         let members = match change {
-            Change::Add(id, peer) => {
-                let incarnation = self.members().incarnation();
-                ChangeMembers::AddNodes(BTreeMap::from([(id, Peer { incarnation, ..peer })]))
-            }
+            Change::Add(id, peer) => ChangeMembers::AddNodes(record(id, peer)),
             Change::Promote(id, peer) => ChangeMembers::Batch(vec![
-                ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])),
+                ChangeMembers::SetNodes(record(id, peer)),
                 ChangeMembers::AddVoterIds(BTreeSet::from([id])),
             ]),
-            Change::Update(id, peer) | Change::Renew(id, peer) => {
-                ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
-            }
+            Change::Update(id, peer) | Change::Renew(id, peer) => ChangeMembers::SetNodes(record(id, peer)),
             Change::Demote(id, peer) => ChangeMembers::Batch(vec![
-                ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])),
+                ChangeMembers::SetNodes(record(id, peer)),
                 ChangeMembers::RemoveVoters(BTreeSet::from([id])),
             ]),
             Change::Relieve { from, to } => ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(BTreeSet::from([to])),
                 ChangeMembers::RemoveVoters(BTreeSet::from([from])),
             ]),
-            Change::Remove(id) if self.members().is_voter(id) => {
-                ChangeMembers::RemoveVoters(BTreeSet::from([id]))
-            }
+            Change::Remove(id) if known.is_voter(id) => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
             Change::Remove(id) => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
             Change::Speak(version, new) => {
-                let members = self.members();
-                let known = members.incarnation();
-                let incarnation = if known.id == 0 { new } else { known };
+                let incarnation = if known.incarnation().id == 0 { new } else { known.incarnation() };
                 let speak = |(id, peer)| (id, Peer { version, incarnation, ..peer });
-                ChangeMembers::SetNodes(members.peers.into_iter().map(speak).collect())
+                ChangeMembers::SetNodes(known.peers.into_iter().map(speak).collect())
             }
         };
         self.agree_on(members, stays).await
