@@ -48,7 +48,7 @@ impl AtomicFile {
             let part = tempfile::Builder::new().prefix(&prefix).suffix(PART).tempfile_in(&dir);
             let part = part.map_err(|source| failed("write in", &dir, source))?;
             // Some network file systems have no locks. `sweep` removes nothing there, as it cannot lock either.
-            let _ = part.as_file().try_lock();
+            let _ = part.as_file().lock();
             // Another process may have removed the file before it was locked; then try again.
             if part.path().exists() {
                 return Ok(AtomicFile { part, path: path.to_owned(), dir });
@@ -104,7 +104,11 @@ fn sweep(dir: &Path, prefix: &str) {
         let name = name.to_string_lossy();
         let random = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(PART));
         let ours = random.is_some_and(|random| random.bytes().all(|byte| byte.is_ascii_alphanumeric()));
-        if ours && File::open(entry.path()).is_ok_and(|part| part.try_lock().is_ok()) {
+        // Holds the lock until the file is gone, so that a process that has just created it notices.
+        if ours
+            && let Ok(part) = File::open(entry.path())
+            && part.try_lock().is_ok()
+        {
             let _ = fs::remove_file(entry.path());
         }
     }
