@@ -17,7 +17,7 @@ use bramble_tests::tools;
 use crate::patch::Patch;
 use crate::workspace::{Found, Workspace};
 
-/// The default patches: two in the store, which builds in 15 seconds.
+/// The default patches: two in the store, which builds fastest.
 const IN_EACH_RUN: &str = "log-is-not-synced,revision-read-off-the-last-row";
 /// With fewer patches, the test would prove little.
 const PATCHES_MIN: usize = 40;
