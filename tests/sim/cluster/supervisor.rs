@@ -146,7 +146,8 @@ impl Supervisor {
     }
 
     fn join_anew(&mut self) {
-        self.begin_anew((0..self.machines).collect(), true);
+        // A founder that was alone at the restore gets a copy back only when there are others.
+        self.begin_anew((0..self.machines.max(2)).collect(), true);
     }
 
     /// Runs the member until it is ordered to stop for good, or the orders end.
