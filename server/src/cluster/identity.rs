@@ -114,9 +114,13 @@ fn went_on_without_its_vote(own: &Own<'_>, theirs: &pb::Identity) -> bool {
 /// One of the two has then replaced the other. A restore does not know which incarnation it replaces, so `judge` takes
 /// them for strangers.
 fn has_run_here(own: &Own<'_>, theirs: &pb::Identity) -> bool {
+    knows_other_data(own, theirs) && theirs.current && judge(own, theirs) == Verdict::Stranger
+}
+
+/// Returns whether their membership names other data on this machine.
+pub(crate) fn knows_other_data(own: &Own<'_>, theirs: &pb::Identity) -> bool {
     let here = theirs.members.as_ref().and_then(|members| by_url(own.urls, members));
-    let had_other_data = here.is_some_and(|row| ![0, own.ids.instance].contains(&row.instance));
-    had_other_data && theirs.current && judge(own, theirs) == Verdict::Stranger
+    here.is_some_and(|row| ![0, own.ids.instance].contains(&row.instance))
 }
 
 /// Returns whether their cluster was restored after data at `revision` were written: each restore raises the revisions by

@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::identity::{Own, Verdict, is_old_copy, judge, successor};
+use super::identity::{Own, Verdict, is_old_copy, judge, knows_other_data, successor};
 use super::membership::row;
 use super::startup_inbox::StartupInbox;
 use super::state::Cluster;
@@ -244,7 +244,11 @@ fn with_own<T>(cluster: &Cluster, look: impl FnOnce(&Own<'_>) -> T) -> T {
 /// Compares this member's data with what another machine knows, and stops the member if its data are not valid any
 /// more.
 fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
-    let (verdict, urls) = (with_own(cluster, |own| judge(own, theirs)), &cluster.config.advertise_peer);
+    let verdict = with_own(cluster, |own| match judge(own, theirs) {
+        Verdict::Unknown if cluster.may_be_early_copy() && knows_other_data(own, theirs) => Verdict::Outdated,
+        verdict => verdict,
+    });
+    let urls = &cluster.config.advertise_peer;
     let (dir, name) = (cluster.config.data_dir.display(), &cluster.config.name);
     match verdict {
         Verdict::Same | Verdict::Unknown => {}

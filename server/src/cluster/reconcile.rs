@@ -48,7 +48,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         // Without a leader, the announcement would only wait. A member that was removed or has lost its data never
         // hears from one.
         let is_told = is_told(&cluster, &members) && is_told_of_start(&cluster, &members);
-        if leader.is_some() && members.peers.len() > 1 && !is_told {
+        // An early copy remembers a leader, and must not pass for new data there.
+        let is_reached = cluster.replica.leads() || cluster.replica.raft.has_heard_a_leader();
+        let has_leader = leader.is_some() && (is_reached || !cluster.may_be_early_copy());
+        if has_leader && members.peers.len() > 1 && !is_told {
             announce(&cluster).await;
         }
         // A single member that has had its first round only has to notice a downgrade.

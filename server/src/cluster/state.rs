@@ -34,6 +34,8 @@ pub(crate) struct Cluster {
     pub(crate) contacts: Contacts,
     /// Locked while another member sends a snapshot. Keeps what has arrived of an interrupted one.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<IncomingImage>>>,
+    /// See [`Cluster::may_be_early_copy`].
+    began_unnamed: bool,
     /// Whether this member has logged that another cluster uses the same addresses.
     pub(crate) met_strangers: AtomicBool,
     /// Whether this member has learnt that its data are outdated.
@@ -52,6 +54,9 @@ impl Cluster {
         (starts, client_urls, restored): (Starts, Vec<String>, Option<pb::Restored>),
     ) -> Cluster {
         Cluster {
+            began_unnamed: restored.is_none()
+                && replica.raft.last_index() > 0
+                && is_unnamed_founder(&replica),
             replica,
             leases,
             config: config.clone(),
@@ -70,6 +75,12 @@ impl Cluster {
         }
     }
 
+    /// Returns whether this founder has started with entries from the first moments of a cluster, before any of them named
+    /// its data. If the others know other data of it, these entries may be from before a restore.
+    pub(super) fn may_be_early_copy(&self) -> bool {
+        self.began_unnamed && is_unnamed_founder(&self.replica)
+    }
+
     /// Returns how this member fared when that was last renewed.
     pub(super) fn condition(&self) -> pb::Condition {
         self.condition.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -79,4 +90,8 @@ impl Cluster {
     pub(crate) fn set_condition(&self, condition: pb::Condition) {
         *self.condition.lock().unwrap_or_else(PoisonError::into_inner) = condition;
     }
+}
+
+fn is_unnamed_founder(replica: &Replica) -> bool {
+    replica.raft.may_vote() && replica.raft.peer(replica.ids.member).is_some_and(|own| own.instance == 0)
 }

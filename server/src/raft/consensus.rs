@@ -351,6 +351,11 @@ impl Consensus {
         self.elections.leader_contact.elapsed() < within
     }
 
+    /// Returns whether a leader has reached this member since its start.
+    pub fn has_heard_a_leader(&self) -> bool {
+        self.elections.leader_contact.was_recorded()
+    }
+
     /// Returns why this term began, or `None` if this member did not notice.
     pub fn election(&self, term: u64) -> Option<Election> {
         self.elections.of(term)

@@ -23,7 +23,11 @@ impl LeaderContact {
     }
 
     pub(super) fn record(&self) {
-        self.ms.store(self.begun.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.ms.store((self.begun.elapsed().as_millis() as u64).max(1), Ordering::Relaxed);
+    }
+
+    pub(super) fn was_recorded(&self) -> bool {
+        self.ms.load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn elapsed(&self) -> Duration {
