@@ -326,11 +326,16 @@ impl Session {
 
     fn masked(&self, value: Value, compare: Compare) -> Value {
         let values_are_own = matches!(compare, Compare::Keys | Compare::Some);
+        // The time that a lease has left depends on when the request arrives.
+        let seconds = |name: &str| value.get(name)?.as_str()?.parse::<i64>().ok();
+        let runs = seconds("TTL")
+            .zip(seconds("grantedTTL"))
+            .is_some_and(|(left, granted)| (1..=granted).contains(&left));
         match value {
             Value::Object(fields) => fields
                 .into_iter()
                 .map(|(name, value)| {
-                    let own = OWN.contains(&name.as_str());
+                    let own = OWN.contains(&name.as_str()) || runs && name == "TTL";
                     let words = compare == Compare::ButWords && (name == "error" || name == "message");
                     let value = match value {
                         Value::String(_) if own || words => Value::from("#"),
