@@ -130,6 +130,8 @@ async fn live(config: &Config) -> Result<Stop, String> {
 async fn serve(config: &Config, node: &Node) -> std::convert::Infallible {
     while node.ready(Duration::from_secs(10)).await.is_err() {
         warn!(reason = node.waits_for(), "not ready yet");
+        // A member that has failed answers at once, and the caller must get its turn to end the process.
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let addrs = node.client_addrs();
     let listening: Vec<String> = config.listen_client.iter().map(ToString::to_string).collect();
