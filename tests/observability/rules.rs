@@ -112,11 +112,18 @@ async fn work(world: &World, scrapes: &mut Vec<Scraped>) {
     let refused = world.wire.kv().put(pb::PutRequest::default()).await.expect_err("no key");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
     let before = world.scrape();
-    let putters = world.putters(64);
     let pending = |now: &Scraped| now.value("etcd_server_proposals_pending", &[]) > 0.0;
-    scrapes.push(world.until("proposals wait", pending).await);
-    putters.iter().for_each(JoinHandle::abort);
     let failed = |now: &Scraped| now.value("etcd_server_proposals_failed_total", &[]);
+    // The server may have answered all requests at the moment when their clients give up.
+    for _ in 0..20 {
+        let putters = world.putters(64);
+        scrapes.push(world.until("proposals wait", pending).await);
+        putters.iter().for_each(JoinHandle::abort);
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        if failed(&world.scrape()) > failed(&before) {
+            break;
+        }
+    }
     scrapes.push(world.until("proposals were given up", |now| failed(now) > failed(&before)).await);
 }
 
