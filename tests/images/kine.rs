@@ -234,13 +234,13 @@ async fn history(place: &Place, database: &Path, server: &Server) {
     let (theirs, ours) = (place.wire().await, Wire::connect(&server.url).await);
     let (newest, _) = keys(&theirs, 0).await;
     let mut looks = 0;
-    for revision in (newest - 1_250..newest).step_by(200) {
+    for revision in (newest - 1_250..newest).step_by(50) {
         let (_, expected) = keys(&theirs, revision).await;
         let (_, found) = keys(&ours, revision).await;
         assert!(known(&found) == known(&expected), "at revision {revision}");
         looks += 1;
     }
-    assert!(looks > 5, "{looks}");
+    assert!(looks > 20, "{looks}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
