@@ -9,7 +9,7 @@
 //! | the program's name, and the help after an error in the command line | this file |
 //! | bramblectl's line that says why it could not reach an endpoint, and etcdctl's about its version 3.6 | this file |
 //! | lines of etcdctl's log | `etcdctl.rs` |
-//! | the order of members, which depends on their ids | this file |
+//! | the order of members and the width of their column, which depend on their ids | this file |
 //! | sizes and hashes | steps marked `shape` |
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -126,9 +126,27 @@ fn comparable(answer: &str) -> String {
     };
     let mut lines: Vec<String> = answer.lines().filter(|line| !own(line)).map(in_order).collect();
     if answer.contains("unstarted") {
+        lines = lines.iter().map(|line| without_width_of_ids(line)).collect();
         lines.sort();
     }
     lines.join("\n").trim_end().to_owned()
+}
+
+/// Removes the padding from the first column of a table. It is as wide as the longest id, and an added member's id is
+/// random.
+fn without_width_of_ids(line: &str) -> String {
+    match line.splitn(3, ['|', '+']).collect::<Vec<_>>()[..] {
+        ["", id, rest] => format!("{}|{rest}", id.trim_matches([' ', '-'])),
+        _ => line.into(),
+    }
+}
+
+#[test]
+fn a_short_id_of_an_added_member_makes_no_difference() {
+    let wide = "+------+---+\n|  ID  | A |\n| LEASE | unstarted |\n";
+    let narrow = "+-----+---+\n| ID  | A |\n| LEASE | unstarted |\n";
+    assert_eq!(comparable(wide), comparable(narrow));
+    assert_ne!(comparable(wide), comparable(&wide.replace("| A |", "|  A |")));
 }
 
 /// Sorts the members.

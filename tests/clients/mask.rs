@@ -97,8 +97,12 @@ impl Mask {
             let decimal = u64::from_str_radix(lease, 16).unwrap_or_default().to_string();
             text = text.replace(lease, "LEASE").replace(&decimal, "LEASE");
         }
-        // An id of fifteen digits takes as much space as the others.
-        text = text.replace("  LEASE", " LEASE");
+        // An id with fewer than sixteen digits is padded with spaces.
+        for name in ["LEASE", "MEMBER", "CLUSTER"] {
+            while let Some(at) = text.find(&format!("  {name}")) {
+                text.remove(at);
+            }
+        }
         for before in OWN {
             text = mask_after(&text, before);
         }
