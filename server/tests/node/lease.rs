@@ -19,9 +19,8 @@ async fn hang(client: &bramble_server::node::Client, key: &str, lease: LeaseId) 
 #[tokio::test]
 async fn a_lease_ends_on_time_and_its_keys_go_at_one_revision() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
-    let begun = Instant::now();
     let granted = client.lease_grant(&anyone(), LeaseId::NONE, 1).await.expect("granted").body;
     assert!(granted.id.0 > 0);
     assert_eq!(granted.ttl_s, 2);
@@ -34,6 +33,8 @@ async fn a_lease_ends_on_time_and_its_keys_go_at_one_revision() {
     let mut stream = client.watch(&anyone()).await.expect("a stream");
     stream.create(WatchCreate::new(everything())).await.expect("asked");
     assert!(next(&mut stream).await.created);
+    let begun = Instant::now();
+    clock.run();
     let gone = next(&mut stream).await;
     let took = begun.elapsed();
     assert!((Duration::from_secs(2)..promised(4)).contains(&took), "{took:?}");
@@ -48,7 +49,7 @@ async fn a_lease_ends_on_time_and_its_keys_go_at_one_revision() {
 #[tokio::test]
 async fn renewed_leases_stay_and_revoked_ones_go() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
     for id in [5, -7] {
         client.lease_grant(&anyone(), LeaseId(id), 2).await.expect("granted");
@@ -63,6 +64,7 @@ async fn renewed_leases_stay_and_revoked_ones_go() {
     while value_of(&client, "forgotten").await.is_some() {
         assert!(begun.elapsed() < PATIENCE, "the lease did not end");
         assert_eq!(client.lease_keep_alive(&anyone(), LeaseId(5)).await.expect("answered").body, 2);
+        clock.forward(Duration::from_millis(100));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(value_of(&client, "renewed").await.is_some());
@@ -77,15 +79,16 @@ async fn renewed_leases_stay_and_revoked_ones_go() {
 #[tokio::test]
 async fn a_restart_only_lengthens_leases() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    let (node, _clock) = by_hand(dir.path(), false).await;
     let id = node.client().lease_grant(&anyone(), LeaseId::NONE, 3).await.expect("granted").body.id;
     hang(&node.client(), "k", id).await;
     node.shutdown().await;
-    let node = start(dir.path()).await;
-    let begun = Instant::now();
+    let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
     let left = client.lease_time_to_live(&anyone(), id, true).await.expect("answered").body;
     assert_eq!((left.granted_ttl_s, left.keys.len()), (3, 1));
+    let begun = Instant::now();
+    clock.run();
     while value_of(&client, "k").await.is_some() {
         assert!(begun.elapsed() < PATIENCE, "the lease did not end");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -97,7 +100,7 @@ async fn a_restart_only_lengthens_leases() {
 #[tokio::test]
 async fn many_leases_end_together() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    let (node, clock) = by_hand(dir.path(), false).await;
     let client = Arc::new(node.client());
     let mut grants = tokio::task::JoinSet::new();
     for n in 0..300 {
@@ -108,6 +111,7 @@ async fn many_leases_end_together() {
         });
     }
     grants.join_all().await;
+    clock.run();
     let begun = Instant::now();
     while !client.leases(&anyone()).await.expect("answered").body.is_empty() {
         assert!(begun.elapsed() < PATIENCE, "leases are left over");
@@ -118,11 +122,16 @@ async fn many_leases_end_together() {
     node.shutdown().await;
 }
 
-/// A clock that only the test moves.
+/// A clock that stands still until the test moves it or lets it run.
 #[derive(Default)]
-struct ManualClock(std::sync::Mutex<Duration>);
+pub(super) struct ManualClock(std::sync::Mutex<Duration>, std::sync::OnceLock<Instant>);
 
 impl ManualClock {
+    /// Lets the clock follow real time from now on.
+    pub(super) fn run(&self) {
+        self.1.set(Instant::now()).expect("it stood still");
+    }
+
     fn forward(&self, time: Duration) {
         *self.0.lock().expect("no panic") += time;
     }
@@ -130,11 +139,12 @@ impl ManualClock {
 
 impl bramble_store::seams::Clock for ManualClock {
     fn now(&self) -> Duration {
-        *self.0.lock().expect("no panic")
+        let moved = *self.0.lock().expect("no panic");
+        moved + self.1.get().map_or(Duration::ZERO, Instant::elapsed)
     }
 }
 
-async fn by_hand(dir: &Path, lease_checkpoints: bool) -> (Node, Arc<ManualClock>) {
+pub(super) async fn by_hand(dir: &Path, lease_checkpoints: bool) -> (Node, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::default());
     let config = bramble_server::config::Config { lease_checkpoints, ..Default::default() };
     let builder = Node::builder().config(config).data_dir(dir).in_process_only().clock(clock.clone());
@@ -305,13 +315,14 @@ async fn the_end_of_a_lease_without_keys_goes_with_a_write() {
 async fn leases_that_end_together_are_written_together() {
     const LEASES: u64 = 100;
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
     let caller = anyone();
     let grants = (0..LEASES).map(|_| client.lease_grant(&caller, LeaseId::NONE, 2));
     futures_util::future::try_join_all(grants).await.expect("granted");
     let (entries, flushes) = ("bramble_log_entries_total ", "bramble_flushes_total{cause=\"log\"} ");
     let before = (counted(&node, entries), counted(&node, flushes));
+    clock.run();
     let begun = Instant::now();
     while !client.leases(&anyone()).await.expect("answered").body.is_empty() {
         assert!(begun.elapsed() < PATIENCE, "they do not end");
@@ -320,7 +331,7 @@ async fn leases_that_end_together_are_written_together() {
     let (entries, flushes) = (counted(&node, entries) - before.0, counted(&node, flushes) - before.1);
     println!("{entries} entries in {flushes} flushes");
     assert_eq!(entries, LEASES);
-    // The node checks the deadlines twice if the grants were spread over two checks.
+    // The log may begin to write before all revokes are proposed.
     assert!(flushes <= 4, "{entries} revokes were written in {flushes} flushes");
     node.shutdown().await;
 }

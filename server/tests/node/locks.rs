@@ -11,6 +11,7 @@ use bramble_store::types::{KeyValue, LeaseId};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
+use super::lease::by_hand;
 use super::*;
 
 async fn lease(client: &Client, ttl_s: i64) -> LeaseId {
@@ -134,10 +135,11 @@ async fn a_client_that_stops_waiting_leaves_no_key_behind() {
 #[tokio::test]
 async fn the_end_of_a_lease_hands_over() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
     let (short, long) = (lease(&client, 2).await, lease(&client, 60).await);
     locked(&client, short).await;
+    clock.run();
     let next = ended(waiter(&client, long)).await.expect("locked once the first lease ended");
     assert_eq!(next, format!("door/{:x}", long.0));
 
