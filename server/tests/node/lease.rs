@@ -290,17 +290,18 @@ async fn the_end_of_a_lease_without_keys_goes_with_a_write() {
     let client = node.client();
     let (entries, flushes) = ("bramble_log_entries_total ", "bramble_flushes_total{cause=\"log\"} ");
     for round in 1.. {
+        let mut last = Instant::now();
         client.lease_grant(&anyone(), LeaseId(round), 2).await.expect("granted");
         let before = (counted(&node, entries), counted(&node, flushes));
         let (begun, mut puts, mut longest) = (Instant::now(), 0, Duration::ZERO);
         while !client.leases(&anyone()).await.expect("answered").body.is_empty() {
             assert!(begun.elapsed() < PATIENCE, "it does not end");
-            let asked = Instant::now();
             hang(&client, "k", LeaseId::NONE).await;
             puts += 1;
             tokio::time::sleep(Duration::from_millis(50)).await;
-            longest = longest.max(asked.elapsed());
+            longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
         }
+        longest = longest.max(last.elapsed());
         // If the machine stalled, the end has waited long enough and was written by itself.
         if longest < Duration::from_millis(500) {
             let written = (counted(&node, entries) - before.0, counted(&node, flushes) - before.1);
