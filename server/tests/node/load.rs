@@ -44,15 +44,19 @@ async fn a_caller_that_gives_up_harms_no_other() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path()).await;
     let client = Arc::new(node.client());
+    let mut left = Vec::new();
     for n in 0..500 {
         let client = client.clone();
-        let task = tokio::spawn(async move { put_at(&client, "k", &n.to_string()).await });
+        let mut task = tokio::spawn(async move { put_at(&client, "k", &n.to_string()).await });
         if n % 3 == 0 {
             task.abort();
-        } else {
-            let _ = tokio::time::timeout(std::time::Duration::from_micros(n * 3), task).await;
+        } else if tokio::time::timeout(Duration::from_micros(n * 3), &mut task).await.is_ok() {
+            continue;
         }
+        left.push(task);
     }
+    // A task that has not had its turn yet would put after the last put.
+    within("the tasks end", futures_util::future::join_all(left)).await;
     let last = put_at(&client, "k", "last").await;
     assert_eq!(value_of(&client, "k").await.as_deref(), Some("last"));
     assert_eq!(client.header().revision, last);
