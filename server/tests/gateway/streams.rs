@@ -125,11 +125,20 @@ async fn a_failed_stream_ends_with_an_error_line() {
 async fn a_stream_has_its_time() {
     let member = Member::start(loopback()).await;
     let body = r#"{"create_request":{"key":"Zm9v"}}"#;
-    let headers = "host: h\r\ngrpc-timeout: 50m";
-    let answer =
-        crate::ask(member.connect().await, "POST /v3/watch HTTP/1.1", headers, body.as_bytes()).await;
+    let mut time_ms = 50;
+    let answer = loop {
+        let headers = format!("host: h\r\ngrpc-timeout: {time_ms}m");
+        let answer =
+            crate::ask(member.connect().await, "POST /v3/watch HTTP/1.1", &headers, body.as_bytes()).await;
+        if answer.body.contains(r#""created":true"#) {
+            break answer;
+        }
+        // On a busy machine the time may be over before the watcher exists.
+        assert!(answer.status == 504 || answer.body.contains(r#""http_code":504"#), "{}", answer.body);
+        assert!(time_ms < 10_000, "no watcher after {time_ms} ms: {}", answer.body);
+        time_ms *= 4;
+    };
     assert_eq!(answer.status, 200);
-    assert!(answer.body.contains(r#""created":true"#), "{}", answer.body);
     assert!(answer.body.contains(r#""http_code":504"#), "{}", answer.body);
     member.node.shutdown().await;
 }
