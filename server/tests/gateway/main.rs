@@ -71,9 +71,9 @@ async fn ask(
     body: &[u8],
 ) -> Answer {
     let head = format!("{line}\r\n{headers}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
-    stream.write_all(head.as_bytes()).await.expect("sent");
-    // A server that refuses early need not read the whole body.
-    let _ = stream.write_all(body).await;
+    // One write, so that a request's time cannot run out between its head and a small body. A server that refuses
+    // early need not read the whole body.
+    let _ = stream.write_all(&[head.as_bytes(), body].concat()).await;
     let mut bytes = Vec::new();
     let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut bytes)).await.expect("in time");
     // The server may close a TLS connection without a close message.
