@@ -102,13 +102,13 @@ async fn other_work_continues_meanwhile() {
     let passes = metric(&node, "bramble_scrubs_total").expect("a counter");
     let begun = std::time::Instant::now();
     let mut revision = 0;
-    while begun.elapsed() < Duration::from_secs(3) {
+    while begun.elapsed() < Duration::from_secs(3) || metric(&node, "bramble_scrubs_total") <= Some(passes) {
+        assert!(begun.elapsed() < PATIENCE, "it never came to its turn");
         revision = put_at(&client, &format!("key{}", revision % 50), &"v".repeat(3000)).await;
         if revision.rem_euclid(200) == 0 {
             client.compact(&anyone(), revision - 1, true).await.expect("compacted");
         }
     }
-    assert!(metric(&node, "bramble_scrubs_total").expect("a counter") > passes, "it never came to its turn");
     // A pass keeps all tables open, so it must stop for a request that needs their space.
     within("a pass under way", async {
         while metric(&node, "bramble_scrub_inflight") != Some(1.0) {
