@@ -74,8 +74,11 @@ async fn a_flush_purges_the_log_and_the_rest_is_replayed() {
     for n in 0..400 {
         within("a put", client.put(&anyone(), put(&format!("k{}", n % 20), &value))).await.expect("answered");
     }
-    let used = node.log_use().used_bytes;
-    assert!(used < 64 << 20, "{used} bytes of the log are in use");
+    let begun = Instant::now();
+    while node.log_use().used_bytes >= 64 << 20 {
+        assert!(begun.elapsed() < PATIENCE, "{} bytes of the log are in use", node.log_use().used_bytes);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     let hash = client.hash_kv(&anyone(), 0).await.expect("hashed").body;
     assert_eq!(hash.hash_revision, 401);
     node.shutdown().await;
