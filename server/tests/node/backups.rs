@@ -101,9 +101,11 @@ async fn ended(node: &Node, outcome: &str, count: u64) -> Value {
 async fn a_backup_is_the_state_and_an_unchanged_state_is_not_written_again() {
     let world = World::keeping(5);
     let node = world.start().await;
-    let first = ended(&node, "made", 1).await;
+    ended(&node, "made", 1).await;
+    // The member plans the next backup after it has counted this one.
+    let first =
+        until(&node, "the next is planned", |status| status["next_at"] == "2026-11-22T00:01:00Z").await;
     assert!(first["last"]["revision"] == 1 && first["error"].is_null(), "{first:#}");
-    assert_eq!(first["next_at"], "2026-11-22T00:01:00Z", "{first:#}");
     let mut revision = 0;
     for n in 0..300 {
         revision = put_at(&node.client(), &format!("k{n:03}"), &"v".repeat(4000)).await;
