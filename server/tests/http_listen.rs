@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bramble_server::config::{Config, ListenUrl};
 use bramble_server::http::Listeners;
-use common::{ask, listening, read_all, send, serve};
+use common::{PATIENCE, ask, listening, promised, read_all, send, serve};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -182,7 +182,7 @@ async fn stopping_ends_open_streams_in_time() {
     let begun = Instant::now();
     let addr = served.addrs[0];
     served.stop().await;
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < promised(5), "{:?}", begun.elapsed());
     read_all(&mut watching).await;
     assert!(TcpStream::connect(addr).await.is_err(), "the listener is closed");
 }
@@ -192,7 +192,7 @@ async fn a_request_under_way_is_answered_while_stopping() {
     let served = serve(&listening("http://127.0.0.1:0"));
     let mut slow = served.connect().await;
     send(&mut slow, "/slow").await;
-    tokio::time::timeout(Duration::from_secs(5), served.slow_begun.notified()).await.expect("it has begun");
+    tokio::time::timeout(PATIENCE, served.slow_begun.notified()).await.expect("it has begun");
     let (answer, ()) = tokio::join!(read_all(&mut slow), served.stop());
     assert!(String::from_utf8_lossy(&answer).ends_with("slow but sure"));
 }
