@@ -101,5 +101,6 @@ fn a_rate_holds_a_flush_back() {
     // 4 MB at 2 MB a second, of which a first part is not limited.
     let held_back = took(Some(2_000_000));
     assert!(held_back > Duration::from_secs(1), "{held_back:?}");
-    assert!(took(None) < held_back, "it was not the rate");
+    // A busy machine only adds time, so the fastest flush counts.
+    assert!((0..5).any(|_| took(None) < held_back / 2), "it was not the rate");
 }
