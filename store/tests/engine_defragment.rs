@@ -81,10 +81,12 @@ fn deleted_rows_free_their_space_during_writes() {
         let written = std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 let mut n = ROWS;
-                while !done.load(Ordering::Relaxed) || n < ROWS + 100 {
+                // Few and slow enough that their size does not matter, however long the defragmentation takes.
+                while n < ROWS + 100 || (n < ROWS + 5000 && !done.load(Ordering::Relaxed)) {
                     let change = row(Family::Idx, n, Some("v".into()));
                     engine.write(Batch { changes: vec![change] }).expect("written");
                     n += 1;
+                    std::thread::sleep(std::time::Duration::from_micros(200));
                 }
                 n
             });
