@@ -74,9 +74,9 @@ async fn pings_closer_than_the_flag_allows_end_the_connection() {
 async fn a_client_that_does_not_answer_pings_is_disconnected() {
     let setup = Setup::bramble().in_memory().arg("--grpc-keepalive-interval=1s");
     let server = setup.arg("--grpc-keepalive-timeout=1s").start();
+    let begun = Instant::now();
     let mut raw = Raw::connect(1, server.address(), &[]).await.expect("a connection");
     raw.begin(1, WATCH).await.expect("sent");
-    let begun = Instant::now();
     let mut pinged = false;
     while let Some(frame) = raw.next().await {
         pinged |= frame.kind == PING && frame.flags & ACK == 0;
