@@ -66,6 +66,7 @@ async fn fill(lab: &mut Lab) {
     let mut server = lab.start().unwrap_or_else(|log| panic!("{log}"));
     let tasks = lab.load.begin(&server.url).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
+    lab.load.await_acknowledged(100).await;
     assert!(server.terminate(END_WITHIN).is_some(), "it does not stop:\n{}", server.log());
     lab.load.end(tasks).await;
 }

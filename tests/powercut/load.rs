@@ -1,7 +1,7 @@
 //! Clients that write until the server is gone, and one that compacts and defragments.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::request_op::Request as Op;
@@ -18,6 +18,8 @@ const WRITERS: usize = 6;
 const NAMES: usize = 40;
 /// A time to live so long that no lease expires during a test.
 const LEASE_TTL: i64 = 1_000_000;
+/// How long a busy machine may take to acknowledge some writes.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The leases that the clients know.
 #[derive(Clone, Debug, Default)]
@@ -100,6 +102,16 @@ impl Load {
         let rng = Rng::from_seed(self.rng.next_u64());
         let (promises, wire) = (self.promises.clone(), wire.clone());
         Writer { number, promises, wire, rng, keys, large_percent: self.large_percent }
+    }
+
+    /// Waits until so many writes were acknowledged since the last check.
+    pub async fn await_acknowledged(&self, writes: u64) {
+        let deadline = Instant::now() + ACKNOWLEDGED_WITHIN;
+        let acknowledged = || lock(&self.promises).ledger.acknowledged();
+        while acknowledged() < writes {
+            assert!(Instant::now() < deadline, "{} of {writes} writes were acknowledged", acknowledged());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// Waits until all clients have noticed that the server is gone. Returns the number of acknowledged

@@ -97,6 +97,7 @@ async fn a_card_that_lies_is_caught() {
         lab.card.lie(true);
         let tasks = lab.load.begin(&server.url).await;
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        lab.load.await_acknowledged(1).await;
         lab.card.cut(Cut::Drop, 1).expect("the image can be written");
         server.kill();
         assert!(lab.load.end(tasks).await > 0, "nothing was acknowledged");
