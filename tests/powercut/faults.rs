@@ -112,8 +112,9 @@ async fn a_disk_that_goes_at_call_n_ends_the_server() {
         let (mut server, findings) = lab.start_and_check().await.unwrap_or_else(|wrong| panic!("{wrong}"));
         assert_eq!(findings, Findings::default());
         let tasks = lab.load.begin(&server.url).await;
+        let before = lab.card.counts().faults;
         lab.card.fail(Some(Fault { call, after, errno: Errno::Eio, for_ever: true }));
-        let struck = struck(&lab).await;
+        let struck = struck(&lab, before).await;
         let ended = server.wait_exit(fail_stop().saturating_sub(struck.elapsed()));
         assert!(ended.is_some(), "it lives on without a disk:\n{}", server.log());
         println!("{call:?} fails from the {after}th on: the end came after {:?}", struck.elapsed());
@@ -126,9 +127,8 @@ async fn a_disk_that_goes_at_call_n_ends_the_server() {
     }
 }
 
-/// Waits until the fault has hit a call.
-async fn struck(lab: &Lab) -> Instant {
-    let before = lab.card.counts().faults;
+/// Waits until the card has had more faults than `before`.
+async fn struck(lab: &Lab, before: u64) -> Instant {
     let deadline = Instant::now() + Duration::from_secs(30);
     while lab.card.counts().faults == before {
         assert!(Instant::now() < deadline, "the disk was not used");
