@@ -145,6 +145,8 @@ async fn a_file_system_that_turns_read_only_ends_the_server() {
     let mut lab = Lab::new(card, 2);
     let (mut server, _) = lab.start_and_check().await.unwrap_or_else(|wrong| panic!("{wrong}"));
     lab.load.write_once(&server.url).await.expect("the disk is well");
+    // A new server fills its log with zeros, and the fault must not hit one of those writes.
+    server.pause();
     sync(&lab);
     // The file system also writes by itself, so the fault may hit something other than the journal.
     let strikes = |number| {
@@ -153,6 +155,7 @@ async fn a_file_system_that_turns_read_only_ends_the_server() {
         std::fs::File::create(path).and_then(|file| file.sync_all()).is_err()
     };
     assert!((0..20).any(strikes), "its journal can be written");
+    server.resume();
     let begun = Instant::now();
     lab.load.write_once(&server.url).await.expect_err("nothing can be written");
     let ended = server.wait_exit(fail_stop().saturating_sub(begun.elapsed()));

@@ -126,9 +126,9 @@ impl Load {
     /// Makes a single write.
     ///
     /// # Errors
-    /// The server's error.
+    /// The server's error, or the server has ended.
     pub async fn write_once(&mut self, url: &str) -> Result<(), tonic::Status> {
-        let wire = Wire::connect(url).await;
+        let wire = Wire::connect_later(url);
         self.writer(0, &wire).write().await
     }
 
