@@ -6,27 +6,19 @@ use std::time::{Duration, Instant};
 use bramble_bench::cardsim::{Call, CardOptions, Errno, Fault};
 use bramble_tests::cards;
 use bramble_tests::process::Server;
+use bramble_tests::times;
 
 use crate::lab::{END_WITHIN, Lab};
 use crate::ledger::Findings;
 
-/// The time within which a server with a failed disk ends, unless the machine is overloaded.
+/// The time within which a server with a failed disk ends.
 const FAIL_STOP: Duration = Duration::from_secs(1);
-/// The load average per processor from which on the machine counts as overloaded.
-const BUSY: f64 = 4.0;
 /// The fault may hit the kernel's own writes instead, so the test tries this often.
 const TRIES: usize = 10;
 
 /// Returns how long a server with a failed disk may run on.
 fn fail_stop() -> Duration {
-    let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load: f64 = load.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0.0);
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    if load < BUSY * processors as f64 {
-        return FAIL_STOP;
-    }
-    println!("this machine is busy (load {load}): {END_WITHIN:?} are given instead of {FAIL_STOP:?}");
-    END_WITHIN
+    times::promised(FAIL_STOP)
 }
 
 /// Checks that the log gives a reason for the end, in a line with all these words.
@@ -65,7 +57,8 @@ async fn strike(lab: &mut Lab, fault: Fault) -> Server {
         lab.card.fail(Some(fault));
         let begun = Instant::now();
         let answer = lab.load.write_once(&server.url).await;
-        if server.wait_exit(fail_stop().saturating_sub(begun.elapsed())).is_some() {
+        let within = if answer.is_ok() { FAIL_STOP } else { fail_stop() };
+        if server.wait_exit(within.saturating_sub(begun.elapsed())).is_some() {
             let error = answer.expect_err("a write that failed must not be acknowledged");
             println!(
                 "{fault:?}: the client got '{}', the server ended after {:?}",
