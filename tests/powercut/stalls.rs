@@ -9,6 +9,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_proto::health::HealthCheckRequest;
 use bramble_proto::health::health_check_response::ServingStatus;
 use bramble_tests::cards;
+use bramble_tests::times;
 use bramble_tests::wire::Wire;
 
 use crate::lab::Lab;
@@ -18,13 +19,16 @@ const STALLS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2
 /// Health checks use no disk. kubelet's default timeout is a second.
 const PROBED_WITHIN: Duration = Duration::from_secs(1);
 const PROBES: [&str; 4] = ["/health", "/livez", "/readyz", "/health?serializable=true"];
-/// The time within which a write is answered after the stall, on a busy machine.
+/// The time within which a write is answered after the stall.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(5);
+/// How long a busy machine may take until it gets to the health checks during a stall.
+const SEEN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the status line and the body.
 fn get(server: SocketAddr, path: &str) -> String {
-    let mut stream = TcpStream::connect_timeout(&server, PROBED_WITHIN).expect("the port is open");
-    stream.set_read_timeout(Some(PROBED_WITHIN)).expect("a time-out");
+    let within = times::promised(PROBED_WITHIN);
+    let mut stream = TcpStream::connect_timeout(&server, within).expect("the port is open");
+    stream.set_read_timeout(Some(within)).expect("a time-out");
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("asked");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap_or_else(|error| panic!("{path}: no answer: {error}"));
@@ -39,8 +43,9 @@ fn leaders(server: SocketAddr) -> [String; 2] {
     })
 }
 
-/// Checks until `end` that every health check and read succeeds.
-async fn all_is_well(server: SocketAddr, wire: &Wire, end: Instant) -> usize {
+/// Checks until `end` that every health check and read succeeds. Returns the number of rounds that ended in the
+/// second half of the stall, which none does if a check waits for the disk.
+async fn all_is_well(server: SocketAddr, wire: &Wire, stall: Duration, end: Instant) -> usize {
     let mut asked = 0;
     while Instant::now() < end {
         for path in PROBES {
@@ -51,7 +56,7 @@ async fn all_is_well(server: SocketAddr, wire: &Wire, end: Instant) -> usize {
         assert_eq!(health.status(), ServingStatus::Serving);
         let status = wire.maintenance().status(pb::StatusRequest {}).await.expect("answered").into_inner();
         assert!(status.leader != 0 && status.errors.is_empty(), "{status:?}");
-        asked += 1;
+        asked += usize::from((end - stall / 2..end).contains(&Instant::now()));
     }
     asked
 }
@@ -64,19 +69,24 @@ async fn a_stalled_card_delays_writes_and_fails_no_health_check() {
     let (address, wire) = (server.address(), Wire::connect(&server.url).await);
     let before = leaders(address);
     for stall in STALLS {
-        for _ in 0..3 {
-            lab.load.write_once(&server.url).await.expect("the disk is well");
+        let (deadline, mut seen) = (Instant::now() + SEEN_WITHIN, false);
+        while !seen {
+            assert!(Instant::now() < deadline, "no health check is answered while the card stalls");
+            for _ in 0..3 {
+                lab.load.write_once(&server.url).await.expect("the disk is well");
+            }
+            let end = lab.card.stall(stall);
+            let write = async {
+                let within = stall + times::promised(GOES_ON_WITHIN);
+                let write = tokio::time::timeout(within, lab.load.write_once(&server.url));
+                write.await.expect("the card works again").expect("a stall is no failure");
+                Instant::now()
+            };
+            let (answered, asked) = tokio::join!(write, all_is_well(address, &wire, stall, end));
+            assert!(answered >= end, "acknowledged {:?} before the card had answered", end - answered);
+            println!("{stall:?}: {asked} rounds, the write was answered {:?} after its end", answered - end);
+            seen = asked > 0;
         }
-        let end = lab.card.stall(stall);
-        let write = async {
-            let write = tokio::time::timeout(stall + GOES_ON_WITHIN, lab.load.write_once(&server.url));
-            write.await.expect("the card works again").expect("a stall is no failure");
-            Instant::now()
-        };
-        let (answered, asked) = tokio::join!(write, all_is_well(address, &wire, end));
-        assert!(asked > 0, "there was no request during the stall");
-        assert!(answered >= end, "acknowledged {:?} before the card had answered", end - answered);
-        println!("{stall:?}: asked {asked} times, the write was answered {:?} after its end", answered - end);
     }
     assert_eq!(leaders(address), before, "a stall is no reason for an election");
     assert!(!server.log().contains("health check failed"), "{}", server.log());
