@@ -288,7 +288,7 @@ fn grant(world: &World, rng: &mut Rng) -> pb::LeaseGrantRequest {
         0 | 3 => *rng.pick(&[0, -5, 1, 1, 1, i64::MIN]),
         1 => *rng.pick(&[9_000_000_001, i64::MAX]),
         2 => 9_000_000_000,
-        _ => rng.between(100, 5000),
+        _ => rng.between(1000, 5900),
     };
     pb::LeaseGrantRequest { ttl, id }
 }
