@@ -62,7 +62,7 @@ impl Target {
 /// The measurements of one attempt.
 struct Attempt {
     times: Times,
-    /// The latencies on the twin.
+    /// The latencies on the twin; none unless times are judged.
     quiet: Times,
     before: u64,
     peak: u64,
@@ -109,7 +109,8 @@ impl StressTest {
     pub fn attack<T>(&mut self, name: &str, grows_max: u64, attack: impl AsyncFn(Target) -> T) {
         for tried in 1..=TRIES {
             let Attempt { times, quiet, before, peak, own, elsewhere } = self.one_try(&attack);
-            let (p99, quiet_p99, grown) = (times.p99(), quiet.p99(), peak.saturating_sub(before));
+            let (p99, grown) = (times.p99(), peak.saturating_sub(before));
+            let quiet_p99 = if times::are_judged() { quiet.p99() } else { Duration::ZERO };
             println!(
                 "{name}: p99 {p99:.1?} of {}, quiet {quiet_p99:.1?} of {}; {} MiB and {} more at the peak, {own} % of the processors, {elsewhere} % busy with something else",
                 times.count(),
@@ -141,13 +142,14 @@ impl StressTest {
     fn one_try<T>(&mut self, attack: &impl AsyncFn(Target) -> T) -> Attempt {
         forget_peak(self.server.pid());
         let (before, _) = resident(self.server.pid());
-        let [others, quiet] = [&self.server, &self.twin].map(|server| NormalClient::begin(server.address()));
+        let others = NormalClient::begin(self.server.address());
+        let quiet = times::are_judged().then(|| NormalClient::begin(self.twin.address()));
         let pids = [self.server.pid(), self.twin.pid(), std::process::id()];
         let (own, busy) = (pids.map(ticks), busy_ticks());
         let until = Instant::now() + ATTACK_FOR;
         let held = self.attackers.block_on(attack(Target { server: self.server.address(), until }));
         std::thread::sleep(until.saturating_duration_since(Instant::now()));
-        let (times, quiet) = (others.end(), quiet.end());
+        let (times, quiet) = (others.end(), quiet.map(NormalClient::end).unwrap_or_default());
         let (_, peak) = resident(self.server.pid());
         drop(held);
 
