@@ -129,7 +129,10 @@ impl Load {
     /// The server's error, or the server has ended.
     pub async fn write_once(&mut self, url: &str) -> Result<(), tonic::Status> {
         let wire = Wire::connect_later(url);
-        self.writer(0, &wire).write().await
+        // The keys of the last check may be gone by now. A writer that knows of none only puts.
+        let mut writer = self.writer(0, &wire);
+        writer.keys.clear();
+        writer.write().await
     }
 
     /// Reads all data of the server and compares them with what was acknowledged.
