@@ -56,18 +56,19 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
     let Some(mounted) = Mount::tmpfs(&stick, "size=1m") else { return };
     let Some(clock) = WallClock::at(dir.path(), "+0") else { return };
     let folder = stick.join("bramble");
-    let flags = ["--backup-schedule=* * * * *".to_owned(), format!("--backup-dir={}", folder.display())];
+    // Only the jumps of the clock are to make a backup due, and real minutes pass during the test.
+    let flags = ["--backup-schedule=0 0 * * *".to_owned(), format!("--backup-dir={}", folder.display())];
     let server = clock.give_to(flags.into_iter().fold(Setup::bramble(), Setup::arg)).start();
     let first = ended(&server, "made", 1);
     let wire = Wire::connect(&server.url).await;
     for n in 0..20 {
         wire.kv().put(noise(n)).await.expect("written");
     }
-    clock.set("+2m");
+    clock.set("+48h");
     let failed = ended(&server, "failed", 1);
     assert!(failed["error"].as_str().is_some_and(|why| why.contains("no room for one more")), "{failed:#}");
     assert_eq!(failed["last"]["file"], first["last"]["file"]);
-    clock.set("+4m");
+    clock.set("+96h");
     ended(&server, "failed", 2);
     assert_eq!(names(&folder).len(), 1, "the old one, and nothing that was begun: {:?}", names(&folder));
     wire.kv().put(noise(20)).await.expect("the member continues");
@@ -76,7 +77,7 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
     assert!(text.contains("\n  last backup ") && text.contains("\n  backup failed: "), "{text}");
 
     mounted.resize(64 << 20);
-    clock.set("+6m");
+    clock.set("+144h");
     let made = ended(&server, "made", 2);
     assert!(made["error"].is_null() && !status(&server, &[]).contains("failed"), "{made:#}");
     let image = open_image(&folder.join(made["last"]["file"].as_str().expect("a name"))).expect("it opens");
