@@ -25,7 +25,10 @@ impl WallClock {
 
     /// Sets the clock: `@1970-01-02 00:00:00` starts it there, `+3h` puts it ahead of the real time.
     pub fn set(&self, time: &str) {
-        std::fs::write(&self.file, format!("{time}\n")).expect("a file");
+        // The process reads the file whenever it looks at the clock, and must never find it empty.
+        let new = self.file.with_extension("new");
+        std::fs::write(&new, format!("{time}\n")).expect("a file");
+        std::fs::rename(&new, &self.file).expect("renamed");
     }
 
     pub fn give_to(&self, setup: Setup) -> Setup {
