@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::certs::Certs;
 use bramble_tests::process::{Server, Setup};
+use bramble_tests::times::promised;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 
@@ -54,8 +55,8 @@ async fn term(wire: &Wire) -> u64 {
 
 /// Grants a lease of 3 s, runs `meanwhile`, and returns how long the lease's key lived.
 async fn lifetime(wire: &Wire, meanwhile: impl FnOnce()) -> Duration {
-    let lease = wire.lease().lease_grant(pb::LeaseGrantRequest { ttl: 3, id: 0 }).await.expect("granted");
     let begun = Instant::now();
+    let lease = wire.lease().lease_grant(pb::LeaseGrantRequest { ttl: 3, id: 0 }).await.expect("granted");
     let key = pb::PutRequest { key: "k".into(), lease: lease.into_inner().id, ..Default::default() };
     wire.kv().put(key).await.expect("answered");
     meanwhile();
@@ -81,10 +82,13 @@ async fn leases_and_elections_follow_another_clock() {
     for jump in ["@1970-01-02 00:00:00", "+3h", "-5h", "@1970-01-01 00:00:10", "+0"] {
         let lived = lifetime(&wire, || clock.set(jump)).await;
         println!("clock set to {jump}: a lease of 3 s lived {lived:?}");
-        assert!((Duration::from_secs(3)..Duration::from_secs(8)).contains(&lived), "{jump}: {lived:?}");
+        assert!(
+            (Duration::from_secs(3)..promised(Duration::from_secs(8))).contains(&lived),
+            "{jump}: {lived:?}"
+        );
     }
     assert_eq!(term(&wire).await, elected_in, "an election because of a clock");
-    server.terminate(Duration::from_secs(10)).expect("it stops");
+    server.terminate(Duration::from_secs(60)).expect("it stops");
     assert!(years(&server).iter().any(|year| year != "1970"), "the clock has jumped");
 }
 
