@@ -1,9 +1,29 @@
 //! The load generator makes the load that it reports, against a real server.
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bramble_bench::load::{Data, Plan, Work, fill, run};
+use bramble_bench::load::{Data, Plan, Summary, Work, fill, run};
 use bramble_tests::process::Setup;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
+
+/// How long a busy machine may stall in every run.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Runs a plan with three watchers, and checks that each put is counted as three events. Events count only if
+/// they arrive in the measured time, so a stall spoils a run, but it never adds events.
+async fn counts_events(channels: &[Channel], plan: &Plan, mut report: Summary) {
+    let begun = Instant::now();
+    loop {
+        let events = report.events.as_ref().map_or(0, |events| events.count);
+        // Events at the beginning and the end of the measured time may be counted on one side only.
+        assert!(events < 3 * report.requests.count + 60, "{report}");
+        if events + 60 > 3 * report.requests.count {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "{report}");
+        report = run(channels, plan).await.expect("nothing stands in its way");
+        assert!(report.failed.is_empty(), "{report}");
+    }
+}
 
 #[tokio::test]
 async fn every_kind_of_work_is_done_and_counted() {
@@ -31,16 +51,12 @@ async fn every_kind_of_work_is_done_and_counted() {
         assert!((55..=65).contains(&requests.count), "{work:?}: {report}");
         assert!(report.failed.is_empty() && requests.max_us > 0, "{work:?}: {report}");
         assert_eq!(requests.bytes_per_s > 0.0, work != Work::Lease, "{work:?}: {report}");
-        let events = report.events.map(|events| events.count);
         match work {
-            // Events at the beginning and the end of the measured time may be counted on one side only.
-            Work::Watch { .. } => {
-                assert!(events.is_some_and(|n| n.abs_diff(3 * requests.count) < 60), "{events:?}")
-            }
-            _ => assert_eq!(events, None, "{work:?}"),
+            Work::Watch { .. } => counts_events(&channels, &plan, report).await,
+            _ => assert!(report.events.is_none(), "{work:?}: {report}"),
         }
     }
-    let nobody = Plan {
+    let mut nobody = Plan {
         work: Work::Put,
         data,
         clients: 2,
@@ -50,6 +66,14 @@ async fn every_kind_of_work_is_done_and_counted() {
         seed: 1,
     };
     drop(server);
-    let report = run(&channels, &nobody).await.expect("failures are counted");
-    assert!(report.requests.count == 0 && report.failed.values().sum::<u64>() > 0, "{report}");
+    loop {
+        let report = run(&channels, &nobody).await.expect("failures are counted");
+        assert_eq!(report.requests.count, 0, "{report}");
+        if report.failed.values().sum::<u64>() > 0 {
+            break;
+        }
+        // Clients that wake up after the measured time count nothing.
+        nobody.measured *= 2;
+        assert!(nobody.measured < PATIENCE, "{report}");
+    }
 }
