@@ -58,18 +58,25 @@ async fn requests_go_on_while_nobody_reads_the_log() {
         answer.unwrap_or_else(|_| panic!("request {at} waits for the log")).expect("an answer");
     }
     // The reader goes on.
+    let is_loss = |line: &Value| line["msg"].as_str().is_some_and(|msg| msg.contains("log lines were lost"));
+    let (tell, told) = std::sync::mpsc::channel();
     let read = std::thread::spawn(move || {
-        let lines = BufReader::new(reader).lines().map(|line| line.expect("text"));
-        let lines = lines.map(|line| serde_json::from_str::<Value>(&line).expect("whole lines"));
-        lines.collect::<Vec<_>>()
+        let mut lines = Vec::new();
+        for line in BufReader::new(reader).lines() {
+            let line: Value = serde_json::from_str(&line.expect("text")).expect("whole lines");
+            if is_loss(&line) {
+                tell.send(()).ok();
+            }
+            lines.push(line);
+        }
+        lines
     });
-    // The server logs how many lines were lost.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The server logs how many lines were lost once its queue is empty. Until then it may lose more.
+    told.recv_timeout(Duration::from_secs(60)).ok();
     terminate(&server);
     server.wait().expect("our own child");
     let lines = read.join().expect("no panic");
-    let lost =
-        lines.iter().find(|line| line["msg"].as_str().is_some_and(|msg| msg.contains("log lines were lost")));
+    let lost = lines.iter().find(|line| is_loss(line));
     let lost = lost.and_then(|line| line["lines"].as_u64()).expect("it tells how many lines were lost");
     let stats = lines.iter().filter(|line| line["msg"] == "request stats").count();
     assert!(lost > 0 && stats < REQUESTS, "{lost} lost, {stats} written");
