@@ -112,11 +112,16 @@ async fn a_log_moves_to_a_partition_and_survives_there() {
 }
 
 /// Waits until the disk has had no writes for a while. The server zeroes the rest of the log after its first
-/// answers.
-fn wait_until_quiet(disk: &Disk) -> IoCounts {
+/// answers. `at_start` has the counts from before its start.
+fn wait_until_quiet(disk: &Disk, at_start: IoCounts) -> IoCounts {
+    // A short pause before the ring of 64 MiB is written is only a stall of the machine.
+    let enough = |now: IoCounts| match (now - at_start).bytes >= 63 << 20 {
+        true => Duration::from_millis(500),
+        false => Duration::from_secs(10),
+    };
     let (deadline, mut last) =
         (Instant::now() + PATIENCE, (disk.device().io_counts().expect("counted"), Instant::now()));
-    while last.1.elapsed() < Duration::from_millis(500) {
+    while last.1.elapsed() < enough(last.0) {
         assert!(Instant::now() < deadline, "it is never quiet");
         std::thread::sleep(Duration::from_millis(20));
         let now = disk.device().io_counts().expect("counted");
@@ -144,9 +149,10 @@ async fn a_put_is_one_block_and_one_flush_on_a_device() {
     let on = disk.path().display().to_string();
     let data = dir.path().join("data");
     let setup = Setup::bramble().data_dir(&data).arg("--log-partition").arg(&on);
+    let at_start = disk.device().io_counts().expect("counted");
     let mut server = setup.clone().start();
     write(&server, 0..10).await;
-    let before = wait_until_quiet(&disk);
+    let before = wait_until_quiet(&disk, at_start);
     write(&server, 10..60).await;
     let asked = disk.device().io_counts().expect("counted") - before;
     println!("50 puts of 1 KiB: {asked:?}");
