@@ -64,10 +64,12 @@ async fn no_acknowledged_write_is_lost_with_a_leader() {
         assert_eq!(here(&urls[(leads + 1) % 3], &key).await.as_deref(), Some(&b"done"[..]));
     }
     end.store(true, Ordering::Relaxed);
-    let revision = agree(&urls).await;
+    let mut acknowledged = BTreeMap::new();
     for writer in writers {
-        has_all(&urls[0], &writer.await.expect("no panic")).await;
+        acknowledged.extend(writer.await.expect("no panic"));
     }
+    let revision = agree(&urls).await;
+    has_all(&urls[0], &acknowledged).await;
     times.sort();
     println!(
         "{kills} leaders killed, {revision} revisions; from the kill to the next acknowledged write: {times:?}"

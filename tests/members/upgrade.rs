@@ -49,9 +49,9 @@ async fn members_are_upgraded_while_clients_write() {
 
     end.store(true, Ordering::Relaxed);
     assert!(leases.await.expect("no panic") > 0, "no lease was granted");
-    agree(&urls).await;
     for writer in writers {
         let acknowledged = writer.await.expect("no panic");
+        agree(&urls).await;
         assert!(!acknowledged.is_empty(), "nothing was written meanwhile");
         has_all(&urls[0], &acknowledged).await;
     }
@@ -113,8 +113,8 @@ async fn an_earlier_version_takes_over_after_a_downgrade() {
 
     end.store(true, Ordering::Relaxed);
     leases.await.expect("no panic");
-    let revision = agree(&urls).await;
     let acknowledged = writer.await.expect("no panic");
+    let revision = agree(&urls).await;
     println!("{revision} revisions");
     has_all(&urls[0], &acknowledged).await;
 }
