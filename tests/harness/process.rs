@@ -323,7 +323,9 @@ impl Server {
                 let what = if gone { "ended" } else { "is not ready" };
                 panic!("{:?} {what}; its log:\n{}", self.kind, self.log());
             }
-            std::thread::sleep(Duration::from_millis(2));
+            // Each look reads the whole log, so a slow start gets fewer of them.
+            let pause = self.started.elapsed() / 50;
+            std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(20)));
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::wire::Wire;
@@ -16,7 +17,7 @@ const KILLS: usize = 4;
 /// Writes through all members in turn, and returns what was acknowledged.
 pub async fn write(urls: Vec<String>, writer: usize, end: Arc<AtomicBool>) -> BTreeMap<String, String> {
     let members: Vec<_> = urls.iter().map(|url| Wire::connect_later(url)).collect();
-    let mut acknowledged = BTreeMap::new();
+    let (mut acknowledged, mut failures) = (BTreeMap::new(), 0);
     for number in 0.. {
         if end.load(Ordering::Relaxed) {
             break;
@@ -24,6 +25,11 @@ pub async fn write(urls: Vec<String>, writer: usize, end: Arc<AtomicBool>) -> BT
         let (key, value) = (format!("w{writer}/{}", number % 50), number.to_string());
         let mut kv = members[number % members.len()].kv();
         let asked = tokio::time::timeout(Duration::from_secs(10), kv.put(put(&key, &value))).await;
+        failures = if matches!(asked, Ok(Ok(_))) { 0 } else { failures + 1 };
+        if failures >= members.len() {
+            // No member takes writes, and they need the processor to start.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         match asked {
             Ok(Ok(_)) => acknowledged.insert(key, value),
             // The write may still have happened, so this key proves nothing.
@@ -35,9 +41,12 @@ pub async fn write(urls: Vec<String>, writer: usize, end: Arc<AtomicBool>) -> BT
 
 /// Checks that a member has all acknowledged writes.
 pub async fn has_all(url: &str, acknowledged: &BTreeMap<String, String>) {
+    let mut kv = Wire::connect(url).await.kv();
     for (key, value) in acknowledged {
-        let found = here(url, key).await;
-        assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key} was acknowledged");
+        let range = pb::RangeRequest { key: key.clone().into(), serializable: true, ..Default::default() };
+        let found = kv.range(range).await.expect("a read").into_inner();
+        let found = found.kvs.first().map(|kv| &kv.value[..]);
+        assert_eq!(found, Some(value.as_bytes()), "{key} was acknowledged");
     }
 }
 
