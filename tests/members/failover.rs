@@ -100,7 +100,7 @@ async fn a_rebuilt_member_gets_the_vote_of_one_that_was_away() {
     cluster.wipe(rebuilt);
     cluster.restart(rebuilt);
     eventually("it has everything again", async || here(&urls[rebuilt], "k").await).await;
-    votes_again(&mut cluster, &[leads]).await;
+    votes_again(&mut cluster, &[leads, away, witness]).await;
     cluster.kill(away);
     let last = put("last", "of three");
     eventually("a write", async || Wire::connect_later(&urls[leads]).kv().put(last.clone()).await.ok()).await;

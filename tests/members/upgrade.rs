@@ -30,17 +30,21 @@ async fn members_are_upgraded_while_clients_write() {
 
     let leads = cluster.leader().await;
     let (first, second) = ((leads + 1) % 3, (leads + 2) % 3);
-    for (at, setup, wipes) in
-        [(first, &newer, false), (first, &older, false), (first, &newer, true), (second, &newer, false)]
-    {
-        restart(&mut cluster, at, setup, wipes).await;
+    for (setup, wipes) in [(&newer, false), (&older, false), (&newer, true)] {
+        restart(&mut cluster, first, setup, wipes).await;
     }
     // The older version would hand over the leadership during the change that gives the vote back.
-    votes_again(&mut cluster, &[leads]).await;
+    votes_again(&mut cluster, &[leads, second]).await;
+    restart(&mut cluster, second, &newer, false).await;
     // An older member must accept a snapshot from a newer one too.
     let id = status(&urls[second]).await.and_then(|status| status.header).expect("a status").member_id;
     let to_newer = pb::MoveLeaderRequest { target_id: id };
-    Wire::connect(&urls[leads]).await.maintenance().move_leader(to_newer).await.expect("a newer one leads");
+    // On a busy machine, there may have been an election meanwhile.
+    eventually("a newer one leads", async || {
+        let now = cluster.leader().await;
+        Wire::connect_later(&urls[now]).maintenance().move_leader(to_newer).await.ok()
+    })
+    .await;
     restart(&mut cluster, leads, &older, true).await;
     assert!(!speak(&mut cluster, STATE_VERSION), "one of them does not understand it");
     restart(&mut cluster, leads, &newer, false).await;
