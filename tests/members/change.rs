@@ -53,6 +53,10 @@ async fn one_member_becomes_three() {
         wire.cluster().member_promote(pb::MemberPromoteRequest { id: learner.id }).await.ok()
     })
     .await;
+    eventually("it has applied its promotion", async || {
+        status(&second).await.filter(|status| !status.is_learner)
+    })
+    .await;
     Wire::connect(&second).await.kv().put(put("k", "v")).await.expect("it has a vote");
 
     let (seat, peer_url) = cluster.add_member_slot();
@@ -72,8 +76,10 @@ async fn one_member_becomes_three() {
         status(&cluster.all_endpoints()[seat]).await.filter(|status| !status.is_learner)
     })
     .await;
+    votes_again(&mut cluster, &[0, 1, seat]).await;
     cluster.kill(1);
-    wire.kv().put(put("k", "two of three")).await.expect("a write");
+    // That member may have led.
+    eventually("a write", async || wire.kv().put(put("k", "two of three")).await.ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
