@@ -5,7 +5,7 @@ use bramble_tests::process::{Setup, free_port};
 use bramble_tests::wire::Wire;
 
 use super::invited::invited;
-use super::{eventually, here, put, status};
+use super::{eventually, here, patient, put, status};
 
 /// A single member gets a peer URL when the cluster is to grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,7 +72,8 @@ async fn a_cluster_that_cannot_form_says_who_is_missing() {
 /// The client of an API server does not repeat a watch that was refused because there was no leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_answer_after_a_start_knows_a_leader() {
-    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    // A member that starts waits one election timeout for a leader before it answers.
+    let mut cluster = Cluster::start(&patient(), 3);
     for at in [0, 1, 2] {
         let url = cluster.all_endpoints()[at].clone();
         cluster.leader().await;

@@ -11,7 +11,8 @@ use bramble_tests::process::Setup;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 
-use super::{agree, eventually, here, put, status, votes_again};
+use super::reasons::leads_because;
+use super::{agree, eventually, here, patient, put, status, votes_again};
 
 async fn list(url: &str) -> Vec<pb::Member> {
     let asked =
@@ -167,7 +168,7 @@ async fn two_without_their_data_do_not_begin_anew() {
 /// A machine gets another address, and the cluster is told.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_is_followed_to_another_place() {
-    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let mut cluster = Cluster::start(&patient(), 3);
     let urls = cluster.all_endpoints();
     agree(&urls).await;
     let leads = cluster.leader().await;
@@ -392,7 +393,7 @@ async fn goes_on(cluster: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leadership_is_handed_over_when_asked_and_before_a_stop() {
-    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let mut cluster = Cluster::start(&patient(), 3);
     let urls = cluster.all_endpoints();
     let leader = async || {
         eventually("there is a leader", async || {
@@ -419,6 +420,5 @@ async fn the_leadership_is_handed_over_when_asked_and_before_a_stop() {
     .await;
     // A leader that stops hands over first, so there is no need to wait for an election.
     cluster.server(next).terminate(Duration::from_secs(20)).expect("it stops");
-    let now = status(&urls[at]).await.expect("a status").leader;
-    assert!(now != 0 && now != ids[next], "{now:x} leads");
+    leads_because(&mut cluster, next, "handed over: it stops").await;
 }

@@ -31,7 +31,7 @@ async fn a_cluster_that_does_not_form_says_who_is_missing() {
 }
 
 /// Waits for a member other than `earlier` that leads for a reason with this text, and returns the reason.
-async fn leads_because(cluster: &mut Cluster, earlier: usize, text: &str) -> String {
+pub async fn leads_because(cluster: &mut Cluster, earlier: usize, text: &str) -> String {
     eventually("a new leader that says why", async || {
         let others = cluster.up().into_iter().filter(|at| *at != earlier);
         let told: Vec<String> =
