@@ -418,6 +418,8 @@ async fn the_leadership_is_handed_over_when_asked_and_before_a_stop() {
         status(&urls[next]).await.filter(|status| status.leader == ids[next])
     })
     .await;
+    // It hands over only to a member that it has heard from, as it has after a write.
+    Wire::connect(&urls[next]).await.kv().put(put("k", "v")).await.expect("a write");
     // A leader that stops hands over first, so there is no need to wait for an election.
     cluster.server(next).terminate(Duration::from_secs(20)).expect("it stops");
     leads_because(&mut cluster, next, "handed over: it stops").await;
