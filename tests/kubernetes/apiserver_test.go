@@ -82,6 +82,9 @@ type cluster struct {
 	all       dynamic.ResourceInterface
 	gvr       schema.GroupVersionResource
 	kind      string
+
+	// disturbances counts the objects that were created and deleted between pages.
+	disturbances int
 }
 
 // start runs an API server on the store until the test ends.
@@ -244,6 +247,7 @@ func (c *cluster) pages(limit int64) bool {
 		}
 		if first {
 			version = page.GetResourceVersion()
+			c.disturbances++
 			if _, err := c.resources.Create(c.ctx, c.object("disturbance"), metav1.CreateOptions{}); err != nil {
 				c.t.Errorf("write between pages: %v", err)
 			}

@@ -111,7 +111,7 @@ func (c *cluster) expectEvents(w watcher) {
 		if seen.failure != "" {
 			c.t.Errorf("watch: %s", seen.failure)
 		}
-		disturbances := 5
+		disturbances := c.disturbances
 		if seen.added != objects+disturbances+1 || seen.deleted != objects/2+disturbances || len(seen.live) != objects/2+1 {
 			c.t.Errorf("watch: %d added, %d deleted, %d live", seen.added, seen.deleted, len(seen.live))
 		}
