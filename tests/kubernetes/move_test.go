@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/dynamic/dynamicinformer"
@@ -76,9 +77,10 @@ func (c *cluster) changes(move int) {
 // servesAgain waits until a write succeeds, since the API server has to notice that its store is back.
 func (c *cluster) servesAgain(name string) {
 	started := time.Now()
-	for {
+	for first := true; ; first = false {
 		_, err := c.resources.Create(c.ctx, c.object(name), metav1.CreateOptions{})
-		if err == nil {
+		// An earlier attempt may have been stored although its answer was lost.
+		if err == nil || (!first && apierrors.IsAlreadyExists(err)) {
 			c.t.Logf("written again %v after the move", time.Since(started))
 			return
 		}
