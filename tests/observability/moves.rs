@@ -216,11 +216,12 @@ async fn watchers_are_counted_when_they_come_fall_behind_and_go() {
 async fn leases_are_counted_when_they_are_granted_kept_revoked_and_end() {
     let world = World::start(&["--heartbeat-interval=20", "--election-timeout=200"]).await;
     let before = world.scrape();
-    let grant = |id| pb::LeaseGrantRequest { id, ttl: 1 };
-    for id in [1, 2] {
-        world.wire.lease().lease_grant(grant(id)).await.expect("answered");
+    // Only the first lease may expire, however slow the machine is.
+    let grant = |id, ttl| pb::LeaseGrantRequest { id, ttl };
+    for (id, ttl) in [(1, 1), (2, 600)] {
+        world.wire.lease().lease_grant(grant(id, ttl)).await.expect("answered");
     }
-    let again = world.wire.lease().lease_grant(grant(1)).await.expect_err("it is there");
+    let again = world.wire.lease().lease_grant(grant(2, 600)).await.expect_err("it is there");
     assert_eq!(again.code(), tonic::Code::FailedPrecondition);
     let (ask, asked) = mpsc::channel(4);
     ask.send(pb::LeaseKeepAliveRequest { id: 2 }).await.expect("there is space");
@@ -230,6 +231,7 @@ async fn leases_are_counted_when_they_are_granted_kept_revoked_and_end() {
     world.wire.lease().lease_revoke(pb::LeaseRevokeRequest { id: 2 }).await.expect("answered");
     let expired = world.until("the other lease has ended", |now| {
         now.value("etcd_debugging_server_lease_expired_total", &[]) == 1.0
+            && now.value("etcd_debugging_lease_revoked_total", &[]) >= 2.0
     });
     let after = expired.await;
     grew(
@@ -240,7 +242,7 @@ async fn leases_are_counted_when_they_are_granted_kept_revoked_and_end() {
             ("etcd_debugging_lease_revoked_total", 2.0),
             ("etcd_debugging_lease_renewed_total", 1.0),
             ("etcd_debugging_lease_ttl_total_count", 2.0),
-            ("etcd_debugging_lease_ttl_total_sum", 2.0),
+            ("etcd_debugging_lease_ttl_total_sum", 601.0),
         ],
     );
     let failed =
