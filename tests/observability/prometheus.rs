@@ -270,7 +270,8 @@ async fn a_real_prometheus_evaluates_every_alert_and_every_panel() {
     // A rate needs one scrape before the work and one after.
     work(&wire).await;
     prometheus.until("what fails rings", |p| p.firing().contains("BrambleFailedRequests"));
-    assert!(!prometheus.firing().contains("BrambleMembersDown"));
+    // A scrape that takes over a second counts as a member that is down, until the next one.
+    prometheus.until("no member is down", |p| !p.firing().contains("BrambleMembersDown"));
     every_alert_evaluates(&prometheus);
     every_panel_evaluates(&prometheus);
     first.kill();
@@ -337,9 +338,10 @@ fn every_panel_evaluates(prometheus: &Prometheus) {
     assert!(queries.len() > 30, "{}", queries.len());
     let device = device_is_seen(prometheus);
     for (title, query) in queries {
-        let found = prometheus.finds(&query);
         let may_be_empty = query.contains("_peer_") || (query.contains("bramble_device_") && !device);
-        assert!(found > 0 || may_be_empty, "{title}: {query} finds nothing");
+        // After a scrape that timed out, a member has no series until the next one.
+        prometheus
+            .until(&format!("{title}: {query} finds something"), |p| p.finds(&query) > 0 || may_be_empty);
     }
 }
 
