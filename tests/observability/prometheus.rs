@@ -280,7 +280,10 @@ async fn a_real_prometheus_evaluates_every_alert_and_every_panel() {
     // minutes, and a second of growth is extrapolated to four hours.
     let ringing = prometheus.firing();
     let known = ["BrambleFailedRequests", "BrambleMembersDown", "BrambleQuorumLost", "BrambleGrowsFast"];
-    assert!(ringing.iter().all(|name| known.contains(&name.as_str())), "{ringing:?}");
+    // Without their waiting times, these fire after one slow request or flush, or if other programs write much.
+    let of_the_machine = ["BrambleSlowRequests", "BrambleSlowLog", "BrambleSlowEngine", "BrambleCardWear"];
+    let may_ring = |name: &str| known.contains(&name) || of_the_machine.contains(&name);
+    assert!(ringing.iter().all(|name| may_ring(name)), "{ringing:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
