@@ -1,7 +1,7 @@
 //! Bramble's own snapshots: saved from a member while clients write, restored elsewhere, and the effects of
 //! damaged files and interruptions.
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb::{
@@ -180,8 +180,9 @@ async fn an_incomplete_snapshot_never_looks_complete() {
     std::fs::write(&file, "yesterday's").expect("written");
     // Interrupts the command while it writes.
     let mut saving = save(&server, &file).stderr(Stdio::piped()).spawn().expect("it runs");
-    wait_for("a part", || names(scratch.path()).len() == 2);
-    interrupt(saving.id());
+    if is_writing(&mut saving, &file) {
+        interrupt(saving.id());
+    }
     let ended = saving.wait().expect("it ends");
     assert!(ended.code() == Some(5) || ended.success(), "{ended:?}");
     if !ended.success() {
@@ -190,14 +191,15 @@ async fn an_incomplete_snapshot_never_looks_complete() {
     assert_eq!(names(scratch.path()), ["big.image"], "nothing is left beside");
     // Stops the member meanwhile.
     std::fs::write(&file, "yesterday's").expect("written");
-    let saving = save(&server, &file).stderr(Stdio::piped()).spawn().expect("it runs");
-    wait_for("a part", || names(scratch.path()).len() == 2);
+    let mut saving = save(&server, &file).stderr(Stdio::piped()).spawn().expect("it runs");
+    is_writing(&mut saving, &file);
     server.kill();
     let output = saving.wait_with_output().expect("it ends");
     if !output.status.success() {
         assert_eq!(std::fs::read(&file).expect("there"), b"yesterday's");
         let message = String::from_utf8(output.stderr).expect("text");
-        assert!(message.starts_with("Error: http://127.0.0.1:"), "{message}");
+        let mut lines = message.lines().skip_while(|line| line.starts_with("saving "));
+        assert!(lines.next().is_some_and(|line| line.starts_with("Error: http://127.0.0.1:")), "{message}");
     }
     assert_eq!(names(scratch.path()), ["big.image"], "nothing is left beside");
     let (_, message) = refused(&mut save(&server, &scratch.path().join("no/where.image")));
@@ -227,12 +229,20 @@ async fn two_saves_to_one_file_leave_a_complete_snapshot() {
     }
 }
 
-fn wait_for(what: &str, mut happened: impl FnMut() -> bool) {
+/// Waits until the command has written to its part beside `file`; the empty part exists before it connects. Returns
+/// false if the command ends first.
+fn is_writing(saving: &mut Child, file: &Path) -> bool {
     let deadline = Instant::now() + PATIENCE;
-    while !happened() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        std::thread::yield_now();
+    while saving.try_wait().expect("our own child").is_none() {
+        let folder = std::fs::read_dir(file.parent().expect("a folder")).expect("a directory");
+        let mut parts = folder.flatten().filter(|entry| entry.path() != file);
+        if parts.any(|part| part.metadata().is_ok_and(|found| found.len() > 0)) {
+            return true;
+        }
+        assert!(Instant::now() < deadline, "nothing is written");
+        std::thread::sleep(Duration::from_millis(1));
     }
+    false
 }
 
 fn interrupt(pid: u32) {
