@@ -40,7 +40,7 @@ fn interrupt(command: &mut Command, place: &Path, signal: Signal) {
         let deadline = Instant::now() + PATIENCE;
         while files(place) == before && child.try_wait().expect("our own child").is_none() {
             assert!(Instant::now() < deadline, "{command:?} does nothing");
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
         let pid = Pid::from_raw(child.id() as i32).expect("a process");
         // The process may have ended by itself.
@@ -48,7 +48,8 @@ fn interrupt(command: &mut Command, place: &Path, signal: Signal) {
         let output = child.wait_with_output().expect("it ends");
         let message = String::from_utf8_lossy(&output.stderr);
         if output.status.code() == Some(INTERRUPTED) {
-            assert!(message.starts_with("Error: interrupted: "), "{message}");
+            // Slow work reports its progress before.
+            assert!(message.lines().any(|line| line.starts_with("Error: interrupted: ")), "{message}");
             assert_eq!(files(place), before, "{command:?}");
             return;
         }

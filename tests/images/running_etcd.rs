@@ -1,6 +1,7 @@
 //! Imports from a running etcd, which must leave nothing but the new directory, whatever happens.
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
@@ -29,9 +30,10 @@ async fn an_etcd_that_runs_is_imported() {
     let url = PathBuf::from(&etcd.url);
     let url = url.as_path();
     let kept = scratch.path().join("kept");
+    let begun = Instant::now();
     let report = done(&mut import(url, &kept, &["--keep-revisions"]));
     // The command reports progress only if it takes long.
-    assert!(report.stderr.is_empty(), "{report:?}");
+    assert!(report.stderr.is_empty() || begun.elapsed() >= Duration::from_secs(5), "{report:?}");
     assert_eq!(names(scratch.path()), ["kept"], "the snapshot is gone");
     let bramble = Setup::bramble().data_dir(&kept).start();
     let wire = Wire::connect(&bramble.url).await;
