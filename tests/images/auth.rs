@@ -6,11 +6,11 @@ use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools::etcdctl_newest;
 
 use crate::restored;
-use crate::tools::{Tools, done};
+use crate::tools::{PATIENT, Tools, done};
 
 fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(etcdctl_newest().expect("it was there"));
-    command.args(["--endpoints", &server.url]).args(arguments);
+    command.args(["--endpoints", &server.url]).args(PATIENT).args(arguments);
     command
 }
 

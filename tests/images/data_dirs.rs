@@ -14,7 +14,7 @@ use bramble_tests::wire::Wire;
 
 use crate::changes;
 use crate::content::{self, Content};
-use crate::tools::{done, import};
+use crate::tools::{PATIENT, done, import};
 
 /// The number of random stores.
 const STORES: u64 = 2;
@@ -177,8 +177,7 @@ fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(tools::etcdctl_newest().expect("it was there"));
-    // A busy machine takes longer to hash a password than etcdctl waits by default.
-    command.args(["--endpoints", &server.url, "--dial-timeout=60s", "--command-timeout=60s"]).args(arguments);
+    command.args(["--endpoints", &server.url]).args(PATIENT).args(arguments);
     command
 }
 

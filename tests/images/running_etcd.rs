@@ -10,7 +10,7 @@ use bramble_tests::wire::Wire;
 
 use crate::changes;
 use crate::content::Content;
-use crate::tools::{done, import};
+use crate::tools::{PATIENT, done, import};
 
 fn names(dir: &Path) -> Vec<String> {
     let names = std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("a name").file_name());
@@ -46,15 +46,15 @@ async fn an_etcd_that_runs_is_imported() {
     assert_eq!(names(scratch.path()), ["again", "kept"], "the snapshot is gone");
 
     for words in ["user add root:queen", "user grant-role root root", "auth enable"] {
-        done(Command::new(&etcdctl).args(["--endpoints", &etcd.url]).args(words.split(' ')));
+        done(Command::new(&etcdctl).args(["--endpoints", &etcd.url]).args(PATIENT).args(words.split(' ')));
     }
     let new = scratch.path().join("new");
     let refused = import(url, &new, &[]).output().expect("it runs");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--user root"), "{refused:?}");
-    let wrong = import(url, &new, &["--user", "root:king"]).output().expect("it runs");
+    let wrong = import(url, &new, &["--user", "root:king"]).args(PATIENT).output().expect("it runs");
     assert!(String::from_utf8_lossy(&wrong.stderr).contains("authentication failed"), "{wrong:?}");
     assert_eq!(names(scratch.path()), ["again", "kept"], "nothing was made");
-    done(&mut import(url, &new, &["--user", "root:queen"]));
+    done(import(url, &new, &["--user", "root:queen"]).args(PATIENT));
     drop(etcd);
     let gone = import(url, &scratch.path().join("late"), &[]).output().expect("it runs");
     assert!(String::from_utf8_lossy(&gone.stderr).contains("cannot connect"), "{gone:?}");

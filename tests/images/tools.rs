@@ -8,6 +8,9 @@ use bramble_tests::tools;
 
 use crate::content::Content;
 
+/// Flags of etcdctl and bramblectl. A busy machine takes longer to hash a password than they wait by default.
+pub const PATIENT: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
+
 /// The paths of etcd's tools.
 pub struct Tools {
     etcdctls: [PathBuf; 2],
