@@ -77,7 +77,9 @@ impl Machine {
 
     /// Runs a command line, which must succeed, and returns what it prints.
     pub fn sh(&self, line: &str) -> String {
-        let output = self.run(&["/bin/sh", "-c", line]);
+        // On a busy machine, a request may take longer than the five seconds that bramblectl waits by default.
+        let patient = format!("export ETCDCTL_COMMAND_TIMEOUT=60s\n{line}");
+        let output = self.run(&["/bin/sh", "-c", &patient]);
         let (printed, why) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{line}\n{printed}{why}\n{}", self.journal());
