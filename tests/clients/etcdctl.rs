@@ -120,6 +120,8 @@ struct Background {
     child: Child,
     printed: NamedTempFile,
     complaints: NamedTempFile,
+    /// Whether it prints again and again, so that only the awaited lines can be compared.
+    repeats: bool,
 }
 
 impl Session {
@@ -244,7 +246,8 @@ impl Session {
             child.stdin = Some(stdin);
         }
         let [printed, complaints] = files;
-        self.background.push_back(Background { child, printed, complaints });
+        let repeats = arguments.iter().any(|argument| argument == "--progress-notify");
+        self.background.push_back(Background { child, printed, complaints, repeats });
     }
 
     fn finish(&mut self, lines: usize, signal: Signal) -> String {
@@ -258,11 +261,9 @@ impl Session {
         let status = first.child.wait().expect("our own child");
         let exit = if signal == Signal::INT { format!("exit {:?}\n", status.code()) } else { String::new() };
         let complaints = read(&first.complaints);
-        format!(
-            "{exit}{}{}",
-            self.mask.take_out(&first.printed()),
-            self.mask.take_out(&without_log(&complaints))
-        )
+        let compared = if first.repeats { lines } else { usize::MAX };
+        let printed: String = first.printed().split_inclusive('\n').take(compared).collect();
+        format!("{exit}{}{}", self.mask.take_out(&printed), self.mask.take_out(&without_log(&complaints)))
     }
 
     fn wait_for(&self, lines: usize, words: &[String]) -> String {
