@@ -11,6 +11,7 @@
 //! | `watch N …` | as a watch, until it has printed N lines |
 //! | `start N …` … `finish M` | in the background from the moment when it has printed N lines; `finish` interrupts the first such command when it has printed M lines |
 //! | `await N …` | repeated until it prints N lines |
+//! | `cleanup …` | without comparing the answer, to revoke a lease that may have expired already |
 //! | `mirror …` | on the other server |
 //! | `shape …` | comparing only exit status and the numbers of lines and columns, for answers that consist of sizes and versions |
 //! | `proto NAME …` | decoding the answer as this message |
@@ -182,6 +183,10 @@ impl Session {
             }
             "finish" => self.finish(number, Signal::INT),
             "await" => self.wait_for(number, &words[2..]),
+            "cleanup" => {
+                self.etcdctl(&words[1..], input);
+                String::new()
+            }
             "mirror" => self.on_the_mirror(&words[1..]),
             "shape" => shape(&self.etcdctl(&words[1..], input)),
             "proto" => {
