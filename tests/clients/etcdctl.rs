@@ -33,6 +33,8 @@ use crate::script::{Step, steps, words};
 
 /// How long a command may take to print its lines.
 const PRINTS_WITHIN: Duration = Duration::from_secs(60);
+/// Replaces the default timeouts of two and five seconds, which a busy machine may exceed.
+const ANSWERS_WITHIN: &str = "20s";
 /// The test prints the names of commands that take longer.
 const SLOW: Duration = Duration::from_secs(2);
 /// How long the test waits for unexpected further output.
@@ -222,6 +224,11 @@ impl Session {
         let mut command = Command::new(&self.program);
         let variables = arguments.iter().take_while(|word| word.starts_with("ETCDCTL_")).count();
         let (variables, arguments) = arguments.split_at(variables);
+        // Commands with their own endpoints or timeouts may be meant to time out.
+        if !arguments.iter().any(|word| word.starts_with("--endpoints") || word.contains("-timeout")) {
+            command.env("ETCDCTL_DIAL_TIMEOUT", ANSWERS_WITHIN);
+            command.env("ETCDCTL_COMMAND_TIMEOUT", ANSWERS_WITHIN);
+        }
         command.envs(variables.iter().filter_map(|word| word.split_once('=')));
         command.args(arguments).env("ETCDCTL_API", "3");
         if !arguments.iter().any(|argument| argument.starts_with("--endpoints")) {
