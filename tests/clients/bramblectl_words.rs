@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 
+/// The pause between two looks at a server.
+const POLL: Duration = Duration::from_millis(50);
+
 fn ctl(server: &Server, words: &[&str]) -> Command {
     let mut command = Command::new(tools::bramblectl());
     command.args(["--endpoints", &server.url]).args(words);
@@ -35,17 +38,32 @@ fn empty_variables_are_none() {
 #[test]
 fn a_lock_is_held_while_a_command_runs() {
     let server = Setup::bramble().start();
-    let first = ctl(&server, &["lock", "door", "sh", "-c", "echo $ETCD_LOCK_KEY; sleep 1; exit 7"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("bramblectl runs");
-    let begun = Instant::now();
-    while done(ctl(&server, &["get", "door/", "--prefix", "--keys-only"])).is_empty() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "the lock is free");
-    }
-    let begun = Instant::now();
-    assert!(done(ctl(&server, &["lock", "door", "echo", "mine"])).contains("mine"));
-    assert!(begun.elapsed() > Duration::from_millis(500), "both hold it");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let hold = dir.path().join("hold");
+    std::fs::write(&hold, "").expect("a file of the test");
+    let lock = |script: &str| {
+        let mut command = ctl(&server, &["lock", "door", "sh", "-c", script]);
+        command.current_dir(dir.path()).stdout(Stdio::piped());
+        command
+    };
+    let wait_for_keys = |count: usize| {
+        let begun = Instant::now();
+        let keys = || done(ctl(&server, &["get", "door/", "--prefix", "--keys-only"]));
+        while keys().matches("door/").count() < count {
+            assert!(begun.elapsed() < Duration::from_secs(60), "the lock never has {count} keys");
+            std::thread::sleep(POLL);
+        }
+    };
+    let holds = "echo $ETCD_LOCK_KEY; while [ -e hold ]; do sleep 0.1; done; touch left; exit 7";
+    let first = lock(holds).spawn().expect("bramblectl runs");
+    wait_for_keys(1);
+    let second = lock("test -e left && echo mine").spawn().expect("bramblectl runs");
+    wait_for_keys(2);
+    // A second command that does not wait for the lock gets time to run too early.
+    std::thread::sleep(Duration::from_millis(500));
+    std::fs::remove_file(&hold).expect("a file of the test");
+    let second = second.wait_with_output().expect("it ends");
+    assert!(second.status.success() && errors(&second).contains("mine"), "both hold it");
     let first = first.wait_with_output().expect("it ends");
     assert_eq!(first.status.code(), Some(7), "the command's own");
     assert!(errors(&first).starts_with("door/"), "{}", errors(&first));
@@ -66,6 +84,7 @@ fn a_mirror_has_old_and_new_keys() {
         while done(ctl(&to, &["get", "", "--from-key"])) != wanted {
             let there = done(ctl(&to, &["get", "", "--from-key"]));
             assert!(begun.elapsed() < Duration::from_secs(20), "{there:?} instead of {wanted:?}");
+            std::thread::sleep(POLL);
         }
     };
     becomes("copy/a\n1\ncopy/b\n2\n");
