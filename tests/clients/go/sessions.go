@@ -102,7 +102,7 @@ func mutex(ctx context.Context, client *clientv3.Client) error {
 		group.Add(1)
 		go func() {
 			defer group.Done()
-			session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+			session, err := concurrency.NewSession(client, concurrency.WithTTL(60))
 			if err != nil {
 				failures <- err
 				return
@@ -131,11 +131,11 @@ func mutex(ctx context.Context, client *clientv3.Client) error {
 }
 
 func election(ctx context.Context, client *clientv3.Client) error {
-	first, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+	first, err := concurrency.NewSession(client, concurrency.WithTTL(60))
 	if err != nil {
 		return err
 	}
-	second, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+	second, err := concurrency.NewSession(client, concurrency.WithTTL(60))
 	if err != nil {
 		return err
 	}
@@ -164,12 +164,30 @@ func election(ctx context.Context, client *clientv3.Client) error {
 	return runner.Resign(ctx)
 }
 
+// impatient gives up a little after it has begun to watch, which is when a mutex waits for its turn.
+type impatient struct {
+	clientv3.Watcher
+	giveUp func()
+}
+
+func (w impatient) Watch(ctx context.Context, key string, options ...clientv3.OpOption) clientv3.WatchChan {
+	watch := w.Watcher.Watch(ctx, key, options...)
+	time.AfterFunc(200*time.Millisecond, w.giveUp)
+	return watch
+}
+
 func tryMutex(ctx context.Context, client *clientv3.Client) error {
+	// A deadline could end while the mutex still writes its key, and then the key would stay.
+	short, cancel := context.WithCancel(ctx)
+	defer cancel()
+	other := connect()
+	defer other.Close()
+	other.Watcher = impatient{other.Watcher, cancel}
 	one, err := concurrency.NewSession(client)
 	if err != nil {
 		return err
 	}
-	two, err := concurrency.NewSession(client)
+	two, err := concurrency.NewSession(other)
 	if err != nil {
 		return err
 	}
@@ -179,8 +197,6 @@ func tryMutex(ctx context.Context, client *clientv3.Client) error {
 		return err
 	}
 	saw("the second", second.TryLock(ctx))
-	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
-	defer cancel()
 	saw("the second, waiting a little", second.Lock(short))
 	if left, err := client.Get(ctx, "try/", clientv3.WithPrefix()); err != nil || left.Count != 1 {
 		return fmt.Errorf("who gave up left a key: %v %v", left, err)
