@@ -137,8 +137,7 @@ func events(from clientv3.WatchChan, n int) string {
 // watchFragments has a revision that is larger than the limit of a response.
 func watchFragments(ctx context.Context, client *clientv3.Client) error {
 	const keys, size = 20, 400 << 10
-	start, err := client.Put(ctx, "fragment", "")
-	if err != nil {
+	if _, err := client.Put(ctx, "fragment", ""); err != nil {
 		return err
 	}
 	// The client joins the fragments of a revision to one response.
@@ -165,7 +164,7 @@ func watchFragments(ctx context.Context, client *clientv3.Client) error {
 				return fmt.Errorf("%s was %d bytes", event.Kv.Key, len(event.PrevKv.Value))
 			}
 		}
-		if response.Header.Revision == start.Header.Revision+keys+1 && deletes != keys {
+		if deletes != 0 && deletes != keys {
 			return fmt.Errorf("%d of %d deletes of one revision in a response", deletes, keys)
 		}
 	}
