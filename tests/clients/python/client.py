@@ -103,9 +103,10 @@ def leases(client):
     lease.revoke()
     saw("left", len(list(client.get_prefix("leased/"))))
     saw("revoked twice", refused(client.revoke_lease, lease.id))
-    chosen = client.lease(1, lease_id=4711)
+    chosen = client.lease(600, lease_id=4711)
     saw("chosen", (chosen.id, refused(client.lease, 5, 4711)))
-    client.put("short", "x", lease=chosen)
+    chosen.revoke()
+    client.put("short", "x", lease=client.lease(1, lease_id=4711))
     wait_until(lambda: client.get("short") == (None, None))
     saw("ended", client.get_lease_info(4711).TTL)
 
@@ -124,9 +125,10 @@ def watches(client):
     history, cancel = client.watch("watched/a", start_revision=start)
     saw("history", [next(history).mod_revision - start for _ in range(3)])
     cancel()
+    # With a start revision, the watch also sees a put that is faster than its creation.
     timer = threading.Timer(0.2, client.put, ("once", "now"))
     timer.start()
-    saw("once", client.watch_once("once", timeout=WAIT).value)
+    saw("once", client.watch_once("once", timeout=WAIT, start_revision=start + 3).value)
     timer.join()
     try:
         client.watch_once("never", timeout=0.2)

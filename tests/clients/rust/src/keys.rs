@@ -102,8 +102,10 @@ pub async fn leases(mut client: Client) -> Outcome {
     saw("kept the dead", answers.message().await?.map(|answer| answer.ttl()));
     saw("revoked twice", refused(client.lease_revoke(lease.id()).await));
     let short = client.lease_grant(1, None).await?;
-    client.put("short", "x", Some(PutOptions::new().with_lease(short.id()))).await?;
-    let mut watch = client.watch("short", None).await?;
+    let put = client.put("short", "x", Some(PutOptions::new().with_lease(short.id()))).await?;
+    // The lease may end before the watch begins.
+    let next = put.header().ok_or("a header")?.revision() + 1;
+    let mut watch = client.watch("short", Some(WatchOptions::new().with_start_revision(next))).await?;
     saw("ended", events(&mut watch, 1).await?);
     Ok(())
 }
@@ -126,7 +128,7 @@ pub async fn watches(mut client: Client) -> Outcome {
     let options = WatchOptions::new().with_prefix().with_prev_key().with_start_revision(start);
     let mut watch = client.watch("watched/", Some(options)).await?;
     let no_puts = WatchOptions::new().with_prefix().with_filters([WatchFilterType::NoPut]);
-    let mut deletes = client.watch("watched/", Some(no_puts)).await?;
+    let mut deletes = client.watch("watched/", Some(no_puts.with_start_revision(start + 1))).await?;
     client.put("watched/a", "2", None).await?;
     client
         .txn(Txn::new().and_then([TxnOp::put("watched/b", "3", None), TxnOp::delete("watched/a", None)]))
