@@ -135,7 +135,7 @@ bootstrap:
   dcs:
     ttl: 20
     loop_wait: 1
-    retry_timeout: 3
+    retry_timeout: 9
     synchronous_mode: true
     postgresql:
       use_slots: false
@@ -206,7 +206,8 @@ watchdog: {{mode: 'off'}}
                 let log = std::fs::read_to_string(self.log()).unwrap_or_default();
                 panic!("{} never {what}; its Patroni's log:\n{log}", self.name);
             }
-            std::thread::sleep(Duration::from_millis(50));
+            // Each look costs a query in Patroni, or a psql and a process of PostgreSQL.
+            std::thread::sleep(Duration::from_millis(250));
         }
         println!("{} {what} after {:?}", self.name, started.elapsed());
     }
