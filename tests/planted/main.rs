@@ -19,6 +19,8 @@ use crate::workspace::{Found, Workspace};
 
 /// The default patches: two in the store, which builds fastest.
 const IN_EACH_RUN: &str = "log-is-not-synced,revision-read-off-the-last-row";
+/// Each default patch has its own copy of the workspace, so it is built again only if the store has changed.
+const COPIES: usize = 2;
 /// With fewer patches, the test would prove little.
 const PATCHES_MIN: usize = 40;
 
@@ -36,11 +38,10 @@ fn every_patch_applies_to_the_product_of_today() {
 fn planted_bugs_are_found() {
     let Some(git) = tools::git() else { return };
     let chosen = chosen(Patch::all());
-    let workspace = Workspace::copy_to_target(git);
     let mut missed = Vec::new();
-    for patch in &chosen {
+    for (at, patch) in chosen.iter().enumerate() {
         println!("planted: {}: {}", patch.name, patch.bug);
-        match workspace.test(patch) {
+        match Workspace::open(git.clone(), at % COPIES).test(patch) {
             Ok(Found { built, ran, printed }) => {
                 println!("  found by {} in {ran:.1?}, built in {built:.1?}: {printed}", patch.test.join(" "))
             }

@@ -75,11 +75,6 @@ impl Patch {
         self.git(git, root, &["apply"])
     }
 
-    /// Reverts the patch.
-    pub fn revert(&self, git: &Path, root: &Path) -> Result<(), String> {
-        self.git(git, root, &["apply", "--reverse"])
-    }
-
     fn git(&self, git: &Path, root: &Path, words: &[&str]) -> Result<(), String> {
         let mut command = Command::new(git);
         // Makes git treat the tree as plain files, even inside another repository.

@@ -28,50 +28,52 @@ pub struct Found {
     pub printed: String,
 }
 
-/// The copy of the workspace.
+/// A copy of the workspace with a target folder of its own. Both stay for the next run, which compiles only what has
+/// changed.
 pub struct Workspace {
     git: PathBuf,
+    /// Where a bug is planted, before the files that differ go to `tree`.
+    draft: PathBuf,
     tree: PathBuf,
     target: PathBuf,
 }
 
 impl Workspace {
-    /// Copies the workspace, and what cargo has compiled of its dependencies, to the target folder.
-    pub fn copy_to_target(git: PathBuf) -> Workspace {
+    /// Opens the copy with this number. A new one begins with what cargo has compiled of the dependencies.
+    pub fn open(git: PathBuf, number: usize) -> Workspace {
         let compiled = tools::profile_folder();
-        let root = compiled.parent().expect("a profile lies in the target folder").join("planted");
-        let (tree, target) = (root.join("tree"), root.join("target"));
-        let profile = target.join("release");
-        // The compiler's incremental cache stays, so that the next run builds faster.
-        let copies =
-            [tree.clone(), profile.join(".fingerprint"), profile.join("build"), profile.join("deps")];
-        for last in copies.iter().filter(|last| last.exists()) {
-            fs::remove_dir_all(last).expect("the last copy can be removed");
+        let root = compiled.parent().expect("a profile lies in the target folder");
+        let root = root.join("planted").join(number.to_string());
+        let [draft, tree, target] = ["draft", "tree", "target"].map(|name| root.join(name));
+        if !target.exists() {
+            // Without a tree, the sources get new timestamps and cargo builds them again: the copied files may have
+            // been compiled from another version.
+            remove(&root);
+            let profile = draft.join("release");
+            fs::create_dir_all(&profile).expect("a folder for what is compiled");
+            for name in [".fingerprint", "build"] {
+                copy(&["-a"], &compiled.join(name), &profile);
+            }
+            // cargo never changes compiled libraries but replaces them, so hard links are enough.
+            copy(&["-al"], &compiled.join("deps"), &profile);
+            fs::rename(&draft, &target).expect("the whole copy becomes the target folder");
         }
-        fs::create_dir_all(&tree).expect("a folder for the copy");
-        fs::create_dir_all(&profile).expect("a folder for what is compiled");
-        // Copies the sources with new timestamps, so that cargo builds them again: the copied target folder
-        // may have been compiled from another version.
-        for name in TREE {
-            copy(&["-r"], &tools::workspace().join(name), &tree);
-        }
-        for name in [".fingerprint", "build"] {
-            copy(&["-a"], &compiled.join(name), &profile);
-        }
-        // cargo never changes compiled libraries but replaces them, so hard links are enough.
-        copy(&["-al"], &compiled.join("deps"), &profile);
-        Workspace { git, tree, target }
+        Workspace { git, draft, tree, target }
     }
 
-    /// Applies a patch, builds the product, and runs the test that must find the bug.
+    /// Applies a patch to today's product, builds it, and runs the test that must find the bug.
     ///
     /// # Errors
     /// The patch does not apply, the product does not build with it, or the test does not find the bug.
     pub fn test(&self, patch: &Patch) -> Result<Found, String> {
-        patch.apply(&self.git, &self.tree)?;
-        let found = self.look_for(patch);
-        patch.revert(&self.git, &self.tree)?;
-        found
+        remove(&self.draft);
+        fs::create_dir_all(&self.draft).expect("a folder for the copy");
+        for name in TREE {
+            copy(&["-r"], &tools::workspace().join(name), &self.draft);
+        }
+        patch.apply(&self.git, &self.draft)?;
+        mirror(&self.draft, &self.tree);
+        self.look_for(patch)
     }
 
     fn look_for(&self, patch: &Patch) -> Result<Found, String> {
@@ -117,6 +119,57 @@ impl Workspace {
         }
         command.args(words);
         command
+    }
+}
+
+/// Makes `to` equal to `from`. It writes only files that differ, so the others keep their timestamps.
+fn mirror(from: &Path, to: &Path) {
+    if !from.is_dir() {
+        if fs::read(to).ok() != Some(fs::read(from).expect("a source file")) {
+            remove(to);
+            fs::copy(from, to).expect("a copy of the file");
+        }
+        return;
+    }
+    if !to.is_dir() {
+        remove(to);
+        fs::create_dir(to).expect("a folder for the copy");
+    }
+    let names =
+        |folder| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("a name").file_name());
+    names(to).filter(|name| !from.join(name).exists()).for_each(|name| remove(&to.join(name)));
+    names(from).for_each(|name| mirror(&from.join(&name), &to.join(&name)));
+}
+
+#[test]
+fn a_mirror_keeps_only_equal_files() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+    fs::create_dir_all(from.join("src")).expect("a folder");
+    for name in ["src/same", "src/changed", "src/gone"] {
+        fs::write(from.join(name), "old").expect("written");
+    }
+    mirror(&from, &to);
+    let long_ago = std::time::UNIX_EPOCH;
+    for name in ["src/same", "src/changed"] {
+        fs::File::open(to.join(name)).and_then(|file| file.set_modified(long_ago)).expect("a timestamp");
+    }
+    fs::write(from.join("src/changed"), "new").expect("written");
+    remove(&from.join("src/gone"));
+    mirror(&from, &to);
+    let modified = |name| fs::metadata(to.join(name)).and_then(|file| file.modified()).ok();
+    assert_eq!(modified("src/same"), Some(long_ago));
+    assert!(modified("src/changed") > Some(long_ago));
+    assert_eq!(fs::read(to.join("src/changed")).expect("a file"), b"new");
+    assert_eq!(modified("src/gone"), None);
+}
+
+/// Removes a file or a folder, if there is one.
+fn remove(path: &Path) {
+    if path.is_dir() {
+        fs::remove_dir_all(path).expect("the folder can be removed");
+    } else if path.exists() {
+        fs::remove_file(path).expect("the file can be removed");
     }
 }
 
