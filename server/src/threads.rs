@@ -3,6 +3,7 @@
 //! Each of the threads for log, apply, watch and background work sleeps at its own bell until another thread has put
 //! something into its queue. The product uses the system's threads. A simulation has its own: only one of them runs at
 //! a time, in an order that a seed determines.
+use std::cell::Cell;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError, SendError, TryRecvError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -15,6 +16,14 @@ use tokio::sync::oneshot;
 /// A `nice` value. Beside a busy thread of normal priority, a thread with it gets about a third as much time, and it
 /// yields to a thread that wakes up.
 const LOW_PRIORITY: i32 = 5;
+
+/// How long to wait for a task that does not yield when its runtime stops.
+const TASKS_PATIENCE: Duration = Duration::from_secs(5);
+
+thread_local! {
+    /// Dropped when the thread of a runtime ends, which is after it has dropped its tasks.
+    static RUNS_TASKS: Cell<Option<mpsc::Sender<()>>> = const { Cell::new(None) };
+}
 
 /// The code that a thread runs.
 pub type Body = Box<dyn FnOnce() + Send>;
@@ -89,17 +98,25 @@ pub(crate) async fn away<T: Send + 'static>(
 pub struct Tasks {
     handle: Handle,
     own: Mutex<Option<Runtime>>,
+    /// Disconnects when the thread of an own runtime has ended.
+    ended: Mutex<Option<mpsc::Receiver<()>>>,
 }
 
 impl Tasks {
     /// Takes over a runtime, and stops it when the tasks are stopped.
     pub fn of(runtime: Runtime) -> Tasks {
-        Tasks { handle: runtime.handle().clone(), own: Mutex::new(Some(runtime)) }
+        let (runs, ended) = mpsc::channel();
+        runtime.spawn(async { RUNS_TASKS.set(Some(runs)) });
+        Tasks {
+            handle: runtime.handle().clone(),
+            own: Mutex::new(Some(runtime)),
+            ended: Mutex::new(Some(ended)),
+        }
     }
 
     /// Uses a runtime of the caller, which keeps running: its tasks end by themselves.
     pub fn at(handle: Handle) -> Tasks {
-        Tasks { handle, own: Mutex::new(None) }
+        Tasks { handle, own: Mutex::new(None), ended: Mutex::new(None) }
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -110,6 +127,16 @@ impl Tasks {
         let runtime = self.own.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(runtime) = runtime {
             runtime.shutdown_background();
+        }
+    }
+
+    /// Stops the tasks and waits until they have released what they hold, such as the engine. It does not wait for
+    /// their blocking work, which may take minutes.
+    pub(crate) fn join(&self) {
+        self.stop();
+        let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if ended.is_some_and(|ended| ended.recv_timeout(TASKS_PATIENCE) == Err(RecvTimeoutError::Timeout)) {
+            tracing::warn!("a task goes on: the data directory cannot be opened here before it has ended");
         }
     }
 }
@@ -271,6 +298,22 @@ mod tests {
         bell.ring();
         assert!(bell.wait(LONG));
         assert!(!bell.wait(Duration::ZERO));
+    }
+
+    #[tokio::test]
+    async fn joined_tasks_hold_nothing() {
+        let (tasks, held) = (SystemThreads.tasks().expect("a runtime"), Arc::new(()));
+        let (holds, (begun, has_begun)) = (held.clone(), oneshot::channel());
+        tasks.handle().spawn(async move {
+            begun.send(()).expect("the test waits");
+            // The thread gets no processor for a while.
+            std::thread::sleep(Duration::from_millis(200));
+            std::future::pending::<()>().await;
+            drop(holds);
+        });
+        has_begun.await.expect("it runs");
+        tasks.join();
+        assert_eq!(Arc::strong_count(&held), 1);
     }
 
     #[test]

@@ -445,9 +445,11 @@ impl Consensus {
         away(&*self.threads, move || this.close()).await;
     }
 
-    /// Closes the log and waits until its thread has ended. If openraft still runs, its writes to the log fail.
+    /// Closes the log, and waits until its thread and the tasks have ended. If openraft still runs, its writes to the log
+    /// fail.
     pub fn close(&self) {
         self.abandon();
+        self.tasks.join();
         let thread = self.log_thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(thread) = thread {
             thread.join();
