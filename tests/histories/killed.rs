@@ -70,8 +70,14 @@ pub async fn record_history<S>(
     disturb: impl AsyncFnOnce(&Run, &tokio::sync::watch::Sender<bool>) -> S,
 ) -> History {
     let (tell, up) = tokio::sync::watch::channel(true);
+    let members = urls.len();
     let run = Arc::new(Run::new(urls, up));
     run.write(|history| history.led.push(0));
+    let mut terms = JoinSet::new();
+    for member in 0..members {
+        let run = run.clone();
+        terms.spawn(async move { run.follow_terms(member).await });
+    }
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let run = run.clone();

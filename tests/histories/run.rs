@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_tests::history::wire::ask;
 use bramble_tests::history::{Call, History, NEVER, Outcome, Request, Time, Watch};
 use bramble_tests::rng::Rng;
@@ -101,6 +102,23 @@ impl Run {
         let call = Call { client, began, ended, request, outcome: outcome.clone() };
         self.write(|history| history.calls.push(call));
         outcome
+    }
+
+    /// Records each new term of a member, since the leader of an unplanned election also restarts all leases. Never
+    /// returns.
+    pub async fn follow_terms(&self, member: usize) {
+        let (wire, mut term) = (Wire::connect_later(&self.urls[member]), 0);
+        loop {
+            let status =
+                tokio::time::timeout(ANSWER_WITHIN, wire.maintenance().status(StatusRequest {})).await;
+            if let Ok(Ok(status)) = status
+                && status.get_ref().raft_term > term
+            {
+                term = status.get_ref().raft_term;
+                self.write(|history| history.led.push(self.now()));
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
     }
 
     /// Sends random requests until the run ends.
