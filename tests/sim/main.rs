@@ -111,7 +111,9 @@ fn main() {
     }
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
-        None => runs::many(["SEEDS", "CLUSTERS", "LONG"].map(|of| number(&format!("BRAMBLE_SIM_{of}")))),
+        None => {
+            runs::many(["SEEDS", "CLUSTERS", "LONG", "HOURS"].map(|of| number(&format!("BRAMBLE_SIM_{of}"))))
+        }
     }
 }
 

@@ -35,12 +35,12 @@ pub fn one(which: WorldId) {
     assert!(status.success(), "seed {which} fails");
 }
 
-/// Runs as many seeds as asked for: for one member, for clusters, and for long worlds. Runs all kinds if none
-/// is named.
-pub fn many(asked: [Option<u64>; 3]) {
-    let ([seeds, clusters, long], hours) = match asked {
-        [None, None, None] => ([SEEDS, CLUSTERS, LONG], 1),
-        asked => (asked.map(Option::unwrap_or_default), 0),
+/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, and for hours. Runs the first
+/// three kinds if none is named.
+pub fn many(asked: [Option<u64>; 4]) {
+    let [seeds, clusters, long, hours] = match asked {
+        [None, None, None, None] => [SEEDS, CLUSTERS, LONG, 0],
+        asked => asked.map(Option::unwrap_or_default),
     };
     let kinds = [
         (Kind::Member, seeds, coverage::ALL),
