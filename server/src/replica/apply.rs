@@ -47,8 +47,8 @@ pub(super) struct Listeners {
     pub(super) position: watch::Sender<Option<LogId>>,
     /// The revision up to which compacted versions have been erased.
     pub(super) erased: watch::Sender<i64>,
-    /// Called after every [`NUDGE_BYTES`] applied bytes, so that the background thread checks whether a flush is due.
-    pub(super) nudge_flush: Box<dyn Fn() + Send>,
+    /// Called with the bytes of each group, so that the background thread checks in time whether a flush is due.
+    pub(super) nudge_flush: Box<dyn FnMut(usize) + Send>,
     pub(super) failure: Failure,
     /// Cancelled when the member stops and releases the engine.
     pub(super) closed: CancellationToken,
@@ -66,8 +66,6 @@ pub(super) struct Pace {
     pub(super) warn_after: Duration,
 }
 
-/// Applied bytes after which the background thread is asked to check whether a flush is due.
-const NUDGE_BYTES: usize = 1 << 20;
 /// The longest sleep without work.
 const IDLE: Duration = Duration::from_secs(3600);
 
@@ -117,7 +115,6 @@ pub(super) struct Applier {
     clock: Arc<dyn Clock>,
     /// When the next step of physical compaction is due; `None` = nothing to erase.
     next_scrub: Option<Duration>,
-    unnudged_bytes: usize,
 }
 
 impl Applier {
@@ -130,7 +127,7 @@ impl Applier {
     ) -> Applier {
         // The process may have ended in the middle of a physical compaction.
         let next_scrub = Some(clock.now());
-        Applier { writer, home, out, pace, clock, next_scrub, unnudged_bytes: 0 }
+        Applier { writer, home, out, pace, clock, next_scrub }
     }
 
     /// Returns how long the thread may sleep.
@@ -215,7 +212,7 @@ impl Applier {
             self.next_scrub = Some(self.clock.now());
         }
         self.notify(applied);
-        self.count(entries.iter().map(crate::raft::entry_bytes).sum());
+        (self.out.nudge_flush)(entries.iter().map(crate::raft::entry_bytes).sum());
         Ok(true)
     }
 
@@ -231,14 +228,6 @@ impl Applier {
         });
         self.out.pending.applied(of_ours);
         self.out.pending.reached(term);
-    }
-
-    fn count(&mut self, bytes: usize) {
-        self.unnudged_bytes += bytes;
-        if self.unnudged_bytes >= NUDGE_BYTES {
-            self.unnudged_bytes = 0;
-            (self.out.nudge_flush)();
-        }
     }
 
     fn scrub(&mut self) -> Result<(), Fatal> {

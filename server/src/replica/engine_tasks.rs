@@ -51,6 +51,8 @@ const TASKS_MAX: usize = 64;
 const STARTED: Duration = Duration::from_secs(2);
 /// The longest time between two checks whether a flush is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// The most bytes of the log that are applied between two such checks.
+const LOOK_EVERY_BYTES: u64 = 1 << 20;
 /// Longer than the apply thread ever takes to answer.
 const FOREVER: Duration = Duration::from_secs(1 << 32);
 
@@ -86,6 +88,19 @@ impl EngineTasks {
     pub(crate) fn nudge(&self) {
         if !self.looking.swap(true, Ordering::SeqCst) && !self.give(EngineTask::Look) {
             self.looking.store(false, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns a function that takes the bytes of each applied group, and nudges the thread long before they fill the
+    /// log's ring. A group counts as at least one frame: a lone put of a few bytes takes a whole frame in the ring.
+    pub(crate) fn nudger(&self, frame_bytes: u32, ring_bytes: u64) -> impl FnMut(usize) + Send + use<> {
+        let (tasks, step, mut counted) = (self.clone(), LOOK_EVERY_BYTES.min(ring_bytes / 8), 0);
+        move |bytes| {
+            counted += (bytes as u64).max(frame_bytes.into());
+            if counted >= step {
+                counted = 0;
+                tasks.nudge();
+            }
         }
     }
 
@@ -333,6 +348,22 @@ mod tests {
             assert!(shares.is_sorted_by(|more, less| *more >= less + MIB / 2), "{shares:?}");
             assert!(shares.iter().all(|share| *share > 16 * MIB / 3 * 2), "{shares:?}");
         }
+    }
+
+    #[test]
+    fn small_groups_count_as_whole_frames() {
+        let looks = |ring_bytes, groups, bytes| {
+            let (tasks, queue) = EngineTasks::queue(SystemThreads.bell());
+            let mut applied = tasks.nudger(4096, ring_bytes);
+            let causes_a_look = |_: &u32| {
+                applied(bytes);
+                queue.try_recv().map(|task| tasks.taken(task)).is_ok()
+            };
+            (0..groups).filter(causes_a_look).count()
+        };
+        assert_eq!(looks(64 << 20, 1024, 60), 4, "one for each MiB of the ring");
+        assert_eq!(looks(64 << 20, 1024, 64 << 10), 64);
+        assert_eq!(looks(256 << 10, 64, 60), 8, "eight in a small ring");
     }
 
     #[test]

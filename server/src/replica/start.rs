@@ -110,14 +110,14 @@ pub(crate) async fn start(
     let mut observers: Vec<Box<dyn Observer>> =
         vec![Box::new(TokenObserver { tokens: setup.tokens.clone(), born_after })];
     observers.extend(hooks.observers);
-    let nudged = engine.clone();
+    let nudge_flush = engine.nudger(setup.media.settings().frame_align, log.0.usage().ring_bytes);
     let listeners = Listeners {
         member: ids.member,
         observers,
         pending: pending.clone(),
         position: position_sender,
         erased: erased_sender,
-        nudge_flush: Box::new(move || nudged.nudge()),
+        nudge_flush: Box::new(nudge_flush),
         failure: setup.failure.clone(),
         closed: closed.clone(),
         meter: apply_meter,
