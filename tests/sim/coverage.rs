@@ -96,8 +96,8 @@ pub const IN_CLUSTERS: &[&str] = &[
 /// The events that a few long worlds have to cover.
 pub const IN_LONG: &[&str] = &["power cut at every machine"];
 
-/// The events that an hour on cards that stall has to cover.
-pub const IN_HOURS: &[&str] = &["disk stalled"];
+/// The events that a cluster on cards that stall has to cover.
+pub const IN_STALLS: &[&str] = &["disk stalled"];
 
 /// How often each event happened.
 #[derive(Clone, Default)]

@@ -11,8 +11,8 @@
 //! BRAMBLE_SIM_SEED=42    cargo test --release --workspace --test sim     one seed, with its trace
 //! ```
 //! For clusters: `BRAMBLE_SIM_CLUSTERS=1000` and `BRAMBLE_SIM_SEED=c42`. For clusters with about five times
-//! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. `h1` runs a cluster for an hour in which cards stall and
-//! nothing else goes wrong.
+//! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. For clusters in which cards stall and nothing else goes wrong:
+//! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour.
 mod check;
 mod clients;
 mod cluster;
@@ -34,6 +34,7 @@ mod truth;
 mod watchers;
 mod world;
 
+use std::time::Duration;
 use std::{env, fmt};
 
 use tracing_subscriber::filter::{LevelFilter as Level, Targets};
@@ -46,6 +47,9 @@ pub const TRACE: &str = "BRAMBLE_SIM_TRACE";
 
 /// The number of faults in a long world.
 const LONG_FAULTS: u64 = 60;
+/// How long the two kinds of worlds with stalling cards last.
+const MINUTES: Duration = Duration::from_secs(120);
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// The kinds of worlds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,11 +60,13 @@ pub enum Kind {
     Cluster,
     /// A cluster, with faults for two minutes.
     Long,
-    /// A cluster on cards that stall, for an hour.
+    /// A cluster on cards that stall, for two minutes.
+    Minutes,
+    /// The same for an hour.
     Hour,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42` or `h42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42` or `h42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -74,6 +80,7 @@ impl Kind {
             Kind::Member => "",
             Kind::Cluster => "c",
             Kind::Long => "l",
+            Kind::Minutes => "m",
             Kind::Hour => "h",
         }
     }
@@ -81,7 +88,7 @@ impl Kind {
 
 impl WorldId {
     fn read(text: &str) -> Option<WorldId> {
-        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Hour].into_iter().find_map(|kind| {
+        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Minutes, Kind::Hour].into_iter().find_map(|kind| {
             let seed = text.strip_prefix(kind.letter())?.parse().ok()?;
             Some(WorldId { kind, seed })
         })
@@ -111,9 +118,9 @@ fn main() {
     }
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
-        None => {
-            runs::many(["SEEDS", "CLUSTERS", "LONG", "HOURS"].map(|of| number(&format!("BRAMBLE_SIM_{of}"))))
-        }
+        None => runs::many(
+            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "HOURS"].map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
+        ),
     }
 }
 
@@ -132,7 +139,8 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         Kind::Member => runtime.block_on(world::live(seed, verbose)),
         Kind::Cluster => runtime.block_on(cluster::live(seed, None, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
-        Kind::Hour => runtime.block_on(cluster::live_an_hour(seed, verbose)),
+        Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
+        Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),
     }
     // Threads whose last turn never came are asleep: nothing waits for them.
     std::process::exit(0);

@@ -10,10 +10,11 @@ use bramble_tests::rng::Rng;
 use crate::coverage;
 use crate::{Kind, TRACE, WORLD, WorldId};
 
-/// The default numbers of seeds: for one member, for clusters, and for long worlds.
+/// The default numbers of seeds: for one member, for clusters, for long worlds, and for minutes with stalls.
 const SEEDS: u64 = 10;
 const CLUSTERS: u64 = 40;
 const LONG: u64 = 2;
+const MINUTES: u64 = 10;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
@@ -35,18 +36,19 @@ pub fn one(which: WorldId) {
     assert!(status.success(), "seed {which} fails");
 }
 
-/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, and for hours. Runs the first
-/// three kinds if none is named.
-pub fn many(asked: [Option<u64>; 4]) {
-    let [seeds, clusters, long, hours] = match asked {
-        [None, None, None, None] => [SEEDS, CLUSTERS, LONG, 0],
+/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, and for hours. Runs
+/// all kinds but the last if none is named.
+pub fn many(asked: [Option<u64>; 5]) {
+    let [seeds, clusters, long, minutes, hours] = match asked {
+        [None, None, None, None, None] => [SEEDS, CLUSTERS, LONG, MINUTES, 0],
         asked => asked.map(Option::unwrap_or_default),
     };
     let kinds = [
         (Kind::Member, seeds, coverage::ALL),
         (Kind::Cluster, clusters, coverage::IN_CLUSTERS),
         (Kind::Long, long, coverage::IN_LONG),
-        (Kind::Hour, hours, coverage::IN_HOURS),
+        (Kind::Minutes, minutes, coverage::IN_STALLS),
+        (Kind::Hour, hours, coverage::IN_STALLS),
     ];
     for (kind, seeds, required) in kinds {
         if seeds > 0 {

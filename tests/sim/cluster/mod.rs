@@ -10,14 +10,14 @@
 mod disaster;
 mod fault_plan;
 mod heal;
-mod hour;
 mod left_behind;
 mod net;
 mod raft_invariants;
 pub mod setup;
+mod stalls;
 mod streams;
 mod supervisor;
 mod world;
 
-pub use hour::live as live_an_hour;
+pub use stalls::live as live_with_stalls;
 pub use world::live;

@@ -1,7 +1,8 @@
-//! Three members run for an hour on cards that stall for half a second again and again: the first leader
-//! still leads at the end, and every write is answered.
+//! Three members run on cards that stall for half a second again and again: the first leader still leads at the end,
+//! and every write is answered.
 use std::time::Duration;
 
+use bramble_server::node::client::Client;
 use bramble_store::disk::sim::Rng;
 use bramble_store::types::{LeaseId, PutRequest};
 use tokio::time::{Instant, sleep};
@@ -13,7 +14,6 @@ use crate::clients::ask;
 use crate::faults::Fault;
 use crate::record::{Op, Outcome};
 
-const HOUR: Duration = Duration::from_secs(3600);
 /// The longest write to a card of class A1 that does not stall, in milliseconds.
 const SYNC_MS: u64 = 10;
 /// How long a card stalls, and how often one of them does.
@@ -26,43 +26,41 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The client number of the requests in this file.
 const WRITER: usize = 97;
 
-/// Runs the hour of a seed.
-pub async fn live(seed: u64, verbose: bool) {
+/// Runs the world of a seed for `time`.
+pub async fn live(seed: u64, time: Duration, verbose: bool) {
     let mut rng = Rng::new(seed ^ 0x40);
     let mut world = World::begin(seed, verbose, FaultPlan::fair(SYNC_MS), Rng::new(seed));
-    world.shared.invariants.takes_longer(HOUR);
+    world.shared.invariants.takes_longer(time);
     sleep(SETTLED).await;
-    let (led, end) = (world.net.raft.terms(), Instant::now() + HOUR);
+    let (led, end) = (world.net.raft.terms(), Instant::now() + time);
     while Instant::now() < end {
         world.order(rng.below(3) as usize, Order::Do(Fault::Stall(STALL)));
+        // Clients stay with one member for a while. The others have to flush without a request of their own.
+        let Some(client) = world.shared.registry.client(&mut rng) else {
+            world.shared.invariants.violated(format_args!("no member serves"))
+        };
         let next = Instant::now() + STALL_EVERY;
         while Instant::now() < next {
-            write(&world, &mut rng).await;
+            write(&world, &client, &mut rng).await;
             // An idle Kubernetes writes about as often.
             sleep(Duration::from_millis(rng.below(1400))).await;
         }
     }
     let needless = world.net.raft.terms() - led;
     if needless > 0 {
-        world
-            .shared
-            .invariants
-            .violated(format_args!("{needless} elections in an hour without failed members"));
+        world.shared.invariants.violated(format_args!("{needless} elections without failed members"));
     }
     world.order_all(Order::End);
     while world.supervisors.join_next().await.is_some() {}
     world.shared.invariants.report();
 }
 
-async fn write(world: &World, rng: &mut Rng) {
+async fn write(world: &World, client: &Client, rng: &mut Rng) {
     let shared = &world.shared;
-    let Some(client) = shared.registry.client(rng) else {
-        shared.invariants.violated(format_args!("no member serves"))
-    };
     let (key, value) = (format!("k{:02}", rng.below(12)), format!("at {}", shared.invariants.moment()));
     let put =
         PutRequest { key: key.into(), value: value.into(), lease: LeaseId::NONE, ..PutRequest::default() };
-    match ask(shared, WRITER, &client, Op::Put(put), PATIENCE).await {
+    match ask(shared, WRITER, client, Op::Put(put), PATIENCE).await {
         Outcome::Answered(..) => {}
         other => shared.invariants.violated(format_args!("a put is answered {other:?}")),
     }
