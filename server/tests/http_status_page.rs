@@ -5,6 +5,8 @@ use std::time::Duration;
 use bramble_server::config::Config;
 use bramble_server::node::Node;
 use bramble_server::node::client::{Caller, NewPassword};
+use bramble_store::command::AlarmChange;
+use bramble_store::types::AlarmKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -70,6 +72,27 @@ async fn the_page_is_for_everybody_and_its_data_for_root() {
         assert_eq!((status, body.contains("verdict")), (wanted, wanted == 200), "{header}: {body}");
         assert_eq!(get(metrics, "/status.json", &header).await.0, 200, "as with /metrics");
     }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alarm_just_after_the_first_start_is_an_event() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (node, metrics) = start(dir.path(), true).await;
+    let client = node.client();
+    let raise = AlarmChange::Activate { member: client.header().member_id, kind: AlarmKind::NoSpace };
+    client.change_alarm(&Caller::default(), Some(raise)).await.expect("raised");
+    let is_listed = async {
+        loop {
+            let (_, _, body) = get(metrics, "/status.json", "").await;
+            let json: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+            if json["events"].to_string().contains("The alarm NOSPACE was raised by hand") {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), is_listed).await.expect("the alarm is among the events");
     node.shutdown().await;
 }
 

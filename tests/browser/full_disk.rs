@@ -45,8 +45,7 @@ fn a_full_disk_is_named() {
     let server = Setup::bramble().data_dir(&disk.path().join("data")).start();
     let Some(browser) = Browser::start() else { return };
     browser.open(&server.url);
-    // Events are noted from the second sample on, with which the charts begin.
-    browser.until(&["The disk of n1 has only ", "The last 5"]);
+    browser.until(&["The disk of n1 has only "]);
     let free = rustix::fs::statvfs(disk.path()).map(|fs| fs.f_bavail * fs.f_frsize).expect("a file system");
     let others = std::fs::File::create(disk.path().join("photos")).expect("a file");
     rustix::fs::fallocate(&others, rustix::fs::FallocateFlags::empty(), 0, free - (32 << 20))

@@ -40,6 +40,8 @@ const PREFIXES_MAX: usize = 6;
 pub(crate) struct Overview {
     services: Arc<Services>,
     begun: Instant,
+    /// Whether this member started without data.
+    is_new: bool,
     /// Since when this member knows no leader.
     leaderless: Mutex<Option<Instant>>,
     /// When each member last answered this one.
@@ -78,6 +80,7 @@ impl Overview {
         Arc::new(Overview {
             services,
             begun,
+            is_new: earlier == Earlier::None,
             leaderless: Mutex::new(Some(begun)),
             answered: Mutex::default(),
             prefixes: Mutex::default(),
@@ -163,9 +166,12 @@ impl Overview {
         let has_leader = count > 0 && replica.raft.standing().leader.is_some();
         let has_had_leader = has_leader || sampled.as_ref().is_some_and(|before| before.has_had_leader);
         let now = Sampled { members, names, alarms: alarms(&view), silent, has_had_leader };
-        // Just after the start, this member may not have applied a membership yet.
-        if let Some(before) = sampled.as_ref().filter(|before| !before.members.peers.is_empty()) {
-            self.note_changes(before, &now);
+        match sampled.as_ref() {
+            Some(before) if !before.members.peers.is_empty() => self.note_changes(before, &now),
+            // What a new member has received from others may be old, but its own alarms are news.
+            _ if self.is_new => self.note_own_alarms(&now),
+            // Just after the start, this member may not have applied a membership yet.
+            _ => {}
         }
         *sampled = Some(now);
     }
@@ -180,6 +186,13 @@ impl Overview {
         }
         let recent = &self.services.replica.metrics.recent;
         texts.iter().for_each(|text| recent.note(text));
+    }
+
+    fn note_own_alarms(&self, now: &Sampled) {
+        let replica = &self.services.replica;
+        let own: Vec<_> =
+            now.alarms.iter().copied().filter(|alarm| alarm.member == replica.ids.member).collect();
+        changes::of_alarms(&[], &own, &now.names).iter().for_each(|text| replica.metrics.recent.note(text));
     }
 
     /// Returns the members that do not answer this leader, and notes who fell silent or is back. `before` is the result
