@@ -1,18 +1,10 @@
 //! Users log in with their old passwords after each move of the data.
 use std::path::Path;
-use std::process::Command;
 
 use bramble_tests::process::{Server, Setup};
-use bramble_tests::tools::etcdctl_newest;
 
 use crate::restored;
-use crate::tools::{PATIENT, Tools, done};
-
-fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new(etcdctl_newest().expect("it was there"));
-    command.args(["--endpoints", &server.url]).args(PATIENT).args(arguments);
-    command
-}
+use crate::tools::{Tools, done, etcdctl};
 
 /// Checks what the user alice may and may not do.
 fn assert_alice(server: &Server) {

@@ -14,7 +14,7 @@ use bramble_tests::wire::Wire;
 
 use crate::changes;
 use crate::content::{self, Content};
-use crate::tools::{PATIENT, done, import};
+use crate::tools::{done, etcdctl, import};
 
 /// The number of random stores.
 const STORES: u64 = 2;
@@ -173,12 +173,6 @@ fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     }
     found.sort();
     found
-}
-
-fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new(tools::etcdctl_newest().expect("it was there"));
-    command.args(["--endpoints", &server.url]).args(PATIENT).args(arguments);
-    command
 }
 
 /// The users and their writes are only in the log.

@@ -11,6 +11,13 @@ use crate::content::Content;
 /// Flags of etcdctl and bramblectl. A busy machine takes longer to hash a password than they wait by default.
 pub const PATIENT: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 
+/// Returns the command that runs the newest etcdctl against a server.
+pub fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
+    let mut command = Command::new(tools::etcdctl_newest().expect("it was there"));
+    command.args(["--endpoints", &server.url]).args(PATIENT).args(arguments);
+    command
+}
+
 /// The paths of etcd's tools.
 pub struct Tools {
     etcdctls: [PathBuf; 2],
