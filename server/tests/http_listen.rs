@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use bramble_server::config::{Config, ListenUrl};
 use bramble_server::http::Listeners;
-use common::{PATIENCE, ask, listening, promised, read_all, send, serve};
+use common::times::{PATIENCE, promised};
+use common::{ask, listening, read_all, send, serve};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};

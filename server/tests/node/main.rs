@@ -17,6 +17,8 @@ mod range_stream;
 mod scrub;
 mod space;
 mod start_stop;
+#[path = "../common/times.rs"]
+mod times;
 mod watch;
 mod wear;
 
@@ -27,16 +29,7 @@ use std::time::Duration;
 use bramble_server::node::client::{Caller, Client, WatchCreate, WatchResponse, WatchStream};
 use bramble_server::node::{Builder, Node};
 use bramble_store::types::{KeyRange, PutRequest, RangeRequest};
-
-/// How long a test waits for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Returns the limit for something that is promised within so many seconds. It applies only with
-/// `BRAMBLE_TIMES=1`, which says that the machine does nothing else.
-fn promised(seconds: u64) -> Duration {
-    let judged = std::env::var("BRAMBLE_TIMES").is_ok_and(|value| value == "1");
-    if judged { Duration::from_secs(seconds) } else { PATIENCE }
-}
+use times::{PATIENCE, promised};
 
 fn builder(dir: &Path) -> Builder {
     Node::builder().data_dir(dir).name("n").in_process_only()
