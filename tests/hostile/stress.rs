@@ -36,7 +36,8 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 /// A server, its unaffected twin and the misbehaving clients' runtime.
 pub struct StressTest {
     server: Server,
-    twin: Server,
+    /// `None` unless times are judged.
+    twin: Option<Server>,
     profile: Profile,
     attackers: Runtime,
     at_rest: Budgets,
@@ -80,7 +81,7 @@ impl StressTest {
             Profile::Pi => "pi",
         };
         let setup = Setup::bramble().in_memory().arg(format!("--profile={name}"));
-        let (server, twin) = (setup.clone().start(), setup.start());
+        let (server, twin) = (setup.clone().start(), times::are_judged().then(|| setup.start()));
         // These clients run with low priority, so that the servers and the well-behaved clients go first.
         let attackers = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -110,11 +111,12 @@ impl StressTest {
         for tried in 1..=TRIES {
             let Attempt { times, quiet, before, peak, own, elsewhere } = self.one_try(&attack);
             let (p99, grown) = (times.p99(), peak.saturating_sub(before));
-            let quiet_p99 = if times::are_judged() { quiet.p99() } else { Duration::ZERO };
+            let quiet_p99 = self.twin.is_some().then(|| quiet.p99());
+            let of_twin = quiet_p99.map(|p99| format!(", quiet {p99:.1?} of {}", quiet.count()));
             println!(
-                "{name}: p99 {p99:.1?} of {}, quiet {quiet_p99:.1?} of {}; {} MiB and {} more at the peak, {own} % of the processors, {elsewhere} % busy with something else",
+                "{name}: p99 {p99:.1?} of {}{}; {} MiB and {} more at the peak, {own} % of the processors, {elsewhere} % busy with something else",
                 times.count(),
-                quiet.count(),
+                of_twin.unwrap_or_default(),
                 before / MIB,
                 grown / MIB
             );
@@ -128,7 +130,8 @@ impl StressTest {
             assert!(peak <= most, "{name}: {peak} bytes are resident, {most} are the budget");
             assert!(grown <= grows_max * MIB, "{name}: {grown} bytes more, {grows_max} MiB are allowed");
             self.all_given_back(name);
-            if !times::are_judged() || p99 <= quiet_p99.max(QUIET_P99_MIN) * SLOWER_MAX {
+            let Some(quiet_p99) = quiet_p99 else { return };
+            if p99 <= quiet_p99.max(QUIET_P99_MIN) * SLOWER_MAX {
                 return;
             }
             if elsewhere > ELSEWHERE_MAX {
@@ -143,9 +146,10 @@ impl StressTest {
         forget_peak(self.server.pid());
         let (before, _) = resident(self.server.pid());
         let others = NormalClient::begin(self.server.address());
-        let quiet = times::are_judged().then(|| NormalClient::begin(self.twin.address()));
-        let pids = [self.server.pid(), self.twin.pid(), std::process::id()];
-        let (own, busy) = (pids.map(ticks), busy_ticks());
+        let quiet = self.twin.as_ref().map(|twin| NormalClient::begin(twin.address()));
+        let pids = [Some(self.server.pid()), self.twin.as_ref().map(Server::pid), Some(std::process::id())];
+        let own_ticks = || pids.map(|pid| pid.map_or(0, ticks));
+        let (own, busy) = (own_ticks(), busy_ticks());
         let until = Instant::now() + ATTACK_FOR;
         let held = self.attackers.block_on(attack(Target { server: self.server.address(), until }));
         std::thread::sleep(until.saturating_duration_since(Instant::now()));
@@ -153,7 +157,7 @@ impl StressTest {
         let (_, peak) = resident(self.server.pid());
         drop(held);
 
-        let own: Vec<u64> = pids.map(ticks).iter().zip(own).map(|(now, then)| now - then).collect();
+        let own: Vec<u64> = own_ticks().iter().zip(own).map(|(now, then)| now - then).collect();
         let (busy, all) = (busy_ticks().0 - busy.0, busy_ticks().1 - busy.1);
         let percent = |ticks: u64| ticks * 100 / all.max(1);
         let elsewhere = percent(busy.saturating_sub(own.iter().sum()));
