@@ -13,7 +13,7 @@ use bramble_tests::times;
 use tokio::runtime::Runtime;
 
 use crate::normal_client::{NormalClient, Times};
-use crate::process_stats::{Budgets, MIB, budgets, busy_ticks, forget_peak, resident, ticks};
+use crate::process_stats::{MIB, budgets, busy_ticks, forget_peak, resident, ticks};
 
 /// The factor by which the well-behaved client's requests may be slower than on the other server.
 const SLOWER_MAX: u32 = 5;
@@ -40,7 +40,6 @@ pub struct StressTest {
     twin: Option<Server>,
     profile: Profile,
     attackers: Runtime,
-    at_rest: Budgets,
     _alone: MutexGuard<'static, ()>,
 }
 
@@ -91,8 +90,7 @@ impl StressTest {
             })
             .build()
             .expect("a runtime");
-        let at_rest = attackers.block_on(budgets(server.address()));
-        StressTest { server, twin, profile, attackers, at_rest, _alone: alone }
+        StressTest { server, twin, profile, attackers, _alone: alone }
     }
 
     /// Returns the server's address.
@@ -164,16 +162,16 @@ impl StressTest {
         Attempt { times, quiet, before, peak, own: percent(own[0]), elsewhere }
     }
 
-    /// Waits until the server's budgets are as they were before.
+    /// Waits until nothing of the server's budgets is taken, except by the request that asks for them.
     fn all_given_back(&self, name: &str) {
         let deadline = Instant::now() + times::promised(GIVEN_BACK_WITHIN);
         loop {
-            let now = self.attackers.block_on(budgets(self.server.address()));
-            if now == self.at_rest {
+            let mut taken = self.attackers.block_on(budgets(self.server.address()));
+            taken.retain(|_, used| *used > 0);
+            if taken == ["connections", "requests"].map(|kind| (kind.to_owned(), 1)).into() {
                 return;
             }
-            let rest = &self.at_rest;
-            assert!(Instant::now() < deadline, "{name}: at rest {rest:?} was taken, now {now:?}");
+            assert!(Instant::now() < deadline, "{name}: {taken:?} is still taken");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
