@@ -46,27 +46,31 @@ fn later_images_share_the_pieces_without_changes() {
     with_seeds(1, |random| {
         let (mut writer, reader) = store::open(Mem::new()).expect("memory");
         let put = |writer: &mut Writer<Mem>, random: &mut Random, keys: usize| {
-            let key = Bytes::from(format!("{:05}", random.below(keys)));
+            let number = random.below(keys);
+            let key = Bytes::from(format!("{number:05}"));
             let value: Bytes = (0..200 + random.below(1600)).map(|_| random.next_u64() as u8).collect();
             let put = PutRequest { key, value, lease: LeaseId::NONE, ..PutRequest::default() };
             apply(writer, Action::Put(put)).expect("a put");
+            number
         };
-        let compact = |writer: &mut Writer<Mem>| {
-            let revision = reader.view().revision() - 10;
+        let compact = |writer: &mut Writer<Mem>, kept: i64| {
+            let revision = reader.view().revision() - kept;
             apply(writer, Action::Compact { revision }).expect("compacted");
         };
-        (0..20_000).for_each(|_| put(&mut writer, random, 100_000));
-        compact(&mut writer);
+        let old: BTreeSet<_> = (0..20_000).map(|_| put(&mut writer, random, 100_000)).collect();
+        compact(&mut writer, 0);
         let (before, _) = cut(&image_of(reader.view())).expect("our own image");
         // A few keys change often, as in a cluster without work.
-        (0..300).for_each(|_| put(&mut writer, random, 20));
-        compact(&mut writer);
+        let changed: BTreeSet<_> = (0..300).map(|_| put(&mut writer, random, 20)).collect();
+        compact(&mut writer, 10);
         let image = image_of(reader.view());
         let after = cut(&image).expect("our own image");
         let known: BTreeSet<&Vec<u8>> = before.iter().collect();
-        let new: usize = after.0.iter().filter(|piece| !known.contains(piece)).map(Vec::len).sum();
-        let all: usize = after.0.iter().map(Vec::len).sum();
-        assert!(before.len() > 50 && new * 10 < all, "{new} of {all} bytes, {} pieces", before.len());
+        let new = after.0.iter().filter(|piece| !known.contains(piece)).count();
+        // Each replaced version changes one piece. The new end of the history makes a few more.
+        let replaced = old.intersection(&changed).count();
+        assert!(before.len() > 50, "{} pieces", before.len());
+        assert!(new <= replaced + 5, "{new} of {} pieces are new, for {replaced} versions", after.0.len());
         assert!(joined(&after).expect("its pieces") == image);
     });
 }
