@@ -10,7 +10,7 @@ use crate::codec::rows::{alarm_row, table};
 use crate::codec::{decode_alarm, encode_alarm};
 use crate::command::{Action, AlarmChange};
 use crate::engine::staged::Staged;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::{Fatal, Refusal};
 pub use crate::types::AlarmKind;
 use crate::types::{Op, TxnRequest};
@@ -29,9 +29,8 @@ const BY_QUOTA: [u8; 2] = [15 << 3, 1];
 impl Alarms {
     pub(crate) fn load<R: Read>(rows: &R) -> Result<Alarms, Fatal> {
         let mut alarms = Alarms::default();
-        let mut cursor = rows.cursor(Family::Idx);
-        cursor.seek(&[table::ALARMS])?;
-        while let Some((_, value)) = cursor.row().filter(|(row, _)| row.first() == Some(&table::ALARMS)) {
+        let mut cursor = rows.scan(Span::prefix(&[table::ALARMS]))?;
+        while let Some((_, value)) = cursor.row() {
             let alarm = decode_alarm(value);
             let alarm = alarm.ok_or_else(|| Fatal::Inconsistent("an alarm cannot be read".into()))?;
             alarms.raised.push(alarm);

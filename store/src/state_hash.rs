@@ -7,7 +7,7 @@
 //! The hash leaves out what may differ between replicas (the applied position, the progress of erasing) and what
 //! follows from the history (version rows and count buckets).
 use crate::codec::rows::table;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Read, Span};
 use crate::error::ReadError;
 use crate::mvcc::{AnswerBudget, BudgetCheck, StateView, Stopped};
 use crate::state_meta;
@@ -33,9 +33,8 @@ fn table_rows<R: Read>(
     table: u8,
     check: &mut BudgetCheck<'_>,
 ) -> Result<u32, Stopped> {
-    let mut cursor = rows.cursor(Family::Idx);
-    cursor.seek(&[table])?;
-    while let Some((row, value)) = cursor.row().filter(|(row, _)| row.first() == Some(&table)) {
+    let mut cursor = rows.scan(Span::prefix(&[table]))?;
+    while let Some((row, value)) = cursor.row() {
         check.row()?;
         if !state_meta::is_local(row) {
             // Hash the lengths too, so that no two states give the same bytes.

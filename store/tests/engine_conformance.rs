@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bramble_store::engine::{
-    Batch, Change, Cursor, Engine, Family, Read, any::AnyEngine, mem::Mem, staged::Staged,
+    Batch, Change, Cursor, Engine, Family, Read, Span, any::AnyEngine, mem::Mem, staged::Staged,
 };
 use bytes::Bytes;
 
@@ -65,11 +65,20 @@ fn any_batch(random: &mut Random) -> Batch {
 /// Moves two cursors in the same way and compares them at each step.
 fn walk(view: &impl Read, mirror: &Mirror, random: &mut Random) {
     let family = any_family(random);
-    let rows = mirror.rows(family);
-    let mut cursor = view.cursor(family);
+    let (mut rows, mut path) = (mirror.rows(family).clone(), String::new());
+    if random.one_in(4) {
+        #[allow(deprecated)]
+        return moves(view.cursor(family), &rows, path, random);
+    }
+    let (start, end) = (any_key(random), any_key(random));
+    rows.retain(|key, _| start <= *key && *key < end);
+    path += &format!(" {family:?} {start:?}..{end:?}");
+    moves(view.cursor_in(Span::new(family, start, end)), &rows, path, random);
+}
+
+fn moves(mut cursor: impl Cursor, rows: &BTreeMap<Vec<u8>, Vec<u8>>, mut path: String, random: &mut Random) {
     assert_eq!(cursor.row(), None, "a fresh cursor stands nowhere");
     let mut at: Option<Vec<u8>> = None;
-    let mut path = String::new();
     for _ in 0..random.below(30) {
         match random.below(8) {
             0 => {
@@ -96,7 +105,7 @@ fn walk(view: &impl Read, mirror: &Mirror, random: &mut Random) {
             }
         }
         let expected = at.as_ref().map(|k| (k.as_slice(), rows[k].as_slice()));
-        assert_eq!(cursor.row(), expected, "{family:?} after{path}");
+        assert_eq!(cursor.row(), expected, "after{path}");
     }
 }
 

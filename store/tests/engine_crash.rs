@@ -3,7 +3,7 @@
 //!
 //! Every batch in these tests writes one row to each family, and its number. So a wrong count reveals a
 //! family that is ahead of the other, an incomplete batch or a lost one.
-use bramble_store::engine::{Batch, Change, Cursor, Engine, Family, Read, mem::Mem};
+use bramble_store::engine::{Batch, Change, Cursor, Engine, Family, Read, Span, mem::Mem};
 use bytes::Bytes;
 
 mod common;
@@ -32,7 +32,7 @@ fn numbered(number: u64, value: Bytes) -> Batch {
 fn whole_prefix(view: &impl Read) -> u64 {
     let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("eight bytes"));
     let applied = view.get(Family::Idx, APPLIED).expect("get").map_or(0, |digits| number(&digits));
-    let (mut rows, mut cursor) = (0, view.cursor(Family::Rev));
+    let (mut rows, mut cursor) = (0, view.cursor_in(Span::whole(Family::Rev)));
     cursor.seek(b"").expect("seek");
     while let Some((key, _)) = cursor.row() {
         rows += 1;
@@ -40,7 +40,7 @@ fn whole_prefix(view: &impl Read) -> u64 {
         cursor.next().expect("next");
     }
     assert_eq!(rows, applied, "rows in rev, applied id");
-    let (mut names, mut cursor) = (0, view.cursor(Family::Idx));
+    let (mut names, mut cursor) = (0, view.cursor_in(Span::whole(Family::Idx)));
     cursor.seek(b"k").expect("seek");
     while cursor.row().is_some() {
         names += 1;
@@ -245,7 +245,7 @@ mod rocks {
 
     fn read_all(view: &impl Read) -> Result<(), Fatal> {
         for family in [Family::Rev, Family::Idx] {
-            let mut cursor = view.cursor(family);
+            let mut cursor = view.cursor_in(Span::whole(family));
             cursor.seek(b"")?;
             while cursor.row().is_some() {
                 cursor.next()?;

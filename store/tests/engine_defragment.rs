@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
-use bramble_store::engine::{Batch, Change, Cursor, Engine, Family, Profile, Read};
+use bramble_store::engine::{Batch, Change, Cursor, Engine, Family, Profile, Read, Span};
 use bytes::Bytes;
 
 mod common;
@@ -27,7 +27,7 @@ fn noise(random: &mut Random) -> Bytes {
 }
 
 fn keys(read: &impl Read, family: Family) -> Vec<u32> {
-    let mut cursor = read.cursor(family);
+    let mut cursor = read.cursor_in(Span::whole(family));
     cursor.seek(&[]).expect("seeks");
     let mut keys = Vec::new();
     while let Some((key, value)) = cursor.row() {

@@ -10,7 +10,7 @@ use bramble_store::command::{
     Action, AlarmChange, AuthChange, Command, DowngradeChange, Entry, Origin, Payload, RequestId,
 };
 use bramble_store::engine::mem::Mem;
-use bramble_store::engine::{Cursor, Engine, Family, Read};
+use bramble_store::engine::{Cursor, Engine, Family, Read, Span};
 use bramble_store::error::{Fatal, Refusal};
 use bramble_store::store::{self, LeaseEffect, Reply};
 use bramble_store::types::*;
@@ -191,7 +191,7 @@ fn rows_keep_their_bytes() {
     let mut found = String::new();
     for family in [Family::Rev, Family::Idx] {
         let view = engine.view();
-        let mut cursor = view.cursor(family);
+        let mut cursor = view.cursor_in(Span::whole(family));
         cursor.seek(b"").expect("seeks");
         while let Some((row, value)) = cursor.row() {
             let _ = writeln!(found, "{family:?} {} {}", hex(row), hex(value));

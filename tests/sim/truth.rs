@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bramble_store::codec::decode_key_value;
 use bramble_store::engine::mem::MemView;
-use bramble_store::engine::{Cursor, Family, Read};
+use bramble_store::engine::{Cursor, Family, Read, Span};
 use bramble_store::types::KeyValue;
 use bramble_tests::history::Time;
 
@@ -90,7 +90,7 @@ impl Truth {
 
 /// Returns the rows of the history from a revision on.
 pub fn rows_from(view: &MemView, main: i64) -> Result<Vec<(i64, Change)>, String> {
-    let mut cursor = view.cursor(Family::Rev);
+    let mut cursor = view.cursor_in(Span::whole(Family::Rev));
     let mut rows = Vec::new();
     let fatal = |fatal: bramble_store::error::Fatal| fatal.to_string();
     cursor.seek(&main.to_be_bytes()).map_err(fatal)?;

@@ -2,7 +2,7 @@
 use crate::codec::rows::{role_row, table, user_row};
 use crate::codec::{decode_role, decode_user, encode_role, encode_user};
 use crate::engine::staged::Staged;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::types::{Role, User};
 
@@ -54,9 +54,8 @@ fn table_of<T, R: Read>(
     read: impl Fn(&[u8]) -> Result<T, Fatal>,
 ) -> Result<Vec<T>, Fatal> {
     let mut found = Vec::new();
-    let mut cursor = rows.cursor(Family::Idx);
-    cursor.seek(&[table])?;
-    while let Some((_, value)) = cursor.row().filter(|(row, _)| row.first() == Some(&table)) {
+    let mut cursor = rows.scan(Span::prefix(&[table]))?;
+    while let Some((_, value)) = cursor.row() {
         found.push(read(value)?);
         cursor.next()?;
     }

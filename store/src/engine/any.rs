@@ -4,7 +4,8 @@ use bytes::Bytes;
 #[cfg(feature = "rocks")]
 use super::rocks::{Rocks, RocksCursor, RocksView};
 use super::{
-    Batch, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Part, Read, Readback, RecordRow,
+    Batch, Bounded, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Part, Read, Readback, RecordRow,
+    Span,
     mem::{Mem, MemCursor, MemView},
 };
 use crate::error::Fatal;
@@ -108,6 +109,10 @@ impl Engine for AnyEngine {
         either!(self, AnyEngine, engine => engine.parts())
     }
 
+    fn wasteful_parts(&self) -> Result<Vec<Part>, Fatal> {
+        either!(self, AnyEngine, engine => engine.wasteful_parts())
+    }
+
     fn defragment(&self, part: &Part) -> Result<(), Fatal> {
         either!(self, AnyEngine, engine => engine.defragment(part))
     }
@@ -140,6 +145,19 @@ impl Read for AnyView {
         either!(self, AnyView, view => view.get_records(rows))
     }
 
+    fn cursor_in(&self, span: Span) -> Bounded<AnyCursor<'_>> {
+        match self {
+            AnyView::Mem(view) => view.cursor_in(span).map(AnyCursor::Mem),
+            #[cfg(feature = "rocks")]
+            AnyView::Rocks(view) => view.cursor_in(span).map(AnyCursor::Rocks),
+        }
+    }
+
+    fn erased_rows(&self, span: Span) -> Result<u64, Fatal> {
+        either!(self, AnyView, view => view.erased_rows(span))
+    }
+
+    #[allow(deprecated)]
     fn cursor(&self, family: Family) -> AnyCursor<'_> {
         match self {
             AnyView::Mem(view) => AnyCursor::Mem(view.cursor(family)),

@@ -14,11 +14,13 @@ pub mod home;
 pub mod mem;
 #[cfg(feature = "rocks")]
 pub mod rocks;
+mod span;
 pub mod staged;
 
 use bytes::Bytes;
 
 use crate::error::Fatal;
+pub use span::{Bounded, Span};
 
 /// The two families. `Rev` is the history in the order of revisions, `Idx` everything that is found by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,8 +80,34 @@ pub trait Read {
         read_records(self, rows)
     }
 
-    /// Returns a cursor without a position; seek first.
+    /// Returns a cursor over a whole family, without a position; seek first.
+    #[deprecated(note = "it steps over any number of erased rows; use `cursor_in` or `scan`")]
     fn cursor(&self, family: Family) -> Self::Cursor<'_>;
+
+    /// Returns a cursor over the rows of `span`, without a position; seek first. An engine in which erased rows cost
+    /// time must override this, and must not look at rows outside the span.
+    fn cursor_in(&self, span: Span) -> Bounded<Self::Cursor<'_>> {
+        #[allow(deprecated)]
+        Bounded::filtered(self.cursor(span.family), span)
+    }
+
+    /// Returns a cursor at the first row of `span`.
+    ///
+    /// # Errors
+    /// As for [`Read::get`].
+    fn scan(&self, span: Span) -> Result<Bounded<Self::Cursor<'_>>, Fatal> {
+        let mut cursor = self.cursor_in(span);
+        cursor.seek(&[])?;
+        Ok(cursor)
+    }
+
+    /// Returns the number of erased rows that a scan of `span` still steps over. It costs as much as that scan.
+    ///
+    /// # Errors
+    /// As for [`Read::get`].
+    fn erased_rows(&self, _span: Span) -> Result<u64, Fatal> {
+        Ok(0)
+    }
 }
 
 /// The name of a record's row in [`Family::Rev`]: its revision.
@@ -219,6 +247,15 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// `Fatal`.
     fn parts(&self) -> Result<Vec<Part>, Fatal>;
+
+    /// Returns the parts in which erased rows waste more space or time than defragmenting them costs. The caller must
+    /// flush and then defragment them: they are not returned again until more rows were erased.
+    ///
+    /// # Errors
+    /// `Fatal`.
+    fn wasteful_parts(&self) -> Result<Vec<Part>, Fatal> {
+        Ok(Vec::new())
+    }
 
     /// Rewrites a part without the erased rows that no view can see, while reads and writes go on. Flush before: rows
     /// that are only in memory are not considered.

@@ -14,11 +14,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Batch, Change, Cursor, Family, Read};
+use super::{Batch, Bounded, Change, Cursor, Family, Read, Span};
 use crate::error::Fatal;
 
 /// New values by key; `None` erases the row.
 type Writes = BTreeMap<Bytes, Option<Bytes>>;
+
+/// Bytes that a staged row takes besides its key and value: its place in the map, and two allocations.
+const ROW_BYTES: usize = 128;
 
 /// A view with staged writes on top. Reads see both.
 #[derive(Clone, Debug)]
@@ -26,22 +29,33 @@ pub struct Staged<V: Read> {
     view: V,
     rev: Writes,
     idx: Writes,
+    bytes: usize,
 }
 
 impl<V: Read> Staged<V> {
     /// Returns `view` with nothing staged.
     pub fn new(view: V) -> Self {
-        Staged { view, rev: Writes::new(), idx: Writes::new() }
+        Staged { view, rev: Writes::new(), idx: Writes::new(), bytes: 0 }
     }
 
     /// Stages a row.
     pub fn put(&mut self, family: Family, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.writes_mut(family).insert(key.into(), Some(value.into()));
+        self.stage(family, key.into(), Some(value.into()));
     }
 
     /// Stages the deletion of a row, whether it exists or not.
     pub fn delete(&mut self, family: Family, key: impl Into<Bytes>) {
-        self.writes_mut(family).insert(key.into(), None);
+        self.stage(family, key.into(), None);
+    }
+
+    fn stage(&mut self, family: Family, key: Bytes, value: Option<Bytes>) {
+        self.bytes += ROW_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.writes_mut(family).insert(key, value);
+    }
+
+    /// Returns about how much memory the staged writes take at most.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns whether nothing is staged.
@@ -55,11 +69,22 @@ impl<V: Read> Staged<V> {
     }
 
     /// Returns the staged writes as one batch, each family in key order.
-    pub fn into_batch(self) -> Batch {
-        let rows = |family, writes: Writes| {
-            writes.into_iter().map(move |(key, value)| Change { family, key, value })
+    pub fn into_batch(mut self) -> Batch {
+        self.take_batch()
+    }
+
+    /// Gives the staged writes to `write` as one batch, and continues on the view that it returns.
+    pub(crate) fn write_with(&mut self, write: impl FnOnce(Batch) -> Result<V, Fatal>) -> Result<(), Fatal> {
+        self.view = write(self.take_batch())?;
+        Ok(())
+    }
+
+    fn take_batch(&mut self) -> Batch {
+        let rows = |family, writes: &mut Writes| {
+            std::mem::take(writes).into_iter().map(move |(key, value)| Change { family, key, value })
         };
-        Batch { changes: rows(Family::Rev, self.rev).chain(rows(Family::Idx, self.idx)).collect() }
+        self.bytes = 0;
+        Batch { changes: rows(Family::Rev, &mut self.rev).chain(rows(Family::Idx, &mut self.idx)).collect() }
     }
 
     fn writes(&self, family: Family) -> &Writes {
@@ -102,14 +127,14 @@ impl<V: Read> Read for Staged<V> {
         Ok(values.collect())
     }
 
+    #[allow(deprecated)]
     fn cursor(&self, family: Family) -> Self::Cursor<'_> {
-        StagedCursor {
-            base: self.view.cursor(family),
-            writes: self.writes(family),
-            top: None,
-            at: Side::Neither,
-            way: Way::Forward,
-        }
+        StagedCursor::over(Bounded::native(self.view.cursor(family)), self.writes(family), None)
+    }
+
+    fn cursor_in(&self, span: Span) -> Bounded<Self::Cursor<'_>> {
+        let writes = self.writes(span.family);
+        Bounded::native(StagedCursor::over(self.view.cursor_in(span.clone()), writes, Some(span)))
     }
 }
 
@@ -119,8 +144,9 @@ impl<V: Read> Read for Staged<V> {
 /// going backward, at their last row at or before it. `at` says which of the two holds the current row.
 #[derive(Debug)]
 pub struct StagedCursor<'a, C> {
-    base: C,
+    base: Bounded<C>,
     writes: &'a Writes,
+    span: Option<Span>,
     top: Option<(&'a Bytes, &'a Option<Bytes>)>,
     at: Side,
     way: Way,
@@ -142,7 +168,27 @@ enum Way {
     Back,
 }
 
-impl<C: Cursor> StagedCursor<'_, C> {
+impl<'a, C: Cursor> StagedCursor<'a, C> {
+    fn over(base: Bounded<C>, writes: &'a Writes, span: Option<Span>) -> Self {
+        StagedCursor { base, writes, span, top: None, at: Side::Neither, way: Way::Forward }
+    }
+
+    /// Returns the first staged row of the span that is met from `key` on, in the current direction.
+    fn staged_from(&self, key: Bound<&[u8]>) -> Option<(&'a Bytes, &'a Option<Bytes>)> {
+        let (Bound::Included(from) | Bound::Excluded(from)) = key else { return None };
+        let found = match (self.way, &self.span) {
+            (Way::Forward, Some(span)) if from < &span.start[..] => {
+                self.writes.range::<[u8], _>((Bound::Included(&span.start[..]), Bound::Unbounded)).next()
+            }
+            (Way::Back, Some(span)) if from >= &span.end[..] => {
+                self.writes.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&span.end[..]))).next_back()
+            }
+            (Way::Forward, _) => self.writes.range::<[u8], _>((key, Bound::Unbounded)).next(),
+            (Way::Back, _) => self.writes.range::<[u8], _>((Bound::Unbounded, key)).next_back(),
+        };
+        found.filter(|(row, _)| self.span.as_ref().is_none_or(|span| span.contains(row)))
+    }
+
     /// Makes the nearer row of the two sides the current one. Skips rows that are staged as deleted.
     fn settle(&mut self) -> Result<(), Fatal> {
         loop {
@@ -184,10 +230,7 @@ impl<C: Cursor> StagedCursor<'_, C> {
         if matches!(self.at, Side::Top | Side::Both)
             && let Some((key, _)) = self.top
         {
-            self.top = match self.way {
-                Way::Forward => first_after(self.writes, key),
-                Way::Back => last_before(self.writes, key),
-            };
+            self.top = self.staged_from(Bound::Excluded(key));
         }
         Ok(())
     }
@@ -199,12 +242,7 @@ impl<C: Cursor> StagedCursor<'_, C> {
         }
         self.way = way;
         match (self.at, self.base.row(), self.top) {
-            (Side::Base, Some((key, _)), _) => {
-                self.top = match way {
-                    Way::Forward => first_after(self.writes, key),
-                    Way::Back => last_before(self.writes, key),
-                };
-            }
+            (Side::Base, Some((key, _)), _) => self.top = self.staged_from(Bound::Excluded(key)),
             (Side::Top, _, Some((key, _))) => match way {
                 Way::Forward => self.base.seek(key)?,
                 Way::Back => self.base.seek_back(key)?,
@@ -215,26 +253,18 @@ impl<C: Cursor> StagedCursor<'_, C> {
     }
 }
 
-fn first_after<'a>(writes: &'a Writes, key: &[u8]) -> Option<(&'a Bytes, &'a Option<Bytes>)> {
-    writes.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next()
-}
-
-fn last_before<'a>(writes: &'a Writes, key: &[u8]) -> Option<(&'a Bytes, &'a Option<Bytes>)> {
-    writes.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).next_back()
-}
-
 impl<C: Cursor> Cursor for StagedCursor<'_, C> {
     fn seek(&mut self, key: &[u8]) -> Result<(), Fatal> {
         self.way = Way::Forward;
         self.base.seek(key)?;
-        self.top = self.writes.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next();
+        self.top = self.staged_from(Bound::Included(key));
         self.settle()
     }
 
     fn seek_back(&mut self, key: &[u8]) -> Result<(), Fatal> {
         self.way = Way::Back;
         self.base.seek_back(key)?;
-        self.top = self.writes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        self.top = self.staged_from(Bound::Included(key));
         self.settle()
     }
 

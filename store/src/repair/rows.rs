@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::codec::rows::{VersionRow, meta_row, parse_rev_row, rev_row, table};
 use crate::codec::{decode_key_value, peek_key_value};
 use crate::engine::bulk::Bulk;
-use crate::engine::{Cursor, Engine, Family, Read};
+use crate::engine::{Cursor, Engine, Family, Read, Span};
 use crate::error::Fatal;
 use crate::state_meta::StateMeta;
 use crate::types::{LogId, Revision};
@@ -134,24 +134,23 @@ fn each_of<R: Read>(
     mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fatal>,
 ) -> Result<Option<Fatal>, Fatal> {
     let mut last = vec![table];
-    let mut cursor = rows.cursor(Family::Idx);
+    let mut cursor = rows.cursor_in(Span::prefix(&[table]));
     let mut reached = cursor.seek(&last);
     let why = loop {
         if let Err(why) = reached {
             break why;
         }
-        let Some((row, value)) = cursor.row().filter(|(row, _)| row.first() == Some(&table)) else {
+        let Some((row, value)) = cursor.row() else {
             return Ok(None);
         };
         each(row, value)?;
         last = row.to_vec();
         reached = cursor.next();
     };
-    let mut cursor = rows.cursor(Family::Idx);
+    let mut cursor = rows.cursor_in(Span::prefix(&[table]));
     let mut reached = cursor.seek_back(&[table + 1]);
     while reached.is_ok()
-        && let Some((row, value)) =
-            cursor.row().filter(|(row, _)| row.first() == Some(&table) && *row > &last[..])
+        && let Some((row, value)) = cursor.row().filter(|(row, _)| *row > &last[..])
     {
         each(row, value)?;
         reached = cursor.prev();
@@ -169,7 +168,7 @@ fn history<R: Read>(
     let mut from = Revision { main: 0, sub: 0 };
     loop {
         let mut after = from.main.saturating_sub(1);
-        let mut cursor = rows.cursor(Family::Rev);
+        let mut cursor = rows.cursor_in(Span::whole(Family::Rev));
         let mut reached = cursor.seek(&rev_row(from, false));
         let why = loop {
             if let Err(why) = reached {
@@ -215,7 +214,7 @@ fn readable_after<R: Read>(rows: &R, after: i64) -> Option<Revision> {
 }
 
 fn first_from<R: Read>(rows: &R, main: i64) -> Result<Option<Revision>, Fatal> {
-    let mut cursor = rows.cursor(Family::Rev);
-    cursor.seek(&rev_row(Revision { main, sub: 0 }, false))?;
+    let cursor =
+        rows.scan(Span::whole(Family::Rev).starting_at(&rev_row(Revision { main, sub: 0 }, false)))?;
     Ok(cursor.row().and_then(|(row, _)| parse_rev_row(row)).map(|(at, _)| at))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use bramble_store::command::{Action, AlarmChange, AuthChange};
 use bramble_store::engine::mem::Mem;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
-use bramble_store::engine::{Cursor, Engine, Family, Read};
+use bramble_store::engine::{Cursor, Engine, Family, Read, Span};
 use bramble_store::store::{self, Reader, Scrub, Writer};
 
 use crate::random::Random;
@@ -22,7 +22,7 @@ fn open_rocks(path: &Path) -> (Rocks, Writer<Rocks>, Reader<Rocks>) {
 fn rows(view: &impl Read) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
     let mut found = Vec::new();
     for family in [Family::Rev, Family::Idx] {
-        let mut cursor = view.cursor(family);
+        let mut cursor = view.cursor_in(Span::whole(family));
         cursor.seek(b"").expect("seeks");
         while let Some((row, value)) = cursor.row() {
             let is_fence = family == Family::Idx && (row[0] == b'f' || row == b"mfences");

@@ -8,7 +8,7 @@ use bramble_store::command::{
 };
 use bramble_store::engine::any::{AnyEngine, AnyView};
 use bramble_store::engine::home::EngineHome;
-use bramble_store::engine::{Cursor, Engine, Family, Read};
+use bramble_store::engine::{Cursor, Engine, Family, Read, Span};
 use bramble_store::snapshot::image::{ImageExport, Label};
 use bramble_store::store::{self, Applied, ReadView, Reader, Scrub, Writer};
 use bramble_store::types::{AlarmKind, LogId};
@@ -150,7 +150,7 @@ type Rows = Vec<(Family, Vec<u8>, Vec<u8>)>;
 fn rows(view: &impl Read) -> Rows {
     let mut found = Vec::new();
     for family in [Family::Rev, Family::Idx] {
-        let mut cursor = view.cursor(family);
+        let mut cursor = view.cursor_in(Span::whole(family));
         cursor.seek(b"").expect("seeks");
         while let Some((row, value)) = cursor.row() {
             let local = row[0] == b'f' || [&b"mfences"[..], b"mscrub"].contains(&row);

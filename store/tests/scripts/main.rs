@@ -31,7 +31,7 @@ use bramble_store::auth::{Need, needs_of_txn};
 use bramble_store::codec;
 use bramble_store::command::{Action, Command, Entry, Origin, Payload, RequestId};
 use bramble_store::engine::mem::Mem;
-use bramble_store::engine::{Cursor, Engine, Family, Read};
+use bramble_store::engine::{Cursor, Engine, Family, Read, Span};
 use bramble_store::mvcc::check::{self, TxnLimits};
 use bramble_store::store::{self, Reader, Reply, Scrub, Writer};
 use bramble_store::types::*;
@@ -239,7 +239,7 @@ impl goldenscript::Runner for Script {
 }
 
 fn rows(view: &impl Read, family: Family, prefix: &[u8]) -> usize {
-    let mut cursor = view.cursor(family);
+    let mut cursor = view.cursor_in(Span::whole(family));
     cursor.seek(prefix).expect("seeks");
     let mut rows = 0;
     while cursor.row().is_some_and(|(row, _)| row.starts_with(prefix)) {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::codec::peek_key_value;
 use crate::codec::rows::{etcd_name, parse_rev_row, table};
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::mvcc;
 use crate::snapshot::bbolt::{BboltError, Layout, Writer};
@@ -188,12 +188,8 @@ impl Pass {
         table: u8,
         left: &mut usize,
     ) -> Result<bool, ExportError> {
-        let mut cursor = view.rows().cursor(Family::Idx);
-        if self.from.is_empty() {
-            self.from.push(table);
-        }
-        cursor.seek(&self.from)?;
-        while let Some((row, value)) = cursor.row().filter(|(row, _)| row.first() == Some(&table)) {
+        let mut cursor = view.rows().scan(Span::prefix(&[table]).starting_at(&self.from))?;
+        while let Some((row, value)) = cursor.row() {
             if self.is_enough(left) {
                 self.from = row.to_vec();
                 return Ok(false);
@@ -208,8 +204,7 @@ impl Pass {
     /// state always gives the same file.
     fn history<V: Read>(&mut self, view: &ReadView<V>, left: &mut usize) -> Result<bool, ExportError> {
         let (rows, floor, scrubbed) = (view.rows(), view.compacted(), view.is_scrubbed());
-        let mut cursor = rows.cursor(Family::Rev);
-        cursor.seek(&self.from)?;
+        let mut cursor = rows.scan(Span::whole(Family::Rev).starting_at(&self.from))?;
         while let Some((row, record)) = cursor.row() {
             if self.is_enough(left) {
                 self.from = row.to_vec();

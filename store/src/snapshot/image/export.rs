@@ -7,7 +7,7 @@ use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, MAGIC, Replica, TRAILER_MAGIC, kind};
 use crate::codec::peek_key_value;
 use crate::codec::rows::{VersionRow, decode_newest, key_of_newest, parse_rev_row, table};
 use crate::codec::varint::{put_bytes, put_i64, put_u64};
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::mvcc;
 use crate::snapshot::{Export, ExportError, Step};
@@ -153,13 +153,12 @@ impl<V: Read> ImageExport<V> {
     fn table(&mut self, at: usize) -> Result<Step, ExportError> {
         let table = TABLES[at];
         let view = self.view.clone();
-        let mut cursor = view.rows().cursor(Family::Idx);
-        cursor.seek(if self.from.is_empty() { std::slice::from_ref(&table) } else { &self.from })?;
+        let mut cursor = view.rows().scan(Span::prefix(&[table]).starting_at(&self.from))?;
         let next = if at + 1 < TABLES.len() { ExportPart::Table(at + 1) } else { ExportPart::History };
         let Totals { leases, users, roles, .. } = &mut self.ended.totals;
         let count = [leases, users, roles];
         let mut paused = Paused::Ended;
-        while let Some((row, value)) = cursor.row().filter(|(row, _)| row.first() == Some(&table)) {
+        while let Some((row, value)) = cursor.row() {
             if self.open.bytes.len() >= BLOCK_BYTES {
                 (paused, self.from) = (Paused::Full, row.to_vec());
                 break;
@@ -180,8 +179,7 @@ impl<V: Read> ImageExport<V> {
     fn history(&mut self) -> Result<Step, ExportError> {
         let view = self.view.clone();
         let (rows, floor, scrubbed) = (view.rows(), view.compacted(), view.is_scrubbed());
-        let mut cursor = rows.cursor(Family::Rev);
-        cursor.seek(&self.from)?;
+        let mut cursor = rows.scan(Span::whole(Family::Rev).starting_at(&self.from))?;
         let (mut paused, mut looked_at) = (Paused::Ended, 0);
         while let Some((row, record)) = cursor.row() {
             if let Some(why) = self.open.pauses(&mut looked_at) {
@@ -202,8 +200,7 @@ impl<V: Read> ImageExport<V> {
 
     fn keys(&mut self) -> Result<Step, ExportError> {
         let view = self.view.clone();
-        let mut cursor = view.rows().cursor(Family::Idx);
-        cursor.seek(if self.from.is_empty() { &[table::KEYS] } else { &self.from })?;
+        let mut cursor = view.rows().scan(Span::prefix(&[table::KEYS]).starting_at(&self.from))?;
         let (mut paused, mut looked_at) = (Paused::Ended, 0);
         while let Some((row, value)) = cursor.row() {
             let Some(key) = key_of_newest(row) else { break };
