@@ -15,31 +15,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use rocksdb::statistics::{StatsLevel, Ticker};
+use rocksdb::statistics::Ticker;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompactionStyle,
-    DBCompressionType, DBRawIterator, ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, Snapshot,
-    UniversalCompactOptions, WriteBatch, WriteOptions, properties,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBRawIterator, ErrorKind, FlushOptions,
+    Options, ReadOptions, Snapshot, WriteBatch, WriteOptions, properties,
 };
 use self_cell::self_cell;
 
 use super::{
-    Batch, Change, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Memory, Part, Profile, Read,
-    Readback, RecordRow, read_records,
+    Batch, Bounded, Change, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Memory, Part, Profile,
+    Read, Readback, RecordRow, Span, read_records,
 };
 use crate::disk::real::make_private_dir;
 use crate::error::Fatal;
 use folders::Database;
+use options::{caches, database_options, family_options};
+pub use read_work::ReadWork;
 use record_cache::RecordCache;
+use waste::Waste;
 
 mod compaction_stats;
 pub mod files;
 pub(crate) mod folders;
 mod manifest;
+mod options;
 mod parts;
+mod read_work;
 mod readback;
 mod record_cache;
 pub(crate) mod table_writer;
+mod waste;
 
 const REV: &str = "rev";
 const IDX: &str = "idx";
@@ -72,6 +77,7 @@ pub struct Rocks {
     /// Bytes of tables that were written outside of RocksDB and ingested.
     ingested_bytes: Arc<AtomicU64>,
     step_bytes: usize,
+    waste: Arc<Waste>,
 }
 
 impl std::fmt::Debug for Rocks {
@@ -109,7 +115,8 @@ impl Rocks {
 
     fn of(db: DB, records: RecordCache, options: Options, step_bytes: usize) -> Rocks {
         let (db, options) = (Arc::new(db.into()), Arc::new(options));
-        Rocks { db, records: Arc::new(records), options, ingested_bytes: Arc::default(), step_bytes }
+        let (records, ingested_bytes, waste) = (Arc::new(records), Arc::default(), Arc::default());
+        Rocks { db, records, options, ingested_bytes, step_bytes, waste }
     }
 
     /// Gives the database up: cancels background work and flushes, and removes the files when the last view is dropped.
@@ -167,6 +174,7 @@ impl Engine for Rocks {
                 None => rows.delete_cf(family, &change.key),
             }
         }
+        self.note_erased(&batch);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(rows, &options).map_err(fatal)
@@ -212,6 +220,10 @@ impl Engine for Rocks {
     fn parts(&self) -> Result<Vec<Part>, Fatal> {
         let files = self.db.live_files().map_err(fatal)?;
         Ok([Family::Rev, Family::Idx].into_iter().flat_map(|family| parts::of(family, &files)).collect())
+    }
+
+    fn wasteful_parts(&self) -> Result<Vec<Part>, Fatal> {
+        self.find_waste()
     }
 
     fn defragment(&self, part: &Part) -> Result<(), Fatal> {
@@ -314,6 +326,25 @@ impl Read for RocksView {
         let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(family), ReadOptions::default());
         RocksCursor { rows }
     }
+
+    fn cursor_in(&self, span: Span) -> Bounded<RocksCursor<'_>> {
+        let (reader, mut options) = (self.pinned.borrow_dependent(), ReadOptions::default());
+        options.set_iterate_lower_bound(span.start);
+        options.set_iterate_upper_bound(span.end);
+        let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(span.family), options);
+        Bounded::native(RocksCursor { rows })
+    }
+
+    fn erased_rows(&self, span: Span) -> Result<u64, Fatal> {
+        let (scanned, work) = ReadWork::of(|| {
+            let mut cursor = self.scan(span)?;
+            while cursor.row().is_some() {
+                cursor.next()?;
+            }
+            Ok(())
+        });
+        scanned.map(|()| work.erased_rows)
+    }
 }
 
 /// A position in one family of a [`RocksView`].
@@ -386,131 +417,9 @@ fn fatal(error: rocksdb::Error) -> Fatal {
     }
 }
 
-/// Returns the caches for blocks and for records, which have `bytes` bytes together.
-fn caches(bytes: usize) -> (Cache, RecordCache) {
-    (Cache::new_lru_cache(bytes / 2), RecordCache::new(bytes / 2))
-}
-
-/// Parses options for which the binding has no setter.
-fn options_from(text: &str) -> Result<Options, Fatal> {
-    Options::default().get_options_from_string(text).map_err(fatal)
-}
-
-/// Returns the options of the database, with the lower of the profile's and the caller's rate.
-fn database_options(profile: Profile, memory: Memory, rate_bytes_max: Option<u64>) -> Result<Options, Fatal> {
-    // Closing must not write, because the log has all that is not flushed. The bytes that await a sync are bounded even
-    // on a slow device, so that a sync of the log never queues behind megabytes.
-    let mut options = options_from("avoid_flush_during_shutdown=true;strict_bytes_per_sync=true")?;
-    options.create_if_missing(true);
-    options.create_missing_column_families(true);
-    options.set_atomic_flush(true);
-    options.set_paranoid_checks(true);
-    options.set_db_write_buffer_size(hard_memtable_bytes(memory));
-    options.set_max_subcompactions(1);
-    options.set_avoid_unnecessary_blocking_io(true);
-    options.set_skip_stats_update_on_db_open(true);
-    options.set_stats_dump_period_sec(0);
-    options.set_stats_persist_period_sec(0);
-    // Count events only; timers would read the clock at each operation.
-    options.enable_statistics();
-    options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-    options.set_log_level(LogLevel::Warn);
-    options.set_max_log_file_size(MIB);
-    options.set_keep_log_file_num(2);
-    options.set_max_manifest_file_size(MIB);
-    options.set_manifest_preallocation_size(64 * 1024);
-    match profile {
-        Profile::Pi => {
-            // Allow one compaction and at most one flush beside it. The rate limit covers both and prefers the flush.
-            // (RocksDB runs them strictly in turn when its pool has no threads for flushes. But all databases of the
-            // process share that pool: without its threads, a queued flush of another database would wait for ever.)
-            options.set_max_background_jobs(1);
-            options.set_max_open_files(128);
-        }
-        Profile::Default => {
-            options.set_max_background_jobs(2);
-            options.set_max_open_files(512);
-        }
-    }
-    let of_profile = match profile {
-        Profile::Pi => Some(8 * MIB as u64),
-        Profile::Default => None,
-    };
-    match [of_profile, rate_bytes_max].into_iter().flatten().min() {
-        Some(rate) => {
-            options.set_bytes_per_sync(512 * 1024);
-            options.set_ratelimiter(i64::try_from(rate).unwrap_or(i64::MAX), 100_000, 10);
-        }
-        None => options.set_bytes_per_sync(MIB as u64),
-    }
-    Ok(options)
-}
-
 /// Returns about how many bytes a change takes in a batch.
 fn row_bytes(change: &Change) -> usize {
     change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + 16
-}
-
-/// Returns RocksDB's limit for both memtables. It starts a flush at 7/8 of the limit, which is a sixth above the
-/// owner's budget.
-fn hard_memtable_bytes(memory: Memory) -> usize {
-    memory.memtable_bytes / 3 * 4
-}
-
-fn family_options(family: Family, memory: Memory, cache: &Cache) -> Result<Options, Fatal> {
-    // Read every new file back whole before it is used.
-    let mut options = options_from("paranoid_file_checks=true;memtable_batch_lookup_optimization=true")?;
-    // The limit for both families together triggers flushes, so one family alone must not reach its own limit first.
-    options.set_write_buffer_size(hard_memtable_bytes(memory));
-    options.set_arena_block_size(256 * 1024);
-    // One memtable is written while one is flushed; writes stall before a third. This bounds memory.
-    options.set_max_write_buffer_number(2);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options.set_periodic_compaction_seconds(0);
-    options.set_ttl(0);
-    options.set_target_file_size_base(32 * MIB as u64);
-    options.set_level_zero_file_num_compaction_trigger(4);
-    match family {
-        // Keys only grow, so files do not overlap and compactions move them without reading them.
-        Family::Rev => {
-            options.set_compaction_style(DBCompactionStyle::Level);
-            options.set_level_compaction_dynamic_level_bytes(true);
-        }
-        // Small rows in random order: universal compaction rewrites least, for at most twice the space.
-        Family::Idx => {
-            let mut universal = UniversalCompactOptions::default();
-            universal.set_size_ratio(10);
-            options.set_compaction_style(DBCompactionStyle::Universal);
-            options.set_universal_compaction_options(&universal);
-        }
-    }
-    // Look-ups by whole keys nearly always find their row, so filters for the last level would only cost memory and
-    // reads.
-    options.set_optimize_filters_for_hits(true);
-    let mut table = table_options(family, cache);
-    table.set_bloom_filter(10.0, false);
-    table.set_optimize_filters_for_memory(true);
-    options.set_block_based_table_factory(&table);
-    Ok(options)
-}
-
-fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    table.set_format_version(5);
-    table.set_block_size(match family {
-        // Larger blocks compress records better; rows of `idx` are read one by one.
-        Family::Rev => 16 * 1024,
-        Family::Idx => 8 * 1024,
-    });
-    if family == Family::Rev {
-        // Records are long and their keys short, so prefix compression gains little. A restart point at every row makes
-        // look-ups faster.
-        table.set_block_restart_interval(1);
-    }
-    table
 }
 
 /// Refuses the database unless `atomic_flush` is set in the newest options file, which RocksDB writes at every open.

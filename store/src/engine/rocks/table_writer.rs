@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::thread::{self, Builder};
 
-use rocksdb::{Cache, IngestExternalFileOptions, SstFileWriter};
+use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
-use super::{Family, MIB, Profile, Rocks, family_options, fatal, name, table_options};
+use super::options::last_level_options;
+use super::{Family, MIB, Rocks, fatal, name};
 use crate::engine::InOrder;
 use crate::error::Fatal;
 
@@ -86,11 +87,7 @@ impl Rocks {
         (number, sync_bytes): (usize, usize),
         write: impl FnOnce(&mut TableWriter<'_>) -> Result<T, E>,
     ) -> Result<(T, Vec<PathBuf>), E> {
-        // The writers read nothing.
-        let cache = Cache::new_lru_cache(0);
-        let mut options = family_options(family, Profile::default().memory(), &cache)?;
-        // The tables go to the last level, which has no filters.
-        options.set_block_based_table_factory(&table_options(family, &cache));
+        let options = last_level_options(family)?;
         let names = self.db.path().join(format!("sorted-{}-{number}", name(family)));
         let (writer, written) = (SstFileWriter::create(&options), Vec::new());
         let mut rows =

@@ -1,0 +1,167 @@
+//! RocksDB's settings. `docs/engine.md` gives the reasons and the measurements.
+use rocksdb::statistics::StatsLevel;
+use rocksdb::{
+    BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, LogLevel, Options,
+    UniversalCompactOptions,
+};
+
+use super::{MIB, RecordCache, fatal};
+use crate::engine::{Family, Memory, Profile};
+use crate::error::Fatal;
+
+/// Returns the caches for blocks and for records, which have `bytes` bytes together.
+pub(super) fn caches(bytes: usize) -> (Cache, RecordCache) {
+    (Cache::new_lru_cache(bytes / 2), RecordCache::new(bytes / 2))
+}
+
+/// Parses options for which the binding has no setter.
+fn options_from(text: &str) -> Result<Options, Fatal> {
+    Options::default().get_options_from_string(text).map_err(fatal)
+}
+
+/// Returns the options of the database, with the lower of the profile's and the caller's rate.
+pub(super) fn database_options(
+    profile: Profile,
+    memory: Memory,
+    rate_bytes_max: Option<u64>,
+) -> Result<Options, Fatal> {
+    // Closing must not write, because the log has all that is not flushed. The bytes that await a sync are bounded even
+    // on a slow device, so that a sync of the log never queues behind megabytes.
+    let mut options = options_from("avoid_flush_during_shutdown=true;strict_bytes_per_sync=true")?;
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    options.set_atomic_flush(true);
+    options.set_paranoid_checks(true);
+    options.set_db_write_buffer_size(hard_memtable_bytes(memory));
+    options.set_max_subcompactions(1);
+    options.set_avoid_unnecessary_blocking_io(true);
+    options.set_skip_stats_update_on_db_open(true);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    // Count events only; timers would read the clock at each operation.
+    options.enable_statistics();
+    options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
+    options.set_log_level(LogLevel::Warn);
+    options.set_max_log_file_size(MIB);
+    options.set_keep_log_file_num(2);
+    options.set_max_manifest_file_size(MIB);
+    options.set_manifest_preallocation_size(64 * 1024);
+    match profile {
+        Profile::Pi => {
+            // Allow one compaction and at most one flush beside it. The rate limit covers both and prefers the flush.
+            // (RocksDB runs them strictly in turn when its pool has no threads for flushes. But all databases of the
+            // process share that pool: without its threads, a queued flush of another database would wait for ever.)
+            options.set_max_background_jobs(1);
+            options.set_max_open_files(128);
+        }
+        Profile::Default => {
+            options.set_max_background_jobs(2);
+            options.set_max_open_files(512);
+        }
+    }
+    let of_profile = match profile {
+        Profile::Pi => Some(8 * MIB as u64),
+        Profile::Default => None,
+    };
+    match [of_profile, rate_bytes_max].into_iter().flatten().min() {
+        Some(rate) => {
+            options.set_bytes_per_sync(512 * 1024);
+            options.set_ratelimiter(i64::try_from(rate).unwrap_or(i64::MAX), 100_000, 10);
+        }
+        None => options.set_bytes_per_sync(MIB as u64),
+    }
+    Ok(options)
+}
+
+/// Returns RocksDB's limit for both memtables. It starts a flush at 7/8 of the limit, which is a sixth above the
+/// owner's budget.
+fn hard_memtable_bytes(memory: Memory) -> usize {
+    memory.memtable_bytes / 3 * 4
+}
+
+/// Returns the options of a family.
+pub(super) fn family_options(family: Family, memory: Memory, cache: &Cache) -> Result<Options, Fatal> {
+    options_with(family, memory, cache, Filters::Bloom)
+}
+
+/// Returns the options for tables that are written outside the database. They go to the last level.
+pub(super) fn last_level_options(family: Family) -> Result<Options, Fatal> {
+    // Their writers read nothing.
+    options_with(family, Profile::default().memory(), &Cache::new_lru_cache(0), Filters::None)
+}
+
+#[derive(PartialEq)]
+enum Filters {
+    None,
+    Bloom,
+}
+
+fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters) -> Result<Options, Fatal> {
+    // Read every new file back whole before it is used.
+    let mut options = options_from("paranoid_file_checks=true;memtable_batch_lookup_optimization=true")?;
+    // The limit for both families together triggers flushes, so one family alone must not reach its own limit first.
+    options.set_write_buffer_size(hard_memtable_bytes(memory));
+    options.set_arena_block_size(256 * 1024);
+    // One memtable is written while one is flushed; writes stall before a third. This bounds memory.
+    options.set_max_write_buffer_number(2);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_periodic_compaction_seconds(0);
+    options.set_ttl(0);
+    options.set_level_zero_file_num_compaction_trigger(4);
+    match family {
+        // New rows come at the end, so compactions move their files without reading them. But the markers of erased rows
+        // lie anywhere, and a file with a few of them overlaps all others. So they wait in small upper levels, in files
+        // that overlap little below, until merging one frees enough.
+        Family::Rev => {
+            options.set_compaction_style(DBCompactionStyle::Level);
+            options.set_level_compaction_dynamic_level_bytes(true);
+            options.set_max_bytes_for_level_base(8 * MIB as u64);
+            options.set_max_bytes_for_level_multiplier(8.0);
+            options.set_target_file_size_base(8 * MIB as u64);
+            options.set_max_compaction_bytes(24 * MIB as u64);
+        }
+        // Small rows in random order: universal compaction rewrites least, for at most twice the space.
+        Family::Idx => {
+            let mut universal = UniversalCompactOptions::default();
+            universal.set_size_ratio(10);
+            universal.set_max_size_amplification_percent(100);
+            options.set_target_file_size_base(32 * MIB as u64);
+            options.set_compaction_style(DBCompactionStyle::Universal);
+            options.set_universal_compaction_options(&universal);
+        }
+    }
+    // Look-ups by whole keys nearly always find their row, so filters for the last level would only cost memory and
+    // reads.
+    options.set_optimize_filters_for_hits(true);
+    let mut table = table_options(family, cache);
+    if filters == Filters::Bloom {
+        table.set_bloom_filter(10.0, false);
+        table.set_optimize_filters_for_memory(true);
+    }
+    options.set_block_based_table_factory(&table);
+    if family == Family::Rev {
+        // The index then names the last row of each block, which `waste` relies on.
+        let text = "block_based_table_factory={index_shortening=kNoShortening}";
+        options = options.get_options_from_string(text).map_err(fatal)?;
+    }
+    Ok(options)
+}
+
+fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(cache);
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    table.set_format_version(5);
+    table.set_block_size(match family {
+        // Larger blocks compress records better; rows of `idx` are read one by one.
+        Family::Rev => 16 * 1024,
+        Family::Idx => 8 * 1024,
+    });
+    if family == Family::Rev {
+        // Records are long and their keys short, so prefix compression gains little. A restart point at every row makes
+        // look-ups faster.
+        table.set_block_restart_interval(1);
+    }
+    table
+}

@@ -1,0 +1,194 @@
+//! Finds the parts of the database in which erased rows waste more than it costs to rewrite them.
+//!
+//! RocksDB compacts by the sizes of files, and only while new files arrive. It does not know how large an erased row
+//! was, nor how often readers step over its marker. So three rules add to its own:
+//!
+//! | family | rewritten when | writes at most |
+//! |---|---|---|
+//! | `rev` | erased rows take a third of the files; then those files in which they take a quarter | 3 bytes for each erased one |
+//! | `idx` | a quarter of its rows are markers | 4 rows for each erased one |
+//! | `idx` | cursors have skipped 16 times as many rows as it has, and 1 % of them are markers | a row for 16 skipped ones |
+//!
+//! The sizes of erased rows are forgotten at a restart. RocksDB's own compactions free those rows in time.
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use rocksdb::statistics::Ticker;
+use rocksdb::{LiveFile, Range, properties};
+
+use super::parts::PART_BYTES;
+use super::{MIB, Rocks, fatal, name};
+use crate::engine::{Batch, Change, Family, Part, Span};
+use crate::error::Fatal;
+
+/// One in so many erased rows of `rev` is measured.
+const MEASURED_ONE_IN: u32 = 4;
+/// Less waste in `rev` is not worth a flush.
+const REV_BYTES_MIN: u64 = 4 * MIB as u64;
+/// Fewer markers in `idx` are not worth a flush, unless readers skip them often …
+const MARKERS_MIN: u64 = 32_768;
+/// … and fewer than these are not even then.
+const SKIPPED_MARKERS_MIN: u64 = 512;
+/// Skipping so many rows takes about as much CPU time as a flush.
+const SKIPPED_MIN: u64 = 200_000;
+
+/// What is known of the erased rows since the database was opened.
+#[derive(Debug, Default)]
+pub(super) struct Waste {
+    /// Rows of `idx` that were erased since it was last returned as wasteful.
+    markers: AtomicU64,
+    /// Set once `markers` includes those in the files that were found at the start.
+    counted_files: OnceLock<u64>,
+    /// RocksDB's count of skipped rows at that time.
+    skipped_before: AtomicU64,
+    /// Erased rows of `rev` that end a block in some file, each with the bytes of the blocks that it stands for.
+    blocks: Mutex<Vec<(Bytes, u64)>>,
+}
+
+impl Waste {
+    fn blocks(&self) -> MutexGuard<'_, Vec<(Bytes, u64)>> {
+        self.blocks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Rocks {
+    /// Notes the rows that a batch erases.
+    pub(super) fn note_erased(&self, batch: &Batch) {
+        let (mut markers, mut measured) = (0, Vec::new());
+        for Change { family, key, .. } in batch.changes.iter().filter(|change| change.value.is_none()) {
+            match family {
+                Family::Idx => markers += 1,
+                Family::Rev if is_measured(key) => measured.push(key.clone()),
+                Family::Rev => {}
+            }
+        }
+        self.waste.markers.fetch_add(markers, Ordering::Relaxed);
+        if !measured.is_empty() {
+            let blocks = self.blocks_of(measured);
+            self.waste.blocks().extend(blocks);
+        }
+    }
+
+    /// See [`Engine::wasteful_parts`](crate::engine::Engine::wasteful_parts).
+    pub(super) fn find_waste(&self) -> Result<Vec<Part>, Fatal> {
+        let files = self.db.live_files().map_err(fatal)?;
+        let (rev, idx): (Vec<_>, Vec<_>) =
+            files.into_iter().partition(|file| file.column_family_name == name(Family::Rev));
+        let mut parts = self.wasteful_history(&rev);
+        if self.is_index_wasteful(&idx) {
+            let Span { family, start, end } = Span::whole(Family::Idx);
+            parts.push(Part { family, first: start.into(), last: end.into() });
+        }
+        Ok(parts)
+    }
+
+    fn is_index_wasteful(&self, files: &[LiveFile]) -> bool {
+        let Waste { markers, counted_files, skipped_before, .. } = &*self.waste;
+        let in_files: u64 = files.iter().map(|file| file.num_deletions).sum();
+        counted_files.get_or_init(|| markers.fetch_add(in_files, Ordering::Relaxed));
+        let of = |property| self.db.property_int_value_cf(self.family(Family::Idx), property).ok().flatten();
+        let in_memory = |active, flushing| of(active).unwrap_or(0) + of(flushing).unwrap_or(0);
+        let present = in_files
+            + in_memory(properties::NUM_DELETES_ACTIVE_MEM_TABLE, properties::NUM_DELETES_IMM_MEM_TABLES);
+        let rows = files.iter().map(|file| file.num_entries).sum::<u64>()
+            + in_memory(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE, properties::NUM_ENTRIES_IMM_MEM_TABLES);
+        // Markers that an old view has kept through the last rewrite do not count again.
+        let new = markers.load(Ordering::Relaxed).min(present);
+        let skipped = self.options.get_ticker_count(Ticker::NumberIterSkip);
+        let is_wasteful =
+            is_index_wasteful(rows, new, skipped.saturating_sub(skipped_before.load(Ordering::Relaxed)));
+        if is_wasteful {
+            markers.store(0, Ordering::Relaxed);
+            skipped_before.store(skipped, Ordering::Relaxed);
+        }
+        is_wasteful
+    }
+
+    fn wasteful_history(&self, files: &[LiveFile]) -> Vec<Part> {
+        let enough = (files.iter().map(|file| file.size as u64).sum::<u64>() / 3).max(REV_BYTES_MIN);
+        let sum = |blocks: &[(Bytes, u64)]| blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        if sum(&self.waste.blocks()) < enough {
+            return Vec::new();
+        }
+        // Measure again, because RocksDB may have dropped the rows meanwhile.
+        let noted = std::mem::take(&mut *self.waste.blocks());
+        let mut blocks = self.blocks_of(noted.into_iter().map(|(row, _)| row).collect());
+        if sum(&blocks) < enough {
+            self.waste.blocks().extend(blocks);
+            return Vec::new();
+        }
+        blocks.sort_unstable();
+        // The files of the last level divide the family into zones.
+        let last_level = files.iter().map(|file| file.level).max();
+        let last_files = files.iter().filter(|file| Some(file.level) == last_level);
+        let mut limits: Vec<&[u8]> = last_files.filter_map(|file| file.start_key.as_deref()).collect();
+        limits.extend([&[][..], &[0xff][..]]);
+        limits.sort_unstable();
+        let (mut parts, mut part_bytes) = (Vec::<Part>::new(), None);
+        for zone in limits.windows(2) {
+            let at = |limit: &[u8]| blocks.partition_point(|(row, _)| row < limit);
+            let inside = &blocks[at(zone[0])..at(zone[1])];
+            let bytes = self
+                .db
+                .get_approximate_sizes_cf(self.family(Family::Rev), &[Range::new(zone[0], zone[1])])[0];
+            let ends = inside.first().zip(inside.last()).filter(|_| 4 * sum(inside) >= bytes);
+            let Some(((first, _), (last, _))) = ends else {
+                self.waste.blocks().extend_from_slice(inside);
+                part_bytes = None;
+                continue;
+            };
+            match (parts.last_mut(), part_bytes.filter(|so_far| so_far + bytes <= PART_BYTES as u64)) {
+                (Some(part), Some(so_far)) => (part.last, part_bytes) = (last.clone(), Some(so_far + bytes)),
+                _ => {
+                    parts.push(Part { family: Family::Rev, first: first.clone(), last: last.clone() });
+                    part_bytes = Some(bytes);
+                }
+            }
+        }
+        parts
+    }
+
+    /// Returns those of `rows` that end a block of `rev`, each with the bytes that it stands for. This reads only the
+    /// indexes of the files. A row ends its block with a probability in proportion to its size, so the sum estimates
+    /// the bytes of all such rows on disk.
+    fn blocks_of(&self, rows: Vec<Bytes>) -> Vec<(Bytes, u64)> {
+        let behind: Vec<_> = rows.iter().map(|row| [row, &b"\0"[..]].concat()).collect();
+        let ranges: Vec<_> = rows.iter().zip(&behind).map(|(row, behind)| Range::new(row, behind)).collect();
+        let sizes = self.db.get_approximate_sizes_cf(self.family(Family::Rev), &ranges);
+        let sized = rows.iter().zip(sizes).filter(|(_, bytes)| *bytes > 0);
+        sized.map(|(row, bytes)| (row.clone(), bytes * u64::from(MEASURED_ONE_IN))).collect()
+    }
+}
+
+/// Chooses rows regardless of any pattern in their revisions.
+fn is_measured(row: &[u8]) -> bool {
+    crc32fast::hash(row).wrapping_mul(0x9e37_79b1) <= u32::MAX / MEASURED_ONE_IN
+}
+
+/// Decides whether to rewrite `idx`, which has so many rows and new markers, after cursors have skipped so many rows.
+fn is_index_wasteful(rows: u64, markers: u64, skipped: u64) -> bool {
+    markers >= MARKERS_MIN.max(rows / 4)
+        || (markers >= SKIPPED_MARKERS_MIN.max(rows / 100) && skipped >= SKIPPED_MIN.max(16 * rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_index_is_rewritten_only_in_proportion_to_what_that_saves() {
+        for (rows, markers, skipped, expected) in [
+            (10_000, 9_000, 0, false),
+            (100_000, 40_000, 0, true),
+            (1_000_000, 40_000, 0, false),
+            (10_000, 9_000, 200_000, true),
+            (10_000, 100, u64::MAX, false),
+            (1_000_000, 40_000, 15_000_000, false),
+            (1_000_000, 40_000, 16_000_000, true),
+            (1_000_000, 9_000, u64::MAX, false),
+        ] {
+            assert_eq!(is_index_wasteful(rows, markers, skipped), expected, "{rows} {markers} {skipped}");
+        }
+    }
+}
