@@ -60,6 +60,14 @@ impl KeySet {
         last.is_some_and(|(_, end)| end.as_ref().is_none_or(|end| key < end.as_ref()))
     }
 
+    /// Returns the first key at or after `key` that is not in the set, if there is one.
+    pub(crate) fn first_outside(&self, key: &Bytes) -> Option<Bytes> {
+        match self.ends.range::<Bytes, _>(..=key).next_back() {
+            Some((_, end)) => end.as_ref().map(|end| end.max(key).clone()),
+            None => Some(key.clone()),
+        }
+    }
+
     /// Returns whether all of `start..end` is in the set. `end` must be above `start`; `None` = no end.
     pub(crate) fn covers(&self, start: &[u8], end: Option<&Bytes>) -> bool {
         let upto = (Bound::Unbounded, Bound::Included(start));

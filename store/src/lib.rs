@@ -25,5 +25,6 @@ mod state_hash;
 mod state_meta;
 pub mod store;
 pub mod types;
+mod unfinished_write;
 mod view;
 pub mod watch;

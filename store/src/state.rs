@@ -16,14 +16,14 @@ use crate::error::{Fatal, ReadError, Refusal};
 use crate::key_set::KeySet;
 use crate::lease::replicated as lease;
 use crate::mvcc::count_buckets::CountBuckets;
-use crate::mvcc::{self, GroupBudget, StateView, WriteTxn};
+use crate::mvcc::{self, ChangeLog, GroupBudget, LeaseMove, Sink, StateView, WriteTxn};
 use crate::state_meta::StateMeta;
 use crate::store::{Applied, AppliedEntry, AuthEffect, LeaseEffect, Reply};
 use crate::types::*;
+use crate::unfinished_write::EarlyWrites;
 use crate::view::permit;
 
 /// The state while a group of entries is applied.
-#[derive(Debug)]
 pub(crate) struct State<'a, V: Read> {
     pub(crate) rows: Staged<V>,
     pub(crate) meta: StateMeta,
@@ -32,14 +32,47 @@ pub(crate) struct State<'a, V: Read> {
     pub(crate) permissions: &'a mut PermissionCache,
     /// The memory budget for the answers of the group.
     pub(crate) answers: GroupBudget,
-    /// The effects of the group so far.
+    /// The effects of the group so far, except for the changes.
     pub(crate) done: Applied,
+    pub(crate) changes: ChangeLog,
+    pub(crate) early: EarlyWrites<'a, V>,
+    /// The bytes of rows that one entry, or the entries before it, may have staged.
+    pub(crate) batch_bytes_max: usize,
+    /// Whether an entry was written in several batches.
+    pub(crate) was_split: bool,
+}
+
+/// The part of the state that a running transaction reports to.
+struct TxnSink<'s, 'a, V> {
+    early: &'s mut EarlyWrites<'a, V>,
+    meta: &'s StateMeta,
+    /// The staged bytes at which the rows are written.
+    write_at: usize,
+    batch_bytes_max: usize,
+}
+
+impl<V: Read> Sink<V> for TxnSink<'_, '_, V> {
+    fn moved(&mut self, rows: &mut Staged<V>, moved: LeaseMove) {
+        lease::move_key(rows, &moved.key, moved.from, moved.to);
+    }
+
+    fn relieve(&mut self, rows: &mut Staged<V>) -> Result<(), Fatal> {
+        if rows.bytes() < self.write_at {
+            return Ok(());
+        }
+        self.write_at = self.batch_bytes_max;
+        self.early.inside_entry(rows, self.meta)
+    }
 }
 
 impl<V: Read> State<'_, V> {
     /// Applies an entry, which must follow the last one.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Result<&AppliedEntry, Fatal> {
         self.check_follows(entry.id)?;
+        self.early.removed.clear();
+        if self.rows.bytes() >= self.batch_bytes_max {
+            self.early.between_entries(&mut self.rows, &self.meta)?;
+        }
         let (mut request, mut op) = (None, None);
         let outcome = match &entry.payload {
             Payload::Blank => Ok(Reply::None),
@@ -152,14 +185,14 @@ impl<V: Read> State<'_, V> {
     }
 
     fn revoke(&mut self, id: LeaseId) -> Result<Reply, ReadError> {
-        if lease::find(&self.rows, id)?.is_none() {
-            return Err(Refusal::LeaseNotFound.into());
-        }
-        let keys = lease::keys(&self.rows, id)?;
-        lease::remove(&mut self.rows, id);
-        self.done.leases.push(LeaseEffect::Revoked(id));
+        let revoked = lease::find(&self.rows, id)?.ok_or(Refusal::LeaseNotFound)?;
+        self.remove(revoked);
         self.write(|txn| {
-            txn.delete_keys(keys)?;
+            let mut keys = lease::keys_from(txn.rows, id, b"")?;
+            while let Some(behind) = keys.last().map(|last| [last, &b"\0"[..]].concat()) {
+                txn.delete_keys(keys)?;
+                keys = lease::keys_from(txn.rows, id, &behind)?;
+            }
             Ok(Reply::LeaseRevoked { revision: txn.revision() })
         })
     }
@@ -169,12 +202,20 @@ impl<V: Read> State<'_, V> {
     fn expire_without_keys(&mut self, ended: &[LeaseId]) -> Result<(), Fatal> {
         for id in ended {
             let may_end = self.meta.alarms.permit(&Action::LeaseRevoke { id: *id }).is_ok();
-            if may_end && lease::find(&self.rows, *id)?.is_some() && lease::has_no_keys(&self.rows, *id)? {
-                lease::remove(&mut self.rows, *id);
-                self.done.leases.push(LeaseEffect::Revoked(*id));
+            if may_end
+                && let Some(ended) = lease::find(&self.rows, *id)?
+                && lease::has_no_keys(&self.rows, *id)?
+            {
+                self.remove(ended);
             }
         }
         Ok(())
+    }
+
+    fn remove(&mut self, removed: Lease) {
+        lease::remove(&mut self.rows, removed.id);
+        self.early.removed.push(removed);
+        self.done.leases.push(LeaseEffect::Revoked(removed.id));
     }
 
     fn checkpoint(&mut self, remaining: &[(LeaseId, i64)]) -> Result<Reply, ReadError> {
@@ -239,22 +280,23 @@ impl<V: Read> State<'_, V> {
         &mut self,
         body: impl FnOnce(&mut WriteTxn<'_, V>) -> Result<Reply, ReadError>,
     ) -> Result<Reply, ReadError> {
-        let StateMeta { revision, floor, .. } = self.meta;
         self.answers.begin();
-        let mut txn = WriteTxn::new(&mut self.rows, self.buckets, &self.answers, revision, floor);
-        let mut reply = body(&mut txn)?;
-        if self.answers.cut() {
-            reply = Reply::LeftOut { revision: txn.revision() };
-        }
-        let (changes, moves) = txn.finish();
-        for moved in moves {
-            lease::move_key(&mut self.rows, &moved.key, moved.from, moved.to);
-        }
-        if let Some(changes) = changes {
-            self.meta.revision = changes.main;
-            self.done.changes.push(changes);
-        }
-        Ok(reply)
+        let (write_at, batch_bytes_max) =
+            (self.rows.bytes().saturating_add(self.batch_bytes_max), self.batch_bytes_max);
+        let mut txn = WriteTxn {
+            rows: &mut self.rows,
+            buckets: self.buckets,
+            answers: &self.answers,
+            changes: &mut self.changes,
+            sink: &mut TxnSink { early: &mut self.early, meta: &self.meta, write_at, batch_bytes_max },
+            floor: self.meta.floor,
+            next: Revision { main: self.meta.revision + 1, sub: 0 },
+        };
+        let reply = body(&mut txn)?;
+        let revision = txn.revision();
+        self.meta.revision = revision;
+        self.was_split |= self.early.is_unfinished();
+        Ok(if self.answers.cut() { Reply::LeftOut { revision } } else { reply })
     }
 }
 

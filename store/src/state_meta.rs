@@ -4,7 +4,7 @@
 //! ```text
 //!   m applied   term, index          m floor      main revision (no row: never compacted)
 //!   m revision  main revision        m scrub      target, next main, next sub
-//!   m format    2                    m fences     main revision of the stored count buckets
+//!   m format    2 (3: unfinished)    m fences     main revision of the stored count buckets
 //!   m auth      on (1), revision     m downgrade  target version (no row: none in progress)
 //! ```
 //! All numbers are 8 bytes, big-endian. The raised alarms are kept here, too, because every write checks them.
@@ -12,7 +12,7 @@ use crate::alarm::Alarms;
 use crate::auth::AuthStatus;
 use crate::codec::rows::meta_row;
 use crate::engine::staged::Staged;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::members::{self, Membership};
 use crate::mvcc::Progress;
@@ -20,6 +20,9 @@ use crate::types::{LogId, Revision};
 
 /// The format of the rows in both families.
 const FORMAT: i64 = 2;
+/// The same format, with a part of an entry above the revision: see `unfinished_write`. It has a number of its own so
+/// that versions which cannot take that part back refuse the state.
+const FORMAT_UNFINISHED: i64 = 3;
 
 const APPLIED: &str = "applied";
 const AUTH: &str = "auth";
@@ -68,7 +71,7 @@ impl StateMeta {
     /// `Fatal::Unknown` for the format of a newer version; `Fatal::Inconsistent`.
     pub(crate) fn load<R: Read>(rows: &R) -> Result<Option<Self>, Fatal> {
         match read::<1, R>(rows, FORMAT_ROW)? {
-            Some([FORMAT]) => {}
+            Some([FORMAT | FORMAT_UNFINISHED]) => {}
             Some([format]) => return Err(Fatal::Unknown { what: format!("state format {format}") }),
             None if is_empty(rows)? => return Ok(None),
             None => return Err(Fatal::Inconsistent("rows without a format".into())),
@@ -143,6 +146,20 @@ pub(crate) fn is_local(row: &[u8]) -> bool {
     [APPLIED, COUNT_BUCKETS, SCRUB].iter().any(|name| row == meta_row(name))
 }
 
+/// Returns whether `rows` include a part of the entry after the applied one.
+pub(crate) fn is_unfinished<R: Read>(rows: &R) -> Result<bool, Fatal> {
+    Ok(read(rows, FORMAT_ROW)? == Some([FORMAT_UNFINISHED]))
+}
+
+pub(crate) fn stage_unfinished<V: Read>(rows: &mut Staged<V>, unfinished: bool) {
+    write(rows, FORMAT_ROW, [if unfinished { FORMAT_UNFINISHED } else { FORMAT }]);
+}
+
+/// Returns whether everything below the compaction floor is erased in `rows`.
+pub(crate) fn is_scrubbed<R: Read>(rows: &R) -> Result<bool, Fatal> {
+    Ok(read(rows, SCRUB)?.is_none_or(|[target, main, _]| main > target))
+}
+
 /// Returns the revision of the count buckets on disk.
 pub(crate) fn buckets_revision<R: Read>(rows: &R) -> Result<Option<i64>, Fatal> {
     Ok(read(rows, COUNT_BUCKETS)?.map(|[revision]| revision))
@@ -160,9 +177,7 @@ fn downgrade<R: Read>(rows: &R) -> Result<Option<String>, Fatal> {
 
 fn is_empty<R: Read>(rows: &R) -> Result<bool, Fatal> {
     for family in [Family::Rev, Family::Idx] {
-        let mut cursor = rows.cursor(family);
-        cursor.seek(&[])?;
-        if cursor.row().is_some() {
+        if rows.scan(Span::whole(family))?.row().is_some() {
             return Ok(false);
         }
     }

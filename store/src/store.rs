@@ -14,30 +14,34 @@ pub use crate::auth::AuthEffect;
 use crate::auth::access::PermissionCache;
 use crate::command::{Entry, RequestId};
 use crate::engine::staged::Staged;
-use crate::engine::{Engine, EngineSize, EngineWork, Part, Read, Readback};
+use crate::engine::{Engine, EngineWork, Read};
 use crate::error::{Fatal, Refusal};
 pub use crate::mvcc::AnswerBudget;
+pub use crate::mvcc::OmittedChanges;
 #[allow(deprecated)]
 pub use crate::mvcc::Room;
 use crate::mvcc::count_buckets::CountBuckets;
-use crate::mvcc::{self, GroupBudget};
+use crate::mvcc::{self, ChangeLog, GroupBudget};
 use crate::snapshot::image::Replica;
 use crate::state::State;
 use crate::state_meta::{self, StateMeta};
 use crate::types::{AlarmKind, DeleteReply, Lease, LeaseId, LogId, PutReply, TxnReply};
 pub use crate::types::{ChangedKey, Changes};
+use crate::unfinished_write::{self, EarlyWrites};
 use crate::view::Published;
 pub use crate::view::ReadView;
 
 mod current_engine;
+mod flusher;
 use current_engine::CurrentEngine;
+pub use flusher::Flusher;
 
 /// The effects of a group of entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// One result per entry, in order.
     pub answers: Vec<AppliedEntry>,
-    /// One element per new main revision, in order.
+    /// One element per new main revision, in order, except for those that [`Writer::omitted`] lists.
     pub changes: Vec<Changes>,
     /// Changes of leases, in order.
     pub leases: Vec<LeaseEffect>,
@@ -170,6 +174,7 @@ pub fn open<E: Engine>(engine: E) -> Result<(Writer<E>, Reader<E>), Fatal> {
             meta
         }
     };
+    unfinished_write::take_back(&engine, meta.revision)?;
     let view = engine.view();
     let buckets =
         CountBuckets::load(&view, state_meta::buckets_revision(&view)?, &meta.scrub, meta.revision)?;
@@ -178,6 +183,7 @@ pub fn open<E: Engine>(engine: E) -> Result<(Writer<E>, Reader<E>), Fatal> {
     let published = Arc::new(RwLock::new(latest.clone()));
     let reader = Reader { published: Arc::clone(&published) };
     let writer = Writer {
+        passed: mvcc::Passed::at(&meta.scrub),
         engine: Arc::new(CurrentEngine::new(engine)),
         meta,
         buckets,
@@ -186,6 +192,10 @@ pub fn open<E: Engine>(engine: E) -> Result<(Writer<E>, Reader<E>), Fatal> {
         published,
         erased: 0,
         answer_bytes_max: usize::MAX,
+        change_bytes_max: usize::MAX,
+        batch_bytes_max: unfinished_write::BATCH_BYTES,
+        omitted: Vec::new(),
+        was_split: false,
     };
     Ok((writer, reader))
 }
@@ -196,7 +206,7 @@ fn view_of<V: Read>(
     buckets: &CountBuckets,
     permissions: &PermissionCache,
 ) -> ReadView<V> {
-    let (meta, buckets, permissions) = (meta.clone(), buckets.map().clone(), permissions.clone());
+    let (meta, buckets, permissions) = (meta.clone(), buckets.tree().clone(), permissions.clone());
     ReadView::new(Published { rows, meta, buckets, permissions })
 }
 
@@ -212,7 +222,13 @@ pub struct Writer<E: Engine> {
     published: Arc<RwLock<ReadView<E::View>>>,
     /// Number of versions that were erased since the state was opened.
     erased: u64,
+    passed: mvcc::Passed,
     answer_bytes_max: usize,
+    change_bytes_max: usize,
+    batch_bytes_max: usize,
+    omitted: Vec<OmittedChanges>,
+    /// Whether an entry was written in several batches since the last [`Writer::prepare_flush`].
+    was_split: bool,
 }
 
 impl<E: Engine> Writer<E> {
@@ -221,6 +237,23 @@ impl<E: Engine> Writer<E> {
     /// may have different limits.
     pub fn keep_answers(&mut self, bytes_max: usize) {
         self.answer_bytes_max = bytes_max;
+    }
+
+    /// Limits the memory for [`Applied::changes`] of one group of entries, in bytes; by default there is no limit. A
+    /// revision that exceeds it is only listed by [`Writer::omitted`].
+    pub fn keep_changes(&mut self, bytes_max: usize) {
+        self.change_bytes_max = bytes_max;
+    }
+
+    /// Sets the memory, in bytes, at which staged rows are written to the engine; by default 2 MiB. A larger group of
+    /// entries, or a larger entry, takes several batches. That changes neither the result nor what readers see.
+    pub fn limit_batches(&mut self, bytes_max: usize) {
+        self.batch_bytes_max = bytes_max;
+    }
+
+    /// Returns the revisions of the last group that exceeded the limit of [`Writer::keep_changes`], in order.
+    pub fn omitted(&self) -> &[OmittedChanges] {
+        &self.omitted
     }
 
     /// Returns the last applied entry. The next one must follow it.
@@ -311,12 +344,13 @@ impl<E: Engine> Writer<E> {
     pub(crate) fn continue_with(&mut self, other: Writer<E>, work: EngineWork) -> Arc<E> {
         let Writer { engine, meta, buckets, permissions, latest, .. } = other;
         (self.meta, self.buckets, self.permissions, self.latest) = (meta, buckets, permissions, latest);
+        self.passed = mvcc::Passed::at(&self.meta.scrub);
         let before = self.engine.replace(engine.now(), work);
         *self.published.write().unwrap_or_else(PoisonError::into_inner) = self.latest.clone();
         before
     }
 
-    /// Applies a group of entries as one batch of the engine, and publishes the new state.
+    /// Applies a group of entries, and publishes the new state. Unless the group is large, it is one batch of the engine.
     ///
     /// # Errors
     /// `Fatal`, also for an entry that does not follow the last one or that this version does not know. The writer must
@@ -335,9 +369,12 @@ impl<E: Engine> Writer<E> {
         entries: &[Entry],
         mut each: impl FnMut(&AppliedEntry),
     ) -> Result<Applied, Fatal> {
+        self.omitted.clear();
         if entries.is_empty() {
             return Ok(Applied::default());
         }
+        let engine = self.engine.now();
+        let write_early = |batch| engine.write(batch).map(|()| engine.view());
         let mut state = State {
             rows: self.staged(),
             meta: self.meta.clone(),
@@ -345,14 +382,19 @@ impl<E: Engine> Writer<E> {
             permissions: &mut self.permissions,
             answers: GroupBudget::of(self.answer_bytes_max),
             done: Applied::default(),
+            changes: ChangeLog::within(self.change_bytes_max),
+            early: EarlyWrites::new(self.meta.clone(), &write_early),
+            batch_bytes_max: self.batch_bytes_max,
+            was_split: false,
         };
         for entry in entries {
             each(state.apply(entry)?);
         }
-        let State { mut rows, meta, done, .. } = state;
-        meta.stage(&mut rows, &self.meta);
+        let State { mut rows, meta, done, changes, early, was_split, .. } = state;
+        early.finish(&mut rows, &meta);
         self.write(rows, meta)?;
-        Ok(done)
+        (self.omitted, self.was_split) = (changes.omitted, self.was_split || was_split);
+        Ok(Applied { changes: changes.kept, ..done })
     }
 
     /// Does one step of erasing compacted rows, over at most `rows_max` rows of the history (at least one).
@@ -365,7 +407,7 @@ impl<E: Engine> Writer<E> {
         }
         let mut rows = self.staged();
         let mut meta = self.meta.clone();
-        let erased = mvcc::scrub(&mut rows, &mut meta.scrub, rows_max.max(1))?;
+        let erased = mvcc::scrub(&mut rows, &mut meta.scrub, &mut self.passed, rows_max.max(1))?;
         meta.stage(&mut rows, &self.meta);
         self.write(rows, meta)?;
         self.erased += erased;
@@ -380,16 +422,31 @@ impl<E: Engine> Writer<E> {
         self.erased
     }
 
-    /// Writes the count buckets, which are only needed after a restart. Call it right before a flush. Without it, only
-    /// the next open takes longer.
+    /// Merges and writes the count buckets, which the disk needs only for a restart. Call it right before a flush.
+    /// Without it, the next open takes longer, and the buckets of deleted keys stay in memory.
     ///
     /// # Errors
     /// `Fatal`.
     pub fn prepare_flush(&mut self) -> Result<(), Fatal> {
+        self.was_split = false;
+        self.buckets.merge_some(self.latest.rows())?;
         let mut rows = self.staged();
         if self.buckets.stage(&mut rows, self.meta.revision) {
             state_meta::stage_buckets_revision(&mut rows, self.meta.revision);
             self.engine.now().write(rows.into_batch())?;
+        }
+        Ok(())
+    }
+
+    /// Flushes the engine if its files may hold only a part of a large entry. Call it before a planned stop: otherwise
+    /// the next start takes that part back and applies the entry again, which earlier versions cannot do.
+    ///
+    /// # Errors
+    /// `Fatal`.
+    pub fn complete_files(&mut self) -> Result<(), Fatal> {
+        if self.was_split {
+            self.prepare_flush()?;
+            self.flusher().flush()?;
         }
         Ok(())
     }
@@ -413,78 +470,6 @@ impl<E: Engine> Writer<E> {
         self.latest = view_of(view, &self.meta, &self.buckets, &self.permissions);
         *self.published.write().unwrap_or_else(PoisonError::into_inner) = self.latest.clone();
         Ok(())
-    }
-}
-
-/// Makes the state durable, while the writer goes on.
-#[derive(Debug)]
-pub struct Flusher<E: Engine> {
-    engine: Arc<CurrentEngine<E>>,
-}
-
-impl<E: Engine> Clone for Flusher<E> {
-    fn clone(&self) -> Self {
-        Flusher { engine: Arc::clone(&self.engine) }
-    }
-}
-
-impl<E: Engine> Flusher<E> {
-    /// Flushes the engine. Returns the last entry that is certainly durable: the last one that was applied before the
-    /// call.
-    ///
-    /// # Errors
-    /// `Fatal`: nothing may be considered durable any more.
-    pub fn flush(&self) -> Result<Option<LogId>, Fatal> {
-        loop {
-            let engine = self.engine.now();
-            let applied = state_meta::applied(&engine.view())?;
-            match engine.flush() {
-                Ok(()) => return Ok(applied),
-                // Ignore the error if the engine was replaced meanwhile, because its content is no longer needed.
-                Err(_) if !self.engine.is(&engine) => {}
-                Err(fatal) => return Err(fatal),
-            }
-        }
-    }
-
-    /// Returns the current sizes of the engine.
-    pub fn size(&self) -> EngineSize {
-        self.engine.now().size()
-    }
-
-    /// Returns the parts to defragment, one after the other. Flush before.
-    ///
-    /// # Errors
-    /// `Fatal`.
-    pub fn parts(&self) -> Result<Vec<Part>, Fatal> {
-        self.engine.now().parts()
-    }
-
-    /// Frees the space of erased rows in a part, while reads and writes go on. Errors show in the next flush, so flush
-    /// afterwards.
-    ///
-    /// # Errors
-    /// `Fatal`.
-    pub fn defragment(&self, part: &Part) -> Result<(), Fatal> {
-        self.engine.now().defragment(part)
-    }
-
-    /// Starts to read back all durable data from the device.
-    ///
-    /// # Errors
-    /// `Fatal`; such an error does not mean that the files are damaged.
-    pub fn readback(&self) -> Result<Box<dyn Readback>, Fatal> {
-        self.engine.now().readback()
-    }
-
-    /// Cancels a running `defragment`, because the store is being closed. Later flushes fail.
-    pub fn abandon(&self) {
-        self.engine.now().abandon();
-    }
-
-    /// Returns the background work of this engine and of those that it replaced.
-    pub fn work(&self) -> EngineWork {
-        self.engine.work()
     }
 }
 

@@ -183,6 +183,14 @@ impl KeyRange {
         KeyRange { start, end }
     }
 
+    /// Returns the key before which the range ends, if it names one.
+    pub(crate) fn end_key(&self) -> Option<&[u8]> {
+        match &self.end {
+            RangeEnd::Before(end) => Some(end),
+            RangeEnd::Single | RangeEnd::Open => None,
+        }
+    }
+
     /// Returns whether the range can hold no key.
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, RangeEnd::Before(end) if *end <= self.start)

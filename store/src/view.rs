@@ -11,13 +11,13 @@ use crate::command::Origin;
 use crate::engine::Read;
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::lease::replicated as lease;
-use crate::mvcc::count_buckets::BucketMap;
-use crate::mvcc::{self, AnswerBudget, Page, PageRequest, StateView, UNLIMITED};
+use crate::mvcc::bucket_tree::BucketTree;
+use crate::mvcc::{self, AnswerBudget, ChangeLimits, Page, PageRequest, StateView, UNLIMITED};
 use crate::state_hash;
 use crate::state_meta::StateMeta;
 use crate::types::{
-    AlarmKind, Changes, KeyRange, KeyValue, Lease, LeaseId, LogId, Op, OpReply, RangeReply, RangeRequest,
-    Role, TxnReply, TxnRequest, User,
+    AlarmKind, Changes, KeyValue, Lease, LeaseId, LogId, Op, OpReply, RangeReply, RangeRequest, Role,
+    TxnReply, TxnRequest, User,
 };
 
 /// The content of a view.
@@ -25,7 +25,7 @@ use crate::types::{
 pub(crate) struct Published<V> {
     pub(crate) rows: V,
     pub(crate) meta: StateMeta,
-    pub(crate) buckets: BucketMap,
+    pub(crate) buckets: BucketTree,
     pub(crate) permissions: PermissionCache,
 }
 
@@ -50,7 +50,7 @@ impl<V: Read> ReadView<V> {
         &self.published.rows
     }
 
-    fn state_view(&self) -> StateView<'_, V> {
+    pub(crate) fn state_view(&self) -> StateView<'_, V> {
         let Published { rows, meta, buckets, .. } = &*self.published;
         StateView { rows, revision: meta.revision, floor: meta.floor, buckets }
     }
@@ -98,6 +98,15 @@ impl<V: Read> ReadView<V> {
         budget: AnswerBudget<'_>,
     ) -> Result<Option<RangeReply>, ReadError> {
         self.state_view().range(request, budget)
+    }
+
+    /// Estimates the memory that the answer to a range request takes, from its number of keys and a sample of their
+    /// records. It ignores the filter, and costs about as much as reading a few hundred keys.
+    ///
+    /// # Errors
+    /// As for [`ReadView::range`].
+    pub fn estimate_range(&self, request: &RangeRequest) -> Result<usize, ReadError> {
+        self.state_view().estimate(request)
     }
 
     /// Reads a page of a range. If each page begins after the last key of the one before and all have the same
@@ -193,7 +202,8 @@ impl<V: Read> ReadView<V> {
     /// # Errors
     /// `Refusal::Compacted` below the floor; the floor itself is allowed. `Fatal`.
     pub fn changes(&self, from_main: i64, rows_max: usize) -> Result<Vec<Changes>, ReadError> {
-        self.state_view().changes(from_main, rows_max)
+        let limits = ChangeLimits { rows_max, bytes_max: usize::MAX, revision_bytes_max: usize::MAX };
+        Ok(self.state_view().changes(from_main, limits)?.0)
     }
 
     /// Returns the record of a key at `main - 1`, which watchers get as `prev_kv`. `None` if the key did not exist then
@@ -378,8 +388,11 @@ pub(crate) fn permit<R: Read>(
         Err(ReadError::Refused(_)) => {}
         done => return done,
     }
-    let all = lease::each_key(check.rows, id, |key| {
-        check.keys(origin, to, &KeyRange::single(Bytes::copy_from_slice(key))).map(ControlFlow::Continue)
-    });
-    all.map(drop)
+    // One look-up for each permitted range that has keys of the lease, however many keys these are.
+    let mut unchecked = Some(Bytes::new());
+    while let Some(key) = unchecked.map(|from| lease::first_key(check.rows, id, &from)).transpose()?.flatten()
+    {
+        unchecked = check.keys_from(origin, to, key)?;
+    }
+    Ok(())
 }

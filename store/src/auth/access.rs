@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use bytes::Bytes;
+
 use super::{AuthStatus, Need, rows};
 use crate::command::Origin;
 use crate::engine::Read;
@@ -137,14 +139,30 @@ impl<R: Read> PermissionCheck<'_, R> {
             Some(_) | None => Err(Refusal::PermissionDenied.into()),
         }
     }
+
+    /// Checks the access to `key`. Returns the first key after it that the user's roles do not cover, if there is one.
+    pub(crate) fn keys_from(
+        &self,
+        origin: &Origin,
+        to: AccessKind,
+        key: Bytes,
+    ) -> Result<Option<Bytes>, ReadError> {
+        self.keys(origin, to, &KeyRange::single(key.clone()))?;
+        let access = self.permissions.access(self.rows, &origin.user)?.filter(|access| !access.root);
+        Ok(access.and_then(|access| access.granted(to).first_outside(&key)))
+    }
 }
 
 impl UserAccess {
-    fn covers(&self, to: AccessKind, range: &KeyRange) -> bool {
-        let granted = match to {
+    fn granted(&self, to: AccessKind) -> &KeySet {
+        match to {
             AccessKind::Read => &self.read,
             AccessKind::Write => &self.write,
-        };
+        }
+    }
+
+    fn covers(&self, to: AccessKind, range: &KeyRange) -> bool {
+        let granted = self.granted(to);
         // An empty range is checked by its first key, as in etcd.
         match &range.end {
             RangeEnd::Single => granted.contains(&range.start),

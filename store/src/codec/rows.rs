@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use super::auth::alarm_number;
 use super::varint::{ByteReader, put_u64, read_u64};
-use crate::types::{AlarmKind, LeaseId, Revision};
+use crate::engine::{Family, Span};
+use crate::types::{AlarmKind, KeyRange, LeaseId, RangeEnd, Revision};
 
 /// The first byte of every row in `idx`: the table that it is in.
 pub(crate) mod table {
@@ -55,6 +56,34 @@ pub(crate) fn record_row(at: Revision) -> [u8; REVISION_BYTES] {
     row[..8].copy_from_slice(&at.main.to_be_bytes());
     row[8..].copy_from_slice(&at.sub.to_be_bytes());
     row
+}
+
+/// Returns the rows of `rev` from `from` on, up to and including main revision `through`.
+pub(crate) fn history_span(from: Revision, through: i64) -> Span {
+    let from = Revision { main: from.main.max(0), ..from };
+    let end = Revision { main: through.max(0), sub: if through < 0 { 0 } else { i64::MAX } };
+    Span::new(Family::Rev, record_row(from), record_row(end))
+}
+
+/// Returns the rows of the live keys of `range`.
+pub(crate) fn newest_span(range: &KeyRange) -> Span {
+    let end = match &range.end {
+        RangeEnd::Single => [&[table::KEYS][..], &range.start, b"\0"].concat(),
+        RangeEnd::Before(end) => newest_row(end),
+        RangeEnd::Open => vec![table::KEYS + 1],
+    };
+    Span::new(Family::Idx, newest_row(&range.start), end)
+}
+
+/// Returns the rows of the older versions of the keys of `range`.
+pub(crate) fn older_span(range: &KeyRange) -> Span {
+    let start = older_of(&range.start);
+    let end = match &range.end {
+        RangeEnd::Single => behind(&start),
+        RangeEnd::Before(end) => older_of(end),
+        RangeEnd::Open => vec![table::OLDER + 1],
+    };
+    Span::new(Family::Idx, start, end)
 }
 
 /// Returns the revision of a row of `rev`, and whether it is a tombstone.

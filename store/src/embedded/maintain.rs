@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Embedded, EmbeddedError, Shared};
 use crate::command::Action;
+use crate::engine::Part;
 use crate::error::{Fatal, Refusal};
 use crate::lease::deadlines::Deadlines;
 use crate::store::{LeaseEffect, Scrub};
@@ -36,12 +37,14 @@ pub(super) struct Upkeep {
     deadlines: Deadlines,
     /// The last entry that maintenance saw, and the time when it first saw it.
     quiet: Option<(Option<LogId>, Duration)>,
+    /// Parts of the engine that wait to be defragmented, one in each call.
+    wasteful: Vec<Part>,
 }
 
 impl Embedded {
-    /// Does the work that is due: ends leases, flushes the engine when the memtables are full, erases compacted rows
-    /// and prepares the log. Call it about once a second, and again while `more` is set. A call is short, except that a
-    /// flush writes up to a few tens of megabytes (commits go on meanwhile).
+    /// Does the work that is due: ends leases, flushes the engine when the memtables are full, erases compacted rows,
+    /// frees their space and prepares the log. Call it about once a second, and again while `more` is set. A call is
+    /// short, except that a flush or freeing space writes up to a few tens of megabytes (commits go on meanwhile).
     ///
     /// `now` is the time since an origin that the host chooses, by a clock that never goes back. Leases that exist when
     /// the store is opened get their full time again with the first call.
@@ -87,7 +90,9 @@ impl Embedded {
     /// `Fatal`.
     pub fn close(self) -> Result<(), EmbeddedError> {
         self.shared.commits.check()?;
-        let sealed = self.shared.core().log.seal();
+        let mut core = self.shared.core();
+        let sealed = core.writer.complete_files().and_then(|()| core.log.seal());
+        drop(core);
         sealed.map_err(|fatal| self.shared.commits.fail(fatal))
     }
 }
@@ -130,9 +135,16 @@ impl Shared {
     fn keep_files(&self, upkeep: &mut Upkeep, now: Duration, done: &mut Maintained) -> Result<(), Fatal> {
         let scrubbed = self.core().writer.scrub(SCRUB_ROWS)?;
         done.more |= scrubbed == Scrub::More;
-        if self.flush_is_due() {
+        if upkeep.wasteful.is_empty() {
+            upkeep.wasteful = self.flusher.wasteful_parts()?;
+        }
+        if self.flush_is_due() || !upkeep.wasteful.is_empty() {
             self.flush_engine()?;
             done.flushed = true;
+        }
+        if let Some(part) = upkeep.wasteful.pop() {
+            self.flusher.defragment(&part)?;
+            done.more |= !upkeep.wasteful.is_empty();
         }
         let mut core = self.core();
         let last = core.log.last();

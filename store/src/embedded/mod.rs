@@ -187,6 +187,8 @@ impl Embedded {
             return Err(EmbeddedError::NotOurs { path: path.to_owned() });
         }
         let (mut writer, reader) = crate::store::open(open_engine(&dir.engine_path())?)?;
+        // Watches read the history.
+        writer.keep_changes(0);
         let place = LogPlace::find(disk, &dir, None, options.log.clone())?;
         let (mut log, recovered) = Log::open(place.disk, &place.dir, place.options)?;
         recovered.fits(writer.applied())?;

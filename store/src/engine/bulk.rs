@@ -2,10 +2,10 @@
 use bytes::Bytes;
 
 use super::staged::Staged;
-use super::{Cursor, Engine, Family, InOrder, Read};
+use super::{Cursor, Engine, Family, InOrder, Read, Span};
 use crate::codec::rows::{
     VersionRow, decode_newest, encode_newest, key_of_newest, lease_key_row, lease_row, newest_row, older_row,
-    table,
+    rev_row, table,
 };
 use crate::error::Fatal;
 use crate::types::{LeaseId, Revision};
@@ -17,11 +17,13 @@ pub(crate) struct Bulk<'a, E: Engine> {
     engine: &'a E,
     rows: Staged<E::View>,
     bytes: usize,
+    /// Live versions that a create follows, because the delete in between is lost.
+    orphans: Vec<Revision>,
 }
 
 impl<'a, E: Engine> Bulk<'a, E> {
     pub(crate) fn into(engine: &'a E) -> Self {
-        Bulk { engine, rows: Staged::new(engine.view()), bytes: 0 }
+        Bulk { engine, rows: Staged::new(engine.view()), bytes: 0, orphans: Vec::new() }
     }
 
     /// The engine that the rows go to.
@@ -54,8 +56,11 @@ impl<'a, E: Engine> Bulk<'a, E> {
         let found = self.rows.get(Family::Idx, &newest)?;
         let replaced =
             found.map(|value| decode_newest(&value).ok_or_else(|| unreadable(&newest))).transpose()?;
-        if let Some((at, replaced)) = &replaced {
-            self.put(Family::Idx, older_row(key, *at), replaced.encode())?;
+        match &replaced {
+            // A compaction would never erase it, because it does not look for versions before a create.
+            Some((at, _)) if version.version == 1 => self.orphans.push(*at),
+            Some((at, replaced)) => self.put(Family::Idx, older_row(key, *at), replaced.encode())?,
+            None => {}
         }
         if *version == VersionRow::TOMBSTONE {
             self.rows.delete(Family::Idx, newest);
@@ -67,12 +72,14 @@ impl<'a, E: Engine> Bulk<'a, E> {
     }
 
     /// Writes the pending rows, then attaches all live keys to the leases that their newest versions name. Returns the
-    /// number of live keys.
+    /// number of live keys. The history must be complete.
     pub(crate) fn attach(&mut self) -> Result<u64, Fatal> {
+        for at in std::mem::take(&mut self.orphans) {
+            self.rows.delete(Family::Rev, rev_row(at, false));
+        }
         self.write()?;
         let view = self.engine.view();
-        let mut cursor = view.cursor(Family::Idx);
-        cursor.seek(&[table::KEYS])?;
+        let mut cursor = view.scan(Span::prefix(&[table::KEYS]))?;
         let mut live = 0;
         while let Some((row, value)) = cursor.row() {
             let Some(key) = key_of_newest(row) else { break };

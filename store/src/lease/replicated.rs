@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::codec::rows::{lease_key_row, lease_row, table};
 use crate::codec::{decode_lease, encode_lease};
 use crate::engine::staged::Staged;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::types::{Lease, LeaseId};
 
@@ -45,9 +45,28 @@ pub(crate) fn keys<R: Read>(rows: &R, id: LeaseId) -> Result<Vec<Bytes>, Fatal> 
     Ok(keys)
 }
 
+/// Returns the first keys of a lease at or after `from`, ascending: about 64 KiB of them, and none only at the end.
+pub(crate) fn keys_from<R: Read>(rows: &R, id: LeaseId, from: &[u8]) -> Result<Vec<Bytes>, Fatal> {
+    let (prefix, mut keys, mut bytes) = (lease_key_row(id, b""), Vec::new(), 0);
+    let mut cursor = rows.scan(Span::prefix(&prefix).starting_at(&lease_key_row(id, from)))?;
+    while let Some((row, _)) = cursor.row().filter(|_| bytes < 64 << 10) {
+        bytes += size_of::<Bytes>() + row.len();
+        keys.push(Bytes::copy_from_slice(&row[prefix.len()..]));
+        cursor.next()?;
+    }
+    Ok(keys)
+}
+
+/// Returns the first key of a lease at or after `from`.
+pub(crate) fn first_key<R: Read>(rows: &R, id: LeaseId, from: &[u8]) -> Result<Option<Bytes>, Fatal> {
+    let prefix = lease_key_row(id, b"");
+    let cursor = rows.scan(Span::prefix(&prefix).starting_at(&lease_key_row(id, from)))?;
+    Ok(cursor.row().map(|(row, _)| Bytes::copy_from_slice(&row[prefix.len()..])))
+}
+
 /// Returns whether a lease has no keys.
 pub(crate) fn has_no_keys<R: Read>(rows: &R, id: LeaseId) -> Result<bool, Fatal> {
-    each_key::<_, Fatal>(rows, id, |_| Ok(ControlFlow::Break(()))).map(|found| found.is_continue())
+    Ok(first_key(rows, id, b"")?.is_none())
 }
 
 /// Calls `each` with the keys of a lease, ascending, until it breaks.
@@ -88,13 +107,9 @@ fn each_row<R: Read, E: From<Fatal>>(
     prefix: &[u8],
     mut each: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, E>,
 ) -> Result<ControlFlow<()>, E> {
-    let mut cursor = rows.cursor(Family::Idx);
-    cursor.seek(prefix)?;
+    let mut cursor = rows.scan(Span::prefix(prefix))?;
     while let Some((row, value)) = cursor.row() {
-        let Some(rest) = row.strip_prefix(prefix) else {
-            break;
-        };
-        if each(rest, value)?.is_break() {
+        if each(&row[prefix.len()..], value)?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
         cursor.next()?;

@@ -1,36 +1,107 @@
-//! Reads the history for watches: the changes of whole main revisions, and the record of a key just before a revision.
+//! Reads the history for watches: the changes of main revisions, and the record of a key just before a revision.
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
-use super::history::{older_version, record};
+use super::history::{HistoryRow, older_from, older_version, record};
 use super::state_view::StateView;
 use crate::codec::decode_key_value;
-use crate::codec::rows::{parse_rev_row, rev_row};
-use crate::engine::{Cursor, Family, Read};
+use crate::codec::rows::{history_span, older_of, older_row};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::types::{ChangedKey, Changes, EventKind, KeyValue, Revision};
 
+/// Limits of one read of the history.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChangeLimits {
+    /// No further revision is read after so many changes …
+    pub(crate) rows_max: usize,
+    /// … or so many bytes.
+    pub(crate) bytes_max: usize,
+    /// The read ends before a revision of several changes that takes more memory than this.
+    pub(crate) revision_bytes_max: usize,
+}
+
 impl<R: Read> StateView<'_, R> {
-    /// Returns the changes of whole main revisions from `from_main` on: at least one revision if there is any, until
-    /// `rows_max` rows are reached.
-    pub(crate) fn changes(&self, from_main: i64, rows_max: usize) -> Result<Vec<Changes>, ReadError> {
-        if from_main < self.floor {
-            return Err(Refusal::Compacted { wanted: from_main, compacted: self.floor }.into());
-        }
-        let mut found: Vec<Changes> = Vec::new();
-        let mut rows = 0;
-        let mut cursor = self.rows.cursor(Family::Rev);
-        cursor.seek(&rev_row(Revision { main: from_main.max(0), sub: 0 }, false))?;
-        while let Some((row, record)) = cursor.row() {
-            let (main, change) = changed_key(row, record)?;
+    /// Returns the changes of whole main revisions from `from_main` on: at least one revision if there is any and it is
+    /// not too large. If the read has ended before such a revision, also returns its number.
+    pub(crate) fn changes(
+        &self,
+        from_main: i64,
+        limits: ChangeLimits,
+    ) -> Result<(Vec<Changes>, Option<i64>), ReadError> {
+        let (mut found, mut large) = (Vec::<Changes>::new(), None);
+        let (mut rows, mut bytes, mut revision_bytes) = (0, 0, 0);
+        self.each_change(Revision { main: from_main, sub: 0 }, self.revision, |row| {
+            let main = row.at.main;
             match found.last_mut() {
-                Some(last) if last.main == main => last.changes.push(change),
-                Some(_) if rows >= rows_max => break,
-                Some(_) | None => found.push(Changes { main, changes: vec![change] }),
+                Some(last) if last.main == main => last.changes.push(changed_key(row)?),
+                Some(_) if rows >= limits.rows_max || bytes >= limits.bytes_max => {
+                    return Ok(ControlFlow::Break(()));
+                }
+                Some(_) | None => {
+                    found.push(Changes { main, changes: vec![changed_key(row)?] });
+                    revision_bytes = 0;
+                }
             }
-            rows += 1;
+            let is_first = revision_bytes == 0;
+            (rows, bytes) = (rows + 1, bytes + row.record.len());
+            revision_bytes += size_of::<ChangedKey>() + row.record.len();
+            if revision_bytes > limits.revision_bytes_max && !is_first {
+                large = found.pop().map(|whole| whole.main);
+                return Ok(ControlFlow::Break(()));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok((found, large))
+    }
+
+    /// Returns changes of one main revision from `from` on: at least one if there is any, until they take `bytes_max`.
+    pub(crate) fn part_of_revision(
+        &self,
+        from: Revision,
+        bytes_max: usize,
+    ) -> Result<Vec<ChangedKey>, ReadError> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        self.each_change(from, from.main, |row| {
+            found.push(changed_key(row)?);
+            bytes += size_of::<ChangedKey>() + row.record.len();
+            Ok(if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(found)
+    }
+
+    /// Calls `each` with the rows from `from` up to main revision `through`, until it breaks.
+    fn each_change(
+        &self,
+        from: Revision,
+        through: i64,
+        mut each: impl FnMut(HistoryRow<'_>) -> Result<ControlFlow<()>, Fatal>,
+    ) -> Result<(), ReadError> {
+        if from.main < self.floor {
+            return Err(Refusal::Compacted { wanted: from.main, compacted: self.floor }.into());
+        }
+        let mut cursor = self.rows.scan(history_span(from, through))?;
+        while let Some(row) = HistoryRow::at(&cursor)?
+            && each(row)?.is_continue()
+        {
             cursor.next()?;
         }
-        Ok(found)
+        Ok(())
+    }
+
+    /// Returns the first main revision at or after `from_main` that changed `key`. `from_main` must not be compacted.
+    pub(crate) fn next_change(&self, key: &[u8], from_main: i64) -> Result<Option<i64>, Fatal> {
+        let newest = self.live(key)?.map(|newest| newest.at.main);
+        if newest.is_some_and(|newest| newest < from_main) {
+            return Ok(None);
+        }
+        // Newer versions sort first, so the oldest one since then is the last.
+        let end = older_row(key, Revision { main: from_main.max(1) - 1, sub: i64::MAX });
+        let mut cursor = self.rows.cursor_in(Span::new(Family::Idx, older_of(key), &end[..]));
+        cursor.seek_back(&end)?;
+        let oldest = cursor.row().map(|(row, value)| older_from(row, value)).transpose()?;
+        Ok(oldest.map(|oldest| oldest.at.main).or(newest))
     }
 
     /// Returns the record of `key` at main revision `main - 1`. `main` must have changed the key.
@@ -44,13 +115,12 @@ impl<R: Read> StateView<'_, R> {
     }
 }
 
-/// Decodes a row of the history: the change, and its main revision.
-fn changed_key(row: &[u8], record: &[u8]) -> Result<(i64, ChangedKey), Fatal> {
-    let unreadable = || Fatal::Inconsistent(format!("history row {row:02x?} cannot be read"));
-    let (at, tombstone) = parse_rev_row(row).ok_or_else(unreadable)?;
-    let mut kv = decode_key_value(&Bytes::copy_from_slice(record)).ok_or_else(unreadable)?;
-    let kind = if tombstone { EventKind::Delete } else { EventKind::Put };
+fn changed_key(row: HistoryRow<'_>) -> Result<ChangedKey, Fatal> {
+    let Revision { main, sub } = row.at;
+    let unreadable = || Fatal::Inconsistent(format!("the record of revision {main}.{sub} cannot be read"));
+    let mut kv = decode_key_value(&Bytes::copy_from_slice(row.record)).ok_or_else(unreadable)?;
+    let kind = if row.tombstone { EventKind::Delete } else { EventKind::Put };
     // The record of a tombstone has only the key. Watchers also get the revision of the delete.
-    kv.mod_revision = at.main;
-    Ok((at.main, ChangedKey { sub: at.sub, kind, kv }))
+    kv.mod_revision = main;
+    Ok(ChangedKey { sub, kind, kv })
 }

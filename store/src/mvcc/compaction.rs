@@ -13,15 +13,21 @@
 //!                 next ▲       8.0 erases b's older version and itself; 9.0 then erases a at 7.0
 //! ```
 //! Invariant: every row at or above `next`, and every row at or above `target`, still exists.
+use std::collections::HashMap;
+
 use bytes::Bytes;
 
-use super::history::{Version, Versions, live_version};
-use crate::codec::peek_key_value;
-use crate::codec::rows::{older_row, parse_rev_row, rev_row};
+use super::history::{HistoryRow, live_version, predecessor};
+use crate::codec::rows::{history_span, older_row, rev_row};
 use crate::engine::staged::Staged;
 use crate::engine::{Cursor, Family, Read};
 use crate::error::{Fatal, Refusal};
 use crate::types::Revision;
+
+/// The most bytes of records that one step reads.
+const STEP_BYTES: usize = 2 << 20;
+/// The most bytes that [`Passed`] takes.
+const PASSED_BYTES: usize = 1 << 20;
 
 /// Checks that the floor may be raised to `wanted`.
 pub(crate) fn check_floor(wanted: i64, floor: i64, revision: i64) -> Result<(), Refusal> {
@@ -73,73 +79,95 @@ pub(crate) fn outlives<R: Read>(rows: &R, key: &[u8], at: Revision, floor: i64) 
     Ok(live_version(rows, key, floor)?.is_some_and(|newest| newest.at == at))
 }
 
-/// The fields of a history row that erasing needs.
-struct Row {
-    at: Revision,
-    tombstone: bool,
-    key: Bytes,
+/// The newest live version that erasing has passed, for keys that were updated recently. Most updates go to a few keys,
+/// and this saves the look-up of the version that they replaced. It may forget keys at any time.
+#[derive(Debug, Default)]
+pub(crate) struct Passed {
+    /// Only for look-ups: iterating over a hash map would make the order random.
+    newest: HashMap<Bytes, Revision>,
+    bytes: usize,
+    /// The row at which the last step ended. The entries are only valid for a step that begins there.
+    next: Revision,
+    /// The last floor for which erasing was finished; 0 = none is known.
+    finished: i64,
+}
+
+impl Passed {
+    /// Returns what is known at `progress` without having looked at any row.
+    pub(crate) fn at(progress: &Progress) -> Passed {
+        Passed { finished: if progress.is_done() { progress.target.max(0) } else { 0 }, ..Passed::default() }
+    }
+
+    fn forget(&mut self) {
+        (self.newest, self.bytes) = Default::default();
+    }
+
+    /// Notes a row. Returns the version that it replaced, if that is known.
+    fn pass(&mut self, row: &HistoryRow<'_>) -> Option<Revision> {
+        if row.tombstone {
+            return self.newest.remove(row.key);
+        }
+        if let Some(known) = self.newest.get_mut(row.key) {
+            return Some(std::mem::replace(known, row.at));
+        }
+        if row.growth() == 0 {
+            if self.bytes >= PASSED_BYTES {
+                self.forget();
+            }
+            self.bytes += row.key.len() + 2 * size_of::<(Bytes, Revision)>();
+            self.newest.insert(Bytes::copy_from_slice(row.key), row.at);
+        }
+        None
+    }
 }
 
 /// Looks at up to `rows_max` rows of the history and stages the deletion of the versions that they replaced. Returns
-/// the number of deleted versions.
-pub(crate) fn scrub<V: Read>(
+/// the number of deleted versions. `rows` must have nothing staged.
+pub(crate) fn scrub<V: Read + Clone>(
     rows: &mut Staged<V>,
     progress: &mut Progress,
+    passed: &mut Passed,
     rows_max: usize,
 ) -> Result<u64, Fatal> {
-    let history = next_rows(rows, progress, rows_max)?;
-    let mut doomed = Vec::new();
-    let mut versions = Versions::of(&*rows);
-    for row in &history {
-        doomed.extend(replaced_by(&mut versions, row, progress.target)?.map(|version| (&row.key, version)));
+    if passed.next != progress.next {
+        passed.forget();
     }
-    drop(versions);
+    let (view, target) = (rows.view().clone(), progress.target);
     let mut erased = 0;
-    for (key, version) in doomed {
-        // Do not count a replaced tombstone here: the loop below finds and counts it by itself.
-        erased += u64::from(version.is_live());
-        rows.delete(Family::Idx, older_row(key, version.at));
-        rows.delete(Family::Rev, rev_row(version.at, !version.is_live()));
-    }
-    for tombstone in history.iter().filter(|row| row.tombstone && row.at.main < progress.target) {
-        rows.delete(Family::Idx, older_row(&tombstone.key, tombstone.at));
-        rows.delete(Family::Rev, rev_row(tombstone.at, true));
+    let mut erase = |key: &[u8], at, tombstone| {
+        rows.delete(Family::Idx, older_row(key, at));
+        rows.delete(Family::Rev, rev_row(at, tombstone));
         erased += 1;
-    }
-    progress.next = match history.last() {
-        Some(last) if history.len() == rows_max => Revision { main: last.at.main, sub: last.at.sub + 1 },
-        Some(_) | None => Revision { main: progress.target + 1, sub: 0 },
     };
-    Ok(erased)
-}
-
-fn next_rows<R: Read>(rows: &R, progress: &Progress, rows_max: usize) -> Result<Vec<Row>, Fatal> {
-    let mut found = Vec::new();
-    let mut cursor = rows.cursor(Family::Rev);
-    cursor.seek(&rev_row(progress.next, false))?;
-    while let Some((row, record)) = cursor.row().filter(|_| found.len() < rows_max) {
-        let unreadable = || Fatal::Inconsistent(format!("history row {row:02x?} cannot be read"));
-        let (at, tombstone) = parse_rev_row(row).ok_or_else(unreadable)?;
-        if at.main > progress.target {
-            break;
+    let mut cursor = view.scan(history_span(progress.next, target))?;
+    let (mut looked_at, mut bytes) = (0, 0);
+    progress.next = loop {
+        let Some(row) = HistoryRow::at(&cursor)? else {
+            *passed = Passed { finished: target.max(0), ..Passed::default() };
+            break Revision { main: target + 1, sub: 0 };
+        };
+        // Rows at the last floor are looked at again, but what they replaced below it is gone: only markers are there.
+        let since = if row.at.main == passed.finished { row.at.main } else { 0 };
+        let replaced = match passed.pass(&row) {
+            Some(at) => Some(at),
+            // A create replaces at most a tombstone, and tombstones erase themselves.
+            None if row.growth() > 0 => None,
+            None => predecessor(&view, row.key, row.at, since)?
+                .filter(|older| older.is_live())
+                .map(|older| older.at),
+        };
+        if let Some(at) = replaced.filter(|at| at.main < target) {
+            erase(row.key, at, false);
         }
-        let (key, _) = peek_key_value(record).ok_or_else(unreadable)?;
-        found.push(Row { at, tombstone, key: Bytes::copy_from_slice(key) });
+        if row.tombstone && row.at.main < target {
+            erase(row.key, row.at, true);
+        }
+        (looked_at, bytes) = (looked_at + 1, bytes + row.record.len());
+        if looked_at >= rows_max || bytes >= STEP_BYTES {
+            break Revision { sub: row.at.sub.saturating_add(1), ..row.at };
+        }
         cursor.next()?;
-    }
-    Ok(found)
-}
-
-/// Returns the version that `row` replaced, if it is below the floor. Versions before that one are deleted together
-/// with the rows that replaced them.
-fn replaced_by<R: Read>(
-    versions: &mut Versions<'_, R>,
-    row: &Row,
-    target: i64,
-) -> Result<Option<Version>, Fatal> {
-    if versions.find_exactly(&row.key, row.at)?.is_none() {
-        let Revision { main, sub } = row.at;
-        return Err(Fatal::Inconsistent(format!("revision {main}.{sub} has a record but no version row")));
-    }
-    Ok(versions.older()?.filter(|older| older.at.main < target))
+    };
+    passed.next = progress.next;
+    Ok(erased)
 }

@@ -1,20 +1,19 @@
 //! Counts the live keys of a range: exactly, and quickly even with millions of keys.
 //!
 //! At the newest revision it adds up whole count buckets and scans the partial one at either end. At an older revision
-//! it corrects that count by the keys that the history since then created and deleted, or scans the range if that
-//! history is longer.
-use std::ops::Bound;
-
+//! it corrects that count by the keys that were created and deleted since then. It finds them in the history, or by
+//! scanning the buckets that have changed if that is less work.
 use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped};
+use super::bucket_tree::Wanted;
+use super::count_buckets::SEEK_ROWS;
+use super::history::HistoryRow;
 use super::state_view::StateView;
-use crate::codec::peek_key_value;
-use crate::codec::rows::{parse_rev_row, rev_row};
-use crate::engine::{Cursor, Family, Read};
-use crate::error::Fatal;
+use crate::codec::rows::history_span;
+use crate::engine::{Cursor, Read};
 use crate::types::{KeyRange, RangeEnd, Revision};
 
-/// Number of history rows that are always walked instead of scanning the range.
-const WALK_MIN: i64 = 1_000;
+/// Reading this many bytes of the history costs as much as reading a row of the index.
+const BYTES_AS_ROW: usize = 512;
 
 impl<R: Read> StateView<'_, R> {
     /// Counts the live keys of `range` at main revision `main`, which the caller has checked.
@@ -31,13 +30,16 @@ impl<R: Read> StateView<'_, R> {
             return self.scan(range, main, budget);
         }
         let now = self.count_now(range, budget)?;
-        if main == self.revision {
+        let scan_rows: u64 = self.changed_parts(range, main).map(|part| self.scan_cost(&part)).sum();
+        if scan_rows == 0 {
             return Ok(now);
         }
-        match self.grown_since(range, main, now.max(WALK_MIN), budget)? {
-            Some(grown) => Ok(now - grown),
-            None => self.scan(range, main, budget),
+        if let Some(grown) = self.grown_since(range, main, scan_rows, budget)? {
+            return Ok(now - grown);
         }
+        self.changed_parts(range, main).try_fold(now, |count, part| {
+            Ok(count - self.count_now(&part, budget)? + self.scan(&part, main, budget)?)
+        })
     }
 
     /// Counts the live keys of `range` at main revision `main` that follow `read`, its first keys.
@@ -53,14 +55,14 @@ impl<R: Read> StateView<'_, R> {
     ) -> Result<i64, Stopped> {
         let Some(last) = read.last().map(AsRef::as_ref) else { return self.count(range, main, budget) };
         let rest = range.rest_behind(last);
-        let next = self.buckets.get_next(&rest.start).map(|(next, _)| next);
+        let next = self.buckets.after(last).map(|(next, _)| next);
         let ends_within = match (&range.end, next) {
             (RangeEnd::Open, _) => true,
             (RangeEnd::Before(end), Some(next)) => next <= end,
             (RangeEnd::Before(_), None) | (RangeEnd::Single, _) => false,
         };
-        match self.buckets.get_prev(last) {
-            Some((start, live)) if ends_within && *start >= range.start && main == self.revision => {
+        match self.buckets.holding(last) {
+            Some((start, bucket)) if ends_within && *start >= range.start && main == self.revision => {
                 let read = read.len() - read.partition_point(|key| key.as_ref() < &start[..]);
                 let behind = match next {
                     Some(next) => {
@@ -68,7 +70,7 @@ impl<R: Read> StateView<'_, R> {
                     }
                     None => 0,
                 };
-                Ok(*live as i64 - read as i64 + behind)
+                Ok(bucket.live as i64 - read as i64 + behind)
             }
             Some(_) | None => self.count(&rest, main, budget),
         }
@@ -85,72 +87,65 @@ impl<R: Read> StateView<'_, R> {
     }
 
     fn count_now(&self, range: &KeyRange, budget: AnswerBudget<'_>) -> Result<i64, Stopped> {
-        let end = match &range.end {
-            RangeEnd::Before(end) => Some(end),
-            RangeEnd::Single | RangeEnd::Open => None,
+        // The whole buckets are those from `first` up to, but not including, `last`.
+        let first = match self.buckets.holding(&range.start) {
+            Some((start, _)) if *start == range.start => Some(start),
+            Some(_) | None => self.buckets.after(&range.start).map(|(start, _)| start),
         };
-        let from_start = (Bound::Included(range.start.clone()), Bound::Unbounded);
-        let mut buckets = self.buckets.range(from_start).peekable();
-        let part = |start, end| self.scan(&KeyRange { start, end }, self.revision, budget);
-
-        let Some((first, _)) = buckets.peek().filter(|(first, _)| end.is_none_or(|end| *first < end)) else {
+        let Some(first) = first.filter(|first| range.contains(first)) else {
             return self.scan(range, self.revision, budget);
         };
-        let mut count = 0;
-        if **first != range.start {
-            count += part(range.start.clone(), RangeEnd::Before((*first).clone()))?;
-        }
-        while let Some((start, live)) = buckets.next() {
-            let whole = match (buckets.peek(), end) {
-                (_, None) => true,
-                (Some((next, _)), Some(end)) => *next <= end,
-                (None, Some(_)) => false,
-            };
-            if !whole {
-                return Ok(count + part(start.clone(), range.end.clone())?);
-            }
-            count += *live as i64;
-            if buckets.peek().is_some_and(|(next, _)| end.is_some_and(|end| *next >= end)) {
-                break;
-            }
-        }
-        Ok(count)
+        let last = range.end_key().and_then(|end| self.buckets.holding(end)).map(|(start, _)| start);
+        let whole =
+            self.buckets.live_before(last.map(|last| &last[..])) - self.buckets.live_before(Some(first));
+        let part = |start: &bytes::Bytes, end| {
+            self.scan(&KeyRange { start: start.clone(), end }, self.revision, budget)
+        };
+        let head = part(&range.start, RangeEnd::Before(first.clone()))?;
+        let tail = last.map_or(Ok(0), |last| part(last, range.end.clone()))?;
+        Ok(head + whole as i64 + tail)
+    }
+
+    /// Returns the parts of `range` in which keys may have been created or deleted after `main`.
+    fn changed_parts(&self, range: &KeyRange, main: i64) -> impl Iterator<Item = KeyRange> {
+        let mut rest = (main < self.revision).then(|| range.clone());
+        std::iter::from_fn(move || {
+            let part;
+            (part, rest) = self.buckets.stretch(&rest.take()?, Wanted::ChangedAfter(main))?;
+            Some(part)
+        })
+    }
+
+    /// Estimates the rows that a scan of `part` at an older revision reads: two for each key, and its cursors.
+    fn scan_cost(&self, part: &KeyRange) -> u64 {
+        let first = self.buckets.holding(&part.start).map_or(&part.start, |(start, _)| start);
+        let live = self.buckets.live_before(part.end_key()) - self.buckets.live_before(Some(first));
+        2 * live + 4 * SEEK_ROWS
     }
 
     /// Returns the live keys now minus those at `main`, from the history in between: a put of version 1 created a key,
-    /// a tombstone deleted one. Returns `None` when that history has more than `rows_max` rows.
+    /// a tombstone deleted one. Returns `None` when reading that history costs more than `rows_max` rows.
     fn grown_since(
         &self,
         range: &KeyRange,
         main: i64,
-        rows_max: i64,
+        rows_max: u64,
         budget: AnswerBudget<'_>,
     ) -> Result<Option<i64>, Stopped> {
-        let mut cursor = self.rows.cursor(Family::Rev);
-        cursor.seek(&rev_row(Revision { main: main + 1, sub: 0 }, false))?;
+        if self.revision.abs_diff(main) > rows_max {
+            return Ok(None);
+        }
+        let mut cursor = self.rows.scan(history_span(Revision { main: main + 1, sub: 0 }, self.revision))?;
         let (mut grown, mut rows, mut check) = (0, 0, BudgetCheck::on(budget));
-        while let Some((row, record)) = cursor.row() {
+        while let Some(row) = HistoryRow::at(&cursor)? {
             check.row()?;
-            rows += 1;
+            rows += 1 + (row.record.len() / BYTES_AS_ROW) as u64;
             if rows > rows_max {
                 return Ok(None);
             }
-            grown += growth(row, record, range)?;
+            grown += if range.contains(row.key) { row.growth() } else { 0 };
             cursor.next()?;
         }
         Ok(Some(grown))
     }
-}
-
-/// Returns the change that one history row made to the number of live keys in `range`.
-pub(super) fn growth(row: &[u8], record: &[u8], range: &KeyRange) -> Result<i64, Fatal> {
-    let unreadable = || Fatal::Inconsistent(format!("history row {row:02x?} cannot be read"));
-    let (_, tombstone) = parse_rev_row(row).ok_or_else(unreadable)?;
-    let (key, version) = peek_key_value(record).ok_or_else(unreadable)?;
-    Ok(match (tombstone, version) {
-        _ if !range.contains(key) => 0,
-        (true, _) => -1,
-        (false, 1) => 1,
-        (false, _) => 0,
-    })
 }

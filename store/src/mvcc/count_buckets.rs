@@ -3,8 +3,12 @@
 //! ```text
 //!   ""──────212──────"/registry/pods/m"──────140──────"/registry/secrets"──────201──────▶
 //! ```
+//! Scans skip empty buckets, and so never meet the markers that deleted keys have left in the engine. To get such markers
+//! into empty buckets, a bucket is cut behind every 64th key that is deleted in it. Small buckets are merged again once
+//! the engine has dropped the markers. So a scan steps over a bounded number of markers for each bucket with live keys.
+//!
 //! The buckets are kept in memory and written with each flush, together with their revision. After a restart they are
-//! brought up to date from the history after that revision.
+//! brought up to date from the history after that revision. Their limits may differ between replicas.
 //!
 //! Invariants:
 //! - the first bucket begins at the empty key, so every key is in exactly one bucket;
@@ -13,28 +17,31 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
+use super::bucket_tree::{Bucket, BucketTree};
 use super::compaction::Progress;
-use super::count::growth;
-use super::live_keys::LiveKeys;
-use crate::codec::peek_key_value;
-use crate::codec::rows::{bucket_row, decode_number, rev_row, table};
+use super::history::HistoryRow;
+use crate::codec::rows::{bucket_row, decode_number, history_span, newest_span, table};
 use crate::codec::varint::put_u64;
 use crate::engine::staged::Staged;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::types::{KeyRange, RangeEnd, Revision};
-
-/// First key → number of live keys up to the next bucket.
-pub(crate) type BucketMap = OrdMap<Bytes, u64>;
 
 /// A bucket with more live keys is split.
 const KEYS_MAX: u64 = 256;
 /// Number of live keys in each part after a split.
 const KEYS_SPLIT: u64 = 128;
-/// Adjacent buckets with fewer live keys in total are merged.
-const KEYS_MERGE: u64 = 64;
+/// Adjacent buckets with fewer live keys in total are merged …
+const KEYS_MERGE: u64 = 128;
+/// … if they have at most so many markers of erased rows.
+const ERASED_MERGE: u64 = 32;
+/// Number of deletes after which a bucket is cut.
+const DELETES_MAX: u64 = 64;
+/// Number of rows that one round of merging reads at most: a few milliseconds.
+const MERGE_ROWS: u64 = 16_384;
+/// The cost of opening a cursor, in rows.
+pub(super) const SEEK_ROWS: u64 = 24;
 
 /// A bucket that is being filled with keys in order.
 #[derive(Debug)]
@@ -50,9 +57,9 @@ impl CountBucket {
     }
 
     /// Adds the next key. If the bucket was full, the key starts a new one and the full one is returned.
-    pub(crate) fn take(&mut self, key: &Bytes) -> Option<CountBucket> {
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<CountBucket> {
         let full = self.live == KEYS_SPLIT;
-        let full = full.then(|| std::mem::replace(self, CountBucket::at(key.clone())));
+        let full = full.then(|| std::mem::replace(self, CountBucket::at(Bytes::copy_from_slice(key))));
         self.live += 1;
         full
     }
@@ -66,15 +73,19 @@ impl CountBucket {
 }
 
 /// All buckets, and which of them have changed.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct CountBuckets {
-    map: BucketMap,
-    /// Buckets whose counts have changed since the last `rebalance`.
-    touched: BTreeSet<Bytes>,
+    tree: BucketTree,
+    /// Keys at which the next `rebalance` begins new buckets.
+    cuts: BTreeSet<Bytes>,
+    /// Buckets that have become too large since the last `rebalance`.
+    overfull: BTreeSet<Bytes>,
     /// Buckets that were changed, added or removed since they were last staged for disk.
     dirty: BTreeSet<Bytes>,
     /// The revision of the buckets on disk.
     on_disk: Option<i64>,
+    /// A key of the bucket at which the next round of merging begins.
+    merge_from: Bytes,
 }
 
 impl CountBuckets {
@@ -86,11 +97,14 @@ impl CountBuckets {
         progress: &Progress,
         revision: i64,
     ) -> Result<Self, Fatal> {
-        let map = read_all(rows)?;
-        let mut buckets = CountBuckets { map, touched: BTreeSet::new(), dirty: BTreeSet::new(), on_disk };
+        let mut buckets = CountBuckets::default();
         match on_disk {
             Some(then) if then <= revision && progress.intact_from() <= then + 1 => {
-                buckets.catch_up(rows, then)?;
+                each_stored(rows, |start, live| {
+                    buckets.tree.set(start, Bucket { live, changed: then, deletes: 0 });
+                })?;
+                buckets.on_disk = on_disk;
+                buckets.catch_up(rows, then, revision)?;
                 buckets.rebalance(rows)?;
             }
             Some(then) if then > revision => {
@@ -99,37 +113,79 @@ impl CountBuckets {
                 );
                 return Err(Fatal::Inconsistent(what));
             }
-            Some(_) | None => buckets.recount(rows)?,
+            Some(_) | None => {
+                each_stored(rows, |start, _| buckets.dirty.extend([start]))?;
+                buckets.build(rows, KeyRange::all(), revision)?;
+            }
         }
         Ok(buckets)
     }
 
-    pub(crate) fn map(&self) -> &BucketMap {
-        &self.map
+    pub(crate) fn tree(&self) -> &BucketTree {
+        &self.tree
     }
 
-    /// Records that a key was created (`by` = 1) or deleted (-1).
-    pub(crate) fn grow(&mut self, key: &[u8], by: i64) -> Result<(), Fatal> {
-        let grown = self.map.get_prev(key).map(|(start, live)| (start.clone(), live.checked_add_signed(by)));
-        let Some((start, Some(live))) = grown else {
-            return Err(Fatal::Inconsistent(format!(
-                "the count bucket of key {key:02x?} cannot change by {by}"
-            )));
-        };
-        self.touched.insert(start.clone());
-        self.map.insert(start, live);
+    /// Records that main revision `main` created a key (`by` = 1) or deleted it (-1).
+    pub(crate) fn grow(&mut self, key: &[u8], by: i64, main: i64) -> Result<(), Fatal> {
+        let (start, bucket) = self.holding(key)?;
+        let live = bucket.live.checked_add_signed(by).ok_or_else(|| miscounted(&start))?;
+        let deletes = bucket.deletes + u64::from(by < 0);
+        if deletes >= DELETES_MAX {
+            self.cuts.insert([key, b"\0"].concat().into());
+        }
+        if live > KEYS_MAX {
+            self.overfull.insert(start.clone());
+        }
+        self.set(start, Bucket { live, changed: main, deletes: deletes % DELETES_MAX });
         Ok(())
     }
 
-    /// Splits the changed buckets that are too large and merges those that are too small.
+    /// Splits the buckets that have too many live keys or deletes. `rows` must include all changes so far.
     pub(crate) fn rebalance<R: Read>(&mut self, rows: &R) -> Result<(), Fatal> {
-        for start in std::mem::take(&mut self.touched) {
-            self.dirty.insert(start.clone());
-            match self.map.get(&start) {
-                Some(live) if *live > KEYS_MAX => self.split(rows, start)?,
-                Some(live) if *live < KEYS_MERGE => self.merge(&start),
-                Some(_) | None => {}
+        for start in std::mem::take(&mut self.overfull) {
+            let (start, bucket) = self.holding(&start)?;
+            if bucket.live > KEYS_MAX
+                && self.build(rows, self.tree.range_of(&start), bucket.changed)? != bucket.live
+            {
+                return Err(miscounted(&start));
             }
+        }
+        std::mem::take(&mut self.cuts).into_iter().try_for_each(|at| self.cut(rows, at))
+    }
+
+    /// Merges small buckets in which the engine has dropped the markers of deleted keys. Does a bounded part of the
+    /// work, and continues behind it at the next call.
+    pub(crate) fn merge_some<R: Read>(&mut self, rows: &R) -> Result<(), Fatal> {
+        let from = std::mem::take(&mut self.merge_from);
+        let (mut start, mut bucket) = self.holding(&from)?;
+        let (mut erased, mut work) = (None, 0);
+        while let Some((next, more)) = self.tree.after(&start).map(|(next, more)| (next.clone(), more)) {
+            if work >= MERGE_ROWS {
+                self.merge_from = start;
+                break;
+            }
+            work += 1;
+            let live = bucket.live.saturating_add(more.live);
+            if live >= KEYS_MERGE {
+                (start, bucket, erased) = (next, more, None);
+                continue;
+            }
+            let mut probe = |start: &Bytes, live: u64| {
+                let erased = rows.erased_rows(newest_span(&self.tree.range_of(start)))?;
+                work += SEEK_ROWS + live + erased;
+                Ok::<_, Fatal>(erased)
+            };
+            let here = erased.map_or_else(|| probe(&start, bucket.live), Ok)?;
+            let there = probe(&next, more.live)?;
+            if here + there > ERASED_MERGE {
+                (start, bucket, erased) = (next, more, Some(there));
+                continue;
+            }
+            bucket = Bucket { live, changed: bucket.changed.max(more.changed), deletes: here + there };
+            erased = Some(here + there);
+            self.tree.remove(&next);
+            self.dirty.insert(next);
+            self.set(start.clone(), bucket);
         }
         Ok(())
     }
@@ -140,10 +196,10 @@ impl CountBuckets {
             return false;
         }
         for start in std::mem::take(&mut self.dirty) {
-            match self.map.get(&start) {
+            match self.tree.holding(&start).filter(|(found, _)| **found == start) {
                 None => rows.delete(Family::Idx, bucket_row(&start)),
-                Some(live) => {
-                    let (row, value) = CountBucket { start, live: *live }.row();
+                Some((_, Bucket { live, .. })) => {
+                    let (row, value) = CountBucket { start, live }.row();
                     rows.put(Family::Idx, row, value);
                 }
             }
@@ -152,101 +208,81 @@ impl CountBuckets {
         true
     }
 
-    fn next_after(&self, start: &Bytes) -> Option<(Bytes, u64)> {
-        let behind: Bytes = [start.as_ref(), b"\0"].concat().into();
-        self.map.get_next(&behind).map(|(next, live)| (next.clone(), *live))
+    fn holding(&self, key: &[u8]) -> Result<(Bytes, Bucket), Fatal> {
+        let found = self.tree.holding(key).map(|(start, bucket)| (start.clone(), bucket));
+        found.ok_or_else(|| Fatal::Inconsistent(format!("key {key:02x?} is in no count bucket")))
     }
 
-    fn split<R: Read>(&mut self, rows: &R, start: Bytes) -> Result<(), Fatal> {
-        let end = self.next_after(&start).map_or(RangeEnd::Open, |(next, _)| RangeEnd::Before(next));
-        let counted = self.map.remove(&start).unwrap_or_default();
-        let found = self.build(rows, KeyRange { start, end })?;
-        if found != counted {
-            return Err(Fatal::Inconsistent(format!(
-                "a count bucket states {counted} keys and holds {found}"
-            )));
+    fn set(&mut self, start: Bytes, bucket: Bucket) {
+        self.dirty.insert(start.clone());
+        self.tree.set(start, bucket);
+    }
+
+    /// Begins a new bucket at `at`.
+    fn cut<R: Read>(&mut self, rows: &R, at: Bytes) -> Result<(), Fatal> {
+        let (start, bucket) = self.holding(&at)?;
+        if start == at {
+            return Ok(());
         }
+        let mut before = 0;
+        if bucket.live > 0 {
+            let range = KeyRange { start: start.clone(), end: RangeEnd::Before(at.clone()) };
+            each_key(rows, &range, |_| before += 1)?;
+        }
+        let behind = bucket.live.checked_sub(before).ok_or_else(|| miscounted(&start))?;
+        self.set(start, Bucket { live: before, ..bucket });
+        self.set(at, Bucket { live: behind, ..bucket });
         Ok(())
     }
 
     /// Builds buckets for `range` by scanning it. Returns the number of live keys.
-    fn build<R: Read>(&mut self, rows: &R, range: KeyRange) -> Result<u64, Fatal> {
-        let mut live = LiveKeys::now(rows, &range)?;
-        let (mut bucket, mut total) = (CountBucket::at(range.start), 0);
-        while let Some((key, _)) = live.next()? {
-            if let Some(full) = bucket.take(&key) {
-                self.set(full.start, full.live);
+    fn build<R: Read>(&mut self, rows: &R, range: KeyRange, changed: i64) -> Result<u64, Fatal> {
+        let (mut bucket, mut total) = (CountBucket::at(range.start.clone()), 0);
+        each_key(rows, &range, |key| {
+            if let Some(full) = bucket.take(key) {
+                self.set(full.start, Bucket { live: full.live, changed, deletes: 0 });
             }
             total += 1;
-        }
-        self.set(bucket.start, bucket.live);
+        })?;
+        self.set(bucket.start, Bucket { live: bucket.live, changed, deletes: 0 });
         Ok(total)
     }
 
-    fn set(&mut self, start: Bytes, live: u64) {
-        self.dirty.insert(start.clone());
-        self.map.insert(start, live);
-    }
-
-    /// Merges a small bucket with the next one and with the previous one, if the result stays small.
-    fn merge(&mut self, start: &Bytes) {
-        let Some(mut live) = self.map.get(start).copied() else {
-            return;
-        };
-        if let Some((next, more)) = self.next_after(start).filter(|(_, more)| live + more < KEYS_MERGE) {
-            live += more;
-            self.map.remove(&next);
-            self.dirty.insert(next);
-            self.set(start.clone(), live);
-        }
-        let Some(before) = start.len().checked_sub(1).and_then(|_| self.before(start)) else {
-            return;
-        };
-        if before.1 + live < KEYS_MERGE {
-            self.map.remove(start);
-            self.dirty.insert(start.clone());
-            self.set(before.0, before.1 + live);
-        }
-    }
-
-    fn before(&self, start: &Bytes) -> Option<(Bytes, u64)> {
-        self.map.range(..start.clone()).next_back().map(|(before, live)| (before.clone(), *live))
-    }
-
-    fn catch_up<R: Read>(&mut self, rows: &R, then: i64) -> Result<(), Fatal> {
-        let mut cursor = rows.cursor(Family::Rev);
-        cursor.seek(&rev_row(Revision { main: then + 1, sub: 0 }, false))?;
-        while let Some((row, record)) = cursor.row() {
-            let by = growth(row, record, &KeyRange::all())?;
-            if by != 0 {
-                let key = peek_key_value(record).map_or(&[][..], |(key, _)| key);
-                self.grow(key, by)?;
+    fn catch_up<R: Read>(&mut self, rows: &R, then: i64, revision: i64) -> Result<(), Fatal> {
+        let mut cursor = rows.scan(history_span(Revision { main: then + 1, sub: 0 }, revision))?;
+        while let Some(row) = HistoryRow::at(&cursor)? {
+            if row.growth() != 0 {
+                self.grow(row.key, row.growth(), row.at.main)?;
             }
             cursor.next()?;
         }
         Ok(())
     }
-
-    fn recount<R: Read>(&mut self, rows: &R) -> Result<(), Fatal> {
-        self.dirty.extend(self.map.keys().cloned());
-        self.map = BucketMap::new();
-        self.on_disk = None;
-        self.build(rows, KeyRange::all()).map(|_| ())
-    }
 }
 
-fn read_all<R: Read>(rows: &R) -> Result<BucketMap, Fatal> {
-    let mut map = BucketMap::new();
-    let mut cursor = rows.cursor(Family::Idx);
-    cursor.seek(&[table::COUNT_BUCKETS])?;
-    while let Some((row, live)) = cursor.row() {
-        let Some(start) = row.strip_prefix(&[table::COUNT_BUCKETS]) else {
-            break;
-        };
-        let live = decode_number(Bytes::copy_from_slice(live))
-            .ok_or_else(|| Fatal::Inconsistent(format!("the count bucket at {start:02x?} cannot be read")))?;
-        map.insert(Bytes::copy_from_slice(start), live);
+fn miscounted(start: &[u8]) -> Fatal {
+    Fatal::Inconsistent(format!("the count bucket at {start:02x?} states a wrong number of keys"))
+}
+
+/// Calls `each` with the live keys of `range`, without relying on buckets.
+fn each_key<R: Read>(rows: &R, range: &KeyRange, mut each: impl FnMut(&[u8])) -> Result<(), Fatal> {
+    let mut cursor = rows.scan(newest_span(range))?;
+    while let Some((row, _)) = cursor.row() {
+        each(&row[1..]);
         cursor.next()?;
     }
-    Ok(map)
+    Ok(())
+}
+
+/// Calls `each` with the start and the count of the buckets on disk.
+fn each_stored<R: Read>(rows: &R, mut each: impl FnMut(Bytes, u64)) -> Result<(), Fatal> {
+    let mut cursor = rows.scan(Span::prefix(&[table::COUNT_BUCKETS]))?;
+    while let Some((row, live)) = cursor.row() {
+        let start = &row[1..];
+        let live = decode_number(Bytes::copy_from_slice(live))
+            .ok_or_else(|| Fatal::Inconsistent(format!("the count bucket at {start:02x?} cannot be read")))?;
+        each(Bytes::copy_from_slice(start), live);
+        cursor.next()?;
+    }
+    Ok(())
 }

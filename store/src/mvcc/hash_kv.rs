@@ -6,11 +6,11 @@
 //! it put them again, which etcd takes for deleted. If the index keeps none, etcd skips none, so the versions that were
 //! live at the floor count.
 use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped};
-use super::history::{Version, Versions};
+use super::bucket_tree::scramble;
+use super::history::{HistoryRow, OlderVersions, Version, live_version, older_from};
 use super::state_view::StateView;
-use crate::codec::peek_key_value;
-use crate::codec::rows::{etcd_name, parse_rev_row};
-use crate::engine::{Cursor, Family, Read};
+use crate::codec::rows::{etcd_name, history_span, older_span};
+use crate::engine::{Cursor, Read};
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::types::{KeyRange, Revision};
 
@@ -36,10 +36,9 @@ impl<R: Read> StateView<'_, R> {
 
     /// Returns whether any key is kept at `main`. The first key decides, unless `main` itself wrote it.
     fn keeps_any(&self, main: i64) -> Result<bool, Fatal> {
-        let mut versions = Versions::of(self.rows);
         let mut live = self.live_keys(&KeyRange::all(), main)?;
         while let Some((key, version)) = live.next()? {
-            if is_kept(&mut versions, &key, version, main)? {
+            if is_kept(self.rows, &key, version, main)? {
                 return Ok(true);
             }
         }
@@ -49,18 +48,13 @@ impl<R: Read> StateView<'_, R> {
     fn hash_rows(&self, main: i64, kept_at: i64, budget: AnswerBudget<'_>) -> Result<u32, Stopped> {
         let mut check = BudgetCheck::on(budget);
         let mut hash = crc32c::crc32c(b"key");
-        let mut versions = Versions::of(self.rows);
-        let mut cursor = self.rows.cursor(Family::Rev);
-        cursor.seek(&[])?;
-        while let Some((row, record)) = cursor.row() {
+        let replaced = Replaced::below(self.rows, self.floor, &mut check)?;
+        let mut cursor = self.rows.scan(history_span(Revision::default(), main))?;
+        while let Some(HistoryRow { at, tombstone, key, record, .. }) = HistoryRow::at(&cursor)? {
             check.row()?;
-            let unreadable = || Fatal::Inconsistent(format!("history row {row:02x?} cannot be read"));
-            let (at, tombstone) = parse_rev_row(row).ok_or_else(unreadable)?;
-            if at.main > main {
-                break;
-            }
-            let (key, _) = peek_key_value(record).ok_or_else(unreadable)?;
-            if at.main > self.floor || is_kept_row(&mut versions, key, at, kept_at)? {
+            // A version below the floor that nothing has replaced is live at every revision that can be hashed.
+            let surely = at.main > self.floor || (at.main < self.floor && !replaced.may_hold(at));
+            if surely || is_kept_row(self.rows, key, at, kept_at)? {
                 hash = crc32c::crc32c_append(hash, &etcd_name(at, tombstone));
                 hash = crc32c::crc32c_append(hash, record);
             }
@@ -70,35 +64,60 @@ impl<R: Read> StateView<'_, R> {
     }
 }
 
+/// A Bloom filter of the revisions below the floor that are in the table of older versions. One scan of that table
+/// saves a look-up for nearly every live key. A false positive only costs that look-up.
+struct Replaced(Vec<u64>);
+
+impl Replaced {
+    /// 512 KiB. With 500,000 revisions in it, one answer in nine is a false positive.
+    const WORDS: usize = 1 << 16;
+
+    fn below<R: Read>(rows: &R, floor: i64, check: &mut BudgetCheck<'_>) -> Result<Replaced, Stopped> {
+        let mut filter = Replaced(Vec::new());
+        let mut cursor = rows.scan(older_span(&KeyRange::all()))?;
+        while let Some((row, value)) = cursor.row() {
+            check.row()?;
+            let at = older_from(row, value)?.at;
+            if at.main < floor {
+                let (word, bit) = Replaced::place(at);
+                filter.0.resize(Replaced::WORDS, 0);
+                filter.0[word] |= bit;
+            }
+            cursor.next()?;
+        }
+        Ok(filter)
+    }
+
+    fn may_hold(&self, at: Revision) -> bool {
+        let (word, bit) = Replaced::place(at);
+        self.0.get(word).is_some_and(|word| word & bit != 0)
+    }
+
+    fn place(at: Revision) -> (usize, u64) {
+        let hash = scramble(scramble(at.main as u64) ^ at.sub as u64);
+        ((hash >> 6) as usize % Replaced::WORDS, 1 << (hash % 64))
+    }
+}
+
 /// Returns whether the version of `key` at `at` is kept at main revision `main`.
-fn is_kept_row<R: Read>(
-    versions: &mut Versions<'_, R>,
-    key: &[u8],
-    at: Revision,
-    main: i64,
-) -> Result<bool, Fatal> {
-    match versions.find(key, main)? {
-        Some(newest) if newest.at == at && newest.is_live() => is_kept(versions, key, newest, main),
-        _ => Ok(false),
+fn is_kept_row<R: Read>(rows: &R, key: &[u8], at: Revision, main: i64) -> Result<bool, Fatal> {
+    match live_version(rows, key, main)? {
+        Some(newest) if newest.at == at => is_kept(rows, key, newest, main),
+        Some(_) | None => Ok(false),
     }
 }
 
 /// Returns whether `newest`, the live version of `key` at `main`, is kept. It is not if `main` also deleted the key.
-fn is_kept<R: Read>(
-    versions: &mut Versions<'_, R>,
-    key: &[u8],
-    newest: Version,
-    main: i64,
-) -> Result<bool, Fatal> {
-    if newest.at.main < main {
+fn is_kept<R: Read>(rows: &R, key: &[u8], newest: Version, main: i64) -> Result<bool, Fatal> {
+    if newest.at.main < main || newest.row.create < main {
         return Ok(true);
     }
-    let mut version = versions.find_exactly(key, newest.at)?;
-    while let Some(within) = version.filter(|version| version.at.main == main) {
+    let mut older = OlderVersions::at_or_below(rows, key, newest.at)?;
+    while let Some(within) = older.here()?.filter(|version| version.at.main == main) {
         if !within.is_live() {
             return Ok(false);
         }
-        version = versions.older()?;
+        older.step()?;
     }
     Ok(true)
 }

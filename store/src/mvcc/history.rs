@@ -9,9 +9,9 @@
 //! history is. A read at an older revision looks into the first table, then into the second one.
 use bytes::Bytes;
 
-use crate::codec::decode_key_value;
 use crate::codec::rows::{self, VersionRow};
-use crate::engine::{Cursor, Family, Read};
+use crate::codec::{decode_key_value, peek_key_value};
+use crate::engine::{Bounded, Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::types::{KeyValue, Revision};
 
@@ -42,140 +42,79 @@ impl Version {
     }
 }
 
-/// Number of rows that a cursor steps over before it seeks instead.
-const STEPS_MAX: usize = 4;
-
-/// A cursor over the older versions of keys, newest first. It has a current key.
-pub(crate) struct Older<C> {
-    cursor: C,
-    /// The prefix of the current key's rows.
-    prefix: Vec<u8>,
+/// The parts of a row of the history that can be read without copying.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HistoryRow<'a> {
+    pub(crate) at: Revision,
+    pub(crate) tombstone: bool,
+    pub(crate) key: &'a [u8],
+    version: i64,
+    /// The encoded record.
+    pub(crate) record: &'a [u8],
 }
 
-impl<C: Cursor> Older<C> {
-    pub(crate) fn new(cursor: C) -> Self {
-        Older { cursor, prefix: Vec::new() }
+impl<'a> HistoryRow<'a> {
+    /// Returns the row at which a cursor over `rev` is.
+    pub(crate) fn at(cursor: &'a impl Cursor) -> Result<Option<Self>, Fatal> {
+        let Some((row, record)) = cursor.row() else { return Ok(None) };
+        let unreadable = || Fatal::Inconsistent(format!("history row {row:02x?} cannot be read"));
+        let (at, tombstone) = rows::parse_rev_row(row).ok_or_else(unreadable)?;
+        let (key, version) = peek_key_value(record).ok_or_else(unreadable)?;
+        Ok(Some(HistoryRow { at, tombstone, key, version, record }))
     }
 
-    /// Moves to the first row at or after `row`.
-    pub(crate) fn seek(&mut self, row: &[u8]) -> Result<(), Fatal> {
-        self.cursor.seek(row)
-    }
-
-    /// Makes the key of the current row the current key and returns it, if the row is before `end`.
-    pub(crate) fn enter_key(&mut self, end: Option<&[u8]>) -> Result<Option<Bytes>, Fatal> {
-        let Some((row, _)) = self.cursor.row() else { return Ok(None) };
-        if row.first() != Some(&rows::table::OLDER) || end.is_some_and(|end| row >= end) {
-            return Ok(None);
-        }
-        let (prefix, _) = rows::split_older_row(row).ok_or_else(|| damaged(row))?;
-        let key = rows::key_of(prefix).ok_or_else(|| damaged(row))?;
-        self.prefix.clear();
-        self.prefix.extend_from_slice(prefix);
-        Ok(Some(key))
-    }
-
-    /// Moves to the first row after the current key.
-    pub(crate) fn leave_key(&mut self) -> Result<(), Fatal> {
-        for _ in 0..STEPS_MAX {
-            if !self.cursor.row().is_some_and(|(row, _)| row.starts_with(&self.prefix)) {
-                return Ok(());
-            }
-            self.cursor.next()?;
-        }
-        self.cursor.seek(&rows::behind(&self.prefix))
-    }
-
-    /// Returns the newest version of the current key at or below `main`. The cursor may be at any row of the key.
-    pub(crate) fn at_or_below(&mut self, main: i64) -> Result<Option<Version>, Fatal> {
-        for _ in 0..STEPS_MAX {
-            match self.here()? {
-                Some(version) if version.at.main > main => self.cursor.next()?,
-                found => return Ok(found),
-            }
-        }
-        self.seek_to(Revision { main, sub: i64::MAX })?;
-        self.here()
-    }
-
-    /// Returns the newest older version of `key` at or below `at`.
-    fn find(&mut self, key: &[u8], at: Revision) -> Result<Option<Version>, Fatal> {
-        self.prefix = rows::older_of(key);
-        self.seek_to(at)?;
-        self.here()
-    }
-
-    fn next(&mut self) -> Result<Option<Version>, Fatal> {
-        self.cursor.next()?;
-        self.here()
-    }
-
-    /// Returns the version at the cursor, if it belongs to the current key.
-    fn here(&self) -> Result<Option<Version>, Fatal> {
-        let Some((row, value)) = self.cursor.row().filter(|(row, _)| row.starts_with(&self.prefix)) else {
-            return Ok(None);
-        };
-        let (_, at) = rows::split_older_row(row).ok_or_else(|| damaged(row))?;
-        let row = VersionRow::decode(value).ok_or_else(|| damaged(row))?;
-        Ok(Some(Version { at, row }))
-    }
-
-    fn seek_to(&mut self, at: Revision) -> Result<(), Fatal> {
-        let mut row = self.prefix.clone();
-        rows::push_revision(&mut row, at);
-        self.cursor.seek(&row)
+    /// Returns the change that the row made to the number of live keys.
+    pub(crate) fn growth(&self) -> i64 {
+        if self.tombstone { -1 } else { i64::from(self.version == 1) }
     }
 }
 
-/// All versions of keys, newest first.
-pub(crate) struct Versions<'a, R: Read + 'a> {
-    read: &'a R,
-    older: Older<R::Cursor<'a>>,
-    /// Whether the last returned version was the newest one, so that the older ones were not looked at yet.
-    at_newest: bool,
-}
+/// The older versions of one key, newest first. The markers of its erased versions follow the last one, so look no
+/// further than necessary.
+pub(crate) struct OlderVersions<C>(Bounded<C>);
 
-impl<'a, R: Read> Versions<'a, R> {
-    pub(crate) fn of(read: &'a R) -> Self {
-        Versions { read, older: Older::new(read.cursor(Family::Idx)), at_newest: false }
+impl<C: Cursor> OlderVersions<C> {
+    /// Returns the older versions of `key` at or below `at`.
+    pub(crate) fn at_or_below<'a, R>(read: &'a R, key: &[u8], at: Revision) -> Result<Self, Fatal>
+    where
+        R: Read<Cursor<'a> = C> + 'a,
+    {
+        let span = Span::new(Family::Idx, rows::older_row(key, at), rows::behind(&rows::older_of(key)));
+        Ok(OlderVersions(read.scan(span)?))
     }
 
-    /// Returns the newest version of `key` at or below main revision `main`, even if it is a tombstone.
-    pub(crate) fn find(&mut self, key: &[u8], main: i64) -> Result<Option<Version>, Fatal> {
-        let newest = unreplaced_at(self.read, key, main)?;
-        self.at_newest = newest.is_some();
-        match newest {
-            Some(newest) => {
-                self.older.prefix = rows::older_of(key);
-                Ok(Some(newest))
-            }
-            None => self.older.find(key, Revision { main, sub: i64::MAX }),
-        }
+    /// Returns the current version.
+    pub(crate) fn here(&self) -> Result<Option<Version>, Fatal> {
+        self.0.row().map(|(row, value)| older_from(row, value)).transpose()
     }
 
-    /// Returns the version of `key` that was written at exactly this revision.
-    pub(crate) fn find_exactly(&mut self, key: &[u8], at: Revision) -> Result<Option<Version>, Fatal> {
-        let older = self.older.find(key, at)?.filter(|version| version.at == at);
-        if older.is_some() {
-            self.at_newest = false;
-            return Ok(older);
-        }
-        self.at_newest = true;
-        Ok(newest_version(self.read, key)?.filter(|newest| newest.at == at))
-    }
-
-    /// Returns the version before the one that was returned last.
-    pub(crate) fn older(&mut self) -> Result<Option<Version>, Fatal> {
-        if std::mem::take(&mut self.at_newest) {
-            self.older.cursor.seek(&self.older.prefix)?;
-            return self.older.here();
-        }
-        self.older.next()
+    /// Moves to the version before the current one.
+    pub(crate) fn step(&mut self) -> Result<(), Fatal> {
+        self.0.next()
     }
 }
 
-fn damaged(row: &[u8]) -> Fatal {
+/// Returns the version of `key` that the one written at `at` replaced, even if it is a tombstone. Looks no further back
+/// than main revision `since`.
+pub(crate) fn predecessor<R: Read>(
+    read: &R,
+    key: &[u8],
+    at: Revision,
+    since: i64,
+) -> Result<Option<Version>, Fatal> {
+    let behind = |at| [&rows::older_row(key, at)[..], b"\0"].concat();
+    let span = Span::new(Family::Idx, behind(at), behind(Revision { main: since, sub: 0 }));
+    OlderVersions(read.scan(span)?).here()
+}
+
+pub(super) fn damaged(row: &[u8]) -> Fatal {
     Fatal::Inconsistent(format!("version row {row:02x?} cannot be read"))
+}
+
+/// Decodes the row of an older version.
+pub(crate) fn older_from(row: &[u8], value: &[u8]) -> Result<Version, Fatal> {
+    let (_, at) = rows::split_older_row(row).ok_or_else(|| damaged(row))?;
+    Ok(Version { at, row: VersionRow::decode(value).ok_or_else(|| damaged(row))? })
 }
 
 /// Decodes the row of a live key.
@@ -197,8 +136,8 @@ fn unreplaced_at<R: Read>(read: &R, key: &[u8], main: i64) -> Result<Option<Vers
 
 /// Returns the newest replaced version of a key at or below main revision `main`, if it is live.
 pub(crate) fn older_version<R: Read>(read: &R, key: &[u8], main: i64) -> Result<Option<Version>, Fatal> {
-    let mut older = Older::new(read.cursor(Family::Idx));
-    Ok(older.find(key, Revision { main, sub: i64::MAX })?.filter(Version::is_live))
+    let older = OlderVersions::at_or_below(read, key, Revision { main, sub: i64::MAX })?;
+    Ok(older.here()?.filter(Version::is_live))
 }
 
 /// Returns the newest version of a key at or below main revision `main`, if it is live.

@@ -1,165 +1,209 @@
 //! Iterates over the live keys of a range at a main revision, in key order.
 //!
-//! At the newest revision this reads the live keys only. At an older revision it merges the keys that live now with
-//! those that have older versions: a key that has not changed since is in the first table, the versions of all others
-//! are in the second.
+//! A single key takes a point look-up. A range at the newest revision reads the table of live keys, but only in count
+//! buckets that have some. An older revision may also have keys that were deleted since, so the scan merges in the
+//! table of older versions, but only in buckets in which keys were created or deleted since.
 use bytes::Bytes;
 
-use super::history::{Older, Version, newest_from};
+use super::bucket_tree::{BucketTree, Wanted};
+use super::history::{Version, damaged, newest_from, older_from, older_version};
+use super::state_view::StateView;
 use crate::codec::rows;
-use crate::engine::{Cursor, Family, Read};
+use crate::engine::{Bounded, Cursor, Read};
 use crate::error::Fatal;
-use crate::types::{KeyRange, RangeEnd};
+use crate::types::{KeyRange, RangeEnd, Revision};
+
+/// Number of rows that a cursor steps over before it seeks instead.
+const STEPS_MAX: usize = 4;
 
 /// An iterator over live keys.
-pub(crate) enum LiveKeys<C> {
-    /// At the newest revision.
-    Now(Newest<C>),
-    /// At an older one.
-    Then(Then<C>),
+pub(crate) enum LiveKeys<'a, R: Read> {
+    /// A single key, until it was returned.
+    One(Option<(Bytes, Version)>),
+    /// A range at the newest revision.
+    Now(Stretches<'a, R>),
+    /// A range at an older one.
+    Then(Box<Then<'a, R>>),
 }
 
-impl<C: Cursor> LiveKeys<C> {
-    /// Returns the keys that live now.
-    pub(crate) fn now<'a, R>(read: &'a R, range: &KeyRange) -> Result<Self, Fatal>
-    where
-        R: Read<Cursor<'a> = C> + 'a,
-    {
-        Ok(LiveKeys::Now(Newest::of(read, range)?))
-    }
-
-    /// Returns the keys that lived at main revision `main`.
-    pub(crate) fn then<'a, R>(read: &'a R, range: &KeyRange, main: i64) -> Result<Self, Fatal>
-    where
-        R: Read<Cursor<'a> = C> + 'a,
-    {
-        Ok(LiveKeys::Then(Then::of(read, range, main)?))
+impl<'a, R: Read> LiveKeys<'a, R> {
+    /// Returns the keys of `range` that lived at main revision `main`.
+    pub(super) fn of(view: &StateView<'a, R>, range: &KeyRange, main: i64) -> Result<Self, Fatal> {
+        if range.end == RangeEnd::Single {
+            let found = view.live_at(&range.start, main)?;
+            return Ok(LiveKeys::One(found.map(|version| (range.start.clone(), version))));
+        }
+        let newest = Stretches::of(view, range, Wanted::Occupied)?;
+        if main == view.revision {
+            return Ok(LiveKeys::Now(newest));
+        }
+        let older = Stretches::of(view, range, Wanted::ChangedAfter(main))?;
+        let mut then = Then { newest, older, older_key: None, prefix: Vec::new(), main };
+        then.enter_older()?;
+        Ok(LiveKeys::Then(Box::new(then)))
     }
 
     /// Returns the next key and its version.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Version)>, Fatal> {
         match self {
-            LiveKeys::Now(newest) => {
-                let Some((key, version)) = newest.here()? else { return Ok(None) };
-                let found = (Bytes::copy_from_slice(key), version);
-                newest.cursor.next()?;
-                Ok(Some(found))
-            }
-            LiveKeys::Then(then) => Ok(then.next()?.map(|version| (then.key.clone(), version))),
+            LiveKeys::One(found) => Ok(found.take()),
+            LiveKeys::Now(newest) => newest.take_newest(Bytes::copy_from_slice),
+            LiveKeys::Then(then) => then.next(),
         }
     }
 
     /// Like `next`, without the key.
     pub(crate) fn next_version(&mut self) -> Result<Option<Version>, Fatal> {
         match self {
-            LiveKeys::Now(newest) => {
-                let version = newest.here()?.map(|(_, version)| version);
-                newest.cursor.next()?;
-                Ok(version)
-            }
-            LiveKeys::Then(then) => then.next(),
+            LiveKeys::Now(newest) => Ok(newest.take_newest(|_| ())?.map(|((), version)| version)),
+            LiveKeys::One(_) | LiveKeys::Then(_) => Ok(self.next()?.map(|(_, version)| version)),
         }
     }
 }
 
-/// Iterates over the keys that live now.
-pub(crate) struct Newest<C> {
-    cursor: C,
-    /// The first row behind the range; `None` = no end.
-    end: Option<Vec<u8>>,
+/// A forward cursor over the parts of a range that lie in wanted buckets: over live keys for [`Wanted::Occupied`], and
+/// over older versions otherwise.
+pub(crate) struct Stretches<'a, R: Read> {
+    rows: &'a R,
+    buckets: &'a BucketTree,
+    wanted: Wanted,
+    /// The part of the range behind the current stretch.
+    rest: Option<KeyRange>,
+    cursor: Option<Bounded<R::Cursor<'a>>>,
 }
 
-impl<C: Cursor> Newest<C> {
-    fn of<'a, R>(read: &'a R, range: &KeyRange) -> Result<Self, Fatal>
-    where
-        R: Read<Cursor<'a> = C> + 'a,
-    {
-        let end = match &range.end {
-            RangeEnd::Single => Some([&rows::newest_row(&range.start)[..], b"\0"].concat()),
-            RangeEnd::Before(end) => Some(rows::newest_row(end)),
-            RangeEnd::Open => None,
-        };
-        let mut cursor = read.cursor(Family::Idx);
-        cursor.seek(&rows::newest_row(&range.start))?;
-        Ok(Newest { cursor, end })
+impl<'a, R: Read> Stretches<'a, R> {
+    fn of(view: &StateView<'a, R>, range: &KeyRange, wanted: Wanted) -> Result<Self, Fatal> {
+        let rest = Some(range.clone());
+        let mut stretches = Stretches { rows: view.rows, buckets: view.buckets, wanted, rest, cursor: None };
+        stretches.settle()?;
+        Ok(stretches)
     }
 
-    fn here(&self) -> Result<Option<(&[u8], Version)>, Fatal> {
-        let Some((row, value)) = self.cursor.row() else { return Ok(None) };
-        match rows::key_of_newest(row) {
-            Some(key) if self.end.as_deref().is_none_or(|end| row < end) => {
-                Ok(Some((key, newest_from(row, value)?)))
-            }
-            Some(_) | None => Ok(None),
+    fn row(&self) -> Option<(&[u8], &[u8])> {
+        self.cursor.as_ref()?.row()
+    }
+
+    fn next(&mut self) -> Result<(), Fatal> {
+        self.cursor.as_mut().map_or(Ok(()), Cursor::next)?;
+        self.settle()
+    }
+
+    /// Seeks forwards, no further than to the end of the current key's rows.
+    fn seek(&mut self, row: &[u8]) -> Result<(), Fatal> {
+        self.cursor.as_mut().map_or(Ok(()), |cursor| cursor.seek(row))?;
+        self.settle()
+    }
+
+    /// Moves on to the next stretch with a row, if the current one has no more.
+    fn settle(&mut self) -> Result<(), Fatal> {
+        while self.rest.is_some() && self.row().is_none() {
+            let found = self.rest.take().and_then(|rest| self.buckets.stretch(&rest, self.wanted));
+            let Some((stretch, rest)) = found else { break };
+            let span = match self.wanted {
+                Wanted::Occupied => rows::newest_span(&stretch),
+                Wanted::ChangedAfter(_) => rows::older_span(&stretch),
+            };
+            (self.cursor, self.rest) = (Some(self.rows.scan(span)?), rest);
         }
+        Ok(())
+    }
+
+    /// Returns the live key at the cursor, converted by `keep`, and moves on.
+    fn take_newest<K>(&mut self, keep: impl FnOnce(&[u8]) -> K) -> Result<Option<(K, Version)>, Fatal> {
+        let Some((row, value)) = self.row() else { return Ok(None) };
+        let found = (keep(&row[1..]), newest_from(row, value)?);
+        self.next()?;
+        Ok(Some(found))
     }
 }
 
 /// Iterates over the keys that lived at an older revision.
-pub(crate) struct Then<C> {
-    newest: Newest<C>,
-    older: Older<C>,
-    /// The first row of older versions behind the range; `None` = no end.
-    older_end: Option<Vec<u8>>,
-    /// The key at whose rows `older` is.
+pub(crate) struct Then<'a, R: Read> {
+    newest: Stretches<'a, R>,
+    older: Stretches<'a, R>,
+    /// The key at whose rows `older` is, and the prefix of these rows.
     older_key: Option<Bytes>,
+    prefix: Vec<u8>,
     main: i64,
-    /// The key of the last returned version.
-    key: Bytes,
 }
 
-impl<C: Cursor> Then<C> {
-    fn of<'a, R>(read: &'a R, range: &KeyRange, main: i64) -> Result<Self, Fatal>
-    where
-        R: Read<Cursor<'a> = C> + 'a,
-    {
-        let start = rows::older_of(&range.start);
-        let older_end = match &range.end {
-            RangeEnd::Single => Some(rows::behind(&start)),
-            RangeEnd::Before(end) => Some(rows::older_of(end)),
-            RangeEnd::Open => None,
-        };
-        let mut older = Older::new(read.cursor(Family::Idx));
-        older.seek(&start)?;
-        let newest = Newest::of(read, range)?;
-        let mut then = Then { newest, older, older_end, older_key: None, main, key: Bytes::new() };
-        then.enter_older()?;
-        Ok(then)
-    }
-
-    fn next(&mut self) -> Result<Option<Version>, Fatal> {
+impl<R: Read> Then<'_, R> {
+    fn next(&mut self) -> Result<Option<(Bytes, Version)>, Fatal> {
         loop {
-            let (newest, is_older) = match (self.newest.here()?, &self.older_key) {
+            let older_first = self
+                .older_key
+                .as_ref()
+                .is_some_and(|older| self.newest.row().is_none_or(|(row, _)| older[..] < row[1..]));
+            let newest = if older_first { None } else { self.newest.take_newest(Bytes::copy_from_slice)? };
+            let (key, unchanged) = match (newest, &self.older_key) {
+                (Some((key, version)), _) => {
+                    (key, Some(version).filter(|version| version.at.main <= self.main))
+                }
+                (None, Some(key)) => (key.clone(), None),
                 (None, None) => return Ok(None),
-                (Some((key, version)), None) => (Some((key, version)), false),
-                (Some((key, version)), Some(older)) if key <= older.as_ref() => {
-                    (Some((key, version)), key == older.as_ref())
-                }
-                (_, Some(_)) => (None, true),
             };
-            let newest = newest.map(|(key, version)| (Bytes::copy_from_slice(key), version));
-            let mut found = None;
-            if let Some((key, version)) = newest {
-                self.newest.cursor.next()?;
-                self.key = key;
-                found = Some(version).filter(|version| version.at.main <= self.main);
-            }
-            if is_older {
-                if found.is_none() {
-                    found = self.older.at_or_below(self.main)?.filter(Version::is_live);
-                }
-                self.key = self.older_key.take().unwrap_or_default();
-                self.older.leave_key()?;
+            let is_at_older = self.older_key.as_ref() == Some(&key);
+            let found = match unchanged {
+                Some(version) => Some(version),
+                None if is_at_older => self.older_at_main()?.filter(Version::is_live),
+                // In a bucket that has changed, `older` would have met any older version of the key.
+                None if self.is_changed(&key) => None,
+                None => older_version(self.newest.rows, &key, self.main)?,
+            };
+            if is_at_older {
+                self.leave_older()?;
                 self.enter_older()?;
             }
-            if found.is_some() {
-                return Ok(found);
+            if let Some(version) = found {
+                return Ok(Some((key, version)));
             }
         }
     }
 
+    fn is_changed(&self, key: &[u8]) -> bool {
+        self.older.buckets.holding(key).is_some_and(|(_, bucket)| bucket.changed > self.main)
+    }
+
+    /// Makes the key of the row at `older` the current older key.
     fn enter_older(&mut self) -> Result<(), Fatal> {
-        self.older_key = self.older.enter_key(self.older_end.as_deref())?;
+        self.older_key = None;
+        if let Some((row, _)) = self.older.row() {
+            let (prefix, _) = rows::split_older_row(row).ok_or_else(|| damaged(row))?;
+            self.older_key = Some(rows::key_of(prefix).ok_or_else(|| damaged(row))?);
+            prefix.clone_into(&mut self.prefix);
+        }
         Ok(())
+    }
+
+    /// Moves `older` behind the rows of the current key.
+    fn leave_older(&mut self) -> Result<(), Fatal> {
+        for _ in 0..STEPS_MAX {
+            if self.older_row().is_none() {
+                return Ok(());
+            }
+            self.older.next()?;
+        }
+        if self.older_row().is_none() { Ok(()) } else { self.older.seek(&rows::behind(&self.prefix)) }
+    }
+
+    /// Returns the newest older version of the current key at or below `main`.
+    fn older_at_main(&mut self) -> Result<Option<Version>, Fatal> {
+        for step in 1.. {
+            match self.older_row().map(|(row, value)| older_from(row, value)).transpose()? {
+                Some(version) if version.at.main > self.main && step <= STEPS_MAX => self.older.next()?,
+                Some(version) if version.at.main > self.main => break,
+                found => return Ok(found),
+            }
+        }
+        let mut row = self.prefix.clone();
+        rows::push_revision(&mut row, Revision { main: self.main, sub: i64::MAX });
+        self.older.seek(&row)?;
+        self.older_row().map(|(row, value)| older_from(row, value)).transpose()
+    }
+
+    /// Returns the row at `older`, if it belongs to the current key.
+    fn older_row(&self) -> Option<(&[u8], &[u8])> {
+        self.older.row().filter(|(row, _)| row.starts_with(&self.prefix))
     }
 }

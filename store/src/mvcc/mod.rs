@@ -14,6 +14,8 @@
 //! This module does not know leases: a write reports which keys have changed their lease, and `state` updates the
 //! leases.
 mod answer_budget;
+pub(crate) mod bucket_tree;
+mod change_log;
 mod changes;
 pub mod check;
 mod compaction;
@@ -32,8 +34,12 @@ pub use answer_budget::AnswerBudget;
 #[allow(deprecated)]
 pub use answer_budget::Room;
 pub(crate) use answer_budget::{BudgetCheck, GroupBudget, Stopped, UNLIMITED};
-pub(crate) use compaction::{Progress, check_floor, outlives, scrub};
+pub(crate) use change_log::ChangeLog;
+pub use change_log::OmittedChanges;
+pub(crate) use changes::ChangeLimits;
+pub(crate) use compaction::{Passed, Progress, check_floor, outlives, scrub};
+pub(crate) use history::HistoryRow;
 pub use page::{Page, PageRequest};
 pub(crate) use state_view::StateView;
 pub(crate) use txn::{check_reads, run, verdicts, walk_taken};
-pub(crate) use write::WriteTxn;
+pub(crate) use write::{LeaseMove, Sink, WriteTxn, take_back};

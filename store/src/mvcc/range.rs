@@ -1,14 +1,18 @@
 //! Answers range requests, with etcd's limits, filters, sort orders and peculiarities.
 //!
 //! ```text
-//!   live keys in key order ─ fetch (limit + 1 if nothing below reorders) ─ filter ─ sort ─ cut ─ values
+//!   live keys in key order ─ filter ─ keep the best limit + 1 ─ cut ─ values
 //! ```
 //!
 //! Everything that takes memory asks the [`AnswerBudget`] first: keys when they are found, records when they are read. Long
 //! counts ask it regularly, too.
+use std::cell::Cell;
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 
-use super::answer_budget::{AnswerBudget, Stopped, found_bytes};
+use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped, found_bytes};
+use super::bucket_tree::Wanted;
 use super::history::{Version, record, records};
 use super::state_view::StateView;
 use crate::engine::Read;
@@ -22,6 +26,12 @@ struct FoundKey {
     record: Option<KeyValue>,
 }
 
+impl FoundKey {
+    fn bytes(&self) -> usize {
+        found_bytes(&self.key) + self.record.as_ref().map_or(0, KeyValue::memory_bytes)
+    }
+}
+
 impl AsRef<[u8]> for FoundKey {
     fn as_ref(&self) -> &[u8] {
         &self.key
@@ -30,6 +40,9 @@ impl AsRef<[u8]> for FoundKey {
 
 /// Number of records that are read at once, before the budget is asked.
 const RECORDS_AT_ONCE: usize = 64;
+/// The records from which the size of an answer is estimated. There is no estimate if they take more bytes than this.
+const SAMPLE_KEYS: i64 = 8;
+const SAMPLE_BYTES: usize = 256 << 10;
 
 impl<R: Read> StateView<'_, R> {
     /// Answers a range request; `None` when the answer exceeds the budget.
@@ -44,14 +57,10 @@ impl<R: Read> StateView<'_, R> {
             let count = Stopped::answer(self.count(&request.range, main, budget))?;
             return Ok(count.map(|count| RangeReply { count, ..reply }));
         }
-        let Some((mut found, count)) = self.fetch(&request.range, main, fetch_max(request), budget)? else {
+        let Some((mut found, count)) = Stopped::answer(self.select(request, main, budget))? else {
             return Ok(None);
         };
         reply.count = count;
-        found.retain(|found| request.filter.keeps(&found.version));
-        if !self.sort(request, &mut found, budget)? {
-            return Ok(None);
-        }
         let limit = limit_of(request);
         reply.more = found.len() > limit;
         found.truncate(limit);
@@ -59,87 +68,74 @@ impl<R: Read> StateView<'_, R> {
         Ok(Some(RangeReply { kvs, ..reply }))
     }
 
-    /// Returns up to `keys_max` live keys, and the number of keys in the whole range.
-    fn fetch(
+    /// Estimates the memory of an answer. The number of keys is that of today, whatever revision is asked for.
+    pub(crate) fn estimate(&self, request: &RangeRequest) -> Result<usize, ReadError> {
+        let first = RangeRequest {
+            limit: SAMPLE_KEYS,
+            detail: request.detail,
+            ..RangeRequest::new(request.range.clone())
+        };
+        let left = Cell::new(SAMPLE_BYTES);
+        let budget = |bytes| left.get().checked_sub(bytes).map(|rest| left.set(rest)).is_some();
+        let sample = self.range(&first, &budget)?.filter(|sample| !sample.kvs.is_empty());
+        Ok(sample.map_or(0, |RangeReply { kvs, count, .. }| {
+            let bytes: usize = kvs.iter().map(|kv| found_bytes(&kv.key) + kv.memory_bytes()).sum();
+            (bytes / kvs.len()).saturating_mul(limit_of(request).min(count as usize))
+        }))
+    }
+
+    /// Returns the first `limit + 1` keys of the answer in its order, and the number of keys in the whole range.
+    fn select(
         &self,
-        range: &KeyRange,
+        request: &RangeRequest,
         main: i64,
-        keys_max: usize,
         budget: AnswerBudget<'_>,
-    ) -> Result<Option<(Vec<FoundKey>, i64)>, Fatal> {
-        if range.end == RangeEnd::Single {
-            return self.fetch_one(&range.start, main, budget);
-        }
-        let mut found = Vec::new();
-        let mut live = self.live_keys(range, main)?;
+    ) -> Result<(Vec<FoundKey>, i64), Stopped> {
+        let mut best = Best::new(request, budget);
+        // As in etcd, a target without an order sorts only the keys within the limit, unless there is a filter.
+        let ends_early = request.ends_at_limit() || best.order.is_none();
+        let tail = self.tail(request, main, best.keep);
+        let mut live = self.live_keys(tail.as_ref().unwrap_or(&request.range), main)?;
+        let (mut seen, mut check) = (0, BudgetCheck::on(budget));
         while let Some((key, version)) = live.next()? {
-            if !budget(found_bytes(&key)) {
-                return Ok(None);
+            check.row()?;
+            seen += 1;
+            if request.filter.keeps(&version) {
+                let by_value = request.target == SortTarget::Value;
+                let record = by_value.then(|| record(self.rows, &version)).transpose()?;
+                best.offer(FoundKey { key, version, record })?;
             }
-            found.push(FoundKey { key, version, record: None });
-            if found.len() == keys_max {
+            if ends_early && best.found.len() == best.keep {
                 break;
             }
         }
         drop(live);
-        let mut count = found.len() as i64;
-        if found.len() == keys_max {
-            match Stopped::answer(self.count_behind(range, &found, main, budget))? {
-                Some(behind) => count += behind,
-                None => return Ok(None),
-            }
-        }
-        Ok(Some((found, count)))
-    }
-
-    /// Does the same for a single key, with one look-up.
-    fn fetch_one(
-        &self,
-        key: &Bytes,
-        main: i64,
-        budget: AnswerBudget<'_>,
-    ) -> Result<Option<(Vec<FoundKey>, i64)>, Fatal> {
-        let Some(version) = self.live_at(key, main)? else { return Ok(Some((Vec::new(), 0))) };
-        let found = FoundKey { key: key.clone(), version, record: None };
-        Ok(budget(found_bytes(key)).then(|| (vec![found], 1)))
-    }
-
-    /// Sorts as requested. Returns false when this exceeds the budget. As in etcd, a target other than the key without
-    /// an order means ascending.
-    fn sort(
-        &self,
-        request: &RangeRequest,
-        found: &mut [FoundKey],
-        budget: AnswerBudget<'_>,
-    ) -> Result<bool, Fatal> {
-        let order = match (request.order, request.target) {
-            (SortOrder::None, SortTarget::Key) => return Ok(true),
-            (SortOrder::None, _) => SortOrder::Ascend,
-            (order, _) => order,
+        let ended_early = ends_early && best.found.len() == best.keep;
+        let count = if ended_early && request.ends_at_limit() {
+            seen + self.count_behind(&request.range, &best.found, main, budget)?
+        } else if ended_early || tail.is_some() {
+            self.count(&request.range, main, budget)?
+        } else {
+            seen
         };
-        if request.target == SortTarget::Value {
-            for found in found.iter_mut() {
-                let record = record(self.rows, &found.version)?;
-                if !budget(record.memory_bytes()) {
-                    return Ok(false);
-                }
-                found.record = Some(record);
-            }
+        best.trim();
+        Ok((best.found, count))
+    }
+
+    /// For a request of the last `keys` keys, returns a short end of its range that has them all.
+    fn tail(&self, request: &RangeRequest, main: i64, keys: usize) -> Option<KeyRange> {
+        let RangeRequest { range, order: SortOrder::Descend, target: SortTarget::Key, filter, .. } = request
+        else {
+            return None;
+        };
+        if *filter != RevisionFilter::default() || range.end == RangeEnd::Single {
+            return None;
         }
-        found.sort_by(|a, b| {
-            let ascending = match request.target {
-                SortTarget::Key => a.key.cmp(&b.key),
-                SortTarget::Version => a.version.row.version.cmp(&b.version.row.version),
-                SortTarget::Create => a.version.row.create.cmp(&b.version.row.create),
-                SortTarget::Mod => a.version.at.main.cmp(&b.version.at.main),
-                SortTarget::Value => {
-                    let value = |found: &FoundKey| found.record.as_ref().map(|kv| kv.value.clone());
-                    value(a).cmp(&value(b))
-                }
-            };
-            if order == SortOrder::Descend { ascending.reverse() } else { ascending }
-        });
-        Ok(true)
+        let start = self.buckets.start_of_last(keys as u64, range.end_key())?;
+        let tail = KeyRange { start: start.clone(), end: range.end.clone() };
+        // The buckets count the keys of today.
+        let same_keys = self.buckets.stretch(&tail, Wanted::ChangedAfter(main)).is_none();
+        (same_keys && *start > range.start).then_some(tail)
     }
 
     fn materialise(
@@ -173,9 +169,73 @@ fn limit_of(request: &RangeRequest) -> usize {
     if request.limit <= 0 { usize::MAX } else { usize::try_from(request.limit).unwrap_or(usize::MAX) }
 }
 
-/// Returns the number of keys to fetch: one more than the limit, or all keys if the order or the filter needs them.
-fn fetch_max(request: &RangeRequest) -> usize {
-    if request.ends_at_limit() { limit_of(request).saturating_add(1) } else { usize::MAX }
+/// The best keys so far. It holds at most twice as many as the answer needs.
+struct Best<'a> {
+    /// The order, if it is not that in which keys are offered.
+    order: Option<(SortOrder, SortTarget)>,
+    /// One more than the limit.
+    keep: usize,
+    found: Vec<FoundKey>,
+    /// Whether `found` begins with `keep` sorted keys.
+    trimmed: bool,
+    bytes: usize,
+    /// The bytes that the budget has granted. Later keys reuse those of dropped ones.
+    granted: usize,
+    budget: AnswerBudget<'a>,
+}
+
+impl<'a> Best<'a> {
+    fn new(request: &RangeRequest, budget: AnswerBudget<'a>) -> Self {
+        let order = match (request.order, request.target) {
+            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,
+            other => Some(other),
+        };
+        let keep = limit_of(request).saturating_add(1);
+        Best { order, keep, found: Vec::new(), trimmed: false, bytes: 0, granted: 0, budget }
+    }
+
+    /// Takes the next key, in key order. Of keys that sort as equal, the first wins.
+    fn offer(&mut self, key: FoundKey) -> Result<(), Stopped> {
+        if self.trimmed
+            && self.order.is_some_and(|order| compare(order, &key, &self.found[self.keep - 1]).is_ge())
+        {
+            return Ok(());
+        }
+        self.bytes += key.bytes();
+        if self.bytes > self.granted {
+            if !(self.budget)(self.bytes - self.granted) {
+                return Err(Stopped::OverBudget);
+            }
+            self.granted = self.bytes;
+        }
+        self.found.push(key);
+        if self.found.len() / 2 >= self.keep {
+            self.trim();
+            self.trimmed = true;
+        }
+        Ok(())
+    }
+
+    fn trim(&mut self) {
+        let Some(order) = self.order else { return };
+        self.found.sort_by(|a, b| compare(order, a, b));
+        self.found.truncate(self.keep);
+        self.bytes = self.found.iter().map(FoundKey::bytes).sum();
+    }
+}
+
+/// Compares keys for sorting. As in etcd, a target other than the key without an order means ascending.
+fn compare((order, target): (SortOrder, SortTarget), a: &FoundKey, b: &FoundKey) -> Ordering {
+    let ascending = match target {
+        SortTarget::Key => a.key.cmp(&b.key),
+        SortTarget::Version => a.version.row.version.cmp(&b.version.row.version),
+        SortTarget::Create => a.version.row.create.cmp(&b.version.row.create),
+        SortTarget::Mod => a.version.at.main.cmp(&b.version.at.main),
+        SortTarget::Value => {
+            a.record.as_ref().map(|kv| &kv.value).cmp(&b.record.as_ref().map(|kv| &kv.value))
+        }
+    };
+    if order == SortOrder::Descend { ascending.reverse() } else { ascending }
 }
 
 impl RangeRequest {

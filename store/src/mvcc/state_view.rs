@@ -1,7 +1,7 @@
 //! The state at one point in time: rows and the metadata that belong to them. A published view has one, and so has a
 //! write transaction between two of its operations.
-use super::count_buckets::BucketMap;
-use super::history::{Version, live_version, newest_version};
+use super::bucket_tree::BucketTree;
+use super::history::{Version, newest_version, older_version};
 use super::live_keys::LiveKeys;
 use crate::engine::Read;
 use crate::error::{Fatal, Refusal};
@@ -16,10 +16,10 @@ pub(crate) struct StateView<'a, R> {
     /// The compaction floor; -1 = never compacted.
     pub(crate) floor: i64,
     /// The numbers of live keys in `rows`, by bucket.
-    pub(crate) buckets: &'a BucketMap,
+    pub(crate) buckets: &'a BucketTree,
 }
 
-impl<R: Read> StateView<'_, R> {
+impl<'a, R: Read> StateView<'a, R> {
     /// Returns the main revision to read at when a request asks for `wanted`; 0 or less means the newest.
     pub(crate) fn read_at(&self, wanted: i64) -> Result<i64, Refusal> {
         if wanted > self.revision {
@@ -39,15 +39,15 @@ impl<R: Read> StateView<'_, R> {
 
     /// Returns the version of a key that was live at main revision `main`.
     pub(crate) fn live_at(&self, key: &[u8], main: i64) -> Result<Option<Version>, Fatal> {
-        if main == self.revision { self.live(key) } else { live_version(self.rows, key, main) }
+        match self.live(key)? {
+            Some(newest) if newest.at.main <= main => Ok(Some(newest)),
+            None if self.buckets.holding(key).is_some_and(|(_, bucket)| bucket.changed <= main) => Ok(None),
+            Some(_) | None => older_version(self.rows, key, main),
+        }
     }
 
     /// Returns the keys of `range` that were live at main revision `main`.
-    pub(crate) fn live_keys(&self, range: &KeyRange, main: i64) -> Result<LiveKeys<R::Cursor<'_>>, Fatal> {
-        if main == self.revision {
-            LiveKeys::now(self.rows, range)
-        } else {
-            LiveKeys::then(self.rows, range, main)
-        }
+    pub(crate) fn live_keys(&self, range: &KeyRange, main: i64) -> Result<LiveKeys<'a, R>, Fatal> {
+        LiveKeys::of(self, range, main)
     }
 }

@@ -3,7 +3,6 @@
 //! All comparisons, nested ones too, see the state before the transaction. Their results are a list of verdicts in the
 //! order in which the taken branches are walked. All later steps follow this list, so they cannot decide differently.
 use super::history::{Version, record};
-use super::live_keys::LiveKeys;
 use super::state_view::StateView;
 use crate::codec::rows::VersionRow;
 use crate::engine::Read;
@@ -42,7 +41,7 @@ fn branch(txn: &TxnRequest, verdict: bool) -> &[Op] {
 /// Returns whether every key of the range matches. If there is no key, the comparison sees zeros, and a comparison of
 /// values fails.
 fn holds<R: Read>(view: &StateView<'_, R>, compare: &Compare) -> Result<bool, Fatal> {
-    let mut live = LiveKeys::now(view.rows, &compare.range)?;
+    let mut live = view.live_keys(&compare.range, view.revision)?;
     let mut any = false;
     while let Some(version) = live.next_version()? {
         any = true;

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::answer_budget::GroupBudget;
+use super::change_log::ChangeLog;
 use super::count_buckets::CountBuckets;
-use super::history::{Version, record};
-use super::live_keys::LiveKeys;
+use super::history::{OlderVersions, Version, newest_version, record};
 use super::state_view::StateView;
 use crate::codec::encode_key_value;
 use crate::codec::rows::{VersionRow, encode_newest, newest_row, older_row, rev_row};
@@ -13,6 +13,13 @@ use crate::engine::staged::Staged;
 use crate::engine::{Family, Read};
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::types::*;
+
+/// The most keys that a delete collects before it deletes them …
+const LOT_KEYS: usize = 256;
+/// … and the most bytes of such keys.
+const LOT_BYTES: usize = 64 << 10;
+
+type Lot = Vec<(Bytes, Version)>;
 
 /// A key that was moved from one lease to another; `LeaseId::NONE` stands for no lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,51 +29,42 @@ pub(crate) struct LeaseMove {
     pub(crate) to: LeaseId,
 }
 
-/// The writes of one main revision. They cannot be undone, so everything that can be refused is checked before the
-/// first write.
-#[derive(Debug)]
-pub(crate) struct WriteTxn<'a, V: Read> {
-    rows: &'a mut Staged<V>,
-    buckets: &'a mut CountBuckets,
-    answers: &'a GroupBudget,
-    /// The main revision before this transaction.
-    old: i64,
-    floor: i64,
-    changes: Vec<ChangedKey>,
-    moves: Vec<LeaseMove>,
+/// Takes what a transaction produces while it runs, so that a large one need not be held in memory.
+pub(crate) trait Sink<V: Read> {
+    /// Records that a key has changed its lease.
+    fn moved(&mut self, rows: &mut Staged<V>, moved: LeaseMove);
+
+    /// Called between two changes. It may write the staged rows.
+    fn relieve(&mut self, rows: &mut Staged<V>) -> Result<(), Fatal>;
 }
 
-impl<'a, V: Read> WriteTxn<'a, V> {
-    pub(crate) fn new(
-        rows: &'a mut Staged<V>,
-        buckets: &'a mut CountBuckets,
-        answers: &'a GroupBudget,
-        old: i64,
-        floor: i64,
-    ) -> Self {
-        WriteTxn { rows, buckets, answers, old, floor, changes: Vec::new(), moves: Vec::new() }
-    }
+/// The writes of one main revision. They cannot be undone, so everything that can be refused is checked before the
+/// first write.
+pub(crate) struct WriteTxn<'a, V: Read> {
+    pub(crate) rows: &'a mut Staged<V>,
+    pub(crate) buckets: &'a mut CountBuckets,
+    pub(crate) answers: &'a GroupBudget,
+    pub(crate) changes: &'a mut ChangeLog,
+    pub(crate) sink: &'a mut dyn Sink<V>,
+    pub(crate) floor: i64,
+    /// The revision of the next change.
+    pub(crate) next: Revision,
+}
 
+impl<V: Read> WriteTxn<'_, V> {
     /// Returns the state with the writes so far.
     pub(crate) fn view(&self) -> StateView<'_, Staged<V>> {
         StateView {
             rows: self.rows,
             revision: self.revision(),
             floor: self.floor,
-            buckets: self.buckets.map(),
+            buckets: self.buckets.tree(),
         }
     }
 
     /// Returns the old main revision before the first write, and the next one after it.
     pub(crate) fn revision(&self) -> i64 {
-        self.old + i64::from(!self.changes.is_empty())
-    }
-
-    /// Ends the transaction. Returns its changes, if there are any, and the keys that were moved between leases.
-    pub(crate) fn finish(self) -> (Option<Changes>, Vec<LeaseMove>) {
-        let changes =
-            (!self.changes.is_empty()).then(|| Changes { main: self.old + 1, changes: self.changes });
-        (changes, self.moves)
+        self.next.main - i64::from(self.next.sub == 0)
     }
 
     /// Reads a range, with the writes so far. The reply is empty when it exceeds the budget.
@@ -85,7 +83,7 @@ impl<'a, V: Read> WriteTxn<'a, V> {
             Some(_) | None => None,
         };
         let old_lease = old.map_or(LeaseId::NONE, |version| version.row.lease);
-        let at = self.next();
+        let at = self.next;
         let kv = KeyValue {
             key: put.key.clone(),
             create_revision: old.map_or(at.main, |version| version.row.create),
@@ -98,9 +96,11 @@ impl<'a, V: Read> WriteTxn<'a, V> {
             lease: if put.ignore_lease { old_lease } else { put.lease },
         };
         if old.is_none() {
-            self.buckets.grow(&kv.key, 1)?;
+            self.buckets.grow(&kv.key, 1, at.main)?;
         }
-        self.write(at, kv, old);
+        // Otherwise the value shares the memory of the entry.
+        let own_bytes = if put.ignore_value { kv.value.len() } else { 0 };
+        self.write(kv, old, own_bytes)?;
         let prev_kv = old_record.filter(|old| put.prev_kv && self.answers.take(old.memory_bytes()));
         Ok(PutReply { revision: at.main, prev_kv })
     }
@@ -108,17 +108,22 @@ impl<'a, V: Read> WriteTxn<'a, V> {
     /// Deletes a range of keys, in key order.
     pub(crate) fn delete(&mut self, delete: &DeleteRequest) -> Result<DeleteReply, Fatal> {
         let mut reply = DeleteReply::default();
-        for (key, version) in self.live_in(&delete.range)? {
-            if delete.prev_kv && !self.answers.cut() {
-                let old = record(&*self.rows, &version)?;
-                if self.answers.take(old.memory_bytes()) {
-                    reply.prev_kvs.push(old);
-                } else {
-                    reply.prev_kvs = Vec::new();
+        let mut rest = Some(delete.range.clone());
+        while let Some(range) = rest {
+            let lot;
+            (lot, rest) = self.first_keys(&range)?;
+            for (key, version) in lot {
+                if delete.prev_kv && !self.answers.cut() {
+                    let old = record(&*self.rows, &version)?;
+                    if self.answers.take(old.memory_bytes()) {
+                        reply.prev_kvs.push(old);
+                    } else {
+                        reply.prev_kvs = Vec::new();
+                    }
                 }
+                self.delete_live(key, version)?;
+                reply.deleted += 1;
             }
-            self.delete_live(key, version)?;
-            reply.deleted += 1;
         }
         reply.revision = self.revision();
         Ok(reply)
@@ -135,32 +140,36 @@ impl<'a, V: Read> WriteTxn<'a, V> {
     }
 
     fn delete_live(&mut self, key: Bytes, old: Version) -> Result<(), Fatal> {
-        self.buckets.grow(&key, -1)?;
-        let at = self.next();
-        self.write(at, KeyValue { key, ..KeyValue::default() }, Some(old));
-        Ok(())
+        self.buckets.grow(&key, -1, self.next.main)?;
+        self.write(KeyValue { key, ..KeyValue::default() }, Some(old), 0)
     }
 
     fn live_now(&self, key: &[u8]) -> Result<Option<Version>, Fatal> {
         self.view().live(key)
     }
 
-    fn live_in(&self, range: &KeyRange) -> Result<Vec<(Bytes, Version)>, Fatal> {
-        let mut found = Vec::new();
-        let mut live = LiveKeys::now(&*self.rows, range)?;
-        while let Some(key) = live.next()? {
-            found.push(key);
+    /// Returns the first live keys of `range`, and the rest of the range if it may have more.
+    fn first_keys(&self, range: &KeyRange) -> Result<(Lot, Option<KeyRange>), Fatal> {
+        let (mut lot, mut bytes) = (Vec::new(), 0);
+        let mut live = self.view().live_keys(range, self.revision())?;
+        while let Some((key, version)) = live.next()? {
+            if lot.len() == LOT_KEYS || bytes >= LOT_BYTES {
+                return Ok((lot, Some(KeyRange { start: key, end: range.end.clone() })));
+            }
+            bytes += key.len();
+            lot.push((key, version));
         }
-        Ok(found)
-    }
-
-    fn next(&self) -> Revision {
-        Revision { main: self.old + 1, sub: self.changes.len() as i64 }
+        Ok((lot, None))
     }
 
     /// Stages the rows of a version, and moves the replaced version to the table of older ones. A record of version 0
     /// is a tombstone, which has only the key.
-    fn write(&mut self, at: Revision, mut kv: KeyValue, old: Option<Version>) {
+    fn write(&mut self, mut kv: KeyValue, old: Option<Version>, own_bytes: usize) -> Result<(), Fatal> {
+        let at = self.next;
+        if at.sub > 0 {
+            self.sink.relieve(self.rows)?;
+        }
+        self.next.sub += 1;
         let tombstone = kv.version == 0;
         let row = VersionRow { create: kv.create_revision, version: kv.version, lease: kv.lease };
         self.rows.put(Family::Rev, rev_row(at, tombstone), encode_key_value(&kv));
@@ -175,10 +184,33 @@ impl<'a, V: Read> WriteTxn<'a, V> {
         }
         let old_lease = old.map_or(LeaseId::NONE, |old| old.row.lease);
         if old_lease != kv.lease {
-            self.moves.push(LeaseMove { key: kv.key.clone(), from: old_lease, to: kv.lease });
+            self.sink.moved(self.rows, LeaseMove { key: kv.key.clone(), from: old_lease, to: kv.lease });
         }
         kv.mod_revision = at.main;
         let kind = if tombstone { EventKind::Delete } else { EventKind::Put };
-        self.changes.push(ChangedKey { sub: at.sub, kind, kv });
+        let bytes = size_of::<ChangedKey>() + kv.key.len() + own_bytes;
+        self.changes.push(at.main, ChangedKey { sub: at.sub, kind, kv }, bytes);
+        Ok(())
     }
+}
+
+/// Stages the reverse of the newest change of `key`, which was made at `at`. Returns the key's move between leases.
+pub(crate) fn take_back<V: Read>(
+    rows: &mut Staged<V>,
+    key: Bytes,
+    at: Revision,
+    tombstone: bool,
+) -> Result<LeaseMove, Fatal> {
+    let from = newest_version(rows, &key)?.map_or(LeaseId::NONE, |newest| newest.row.lease);
+    rows.delete(Family::Rev, rev_row(at, tombstone));
+    match tombstone {
+        true => rows.delete(Family::Idx, older_row(&key, at)),
+        false => rows.delete(Family::Idx, newest_row(&key)),
+    }
+    let replaced = OlderVersions::at_or_below(&*rows, &key, at)?.here()?.filter(Version::is_live);
+    if let Some(replaced) = replaced {
+        rows.delete(Family::Idx, older_row(&key, replaced.at));
+        rows.put(Family::Idx, newest_row(&key), encode_newest(replaced.at, &replaced.row));
+    }
+    Ok(LeaseMove { key, from, to: replaced.map_or(LeaseId::NONE, |replaced| replaced.row.lease) })
 }

@@ -6,12 +6,17 @@ mod admin;
 #[path = "../common/mod.rs"]
 mod common;
 mod counts;
+mod large;
 #[cfg(feature = "rocks")]
 mod mirror;
 mod naive;
 mod pages;
 mod random;
+#[cfg(feature = "rocks")]
+mod space;
 mod users;
+#[cfg(feature = "rocks")]
+mod work;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -20,7 +25,7 @@ use bramble_store::auth::Need;
 use bramble_store::codec;
 use bramble_store::command::{Action, Command, Entry, Origin, Payload, RequestId};
 use bramble_store::engine::mem::Mem;
-use bramble_store::engine::{Cursor, Engine, Family, Read};
+use bramble_store::engine::{Cursor, Engine, Family, Read, Span};
 use bramble_store::error::{ReadError, Refusal};
 use bramble_store::store::{self, Reader, Scrub, Writer};
 use bramble_store::types::*;
@@ -130,6 +135,8 @@ impl World {
             outcomes.push(outcome);
             group.push(entry_of(index, origin, fenced, action));
         }
+        // Small limits make groups and entries take several batches, as large ones do.
+        self.writer.limit_batches(self.random.pick(&[0, 1_000, usize::MAX]));
         let applied = self.writer.apply(&group).expect("applies");
         let answers: Vec<_> = applied.answers.into_iter().map(|answer| answer.outcome).collect();
         assert_eq!(answers, outcomes);
@@ -333,7 +340,7 @@ pub fn plain<T>(answer: Result<T, ReadError>) -> Result<T, Refusal> {
 
 /// Returns the number of rows of a family that begin with `prefix`.
 pub fn rows_of(view: &impl Read, family: Family, prefix: &[u8]) -> usize {
-    let mut cursor = view.cursor(family);
+    let mut cursor = view.cursor_in(Span::whole(family));
     cursor.seek(prefix).expect("seeks");
     let mut rows = 0;
     while cursor.row().is_some_and(|(row, _)| row.starts_with(prefix)) {

@@ -1,0 +1,310 @@
+//! The count buckets as a persistent search tree. Each node knows a summary of its subtree, so sums over a range and
+//! searches for the next bucket of some kind take logarithmic time.
+//!
+//! The tree is a treap. Priorities come from a counter and not from the keys, so clients cannot unbalance it. A clone
+//! shares all nodes, and a change copies only the path to the changed one.
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::types::{KeyRange, RangeEnd};
+
+/// The keys from the start of the bucket up to the start of the next one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Bucket {
+    /// Number of live keys.
+    pub(crate) live: u64,
+    /// No key was created or deleted after this main revision.
+    pub(crate) changed: i64,
+    /// Number of deletes since the bucket was last cut.
+    pub(crate) deletes: u64,
+}
+
+/// A kind of bucket that a scan has to visit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    /// Buckets with live keys.
+    Occupied,
+    /// Buckets in which a key may have been created or deleted after this main revision.
+    ChangedAfter(i64),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Summary {
+    live: u64,
+    live_min: u64,
+    changed_min: i64,
+    changed_max: i64,
+}
+
+impl Summary {
+    fn of(bucket: Bucket) -> Summary {
+        let Bucket { live, changed, .. } = bucket;
+        Summary { live, live_min: live, changed_min: changed, changed_max: changed }
+    }
+
+    fn and(self, other: Summary) -> Summary {
+        Summary {
+            live: self.live.saturating_add(other.live),
+            live_min: self.live_min.min(other.live_min),
+            changed_min: self.changed_min.min(other.changed_min),
+            changed_max: self.changed_max.max(other.changed_max),
+        }
+    }
+
+    fn any(&self, wanted: Wanted) -> bool {
+        match wanted {
+            Wanted::Occupied => self.live > 0,
+            Wanted::ChangedAfter(main) => self.changed_max > main,
+        }
+    }
+
+    fn all(&self, wanted: Wanted) -> bool {
+        match wanted {
+            Wanted::Occupied => self.live_min > 0,
+            Wanted::ChangedAfter(main) => self.changed_min > main,
+        }
+    }
+}
+
+type Link = Option<Arc<Node>>;
+
+#[derive(Clone, Debug)]
+struct Node {
+    start: Bytes,
+    bucket: Bucket,
+    priority: u64,
+    subtree: Summary,
+    left: Link,
+    right: Link,
+}
+
+impl Node {
+    fn summarise(&mut self) {
+        let children = [&self.left, &self.right].into_iter().flatten();
+        self.subtree = children.fold(Summary::of(self.bucket), |sum, child| sum.and(child.subtree));
+    }
+}
+
+/// Buckets by their first key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BucketTree {
+    root: Link,
+    inserted: u64,
+}
+
+impl BucketTree {
+    /// Returns the bucket that holds `key`, and its start.
+    pub(crate) fn holding(&self, key: &[u8]) -> Option<(&Bytes, Bucket)> {
+        let (mut at, mut found) = (&self.root, None);
+        while let Some(node) = at {
+            if node.start <= key {
+                (at, found) = (&node.right, Some((&node.start, node.bucket)));
+            } else {
+                at = &node.left;
+            }
+        }
+        found
+    }
+
+    /// Returns the first bucket that starts after `key`, and its start.
+    pub(crate) fn after(&self, key: &[u8]) -> Option<(&Bytes, Bucket)> {
+        first_after(&self.root, key, &|_| true).map(|node| (&node.start, node.bucket))
+    }
+
+    /// Returns the keys of the bucket that begins at `start`.
+    pub(crate) fn range_of(&self, start: &Bytes) -> KeyRange {
+        let end = self.after(start).map_or(RangeEnd::Open, |(next, _)| RangeEnd::Before(next.clone()));
+        KeyRange { start: start.clone(), end }
+    }
+
+    /// Returns the live keys in the buckets that start before `end`, or in all.
+    pub(crate) fn live_before(&self, end: Option<&[u8]>) -> u64 {
+        let (mut at, mut live) = (&self.root, 0u64);
+        while let Some(node) = at {
+            if end.is_none_or(|end| node.start < end) {
+                let left = node.left.as_ref().map_or(0, |left| left.subtree.live);
+                (at, live) = (&node.right, live.saturating_add(left).saturating_add(node.bucket.live));
+            } else {
+                at = &node.left;
+            }
+        }
+        live
+    }
+
+    /// Finds the first stretch of `range` that lies in wanted buckets only. Returns it, and the rest of the range.
+    pub(crate) fn stretch(&self, range: &KeyRange, wanted: Wanted) -> Option<(KeyRange, Option<KeyRange>)> {
+        let start = match self.holding(&range.start) {
+            Some((_, bucket)) if Summary::of(bucket).any(wanted) => &range.start,
+            Some(_) | None => &first_after(&self.root, &range.start, &|some| some.any(wanted))?.start,
+        };
+        if !range.contains(start) {
+            return None;
+        }
+        let from = |start: &Bytes, end| KeyRange { start: start.clone(), end };
+        let unwanted = first_after(&self.root, start, &|some| !some.all(wanted)).map(|node| &node.start);
+        Some(match unwanted.filter(|end| range.contains(end)) {
+            Some(end) => (from(start, RangeEnd::Before(end.clone())), Some(from(end, range.end.clone()))),
+            None => (from(start, range.end.clone()), None),
+        })
+    }
+
+    /// Returns the start of the last bucket before `end` from which on there are at least `keys` live keys in whole
+    /// buckets before `end`; `None` if there are not so many.
+    pub(crate) fn start_of_last(&self, keys: u64, end: Option<&[u8]>) -> Option<&Bytes> {
+        let whole_before = end.map(|end| self.holding(end).map_or(end, |(start, _)| start));
+        let (mut at, mut rank) = (&self.root, self.live_before(whole_before).checked_sub(keys)?);
+        while let Some(node) = at {
+            let left = node.left.as_ref().map_or(0, |left| left.subtree.live);
+            match rank.checked_sub(left).map(|rank| rank.checked_sub(node.bucket.live)) {
+                None => at = &node.left,
+                Some(None) => return Some(&node.start),
+                Some(Some(rest)) => (at, rank) = (&node.right, rest),
+            }
+        }
+        None
+    }
+
+    /// Adds or replaces the bucket at `start`.
+    pub(crate) fn set(&mut self, start: Bytes, bucket: Bucket) {
+        if self.holding(&start).is_some_and(|(found, _)| *found == start) {
+            return replace(&mut self.root, &start, bucket);
+        }
+        self.inserted += 1;
+        let (before, behind) = split(self.root.take(), &start);
+        let (priority, subtree) = (scramble(self.inserted), Summary::of(bucket));
+        let node = Node { start, bucket, priority, subtree, left: None, right: None };
+        self.root = join(join(before, Some(Arc::new(node))), behind);
+    }
+
+    /// Removes the bucket at `start`. Its keys then belong to the one before.
+    pub(crate) fn remove(&mut self, start: &[u8]) {
+        let (before, rest) = split(self.root.take(), start);
+        self.root = join(before, split(rest, &[start, b"\0"].concat()).1);
+    }
+}
+
+/// Returns the first node after `key` whose bucket passes `test`. A subtree passes if one of its buckets does.
+fn first_after<'a>(link: &'a Link, key: &[u8], test: &impl Fn(&Summary) -> bool) -> Option<&'a Node> {
+    let node = link.as_deref().filter(|node| test(&node.subtree))?;
+    if node.start <= key {
+        return first_after(&node.right, key, test);
+    }
+    first_after(&node.left, key, test)
+        .or_else(|| test(&Summary::of(node.bucket)).then_some(node))
+        .or_else(|| first_after(&node.right, key, test))
+}
+
+fn replace(link: &mut Link, start: &[u8], bucket: Bucket) {
+    let Some(node) = link.as_mut().map(Arc::make_mut) else { return };
+    match start.cmp(&node.start) {
+        Ordering::Less => replace(&mut node.left, start, bucket),
+        Ordering::Equal => node.bucket = bucket,
+        Ordering::Greater => replace(&mut node.right, start, bucket),
+    }
+    node.summarise();
+}
+
+/// Returns the nodes before `key`, and the others.
+fn split(link: Link, key: &[u8]) -> (Link, Link) {
+    let Some(mut top) = link else { return (None, None) };
+    let node = Arc::make_mut(&mut top);
+    let other;
+    if node.start < key {
+        (node.right, other) = split(node.right.take(), key);
+        node.summarise();
+        (Some(top), other)
+    } else {
+        (other, node.left) = split(node.left.take(), key);
+        node.summarise();
+        (other, Some(top))
+    }
+}
+
+/// Joins two trees. All of `low` is before all of `high`.
+fn join(low: Link, high: Link) -> Link {
+    match (low, high) {
+        (None, only) | (only, None) => only,
+        (Some(mut low), Some(high)) if low.priority >= high.priority => {
+            let node = Arc::make_mut(&mut low);
+            node.right = join(node.right.take(), Some(high));
+            node.summarise();
+            Some(low)
+        }
+        (low, Some(mut high)) => {
+            let node = Arc::make_mut(&mut high);
+            node.left = join(low, node.left.take());
+            node.summarise();
+            Some(high)
+        }
+    }
+}
+
+/// The finaliser of SplitMix64: turns consecutive numbers into unrelated ones.
+pub(super) fn scramble(number: u64) -> u64 {
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn key(number: u64) -> Bytes {
+        format!("{number:03}").into()
+    }
+
+    fn depth(link: &Link) -> usize {
+        link.as_ref().map_or(0, |node| 1 + depth(&node.left).max(depth(&node.right)))
+    }
+
+    #[test]
+    fn it_answers_as_a_sorted_list_does() {
+        let mut numbers = (1..).map(scramble);
+        let mut below = |bound: u64| numbers.next().expect("endless") % bound;
+        let (mut tree, mut list) = (BucketTree::default(), BTreeMap::from([(key(0), Bucket::default())]));
+        tree.set(key(0), Bucket::default());
+        for _ in 0..2_000 {
+            let (pinned, pinned_live) = (tree.clone(), tree.live_before(None));
+            let (start, bucket) =
+                (key(1 + below(99)), Bucket { live: below(3), changed: below(9) as i64, deletes: 0 });
+            if below(3) == 0 {
+                tree.remove(&start);
+                list.remove(&start);
+            } else {
+                tree.set(start.clone(), bucket);
+                list.insert(start, bucket);
+            }
+            assert_eq!(pinned.live_before(None), pinned_live, "a clone does not change");
+
+            let (from, to) = (below(100), below(100));
+            let holding = |number| list.range(..=key(number)).next_back().expect("the first bucket");
+            let before = |end: &Bytes| list.range(..end.clone()).map(|(_, bucket)| bucket.live).sum::<u64>();
+            assert_eq!(tree.live_before(Some(&key(to))), before(&key(to)));
+            let whole = before(holding(to).0);
+            let last = list.keys().rev().find(|start| before(start) + 5 <= whole);
+            assert_eq!(tree.start_of_last(5, Some(&key(to))), last);
+            for wanted in [Wanted::Occupied, Wanted::ChangedAfter(4)] {
+                let mut rest = Some(KeyRange { start: key(from), end: RangeEnd::Before(key(to)) });
+                let mut visited = Vec::new();
+                while let Some((stretch, behind)) = rest.and_then(|rest| tree.stretch(&rest, wanted)) {
+                    visited.extend((0..100).filter(|number| stretch.contains(&key(*number))));
+                    rest = behind;
+                }
+                let is_wanted = |number: &u64| Summary::of(*holding(*number).1).any(wanted);
+                assert_eq!(visited, (from..to).filter(is_wanted).collect::<Vec<_>>());
+            }
+        }
+    }
+
+    #[test]
+    fn ascending_keys_leave_it_shallow() {
+        let mut tree = BucketTree::default();
+        (0..50_000u32).for_each(|at| tree.set(at.to_be_bytes().to_vec().into(), Bucket::default()));
+        assert!(depth(&tree.root) < 60, "{}", depth(&tree.root));
+    }
+}

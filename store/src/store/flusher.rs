@@ -1,0 +1,95 @@
+//! The background work on the engine, which runs beside the writer.
+use std::sync::Arc;
+
+use super::current_engine::CurrentEngine;
+use crate::engine::{Engine, EngineSize, EngineWork, Part, Readback};
+use crate::error::Fatal;
+use crate::state_meta;
+use crate::types::LogId;
+
+/// Makes the state durable, while the writer goes on.
+#[derive(Debug)]
+pub struct Flusher<E: Engine> {
+    pub(super) engine: Arc<CurrentEngine<E>>,
+}
+
+impl<E: Engine> Clone for Flusher<E> {
+    fn clone(&self) -> Self {
+        Flusher { engine: Arc::clone(&self.engine) }
+    }
+}
+
+impl<E: Engine> Flusher<E> {
+    /// Flushes the engine. Returns the last entry that is certainly durable: the last one that was applied before the
+    /// call.
+    ///
+    /// # Errors
+    /// `Fatal`: nothing may be considered durable any more.
+    pub fn flush(&self) -> Result<Option<LogId>, Fatal> {
+        loop {
+            let engine = self.engine.now();
+            let applied = state_meta::applied(&engine.view())?;
+            match engine.flush() {
+                Ok(()) => return Ok(applied),
+                // Ignore the error if the engine was replaced meanwhile, because its content is no longer needed.
+                Err(_) if !self.engine.is(&engine) => {}
+                Err(fatal) => return Err(fatal),
+            }
+        }
+    }
+
+    /// Returns the current sizes of the engine.
+    pub fn size(&self) -> EngineSize {
+        self.engine.now().size()
+    }
+
+    /// Returns the parts to defragment, one after the other. Flush before.
+    ///
+    /// # Errors
+    /// `Fatal`.
+    pub fn parts(&self) -> Result<Vec<Part>, Fatal> {
+        self.engine.now().parts()
+    }
+
+    /// Returns the parts that are worth defragmenting now, because erased rows waste much space or time in them. Call
+    /// it every few seconds; if there are any, flush, defragment them, and flush again. There are none while rows are
+    /// being erased, because the same files would be rewritten several times.
+    ///
+    /// # Errors
+    /// `Fatal`.
+    pub fn wasteful_parts(&self) -> Result<Vec<Part>, Fatal> {
+        let engine = self.engine.now();
+        let view = engine.view();
+        if state_meta::is_unfinished(&view)? || !state_meta::is_scrubbed(&view)? {
+            return Ok(Vec::new());
+        }
+        engine.wasteful_parts()
+    }
+
+    /// Frees the space of erased rows in a part, while reads and writes go on. Errors show in the next flush, so flush
+    /// afterwards.
+    ///
+    /// # Errors
+    /// `Fatal`.
+    pub fn defragment(&self, part: &Part) -> Result<(), Fatal> {
+        self.engine.now().defragment(part)
+    }
+
+    /// Starts to read back all durable data from the device.
+    ///
+    /// # Errors
+    /// `Fatal`; such an error does not mean that the files are damaged.
+    pub fn readback(&self) -> Result<Box<dyn Readback>, Fatal> {
+        self.engine.now().readback()
+    }
+
+    /// Cancels a running `defragment`, because the store is being closed. Later flushes fail.
+    pub fn abandon(&self) {
+        self.engine.now().abandon();
+    }
+
+    /// Returns the background work of this engine and of those that it replaced.
+    pub fn work(&self) -> EngineWork {
+        self.engine.work()
+    }
+}
