@@ -10,7 +10,7 @@ use bramble_store::command::{Action, Command, Entry, Origin, Payload, RequestId}
 use bramble_store::engine::mem::Mem;
 use bramble_store::store::{self, Reader, Scrub, Writer};
 use bramble_store::types::*;
-use bramble_store::watch::{Hub, HubOptions, StreamId, WatchSpec, WatcherId, What};
+use bramble_store::watch::{Hub, HubOptions, LargeRevision, StreamId, WatchSpec, WatcherId, What};
 use bytes::Bytes;
 use common::Random;
 
@@ -28,6 +28,8 @@ struct World {
     written: BTreeMap<i64, Vec<ChangedKey>>,
     floors: BTreeSet<i64>,
     mirrors: BTreeMap<WatcherId, Mirror>,
+    /// The large revisions that clients are reading, with their events so far.
+    reading: Vec<(LargeRevision, Vec<Event>)>,
 }
 
 /// The state that a client builds from its events.
@@ -47,6 +49,7 @@ struct Coverage {
     from_floor: usize,
     fell_behind: usize,
     revoked: usize,
+    large: usize,
 }
 
 impl World {
@@ -56,6 +59,7 @@ impl World {
             stream_bytes_max: 500 + random.below(2000),
             stream_bytes_min: 500,
             step_rows_max: 1 + random.below(50),
+            step_bytes_max: 1 + random.below(2000),
             step_watchers_max: 1 + random.below(8),
             ..HubOptions::default()
         };
@@ -69,7 +73,11 @@ impl World {
             written: BTreeMap::new(),
             floors: BTreeSet::new(),
             mirrors: BTreeMap::new(),
+            reading: Vec::new(),
         };
+        if random.one_in(2) {
+            world.hub.limit_revisions(random.below(400));
+        }
         world.note_state();
         world
     }
@@ -141,7 +149,6 @@ impl World {
     }
 
     fn take(&mut self, stream: StreamId, reached: &mut Coverage) {
-        let floor = self.reader.view().compacted();
         for delivery in self.hub.take(stream, 1500) {
             let Some(id) = delivery.watcher else {
                 let promised = delivery.header_revision;
@@ -154,20 +161,44 @@ impl World {
                     assert!(mirror.next < floor);
                     reached.compacted += 1;
                 }
-                What::Events(events) => {
-                    let mirror = self.mirrors.get_mut(&id).expect("known");
-                    reached.events += events.len();
-                    for whole in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
-                        let main = whole[0].kv.mod_revision;
-                        let at_floor = self.floors.contains(&main);
-                        mirror.compare(whole, &self.written[&main], at_floor);
-                        mirror.hear(whole, &self.states, floor, reached);
-                        mirror.check(main, &self.states[&main]);
-                        reached.replaced_in_one += usize::from(twice_one_key(whole));
-                    }
-                }
+                What::Events(events) => self.hear(id, &events, reached),
                 What::Progress => {}
             }
+        }
+        self.reading.extend(self.hub.take_large(stream).into_iter().map(|large| (large, Vec::new())));
+        self.read_large(reached);
+    }
+
+    /// Reads one more part of each large revision.
+    fn read_large(&mut self, reached: &mut Coverage) {
+        for (mut large, mut events) in std::mem::take(&mut self.reading) {
+            let Ok(part) = large.read(&self.reader.view(), 100) else {
+                self.hub.resume(large.watcher, false);
+                continue;
+            };
+            assert!(!(part.is_empty() && large.is_read()), "the last part has an event");
+            events.extend(part);
+            if large.is_read() {
+                self.hear(large.watcher, &events, reached);
+                self.hub.resume(large.watcher, true);
+                reached.large += 1;
+            } else {
+                self.reading.push((large, events));
+            }
+        }
+    }
+
+    fn hear(&mut self, id: WatcherId, events: &[Event], reached: &mut Coverage) {
+        let floor = self.reader.view().compacted();
+        let mirror = self.mirrors.get_mut(&id).expect("known");
+        reached.events += events.len();
+        for whole in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
+            let main = whole[0].kv.mod_revision;
+            let at_floor = self.floors.contains(&main);
+            mirror.compare(whole, &self.written[&main], at_floor);
+            mirror.hear(whole, &self.states, floor, reached);
+            mirror.check(main, &self.states[&main]);
+            reached.replaced_in_one += usize::from(twice_one_key(whole));
         }
     }
 
@@ -175,7 +206,7 @@ impl World {
         self.publish(reached);
         self.hub.missed(self.revision());
         let mut rounds = 0;
-        while self.hub.wants_catch_up() || (0..4).any(|stream| self.hub.has_queued(StreamId(stream))) {
+        while self.hub.counts().behind > 0 || (0..4).any(|stream| self.hub.has_queued(StreamId(stream))) {
             rounds += 1;
             assert!(rounds < 100_000, "never comes to rest");
             self.hub.catch_up(&self.reader.view()).expect("reads");
@@ -282,8 +313,9 @@ fn every_mirror_is_true() {
         assert!(named.is_ok(), "seed {seed}");
     }
     println!("{reached:?}");
-    let Coverage { events, prev, replaced_in_one, compacted, from_floor, fell_behind, revoked } = reached;
-    let times = [events, prev, replaced_in_one, compacted, from_floor, fell_behind, revoked];
+    let Coverage { events, prev, replaced_in_one, compacted, from_floor, fell_behind, revoked, large } =
+        reached;
+    let times = [events, prev, replaced_in_one, compacted, from_floor, fell_behind, revoked, large];
     assert!(times.iter().all(|times| *times > 300), "{reached:?}");
 }
 

@@ -10,6 +10,7 @@
 //!   watchers      A           B       C                A gets 6..=9, B gets 9, both then need 10; C is next
 //! ```
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::event::Events;
 use super::groups::Groups;
@@ -17,6 +18,16 @@ use super::hub::{Hub, State};
 use super::{History, WatcherId, What};
 use crate::error::Fatal;
 use crate::types::Changes;
+
+/// The first main revision of a window that a watcher did not get, and why.
+enum Unsent {
+    /// The queue is full.
+    NoRoom(i64),
+    /// The events before it took all the memory of one step.
+    Later(i64),
+    /// Its events with these sub revisions are too large for a queue.
+    Large(i64, Range<i64>),
+}
 
 impl Hub {
     /// Does one bounded step for the watchers that are behind. A step ends at the hub's revision, however new the view
@@ -31,8 +42,15 @@ impl Hub {
     pub fn catch_up<H: History>(&mut self, view: &H) -> Result<bool, Fatal> {
         self.end_compacted(view.floor());
         let newest = view.revision().min(self.revision);
+        if self.scan_large(view)? {
+            return Ok(self.next_position(newest).is_some());
+        }
         let Some(from) = self.next_position(newest) else { return Ok(false) };
-        let window = self.read(view, from, newest)?;
+        let (window, large) = self.read(view, from, newest)?;
+        if let Some(main) = large.filter(|main| window.is_empty() && *main <= newest) {
+            self.begin_scan(from, main);
+            return Ok(true);
+        }
         // If the history has no more changes up to `newest`, the watchers are done up to there.
         let through = window.last().map_or(newest, |whole| whole.main);
 
@@ -59,12 +77,18 @@ impl Hub {
         ahead.filter(within).or_else(|| self.behind.first().filter(within)).map(|(next, _)| *next)
     }
 
-    /// Reads whole main revisions from `from` to at most `newest`.
-    fn read<H: History>(&self, view: &H, from: i64, newest: i64) -> Result<Vec<Changes>, Fatal> {
+    /// Reads whole main revisions from `from` to at most `newest`. Also returns the large revision before which the
+    /// read has ended, if it has.
+    fn read<H: History>(
+        &self,
+        view: &H,
+        from: i64,
+        newest: i64,
+    ) -> Result<(Vec<Changes>, Option<i64>), Fatal> {
         let (rows, bytes) = (self.options.step_rows_max.max(1), self.options.step_bytes_max);
-        let mut window = view.changes(from, rows, bytes)?;
+        let (mut window, large) = view.changes_within(from, rows, bytes, self.revision_bytes_max)?;
         window.retain(|whole| whole.main <= newest);
-        Ok(window)
+        Ok((window, large))
     }
 
     /// Removes the watchers that need changes of `from..=through` from `behind`, lowest position first, and returns
@@ -90,38 +114,50 @@ impl Hub {
             groups.add(&self.watchers[id].needs, *id);
         }
         let mut events = Events::of(view, window);
-        let mut no_room = BTreeMap::new();
+        let mut unsent = BTreeMap::new();
         for (group, numbers) in events.hits(&groups) {
             for id in &groups.group(group).members {
-                if let Some(unsent) = self.deliver(*id, &mut events, &numbers)? {
-                    no_room.insert(*id, unsent);
-                }
+                unsent.extend(self.deliver(*id, &mut events, &numbers)?.map(|why| (*id, why)));
             }
         }
         for (_, id) in watchers {
-            match no_room.get(&id) {
-                Some(unsent) => self.await_room(id, *unsent),
-                None if through < self.revision => self.await_history(id, through + 1),
-                None => self.become_synced(id),
+            match unsent.remove(&id) {
+                Some(Unsent::NoRoom(main)) => self.await_room(id, main),
+                Some(Unsent::Later(main)) => self.await_history(id, main),
+                Some(Unsent::Large(main, subs)) => self.park(id, main, subs),
+                None if through < self.revision => {
+                    let unchanged = view.unchanged_through(&self.watchers[&id].needs.range, through + 1)?;
+                    self.advance(id, unchanged.max(through));
+                }
+                None => self.advance(id, through),
             }
         }
         Ok(())
     }
 
     /// Queues a watcher's part of the window, or as many whole revisions of it as there is room for; an empty queue
-    /// always takes at least one. Returns the first revision that was not queued for lack of room, if there is one.
+    /// always takes at least one. Returns the first revision that was not queued, if there is one.
     fn deliver<H: History>(
         &mut self,
         id: WatcherId,
         events: &mut Events<'_, H>,
         numbers: &[usize],
-    ) -> Result<Option<i64>, Fatal> {
+    ) -> Result<Option<Unsent>, Fatal> {
         let watcher = &self.watchers[&id];
         let State::Behind(needed) = watcher.state else { unreachable!("only those behind are caught up") };
         let (prev_kv, stream) = (watcher.needs.prev_kv, &self.streams[&watcher.stream]);
         let first = numbers.partition_point(|number| events.main(*number) < needed);
         let mut numbers = &numbers[first..];
         let mut unsent = None;
+        if let Some(beyond) = numbers.get(events.fitting(numbers, prev_kv, self.revision_bytes_max)?) {
+            let main = events.main(*beyond);
+            if events.main(numbers[0]) == main {
+                let of_revision = &numbers[..numbers.partition_point(|number| events.main(*number) == main)];
+                return Ok(Some(Unsent::Large(main, events.subs(of_revision))));
+            }
+            numbers = &numbers[..numbers.partition_point(|number| events.main(*number) < main)];
+            unsent = Some(Unsent::Later(main));
+        }
         while !numbers.is_empty() {
             let slice = events.slice(numbers, prev_kv)?;
             let (first, last) = (events.main(numbers[0]), events.main(numbers[numbers.len() - 1]));
@@ -135,7 +171,7 @@ impl Hub {
             let middle = events.main(numbers[numbers.len() / 2]);
             let cut = if stream.queue().is_empty() { middle.max(first + 1) } else { middle };
             numbers = &numbers[..numbers.partition_point(|number| events.main(*number) < cut)];
-            unsent = Some(cut);
+            unsent = Some(Unsent::NoRoom(cut));
         }
         Ok(unsent)
     }

@@ -1,5 +1,6 @@
 //! Converts changes into events, once for all watchers with the same parameters.
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::groups::{GroupId, Groups};
@@ -70,6 +71,29 @@ impl<'a, H: History> Events<'a, H> {
         Ok(now + before.map_or(0, |kv| FIXED_BYTES + kv.key.len() + kv.value.len()))
     }
 
+    /// Returns how many of these changes, from the first on, take at most `bytes_max` together, but at least one. It
+    /// reads only one record for `prev_kv` more than that.
+    pub(super) fn fitting(
+        &mut self,
+        numbers: &[usize],
+        prev_kv: bool,
+        bytes_max: usize,
+    ) -> Result<usize, Fatal> {
+        let mut bytes = 0;
+        for (count, number) in numbers.iter().enumerate().filter(|_| numbers.len() > 1) {
+            bytes += self.bytes(*number, prev_kv)?;
+            if bytes > bytes_max {
+                return Ok(count.max(1));
+            }
+        }
+        Ok(numbers.len())
+    }
+
+    /// Returns the sub revisions from the first to the last of these changes, which are of one main revision.
+    pub(super) fn subs(&self, numbers: &[usize]) -> Range<i64> {
+        self.rows[numbers[0]].change.sub..self.rows[numbers[numbers.len() - 1]].change.sub + 1
+    }
+
     /// Returns the events for these changes.
     pub(super) fn slice(&mut self, numbers: &[usize], prev_kv: bool) -> Result<Slice, Fatal> {
         let made = if prev_kv { &self.with_prev } else { &self.plain };
@@ -90,16 +114,24 @@ impl<'a, H: History> Events<'a, H> {
         Ok(slice)
     }
 
-    /// Returns the record before a change. For a create there is none, so it is not looked up.
+    /// Returns the record before a change.
     fn prev(&mut self, number: usize) -> Result<Option<&KeyValue>, Fatal> {
         let row = &mut self.rows[number];
         if row.prev.is_none() {
-            let kv = &row.change.kv;
-            let created = row.change.kind == EventKind::Put && kv.create_revision == kv.mod_revision;
-            row.prev = Some(if created { None } else { self.view.before(&kv.key, row.main)? });
+            row.prev = Some(previous(self.view, row.change, row.main)?);
         }
         Ok(row.prev.as_ref().and_then(|prev| prev.as_ref()))
     }
+}
+
+/// Looks up the record before a change. For a create there is none, so it is not looked up.
+pub(super) fn previous<H: History>(
+    view: &H,
+    change: &ChangedKey,
+    main: i64,
+) -> Result<Option<KeyValue>, Fatal> {
+    let created = change.kind == EventKind::Put && change.kv.create_revision == change.kv.mod_revision;
+    if created { Ok(None) } else { view.before(&change.kv.key, main) }
 }
 
 impl Delivery {

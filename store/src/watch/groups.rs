@@ -18,7 +18,7 @@ pub(super) struct GroupId(u64);
 /// A [`WatchSpec`] without its start: the parameters that determine which events a watcher gets, and in which form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Needs {
-    range: KeyRange,
+    pub(super) range: KeyRange,
     no_put: bool,
     no_delete: bool,
     pub(super) prev_kv: bool,

@@ -1,7 +1,8 @@
 //! The interface through which watches read the history.
 use crate::engine::Read;
 use crate::error::{Fatal, ReadError};
-use crate::types::{Changes, KeyValue};
+use crate::mvcc::ChangeLimits;
+use crate::types::{ChangedKey, Changes, KeyRange, KeyValue, RangeEnd, Revision};
 use crate::view::ReadView;
 
 /// A pinned view of the history.
@@ -24,11 +25,41 @@ pub trait History {
     /// # Errors
     /// `Fatal` when the history cannot be read.
     fn before(&self, key: &[u8], main: i64) -> Result<Option<KeyValue>, Fatal>;
-}
 
-/// Number of changes that are read from a view at once. A view limits rows, not bytes, so this bounds the memory of a
-/// step with large rows. The additional seeks cost little compared with the reads.
-const ROWS_AT_ONCE: usize = 32;
+    /// Like [`History::changes`], but ends before a revision of several changes that takes more memory than
+    /// `revision_bytes_max`, and then also returns its number.
+    ///
+    /// # Errors
+    /// `Fatal` when the history cannot be read.
+    fn changes_within(
+        &self,
+        from: i64,
+        rows_max: usize,
+        bytes_max: usize,
+        _revision_bytes_max: usize,
+    ) -> Result<(Vec<Changes>, Option<i64>), Fatal> {
+        Ok((self.changes(from, rows_max, bytes_max)?, None))
+    }
+
+    /// Returns changes of one main revision from `from` on, which must not be below the floor: at least one if there is
+    /// any, until they take `bytes_max` bytes of memory or slightly more.
+    ///
+    /// # Errors
+    /// `Fatal` when the history cannot be read.
+    fn part_of_revision(&self, from: Revision, _bytes_max: usize) -> Result<Vec<ChangedKey>, Fatal> {
+        let whole = self.changes(from.main, 1, 0)?.into_iter().filter(|whole| whole.main == from.main);
+        Ok(whole.flat_map(|whole| whole.changes).filter(|change| change.sub >= from.sub).collect())
+    }
+
+    /// Returns the main revision up to which `range` is known not to have changed from `from` on; `from - 1` if nothing
+    /// is known. `from` must not be below the floor.
+    ///
+    /// # Errors
+    /// `Fatal` when the history cannot be read.
+    fn unchanged_through(&self, _range: &KeyRange, from: i64) -> Result<i64, Fatal> {
+        Ok(from - 1)
+    }
+}
 
 impl<V: Read> History for ReadView<V> {
     fn revision(&self) -> i64 {
@@ -40,22 +71,32 @@ impl<V: Read> History for ReadView<V> {
     }
 
     fn changes(&self, from: i64, rows_max: usize, bytes_max: usize) -> Result<Vec<Changes>, Fatal> {
-        let mut found = Vec::<Changes>::new();
-        let (mut rows, mut bytes) = (0, 0);
-        loop {
-            let next = found.last().map_or(from, |whole| whole.main + 1);
-            let rows_now = ROWS_AT_ONCE.min(rows_max.saturating_sub(rows)).max(1);
-            let more = ReadView::changes(self, next, rows_now).map_err(above_floor)?;
-            let end = more.is_empty();
-            for kv in more.iter().flat_map(|whole| &whole.changes).map(|change| &change.kv) {
-                rows += 1;
-                bytes += kv.key.len() + kv.value.len();
-            }
-            found.extend(more);
-            if end || rows >= rows_max || bytes >= bytes_max {
-                return Ok(found);
-            }
+        Ok(self.changes_within(from, rows_max, bytes_max, usize::MAX)?.0)
+    }
+
+    fn changes_within(
+        &self,
+        from: i64,
+        rows_max: usize,
+        bytes_max: usize,
+        revision_bytes_max: usize,
+    ) -> Result<(Vec<Changes>, Option<i64>), Fatal> {
+        self.state_view()
+            .changes(from, ChangeLimits { rows_max, bytes_max, revision_bytes_max })
+            .map_err(above_floor)
+    }
+
+    fn part_of_revision(&self, from: Revision, bytes_max: usize) -> Result<Vec<ChangedKey>, Fatal> {
+        self.state_view().part_of_revision(from, bytes_max).map_err(above_floor)
+    }
+
+    /// The index has the versions of each key, so the changes of a single key take a look-up.
+    fn unchanged_through(&self, range: &KeyRange, from: i64) -> Result<i64, Fatal> {
+        if range.end != RangeEnd::Single {
+            return Ok(from - 1);
         }
+        let next = self.state_view().next_change(&range.start, from)?;
+        Ok(next.map_or(ReadView::revision(self), |next| next - 1))
     }
 
     fn before(&self, key: &[u8], main: i64) -> Result<Option<KeyValue>, Fatal> {

@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::{Events, FIXED_BYTES};
 use super::groups::{Groups, Needs};
+use super::large::LargeScan;
 use super::queue::{Stream, Total};
 use super::{Counts, Delivery, History, HubOptions, StreamId, WatchSpec, WatcherId, What};
 use crate::error::Fatal;
@@ -28,7 +29,11 @@ pub struct Hub {
     /// The position at which the next catch-up step begins: see `catch_up`.
     pub(super) sweep: i64,
     pub(super) total: Total,
-    ready: BTreeSet<StreamId>,
+    pub(super) ready: BTreeSet<StreamId>,
+    /// The most bytes of events of one revision that are queued for a watcher.
+    pub(super) revision_bytes_max: usize,
+    /// The search for the watchers that a larger revision concerns.
+    pub(super) scan: Option<LargeScan>,
 }
 
 #[derive(Debug)]
@@ -36,12 +41,12 @@ pub(super) struct Watcher {
     pub(super) stream: StreamId,
     pub(super) needs: Needs,
     /// The lowest revision for the headers of this watcher: the one that `created` stated, or its start.
-    bookmark_from: i64,
+    pub(super) bookmark_from: i64,
     /// The first main revision to send.
     first: i64,
     pub(super) state: State,
     /// Whether events were queued since the last periodic tick.
-    eventful: bool,
+    pub(super) eventful: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +72,8 @@ impl Hub {
             sweep: 0,
             total: Total::default(),
             ready: BTreeSet::new(),
+            revision_bytes_max: usize::MAX,
+            scan: None,
         }
     }
 
@@ -231,9 +238,11 @@ impl Hub {
                 State::Synced => assert!(!blocked, "a synced watcher waits for nothing"),
                 State::Behind(next) => {
                     assert!(next <= self.revision, "behind what has not happened");
-                    assert!(
-                        blocked != self.behind.contains(&(next, *id)),
-                        "either blocked or to be caught up"
+                    let lists = [blocked, stream.parked.contains_key(id), self.behind.contains(&(next, *id))];
+                    assert_eq!(
+                        lists.iter().filter(|is_in| **is_in).count(),
+                        1,
+                        "blocked, parked or to be caught up"
                     );
                     counts.behind += 1;
                 }
@@ -254,9 +263,14 @@ impl Hub {
             return Ok(());
         }
         let mut events = Events::of(view, std::slice::from_ref(whole));
-        let mut found_no_room = Vec::new();
+        let (mut found_no_room, mut too_large) = (Vec::new(), Vec::new());
         for (group, numbers) in events.hits(&self.synced) {
             let group = self.synced.group(group);
+            if events.fitting(&numbers, group.needs.prev_kv, self.revision_bytes_max)? < numbers.len() {
+                let started = group.members.iter().filter(|id| self.watchers[id].first <= whole.main);
+                too_large.extend(started.map(|id| (*id, events.subs(&numbers))));
+                continue;
+            }
             let slice = events.slice(&numbers, group.needs.prev_kv)?;
             for id in &group.members {
                 let watcher = self.watchers.get_mut(id).expect("a member is a watcher");
@@ -278,6 +292,10 @@ impl Hub {
         for watcher in found_no_room {
             self.fall_behind(watcher, whole.main);
             self.await_room(watcher, whole.main);
+        }
+        for (watcher, subs) in too_large {
+            self.fall_behind(watcher, whole.main);
+            self.park(watcher, whole.main, subs);
         }
         Ok(())
     }
@@ -335,8 +353,16 @@ impl Hub {
         stream.blocked.insert(id);
     }
 
+    /// Records that a watcher has got everything up to `through`. It must be behind and in no list of such watchers.
+    pub(super) fn advance(&mut self, id: WatcherId, through: i64) {
+        match through < self.revision {
+            true => self.await_history(id, through + 1),
+            false => self.become_synced(id),
+        }
+    }
+
     /// Marks a watcher as synced. It must have been behind and in no list of such watchers.
-    pub(super) fn become_synced(&mut self, id: WatcherId) {
+    fn become_synced(&mut self, id: WatcherId) {
         let watcher = self.watchers.get_mut(&id).expect("only watchers become synced");
         watcher.state = State::Synced;
         self.synced.add(&watcher.needs, id);
@@ -355,6 +381,7 @@ impl Hub {
             State::Behind(next) => {
                 self.behind.remove(&(next, id));
                 stream.blocked.remove(&id);
+                stream.parked.remove(&id);
                 self.behind_count -= 1;
             }
         }

@@ -12,6 +12,8 @@
 //!                                     behind at a revision ── catch_up(view) ───┘
 //! ```
 //!
+//! A revision that is too large for a queue is read by the caller instead: see [`LargeRevision`].
+//!
 //! Invariants:
 //! - the events of one watcher are ordered by (main, sub), without gaps or duplicates, and never a part of a main
 //!   revision;
@@ -42,12 +44,14 @@ mod groups;
 mod history;
 mod hub;
 mod interval_tree;
+mod large;
 mod queue;
 
 pub use event::encoded_len;
 pub use fragment::{Fragment, fragments};
 pub use history::History;
 pub use hub::Hub;
+pub use large::LargeRevision;
 
 /// The stream of one client: many watchers with one ordered queue. The caller chooses the ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,7 +1,7 @@
 //! The queue of one stream, bounded in bytes, and the watchers that wait for room in it.
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Delivery, HubOptions, WatcherId};
+use super::{Delivery, HubOptions, LargeRevision, WatcherId};
 
 /// A stream: its watchers and its queue.
 #[derive(Debug, Default)]
@@ -10,6 +10,8 @@ pub(super) struct Stream {
     /// Watchers that are behind and found no room in the queue. They are not caught up until there is some. Empty if
     /// the queue is.
     pub(super) blocked: BTreeSet<WatcherId>,
+    /// Watchers that are behind at a large revision, which the caller reads for them. `None` once it has taken that.
+    pub(super) parked: BTreeMap<WatcherId, Option<LargeRevision>>,
     queue: VecDeque<Delivery>,
     bytes: usize,
 }

@@ -1,0 +1,173 @@
+//! Revisions whose events do not fit into memory, such as the delete of a million keys.
+//!
+//! The hub does not queue such events. It finds the watchers that the revision concerns, in bounded steps, and parks
+//! them. The caller takes a [`LargeRevision`] for each, reads its events in parts at the pace of its client, and then
+//! resumes the watcher.
+//!
+//! ```text
+//!   behind at R ─ scan of R ─┬─ no match ──────────────────────────────────────┬─► needs R + 1
+//!                            └─ parked ─ take_large ─ read, read, … ─ resume ──┘
+//! ```
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::event::{encoded_len, nested_len, previous};
+use super::groups::{GroupId, Groups, Needs};
+use super::hub::{Hub, State};
+use super::{History, StreamId, WatcherId};
+use crate::error::{Fatal, ReadError, Refusal};
+use crate::types::{Event, Revision};
+
+/// The events of one main revision for one watcher, which are still to be read from the history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LargeRevision {
+    /// The watcher. It gets nothing else until [`Hub::resume`].
+    pub watcher: WatcherId,
+    /// The revision for the header: see [`Delivery`](super::Delivery).
+    pub header_revision: i64,
+    main: i64,
+    /// The sub revisions that were not read yet. The last one matches.
+    subs: Range<i64>,
+    needs: Needs,
+}
+
+impl LargeRevision {
+    /// Returns whether all events were read.
+    pub fn is_read(&self) -> bool {
+        self.subs.is_empty()
+    }
+
+    /// Reads the next events: as many as take `bytes_max` bytes on the wire, or a single larger one. The result may be
+    /// empty, except that of the last call. Each call may use another view.
+    ///
+    /// # Errors
+    /// `Refusal::Compacted` when the revision is no longer in the history; `Fatal`.
+    pub fn read<H: History>(&mut self, view: &H, bytes_max: usize) -> Result<Vec<Event>, ReadError> {
+        let main = self.main;
+        if main < view.floor() {
+            return Err(Refusal::Compacted { wanted: main, compacted: view.floor() }.into());
+        }
+        let changes = view.part_of_revision(Revision { main, sub: self.subs.start }, bytes_max)?;
+        if changes.is_empty() && !self.is_read() {
+            return Err(Fatal::Inconsistent(format!("revision {main} has lost changes")).into());
+        }
+        let (mut events, mut bytes, end) = (Vec::new(), 0, self.subs.end);
+        for change in changes.into_iter().take_while(|change| change.sub < end) {
+            let next = change.sub + 1;
+            if self.needs.range.contains(&change.kv.key) && self.needs.wants(change.kind) {
+                let prev_kv = if self.needs.prev_kv { previous(view, &change, main)? } else { None };
+                let event = Event { kind: change.kind, kv: change.kv, prev_kv };
+                bytes += nested_len(encoded_len(&event));
+                if bytes > bytes_max && !events.is_empty() {
+                    break;
+                }
+                events.push(event);
+            }
+            self.subs.start = next;
+        }
+        Ok(events)
+    }
+}
+
+/// The search for the watchers that a large revision concerns. They stay behind at it meanwhile.
+#[derive(Debug)]
+pub(super) struct LargeScan {
+    /// The next change to look at.
+    next: Revision,
+    watchers: Vec<(i64, WatcherId)>,
+    groups: Groups,
+    /// The sub revisions from the first to the last match of each group.
+    hits: BTreeMap<GroupId, Range<i64>>,
+}
+
+impl Hub {
+    /// Limits the events of one revision that the hub holds for a watcher, in bytes; by default there is no limit. A
+    /// single event is always queued. With a limit, the caller must also call [`Hub::take_large`] for ready streams and
+    /// after each [`Hub::take`].
+    pub fn limit_revisions(&mut self, bytes_max: usize) {
+        self.revision_bytes_max = bytes_max;
+    }
+
+    /// Takes the large revisions that are next for watchers of a stream. The caller must send each after all
+    /// deliveries that it has taken so far.
+    pub fn take_large(&mut self, stream: StreamId) -> Vec<LargeRevision> {
+        let Some(open) = self.streams.get_mut(&stream) else { return Vec::new() };
+        let mut parked = std::mem::take(&mut open.parked);
+        let is_next = |id| !open.queue().iter().any(|queued| queued.watcher.is_none_or(|other| other == id));
+        let taken =
+            parked.values_mut().filter_map(|large| large.take_if(|large| is_next(large.watcher))).collect();
+        open.parked = parked;
+        taken
+    }
+
+    /// Continues a watcher after its large revision was sent. If that could not be read (`was_sent` is false), the
+    /// watcher continues at it, and so learns of the compaction. Does nothing if the watcher has ended.
+    pub fn resume(&mut self, id: WatcherId, was_sent: bool) {
+        let Some(watcher) = self.watchers.get(&id) else { return };
+        let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");
+        if let (State::Behind(main), Some(_)) = (watcher.state, stream.parked.remove(&id)) {
+            self.advance(id, main - i64::from(!was_sent));
+        }
+    }
+
+    /// Leaves a large revision to the caller. The watcher must be behind, and not blocked.
+    pub(super) fn park(&mut self, id: WatcherId, main: i64, subs: Range<i64>) {
+        let watcher = self.watchers.get_mut(&id).expect("only watchers are behind");
+        self.behind.remove(&(main, id));
+        (watcher.state, watcher.eventful) = (State::Behind(main), true);
+        let header_revision = self.revision.max(main).max(watcher.bookmark_from);
+        let large = LargeRevision { watcher: id, header_revision, main, subs, needs: watcher.needs.clone() };
+        let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");
+        stream.parked.insert(id, Some(large));
+        self.ready.insert(watcher.stream);
+    }
+
+    /// Begins to scan the large revision `main` for the watchers at `from..=main`. The history has nothing in between.
+    pub(super) fn begin_scan(&mut self, from: i64, main: i64) {
+        let watchers: Vec<_> =
+            self.behind.range((from, WatcherId(0))..=(main, WatcherId(u64::MAX))).copied().collect();
+        let mut groups = Groups::default();
+        watchers.iter().for_each(|(_, id)| groups.add(&self.watchers[id].needs, *id));
+        self.scan =
+            Some(LargeScan { next: Revision { main, sub: 0 }, watchers, groups, hits: BTreeMap::new() });
+    }
+
+    /// Does one step of the scan. Returns false if there is no scan.
+    pub(super) fn scan_large<H: History>(&mut self, view: &H) -> Result<bool, Fatal> {
+        let readable = view.floor()..=view.revision();
+        let Some(mut scan) = self.scan.take().filter(|scan| readable.contains(&scan.next.main)) else {
+            return Ok(false);
+        };
+        let changes = view.part_of_revision(scan.next, self.options.step_bytes_max)?;
+        for change in &changes {
+            scan.groups.find(&change.kv.key, &mut |group| {
+                if scan.groups.group(group).needs.wants(change.kind) {
+                    scan.hits.entry(group).or_insert(change.sub..0).end = change.sub + 1;
+                }
+            });
+            scan.next.sub = change.sub + 1;
+        }
+        if changes.is_empty() {
+            self.end_scan(scan);
+        } else {
+            self.scan = Some(scan);
+        }
+        Ok(true)
+    }
+
+    fn end_scan(&mut self, LargeScan { next: Revision { main, .. }, watchers, groups, hits }: LargeScan) {
+        let of_group =
+            |(group, subs)| groups.group(group).members.iter().map(move |id| (*id, Range::clone(&subs)));
+        let mut concerned: BTreeMap<_, _> = hits.into_iter().flat_map(of_group).collect();
+        for (position, id) in watchers {
+            // It may have been cancelled meanwhile.
+            if self.behind.remove(&(position, id)) {
+                match concerned.remove(&id) {
+                    Some(subs) => self.park(id, main, subs),
+                    None => self.advance(id, main),
+                }
+            }
+        }
+        self.sweep = main + 1;
+    }
+}
