@@ -1,8 +1,10 @@
 //! The in-process client's calls about keys: etcd's KV service.
+use std::cell::Cell;
 use std::time::Duration;
 
 use bramble_store::auth::{Need, needs_of_txn};
 use bramble_store::command::Action;
+use bramble_store::error::ReadError;
 use bramble_store::mvcc::check::{self, TxnLimits};
 use bramble_store::store::{AnswerBudget, Reply};
 use bramble_store::types::{
@@ -15,11 +17,14 @@ use super::handle::Client;
 use crate::error::{Error, Unknown};
 use crate::limits::budget::Kind;
 use crate::replica::answers::{Answer, Caller, Consistency};
-use crate::replica::{Larger, Size, UserView, View};
+use crate::replica::{COPIES, Larger, Size, UserView, View};
 use crate::trace;
 
 /// Pause before the next attempt to request a flush, after the queue was full.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);
+
+/// After so many bytes, a read estimates the size of its whole answer.
+const ESTIMATE_AFTER_BYTES: usize = 1 << 20;
 
 impl Client {
     /// Reads a range.
@@ -62,8 +67,12 @@ impl Client {
         let UserView { view, user } = self.fresh(caller, consistency, || range_needs(&request)).await?;
         let size = Size::of(&request);
         let metrics = self.replica().metrics.clone();
+        let bytes_max = permit.most(Kind::AnswerBytes) / COPIES;
         let read = move |view: &View, room: AnswerBudget<'_>| {
-            metrics.reads.range(|| view.range_within(&request, room))
+            metrics.reads.range(|| match larger {
+                Larger::Alone => view.range_within(&request, room),
+                Larger::Refused => range_unless_larger(view, &request, room, bytes_max),
+            })
         };
         let body = self.replica().reads.read(&permit, view, size, larger, read).await?;
         asked.answered();
@@ -99,9 +108,24 @@ impl Client {
         caller: &Caller,
         request: DeleteRequest,
     ) -> Result<Answer<DeleteReply>, Error> {
+        let Answer { header, body } = self.delete_that_fits(caller, request).await?;
+        Ok(Answer { header, body: body.ok_or(Unknown::AnswerLeftOut)? })
+    }
+
+    /// Deletes a range like [`Client::delete`]. If the deleted records do not fit into memory, it returns only the
+    /// header: the caller then reads them in parts, at the revision before.
+    ///
+    /// # Errors
+    /// As for [`Client::delete`].
+    pub(crate) async fn delete_that_fits(
+        &self,
+        caller: &Caller,
+        request: DeleteRequest,
+    ) -> Result<Answer<Option<DeleteReply>>, Error> {
         check::delete(&request)?;
-        match self.replica().propose(caller, Action::Delete(request)).await? {
-            Reply::Delete(body) => Ok(self.answer(body.revision, body)),
+        match self.replica().propose_or_leave_out(caller, Action::Delete(request)).await? {
+            Reply::Delete(body) => Ok(self.answer(body.revision, Some(body))),
+            Reply::LeftOut { revision } => Ok(self.answer(revision, None)),
             other => Err(self.mismatch(&other)),
         }
     }
@@ -169,6 +193,23 @@ impl Client {
         };
         Ok(flushed.await.map_err(|_| Unknown::Stopped)?)
     }
+}
+
+/// Reads a range, but gives up early if the answer is going to be larger than `bytes_max`.
+fn range_unless_larger(
+    view: &View,
+    request: &RangeRequest,
+    room: AnswerBudget<'_>,
+    bytes_max: usize,
+) -> Result<Option<RangeReply>, ReadError> {
+    let asked = Cell::new(0);
+    view.range_within(request, &|bytes| {
+        let before = asked.replace(asked.get() + bytes);
+        let is_time = before < ESTIMATE_AFTER_BYTES && asked.get() >= ESTIMATE_AFTER_BYTES;
+        // The read itself reports errors. Asking for the whole estimate tells the budget why the read has ended.
+        let estimate = is_time.then(|| view.estimate_range(request).ok()).flatten();
+        room(estimate.filter(|estimate| *estimate > bytes_max).map_or(bytes, |estimate| estimate.max(bytes)))
+    })
 }
 
 fn range_needs(request: &RangeRequest) -> Vec<Need> {

@@ -22,6 +22,7 @@ pub use crate::replica::answers::{
     Answer, Caller, Consistency, Granted, HashKv, Header, Identity, Member, Myself, Remaining, Status,
     WatchCreate, WatchResponse,
 };
+pub(crate) use crate::watch::Piece;
 pub use crate::watch::{WatchRequests, WatchResponses, WatchStream};
 pub use by_key::{Changes, Put};
 pub use elections::{LeaderKey, Observed};

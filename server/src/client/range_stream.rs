@@ -124,6 +124,16 @@ impl RangeStream {
         Some(self.read(rest).await)
     }
 
+    /// Takes memory to keep `bytes` of what was read, if that leaves enough for reading the next chunk.
+    pub(crate) fn borrow_spare(&self, bytes: usize) -> Option<Loan> {
+        self.permit.borrow_spare(bytes, self.reading_bytes())
+    }
+
+    /// Returns the most memory that reading a chunk takes. A page may exceed its limit by one record.
+    fn reading_bytes(&self) -> usize {
+        COPIES * 3 * self.chunk_bytes
+    }
+
     async fn read(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
         self.client.replica().access.still_holds(&self.caller, &self.user)?;
         if self.read_at > self.current {
@@ -148,8 +158,7 @@ impl RangeStream {
             bytes_max: 2 * self.chunk_bytes,
         };
         self.taken = None;
-        // A page may exceed its limit by one record.
-        let mut taken = self.permit.borrow_answer(COPIES * (request.bytes_max + self.chunk_bytes)).await;
+        let mut taken = self.permit.borrow_answer(self.reading_bytes()).await;
         // Taken only now, because a view pins its data on disk and the wait for memory above has no deadline.
         let view = self.client.replica().view()?;
         let metrics = self.client.replica().metrics.clone();

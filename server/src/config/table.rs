@@ -185,7 +185,7 @@ pub const FLAGS: &[Flag] = &[
     flag(Disk, "log-partition", Text, "", Honoured, "Bramble only. A block device, or a file of sufficient length, that holds the log without a file system. It must be empty or belong to this member. An existing log is moved there. See devices.md in the manual."),
     flag(Disk, "auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic", Honoured, "Whether --auto-compaction-retention is a time or a number of revisions."),
     flag(Disk, "auto-compaction-retention", Text, "0", Honoured, "History to keep: `30m`, `1h` or a number of hours; in mode `revision`, a number of revisions. 0: no automatic compaction."),
-    flag(Disk, "compaction-batch-limit", Count, "1000", Honoured, "Revisions that one step of a compaction erases."),
+    flag(Disk, "compaction-batch-limit", Count, "1000", Honoured, "The most revisions that one step of a compaction erases."),
     flag(Disk, "compaction-sleep-interval", Duration, "10ms", Honoured, "Pause between two such steps."),
     flag(Disk, "scrub-interval", Duration, "168h0m0s", Honoured, "Bramble only. Time between two checks of all files for damage, at 4 MiB/s. The first check starts after an hour. 0: never."),
     flag(Disk, "card-endurance", Bytes, "", Honoured, "Bramble only. Bytes that can be written to the device in its life, from its data sheet (TBW): `10TB`, `117TB`, `64GiB`. Used to project the life of the device. Default: a guess from its kind and size."),

@@ -231,6 +231,17 @@ impl BudgetPermit {
         Loan { permit: self.clone(), bytes }
     }
 
+    /// Takes `bytes` more answer bytes to save work that could be repeated, if nobody waits and that leaves `reserve`
+    /// and a quarter of what the connection may have.
+    pub(crate) fn borrow_spare(self: &Arc<BudgetPermit>, bytes: usize, reserve: usize) -> Option<Loan> {
+        let reserve = reserve.max(self.most(Kind::AnswerBytes) / 4);
+        if self.others_wait() || !self.take(Kind::AnswerBytes, bytes + reserve) {
+            return None;
+        }
+        self.give(Kind::AnswerBytes, reserve);
+        Some(Loan { permit: self.clone(), bytes })
+    }
+
     /// Takes `bytes` more answer bytes even beyond the limits, because they are in memory already.
     pub fn borrow_anyway(self: &Arc<BudgetPermit>, bytes: usize) -> Loan {
         self.add(Kind::AnswerBytes, bytes);

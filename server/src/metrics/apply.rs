@@ -202,8 +202,13 @@ impl ApplyMeter {
                 EventKind::Delete => deleted += change.kv.key.len(),
             }
         }
+        self.count_bytes(put as u64, deleted as u64);
+    }
+
+    /// Counts the bytes of keys and values that were put, and of keys that were deleted.
+    pub(crate) fn count_bytes(&self, put: u64, deleted: u64) {
         self.put_bytes.add(put as i64);
-        self.user_bytes.inc_by((put + deleted) as u64);
+        self.user_bytes.inc_by(put + deleted);
     }
 }
 

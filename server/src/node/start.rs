@@ -323,6 +323,7 @@ fn open(
     let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
     // The answers for a group of commands are made before the budget can count their memory.
     writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
+    writer.keep_changes(memory.feed_bytes);
     let data = replica::Opened { writer, home, reader, log, apply_meter };
     Ok((Opened { dir, starts, media, device, memory, backups, earlier, since }, data))
 }

@@ -68,6 +68,10 @@ pub(super) struct Pace {
 
 /// The longest sleep without work.
 const IDLE: Duration = Duration::from_secs(3600);
+/// A step of physical compaction ends after this time, so that entries need not wait for it …
+const SCRUB_STEP: Duration = Duration::from_millis(5);
+/// … and looks at the clock after so many rows.
+const SCRUB_LOT_ROWS: usize = 128;
 
 /// The applier, which one thread uses at a time; `None` after it has stopped or failed.
 pub(super) struct SharedApplier(Mutex<Option<Applier>>);
@@ -84,12 +88,17 @@ impl SharedApplier {
             let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             // After a panic in the middle of a group, nothing more may be applied.
             let Some(mut applier) = slot.take().filter(|_| !self.0.is_poisoned()) else { return };
+            let has_scrubbed = work.is_err();
             if !applier.step(work) {
                 return;
             }
             let pause = slot.insert(applier).pause();
             drop(slot);
-            work = queue.recv_timeout(pause);
+            // Steps of physical compaction take turns with other work, even if the queue is never empty.
+            work = match pause.is_zero() && !has_scrubbed {
+                true => Err(RecvTimeoutError::Timeout),
+                false => queue.recv_timeout(pause),
+            };
         }
     }
 
@@ -142,7 +151,14 @@ impl Applier {
             Ok(Work::Delivery(Delivery::Image(image, done))) => self.install(&image, done),
             Ok(Work::PrepareFlush(done)) => self.prepare_flush(&done),
             Ok(Work::Reschedule) => Ok(()),
-            Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return false,
+            Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => {
+                if !self.out.failure.tripped()
+                    && let Err(fatal) = self.writer.complete_files()
+                {
+                    self.out.failure.end(&fatal);
+                }
+                return false;
+            }
             Err(RecvTimeoutError::Timeout) => self.scrub(),
         };
         done.inspect_err(|fatal| self.out.failure.end(fatal)).is_ok()
@@ -218,6 +234,10 @@ impl Applier {
 
     fn notify(&mut self, mut applied: Applied) {
         self.out.observers.iter_mut().for_each(|observer| observer.applied(&mut applied));
+        for omitted in self.writer.omitted() {
+            self.out.meter.count_bytes(omitted.put_bytes, omitted.deleted_bytes);
+            self.out.observers.iter_mut().for_each(|observer| observer.omitted(omitted));
+        }
         let last = applied.answers.last().map(|answer| answer.id);
         let term = last.map_or(0, |last| last.term);
         self.out.position.send_replace(last.or(self.writer.applied()));
@@ -232,7 +252,15 @@ impl Applier {
 
     fn scrub(&mut self) -> Result<(), Fatal> {
         let (begun, erased) = (Instant::now(), self.writer.erased());
-        let scrubbed = self.writer.scrub(self.pace.rows_max)?;
+        let (mut rows_left, until) = (self.pace.rows_max, self.clock.now() + SCRUB_STEP);
+        let scrubbed = loop {
+            let rows = rows_left.min(SCRUB_LOT_ROWS);
+            rows_left -= rows;
+            match self.writer.scrub(rows)? {
+                Scrub::More if rows_left > 0 && self.clock.now() < until => {}
+                scrubbed => break scrubbed,
+            }
+        };
         if scrubbed != Scrub::Idle {
             let (rows, done) = (self.writer.erased() - erased, scrubbed != Scrub::More);
             self.out.meter.scrubbed(begun.elapsed(), rows, done);
@@ -242,6 +270,8 @@ impl Applier {
             Scrub::More => Some(self.clock.now() + self.pace.pause),
             Scrub::Done { revision } => {
                 self.out.erased.send_replace(revision);
+                // The background thread then looks for space to free.
+                (self.out.nudge_flush)(usize::MAX / 2);
                 None
             }
         };

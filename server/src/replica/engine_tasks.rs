@@ -4,7 +4,8 @@
 //! flush, and on request. Only those who request a flush wait for it. The members of a cluster flush at different
 //! times: see [`share`].
 //!
-//! On request, it also frees the space of erased rows, part by part. Between two parts, it does a flush that is due, so
+//! It also frees the space of erased rows, part by part: everywhere on request, and by itself where the engine finds
+//! that worth the writes. Between two parts, it does a flush that is due, so
 //! that the log can be purged, and checks whether it has to stop.
 //!
 //! In between, it reads the files back step by step, to find damage: see [`scrub`].
@@ -13,6 +14,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bramble_store::engine::Part;
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
 use bramble_store::log;
@@ -207,11 +209,7 @@ impl EngineThread {
             self.wear.engine_worked(&self.flusher.work());
             let goes_on = match task {
                 _ if self.tasks.stopping() => false,
-                EngineTask::Look if !self.due(durable) => {
-                    self.raft.trim();
-                    true
-                }
-                EngineTask::Look => self.flush(&mut durable)?,
+                EngineTask::Look => self.look(tasks, &mut durable)?,
                 EngineTask::Flush(asked) => self.flush_for(asked, &mut durable)?,
                 EngineTask::Defragment => {
                     scrub.put_off();
@@ -223,6 +221,22 @@ impl EngineThread {
             }
             scrub.turn(&self.flusher, log)?;
         }
+    }
+
+    /// Does the work that is due; false if the node stops.
+    fn look(&self, tasks: &Receiver<EngineTask>, durable: &mut Option<LogId>) -> Result<bool, Fatal> {
+        let wasteful = self.flusher.wasteful_parts()?;
+        if !wasteful.is_empty() {
+            self.tasks.defragmenting.store(true, Ordering::SeqCst);
+            let goes_on = self.flush(durable)? && self.rewrite(&wasteful, tasks, durable)?;
+            // This also serves the callers whose task `between_parts` has taken.
+            return Ok(goes_on && self.defragment(tasks, durable)?);
+        }
+        if self.due(*durable) {
+            return self.flush(durable);
+        }
+        self.raft.trim();
+        Ok(true)
     }
 
     /// Defragments for all callers that wait; false if the node stops. Callers that come meanwhile get another
@@ -249,17 +263,26 @@ impl EngineThread {
         tasks: &Receiver<EngineTask>,
         durable: &mut Option<LogId>,
     ) -> Result<bool, Fatal> {
-        if !self.flush(durable)? {
-            return Ok(false);
-        }
-        for part in self.flusher.parts()? {
-            self.flusher.defragment(&part)?;
+        // The last flush fails if the defragmentation has failed.
+        Ok(self.flush(durable)?
+            && self.rewrite(&self.flusher.parts()?, tasks, durable)?
+            && self.flush(durable)?)
+    }
+
+    /// Defragments these parts; false if the node stops.
+    fn rewrite(
+        &self,
+        parts: &[Part],
+        tasks: &Receiver<EngineTask>,
+        durable: &mut Option<LogId>,
+    ) -> Result<bool, Fatal> {
+        for part in parts {
+            self.flusher.defragment(part)?;
             if !self.between_parts(tasks, durable)? {
                 return Ok(false);
             }
         }
-        // This flush fails if the defragmentation has failed.
-        self.flush(durable)
+        Ok(true)
     }
 
     /// Handles the tasks that came in meanwhile, and flushes if that is due; false if the node stops.

@@ -36,7 +36,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
-use crate::error::{Error, NotNow};
+use crate::error::{Error, NotNow, Unknown};
 use crate::limits::budget::{BudgetPermit, Kind, Share};
 use crate::metrics::{Metrics, Scrape};
 use crate::peer::{Ask, Say};
@@ -98,6 +98,14 @@ impl Replica {
 
     /// Checks the caller's permissions and the free space, proposes the action, and waits for the answer.
     pub(crate) async fn propose(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
+        match self.propose_or_leave_out(caller, action).await? {
+            Reply::LeftOut { .. } => Err(Unknown::AnswerLeftOut.into()),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Like [`Replica::propose`], but returns `Reply::LeftOut` for an answer that does not fit into memory.
+    pub(crate) async fn propose_or_leave_out(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
         let origin = self.access.proposer(caller, &action).await?;
         let permit = self.permit(caller, Kind::Requests)?;
         let cost = cost_bytes(&action);
@@ -105,7 +113,7 @@ impl Replica {
         self.admit_space(cost).await?;
         let reply = self.proposer.agree(proposal).await;
         trace::step("process raft request");
-        reads::keep(&permit, reply?)
+        Ok(reads::keep(&permit, reply?))
     }
 
     /// Proposes on behalf of `origin`, whose permissions are only checked when the entry is applied.

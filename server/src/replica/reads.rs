@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::state::{ReplicaState, View};
-use crate::error::{Error, NotNow, Unknown};
+use crate::error::{Error, NotNow};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{BudgetPermit, Kind};
 
@@ -161,7 +161,7 @@ pub(crate) struct Reads {
     pub(crate) scans: BlockingPool,
     /// Whether an answer may take more than a connection may have. It may not if the member's memory is limited: then
     /// something else needs the rest, or the process is killed when it exceeds the limit.
-    may_exceed: bool,
+    pub(crate) may_exceed: bool,
 }
 
 impl Reads {
@@ -278,24 +278,23 @@ impl Reads {
     }
 }
 
-/// Returns the answer of a command if there is memory for the records in it; otherwise an error that says that the
-/// command was applied.
-pub(super) fn keep(permit: &BudgetPermit, reply: Reply) -> Result<Reply, Error> {
-    let bytes = match &reply {
-        Reply::LeftOut { .. } => None,
-        Reply::Put(put) => Some(put.prev_kv.as_ref().map_or(0, KeyValue::memory_bytes)),
-        Reply::Delete(delete) => Some(delete.prev_kvs.iter().map(KeyValue::memory_bytes).sum()),
-        Reply::Txn(txn) => Some(txn.replies.iter().map(op_bytes).sum()),
-        // All other answers are small.
-        _ => Some(0),
-    };
-    match bytes {
-        Some(bytes) if permit.take(Kind::AnswerBytes, bytes * COPIES) => Ok(reply),
-        _ => {
-            permit.count_refusal(Kind::AnswerBytes);
-            Err(Unknown::AnswerLeftOut.into())
+/// Returns the answer of a command if there is memory for the records in it; otherwise `Reply::LeftOut`.
+pub(super) fn keep(permit: &BudgetPermit, reply: Reply) -> Reply {
+    let (revision, bytes) = match &reply {
+        Reply::LeftOut { revision } => (*revision, None),
+        Reply::Put(put) => (put.revision, Some(put.prev_kv.as_ref().map_or(0, KeyValue::memory_bytes))),
+        Reply::Delete(delete) => {
+            (delete.revision, Some(delete.prev_kvs.iter().map(KeyValue::memory_bytes).sum()))
         }
+        Reply::Txn(txn) => (txn.revision, Some(txn.replies.iter().map(op_bytes).sum())),
+        // All other answers are small.
+        _ => return reply,
+    };
+    if bytes.is_some_and(|bytes| permit.take(Kind::AnswerBytes, bytes * COPIES)) {
+        return reply;
     }
+    permit.count_refusal(Kind::AnswerBytes);
+    Reply::LeftOut { revision }
 }
 
 fn op_bytes(reply: &OpReply) -> usize {

@@ -306,7 +306,7 @@ pub fn watch_response(response: WatchResponse) -> pb::WatchResponse {
     }
 }
 
-fn event(event: Event) -> mvccpb::Event {
+pub(super) fn event(event: Event) -> mvccpb::Event {
     let kind = match event.kind {
         EventKind::Put => EventType::Put,
         EventKind::Delete => EventType::Delete,

@@ -29,7 +29,7 @@ use super::large_range::InParts;
 use super::request_body::{RequestBody, Terms};
 use super::response_body::{CallCount, ResponseBody};
 use super::slow_log::{self, SlowCallReport};
-use super::{RpcLimits, messages, others, status, timeout};
+use super::{RpcLimits, messages, others, status, timeout, watch};
 use crate::client::Client;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{BudgetPermit, Kind};
@@ -175,6 +175,12 @@ impl Member {
                 Err(refusal) => Err(refusal),
             };
             return handled.unwrap_or_else(Status::into_http);
+        }
+        if call.rpc.is_some_and(|rpc| rpc.method.service == watch::SERVICE) {
+            let requests = Body::new(RequestBody::new(request.into_body(), terms));
+            return Box::pin(watch::answer(&self.client, call, requests))
+                .await
+                .unwrap_or_else(Status::into_http);
         }
         let mut request = request.map(|body| RequestBody::new(body, terms));
         if call.is_gzip {

@@ -12,7 +12,7 @@ use super::call::Call;
 use super::messages::{self, Handled, decode};
 use super::{convert, framing, large_range, leaderless, slow_log, status};
 use crate::client::{Caller, Client};
-use crate::error::{Error, NotNow};
+use crate::error::{Error, NotNow, Unknown};
 use crate::trace;
 
 /// The name of the service.
@@ -42,7 +42,7 @@ impl KvService {
             "Range" => Box::pin(self.range(caller, message, !call.needs_whole_response)),
             "Txn" => Box::pin(self.txn(caller, message)),
             "Put" => Box::pin(self.put(caller, message)),
-            "DeleteRange" => Box::pin(self.delete_range(caller, message)),
+            "DeleteRange" => Box::pin(self.delete_range(caller, message, !call.needs_whole_response)),
             "RangeStream" => Box::pin(self.range_stream(caller, message)),
             "Compact" => Box::pin(self.compact(caller, message)),
             _ => Box::pin(std::future::ready(Err(Status::unimplemented("")))),
@@ -93,12 +93,22 @@ impl KvService {
         Ok(messages::one(convert::put_response(convert::header(answer.header), answer.body)))
     }
 
-    async fn delete_range(&self, caller: &Caller, message: Bytes) -> Handled {
+    async fn delete_range(&self, caller: &Caller, message: Bytes, may_be_in_parts: bool) -> Handled {
         let request: pb::DeleteRangeRequest = decode(message)?;
         slow_log::note_delete(&request);
-        let answer = self.client.delete(caller, convert::delete(request)).await.map_err(status::of)?;
-        slow_log::note_records(answer.body.deleted);
-        Ok(messages::one(convert::delete_response(convert::header(answer.header), answer.body)))
+        let request = convert::delete(request);
+        let range = request.range.clone();
+        let answer = self.client.delete_that_fits(caller, request).await.map_err(status::of)?;
+        match answer.body {
+            Some(body) => {
+                slow_log::note_records(body.deleted);
+                Ok(messages::one(convert::delete_response(convert::header(answer.header), body)))
+            }
+            None if may_be_in_parts => {
+                Box::pin(large_range::deleted(&self.client, caller, range, answer.header)).await
+            }
+            None => Err(status::of(Unknown::AnswerLeftOut)),
+        }
     }
 
     async fn txn(&self, caller: &Caller, message: Bytes) -> Handled {

@@ -1,10 +1,11 @@
 //! A range that is larger than a connection may have in memory, and still one message: API servers list all objects of a
 //! kind at once. The server reads the range in parts, and sends each part before it reads the next.
 //!
-//! A message begins with its length, so the server reads everything twice, at one revision. Each part is a message
-//! itself: protobuf takes messages that follow each other for one.
+//! A message begins with its length, so the server first reads everything, at one revision. It keeps as many parts as
+//! there is spare memory for, and reads the others again. Each part is a message itself: protobuf takes messages that
+//! follow each other for one.
 use bramble_proto::etcdserverpb as pb;
-use bramble_store::types::RangeRequest;
+use bramble_store::types::{KeyRange, RangeRequest};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use prost::Message;
@@ -12,11 +13,13 @@ use prost::Message;
 use super::framing::Prefix;
 use super::messages::Handled;
 use super::{convert, messages, status};
+use crate::client::Header;
 use crate::client::{Caller, Client, Consistency, RangeChunk, RangeEndOfStream};
-use crate::error::NotNow;
+use crate::error::{NotNow, Unknown};
+use crate::limits::budget::Loan;
 
 /// Go's clients take no longer message, however they are configured.
-const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+pub(super) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Marks a response whose message is read while it is sent.
 #[derive(Clone, Copy)]
@@ -29,15 +32,52 @@ pub(super) struct InParts;
 pub(super) async fn range(
     client: &Client,
     caller: &Caller,
-    mut request: RangeRequest,
+    request: RangeRequest,
     consistency: Consistency,
 ) -> Handled {
+    let part = |chunk| convert::range_chunk(chunk).range_response.unwrap_or_default();
+    in_parts((client, caller), request, consistency, part).await
+}
+
+/// Answers a delete with `prev_kv`, which was applied at the revision of `header`, in parts.
+///
+/// # Errors
+/// `Unknown::AnswerLeftOut` if the records cannot be read: any other error would suggest that nothing was deleted.
+pub(super) async fn deleted(client: &Client, caller: &Caller, range: KeyRange, header: Header) -> Handled {
+    let request = RangeRequest { revision: header.revision - 1, ..RangeRequest::new(range) };
+    let part = move |RangeChunk { kvs, end }| pb::DeleteRangeResponse {
+        header: end.map(|_| convert::header(header)),
+        deleted: end.map_or(0, |end| end.count),
+        prev_kvs: kvs.into_iter().map(convert::key_value).collect(),
+    };
+    let answered = in_parts((client, caller), request, Consistency::Serializable, part).await;
+    answered.map_err(|_| status::of(Unknown::AnswerLeftOut))
+}
+
+/// Answers with one message that consists of the `part` of each chunk.
+async fn in_parts<M: Message>(
+    (client, caller): (&Client, &Caller),
+    mut request: RangeRequest,
+    consistency: Consistency,
+    part: impl Fn(RangeChunk) -> M + Copy + Send + 'static,
+) -> Handled {
     let mut chunks = client.range_stream(caller, request.clone(), consistency).await.map_err(status::of)?;
-    let (mut bytes, mut end) = (0, None);
+    let (mut bytes, mut end, mut kept, mut keeps) = (0, None::<RangeEndOfStream>, Vec::new(), true);
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(status::of)?;
+        let (last, keys) = (chunk.kvs.last().map(|kv| kv.key.clone()), chunk.kvs.len() as i64);
         end = chunk.end;
-        bytes += part(chunk, end).encoded_len();
+        let message = part(chunk);
+        let part_bytes = message.encoded_len();
+        bytes += part_bytes;
+        match (keeps.then(|| chunks.borrow_spare(part_bytes)).flatten(), last) {
+            (Some(loan), Some(last)) => {
+                kept.push(Bytes::from_owner(KeptPart { bytes: message.encode_to_vec(), _loan: loan }));
+                request.range = request.range.rest_behind(&last);
+                request.limit -= if request.limit > 0 { keys } else { 0 };
+            }
+            _ => keeps = false,
+        }
     }
     drop(chunks);
     let end = end.ok_or_else(status::stopped)?;
@@ -47,19 +87,33 @@ pub(super) async fn range(
     if request.revision <= 0 {
         request.revision = end.header.revision;
     }
-    let chunks = client.range_stream(caller, request, Consistency::Serializable).await.map_err(status::of)?;
-    let parts = stream::unfold(chunks, move |mut chunks| async move {
+    let rest = match keeps {
+        true => None,
+        false => {
+            Some(client.range_stream(caller, request, Consistency::Serializable).await.map_err(status::of)?)
+        }
+    };
+    let rest = stream::unfold(rest, move |rest| async move {
+        let mut chunks = rest?;
         let chunk = chunks.next().await?.map_err(status::of);
-        Some((chunk.map(|chunk| part(chunk, Some(end)).encode_to_vec().into()), chunks))
+        // The last chunk ends as in the first pass, so that it has the same length.
+        let chunk = chunk.map(|chunk| RangeChunk { end: chunk.end.and(Some(end)), ..chunk });
+        Some((chunk.map(|chunk| part(chunk).encode_to_vec().into()), Some(chunks)))
     });
     let prefix = Bytes::copy_from_slice(&Prefix::plain(bytes).bytes());
-    let mut response = messages::streamed(stream::iter([Ok(prefix)]).chain(parts));
+    let mut response = messages::streamed(stream::iter([prefix].into_iter().chain(kept).map(Ok)).chain(rest));
     response.extensions_mut().insert(InParts);
     Ok(response)
 }
 
-/// A chunk as a part of the message. The last one ends with `end`, so that it is the same both times.
-fn part(chunk: RangeChunk, end: Option<RangeEndOfStream>) -> pb::RangeResponse {
-    let chunk = RangeChunk { end: chunk.end.and(end), ..chunk };
-    convert::range_chunk(chunk).range_response.unwrap_or_default()
+/// An encoded part, which counts against the budget until it is sent.
+struct KeptPart {
+    bytes: Vec<u8>,
+    _loan: Loan,
+}
+
+impl AsRef<[u8]> for KeptPart {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }

@@ -37,7 +37,6 @@ use bramble_proto::etcdserverpb::auth_server::AuthServer;
 use bramble_proto::etcdserverpb::cluster_server::ClusterServer;
 use bramble_proto::etcdserverpb::lease_server::LeaseServer;
 use bramble_proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use bramble_proto::etcdserverpb::watch_server::WatchServer;
 use bramble_proto::health::health_server::HealthServer;
 use bramble_proto::v3electionpb::election_server::ElectionServer;
 use bramble_proto::v3lockpb::lock_server::LockServer;
@@ -96,10 +95,9 @@ macro_rules! server {
     };
 }
 
-/// All services but the one for keys.
+/// All services but those for keys and watches.
 fn others(client: &Client) -> Router {
     let services = Routes::default()
-        .add_service(server!(WatchServer, watch::WatchService::new(client.clone())))
         .add_service(server!(LeaseServer, lease::LeaseService::new(client.clone())))
         .add_service(server!(ClusterServer, cluster::ClusterService::new(client.clone())))
         .add_service(server!(MaintenanceServer, maintenance::MaintenanceService::new(client.clone())))

@@ -1,53 +1,45 @@
 //! Watch: one stream, many watchers. The node implements the protocol (ids, order, refusals, progress). This service
 //! connects its two directions with those of the stream, and gives the end of the stream a status.
-use std::pin::Pin;
-
+//!
+//! The front calls it itself, because tonic would need each message whole in memory: see `watch::large`.
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
-use bramble_proto::etcdserverpb::watch_server::Watch;
+use bytes::{BufMut, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, Stream, StreamExt, stream};
-use tonic::{Request, Response, Status, Streaming};
+use futures_util::{FutureExt, StreamExt, stream};
+use prost::Message;
+use tonic::body::Body;
+use tonic::codec::BufferSettings;
+use tonic::{Status, Streaming};
+use tonic_prost::ProstDecoder;
 
-use super::{convert, leaderless, next_of, open, status};
-use crate::client::{Client, WatchRequests, WatchResponses};
+use super::call::Call;
+use super::framing::{PREFIX_BYTES, Prefix};
+use super::large_range::MESSAGE_BYTES_MAX;
+use super::messages::{self, Handled};
+use super::{convert, leaderless, next_of, status};
+use crate::client::{Client, Piece, WatchRequests, WatchResponses};
+use crate::error::{Error, NotNow};
 
-/// The Watch service.
-#[derive(Clone)]
-pub struct WatchService {
-    client: Client,
-}
+/// The name of the service.
+pub(super) const SERVICE: &str = "etcdserverpb.Watch";
+/// Responses that are ready are sent together, up to about this many bytes.
+const GATHERED_BYTES: usize = 32 << 10;
 
-impl WatchService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        WatchService { client }
-    }
-}
-
-#[tonic::async_trait]
-impl Watch for WatchService {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send + 'static>>;
-
-    async fn watch(
-        &self,
-        request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let (caller, asked) = open(request)?;
-        let (requests, responses) = self.client.watch(&caller).await.map_err(status::of)?.split();
-        let reading = pass_on(asked, requests, self.client.clone()).boxed();
-        let leaderless = leaderless(&self.client, &caller).map(|()| Err(status::no_leader())).boxed();
-        let session = Session { beside: [reading, leaderless].into_iter().collect(), responses, burst: 0 };
-        let answers = stream::unfold(Some(session), |session| async {
-            let mut session = session?;
-            match session.next().await {
-                Ok(answer) => Some((Ok(answer), Some(session))),
-                Err(end) => Some((Err(end), None)),
-            }
-        });
-        Ok(Response::new(Box::pin(answers)))
-    }
+/// Serves a call whose requests come in `body`.
+pub(super) async fn answer(client: &Client, call: &Call, body: Body) -> Handled {
+    // `request_body` limits the size of messages, with gRPC's code and text.
+    let decoder = ProstDecoder::new(BufferSettings::new(256, GATHERED_BYTES));
+    let asked = Streaming::new_request(decoder, body, None, Some(usize::MAX));
+    let (requests, mut responses) = client.watch(&call.caller).await.map_err(status::of)?.split();
+    responses.for_network(call.needs_whole_response);
+    let reading = pass_on(asked, requests, client.clone()).boxed();
+    let leaderless = leaderless(client, &call.caller).map(|()| Err(status::no_leader())).boxed();
+    let session = Session { beside: [reading, leaderless].into_iter().collect(), responses, burst: 0 };
+    Ok(messages::streamed(stream::unfold(session, |mut session| async {
+        Some((session.gather().await, session))
+    })))
 }
 
 /// Responses that are sent before the next look at the client's requests.
@@ -64,26 +56,75 @@ struct Session {
 }
 
 impl Session {
-    /// The next response, or why the stream ends.
+    /// Waits for the next response, and returns it with those that are ready behind it.
+    async fn gather(&mut self) -> Result<Bytes, Status> {
+        let mut wire = Vec::new();
+        encode(self.next().await?, &mut wire)?;
+        while wire.len() < GATHERED_BYTES
+            && let Some(piece) = self.next_in_burst()
+        {
+            encode(piece, &mut wire)?;
+        }
+        Ok(wire.into())
+    }
+
+    fn next_in_burst(&mut self) -> Option<Piece> {
+        let piece = (self.burst < BURST).then(|| self.responses.piece_if_any())??;
+        self.burst += 1;
+        Some(piece)
+    }
+
+    /// The next piece, or why the stream ends.
     ///
     /// A busy watch must not delay a cancellation, so requests get their turn, and `select!` chooses branches fairly.
-    async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
-        if self.burst < BURST
-            && let Some(response) = self.responses.next_if_any()
-        {
-            self.burst += 1;
-            return Ok(convert::watch_response(response));
+    async fn next(&mut self) -> Result<Piece, Status> {
+        if let Some(piece) = self.next_in_burst() {
+            return Ok(piece);
         }
         self.burst = 0;
         loop {
             tokio::select! {
-                response = self.responses.next() => {
-                    let response = response.ok_or_else(status::stopped)?.map_err(status::of)?;
-                    return Ok(convert::watch_response(response));
-                }
+                piece = self.responses.next_piece() => return piece.ok_or_else(status::stopped)?.map_err(end_of_stream),
                 Some(end) = self.beside.next() => end?,
             }
         }
+    }
+}
+
+/// Appends a piece. Protobuf takes messages that follow each other for one, so events can follow their response.
+fn encode(piece: Piece, wire: &mut Vec<u8>) -> Result<(), Status> {
+    let (message, to_follow) = match piece {
+        Piece::Whole(response) => (convert::watch_response(response), Some(0)),
+        Piece::Head(response, bytes) => (convert::watch_response(response), Some(bytes)),
+        Piece::Events(events) => (
+            pb::WatchResponse {
+                events: events.into_iter().map(convert::event).collect(),
+                ..Default::default()
+            },
+            None,
+        ),
+    };
+    let own_bytes = message.encoded_len();
+    wire.reserve(PREFIX_BYTES + own_bytes);
+    match to_follow.map(|more| own_bytes + more) {
+        Some(bytes) if bytes > MESSAGE_BYTES_MAX => {
+            return Err(status::of(NotNow::AnswerTooLarge { bytes, max: MESSAGE_BYTES_MAX }));
+        }
+        Some(bytes) => wire.put_slice(&Prefix::plain(bytes).bytes()),
+        None => {}
+    }
+    // `encode` would measure the message again.
+    message.encode_raw(wire);
+    Ok(())
+}
+
+/// After `Unavailable`, clients open the stream again, and only the overtaken watcher learns of the compaction.
+fn end_of_stream(why: Error) -> Status {
+    match why {
+        Error::Refused(_) => {
+            Status::unavailable("a revision was compacted while its events were sent; watch again")
+        }
+        other => status::of(other),
     }
 }
 

@@ -8,7 +8,7 @@ mod image_maker;
 pub(crate) mod quota;
 pub(crate) mod remote_backups;
 
-use bramble_store::store::Applied;
+use bramble_store::store::{Applied, OmittedChanges};
 
 use crate::replica::Observer;
 use crate::wear::Wear;
@@ -19,5 +19,9 @@ pub(crate) struct WearObserver(pub(crate) std::sync::Arc<Wear>);
 impl Observer for WearObserver {
     fn applied(&mut self, applied: &mut Applied) {
         self.0.changed(&applied.changes);
+    }
+
+    fn omitted(&mut self, omitted: &OmittedChanges) {
+        self.0.changed_many(omitted);
     }
 }

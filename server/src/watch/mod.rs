@@ -3,8 +3,10 @@
 //! ```text
 //! apply thread ── changes ─► pump (hub) ─► outbox of each stream ─► its reader
 //! ```
+mod large;
 mod outbox;
 mod pump;
+mod responses;
 mod sessions;
 mod streams;
 
@@ -27,9 +29,11 @@ use crate::metrics::Scrape;
 use crate::replica::answers::Caller;
 use crate::replica::{Observer, Replica};
 use crate::threads::Thread;
+pub(crate) use large::Piece;
 use outbox::Backlog;
 use pump::{Feed, Pump, PumpHandle};
-pub use streams::{WatchRequests, WatchResponses, WatchStream};
+pub use responses::WatchResponses;
+pub use streams::{WatchRequests, WatchStream};
 
 /// For watchers that allow fragments, a response is split when it is this much larger than the largest request.
 const FRAGMENT_SLACK_BYTES: usize = 512 << 10;

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bramble_store::types::Event;
-use bramble_store::watch::encoded_len;
+use bramble_store::watch::{LargeRevision, encoded_len};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::replica::answers::WatchResponse;
@@ -97,9 +97,24 @@ struct QueuedResponse {
     bytes: usize,
     /// Whether it answers a request, whose permit is released when the response is read.
     answers: bool,
+    /// The events, if the reader has to read them from the history.
+    large: Option<Box<LargeRevision>>,
+}
+
+/// A response that the reader has taken.
+pub(super) struct Taken {
+    pub(super) response: WatchResponse,
+    /// The events, if the response lacks them: see `large`.
+    pub(super) large: Option<Box<LargeRevision>>,
+    /// Whether the pump must be told that there is room again.
+    pub(super) room: bool,
 }
 
 impl QueuedResponse {
+    fn of(response: WatchResponse) -> QueuedResponse {
+        QueuedResponse { response, events: None, bytes: ENVELOPE_BYTES, answers: false, large: None }
+    }
+
     fn events(&self) -> usize {
         self.events.as_ref().map_or(0, |(_, range)| range.len())
     }
@@ -124,18 +139,27 @@ impl Outbox {
 
     /// Queues a response that does not answer a request.
     pub(super) fn push(&self, response: WatchResponse) {
-        self.post(QueuedResponse { response, events: None, bytes: ENVELOPE_BYTES, answers: false });
+        self.post(QueuedResponse::of(response));
+    }
+
+    /// Queues a response whose events the reader reads from the history.
+    pub(super) fn push_large(&self, response: WatchResponse, large: LargeRevision) {
+        self.post(QueuedResponse { large: Some(Box::new(large)), ..QueuedResponse::of(response) });
     }
 
     /// Queues a response with `range` of `events`.
     pub(super) fn push_events(&self, response: WatchResponse, events: &Arc<[Event]>, range: Range<usize>) {
         let bytes = ENVELOPE_BYTES + events[range.clone()].iter().map(encoded_len).sum::<usize>();
-        self.post(QueuedResponse { response, events: Some((events.clone(), range)), bytes, answers: false });
+        self.post(QueuedResponse {
+            events: Some((events.clone(), range)),
+            bytes,
+            ..QueuedResponse::of(response)
+        });
     }
 
     /// Queues the response to a request.
     pub(super) fn answer(&self, response: WatchResponse) {
-        self.post(QueuedResponse { response, events: None, bytes: ENVELOPE_BYTES, answers: true });
+        self.post(QueuedResponse { answers: true, ..QueuedResponse::of(response) });
     }
 
     /// Releases the permit of a request that gets no response.
@@ -195,9 +219,8 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Waits for the next response; `None` at the end of the stream. The flag says that the pump must be told that
-    /// there is room again. Only one task may read.
-    pub(super) async fn next(&self) -> Option<(WatchResponse, bool)> {
+    /// Waits for the next response; `None` at the end of the stream. Only one task may read.
+    pub(super) async fn next(&self) -> Option<Taken> {
         loop {
             if let Some(next) = self.next_if_any() {
                 return Some(next);
@@ -210,13 +233,13 @@ impl Outbox {
     }
 
     /// Returns what [`Outbox::next`] would, without waiting; `None` if no response is queued.
-    pub(super) fn next_if_any(&self) -> Option<(WatchResponse, bool)> {
+    pub(super) fn next_if_any(&self) -> Option<Taken> {
         let mut unread = self.lock();
         let queued = unread.responses.pop_front()?;
         Some(self.open(queued, unread))
     }
 
-    fn open(&self, queued: QueuedResponse, mut unread: MutexGuard<'_, Unread>) -> (WatchResponse, bool) {
+    fn open(&self, queued: QueuedResponse, mut unread: MutexGuard<'_, Unread>) -> Taken {
         unread.bytes -= queued.bytes;
         self.backlog.bytes.fetch_sub(queued.bytes, Ordering::Relaxed);
         self.backlog.events.fetch_sub(queued.events(), Ordering::Relaxed);
@@ -227,7 +250,7 @@ impl Outbox {
             self.permits.add_permits(1);
         }
         let events = queued.events.map_or_else(Vec::new, |(events, range)| events[range].to_vec());
-        (WatchResponse { events, ..queued.response }, room)
+        Taken { response: WatchResponse { events, ..queued.response }, large: queued.large, room }
     }
 }
 

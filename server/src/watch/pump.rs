@@ -20,9 +20,9 @@ use std::time::Duration;
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
 use bramble_store::seams::Clock;
-use bramble_store::store::{Applied, Reader};
+use bramble_store::store::{Applied, OmittedChanges, Reader};
 use bramble_store::types::Changes;
-use bramble_store::watch::{Counts, Hub, HubOptions, StreamId};
+use bramble_store::watch::{Counts, Hub, HubOptions, StreamId, WatcherId};
 
 use super::outbox::{Backlog, Outbox};
 use super::sessions::WatchSessions;
@@ -48,6 +48,8 @@ pub(super) enum StreamRequest {
     Progress(StreamId),
     /// The stream's outbox has room again.
     Room(StreamId),
+    /// A large revision was sent to the watcher (true), or could not be read.
+    Resume(WatcherId, bool),
     Close(StreamId),
 }
 
@@ -143,6 +145,11 @@ impl Observer for Feed {
         self.publish(std::mem::take(&mut applied.changes));
     }
 
+    /// The hub notices gaps between the revisions that it gets, but not one at their end.
+    fn omitted(&mut self, omitted: &OmittedChanges) {
+        self.replaced(omitted.main);
+    }
+
     /// Reports everything up to `revision` as dropped: only the history has it.
     fn replaced(&mut self, revision: i64) {
         let mut inbox = self.0.lock();
@@ -202,7 +209,8 @@ impl Pump {
     }
 
     fn run(self) {
-        let hub = Hub::at(self.reader.view().revision(), self.hub_options);
+        let mut hub = Hub::at(self.reader.view().revision(), self.hub_options);
+        hub.limit_revisions(self.fragment_bytes.max(self.shared.feed_bytes_max));
         let mut sessions = WatchSessions::new(hub, self.progress_every, self.fragment_bytes);
         let mut pause = IDLE;
         let untaken = loop {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bramble_store::error::Fatal;
 use bramble_store::types::{Changes, RangeEnd};
-use bramble_store::watch::{Delivery, History, Hub, StreamId, WatchSpec, WatcherId, What, fragments};
+use bramble_store::watch::{
+    Delivery, History, Hub, LargeRevision, StreamId, WatchSpec, WatcherId, What, fragments,
+};
 use bytes::Bytes;
 
 use super::outbox::Outbox;
@@ -110,6 +112,7 @@ impl WatchSessions {
             StreamRequest::Room(stream) => {
                 self.due.insert(stream);
             }
+            StreamRequest::Resume(watcher, was_sent) => self.hub.resume(watcher, was_sent),
             StreamRequest::Close(stream) => {
                 self.hub.close(stream);
                 if let Some(session) = self.streams.remove(&stream) {
@@ -230,6 +233,7 @@ impl WatchSessions {
                     session.deliver(delivery, self.fragment_bytes);
                 }
             }
+            self.hub.take_large(stream).into_iter().for_each(|large| session.deliver_large(large));
         }
     }
 
@@ -278,6 +282,13 @@ impl WatchSession {
             }
             What::Events(events) => self.outbox.push_events(response, &events, 0..events.len()),
         }
+    }
+
+    fn deliver_large(&self, large: LargeRevision) {
+        let Some(&ClientWatcher { id, fragment, .. }) = self.watchers.get(&large.watcher) else { return };
+        let header = header(large.header_revision);
+        self.outbox
+            .push_large(WatchResponse { header, watch_id: id, fragment, ..WatchResponse::default() }, large);
     }
 
     /// Removes a watcher that has ended, and gives back what it counted for.
@@ -370,9 +381,9 @@ mod tests {
         sessions.handle(StreamRequest::Create(stream, WatchCreate::new(KeyRange::single("k")), 1), now);
         sessions.publish(&At(3), &[put_at(2), put_at(3)], None).expect("a view that can be read");
         sessions.deliver();
-        let (created, _) = outbox.next().await.expect("an answer");
+        let created = outbox.next().await.expect("an answer").response;
         assert!(created.created && created.header.revision == 2, "{created:?}");
-        let (told, _) = outbox.next().await.expect("an event");
+        let told = outbox.next().await.expect("an event").response;
         let told: Vec<_> = told.events.iter().map(|event| event.kv.mod_revision).collect();
         assert_eq!(told, [3], "told of what its client may have read");
     }

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use super::Watches;
 use super::outbox::Outbox;
 use super::pump::StreamRequest;
+use super::responses::WatchResponses;
 use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, watch_cost};
 use crate::replica::Replica;
-use crate::replica::answers::{Caller, Header, WatchCreate, WatchResponse};
+use crate::replica::answers::{Caller, WatchCreate, WatchResponse};
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 // Whole gRPC statuses as text, unlike all other errors of etcd.
@@ -39,14 +40,6 @@ pub struct WatchRequests {
     permit: Arc<BudgetPermit>,
 }
 
-/// The half of a watch stream that receives responses. Dropping it ends the stream and its watchers.
-pub struct WatchResponses {
-    replica: Arc<Replica>,
-    watches: Arc<Watches>,
-    stream: StreamId,
-    outbox: Arc<Outbox>,
-}
-
 impl WatchStream {
     pub(super) fn open(
         (replica, watches): (&Arc<Replica>, &Arc<Watches>),
@@ -59,12 +52,8 @@ impl WatchStream {
             return Err(NotNow::Stopped);
         }
         let (replica, watches, caller) = (replica.clone(), watches.clone(), caller.clone());
-        let responses = WatchResponses {
-            replica: replica.clone(),
-            watches: watches.clone(),
-            stream,
-            outbox: outbox.clone(),
-        };
+        let responses =
+            WatchResponses::new((replica.clone(), watches.clone()), stream, outbox.clone(), permit.part());
         let requests = WatchRequests { replica, watches, caller, stream, outbox, permit };
         Ok(WatchStream { requests, responses })
     }
@@ -180,33 +169,4 @@ impl WatchRequests {
 fn own(bytes: &mut Bytes) -> usize {
     *bytes = Bytes::copy_from_slice(bytes);
     bytes.len()
-}
-
-impl WatchResponses {
-    /// See [`WatchStream::next`].
-    pub async fn next(&mut self) -> Option<Result<WatchResponse, Error>> {
-        let next = self.outbox.next().await?;
-        Some(Ok(self.read(next)))
-    }
-
-    /// Returns the next response without waiting, if there is one.
-    pub fn next_if_any(&mut self) -> Option<WatchResponse> {
-        self.outbox.next_if_any().map(|next| self.read(next))
-    }
-
-    fn read(&self, (mut response, room): (WatchResponse, bool)) -> WatchResponse {
-        if room {
-            self.watches.pump.ask(StreamRequest::Room(self.stream));
-        }
-        self.watches.taken_events.inc_by(response.events.len() as u64);
-        let Header { revision, .. } = response.header;
-        response.header = self.replica.header(revision);
-        response
-    }
-}
-
-impl Drop for WatchResponses {
-    fn drop(&mut self) {
-        self.watches.pump.ask(StreamRequest::Close(self.stream));
-    }
 }

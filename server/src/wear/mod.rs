@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bramble_store::engine::EngineWork;
 use bramble_store::seams::Clock;
+use bramble_store::store::OmittedChanges;
 use bramble_store::types::{Changes, EventKind};
 use bytes::Bytes;
 
@@ -94,6 +95,18 @@ struct Account {
     noted: (Duration, DayCounts),
 }
 
+impl WrittenKeys {
+    /// Counts a write at main revision `main`, unless it was counted before a restart. Returns whether it did.
+    fn is_new(&mut self, main: i64) -> bool {
+        let revision = u64::try_from(main).unwrap_or_default();
+        let is_new = revision > self.revision;
+        if is_new {
+            (self.revision, self.writes) = (revision, self.writes + 1);
+        }
+        is_new
+    }
+}
+
 impl Wear {
     /// Continues from the newest note.
     pub(crate) fn begin(sources: Sources, medium: Medium, note: Option<&Bytes>) -> Wear {
@@ -124,12 +137,9 @@ impl Wear {
     pub(crate) fn changed(&self, applied: &[Changes]) {
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         for Changes { main, changes } in applied {
-            let revision = u64::try_from(*main).unwrap_or_default();
-            if revision <= keys.revision {
+            if !keys.is_new(*main) {
                 continue;
             }
-            keys.revision = revision;
-            keys.writes += 1;
             for change in changes {
                 let (key, value) = (&change.kv.key, &change.kv.value);
                 let bytes = match change.kind {
@@ -139,6 +149,16 @@ impl Wear {
                 keys.bytes += bytes;
                 keys.prefixes.add(key, bytes);
             }
+        }
+    }
+
+    /// Counts a revision whose changes are not known one by one, all under the prefix of its first key.
+    pub(crate) fn changed_many(&self, omitted: &OmittedChanges) {
+        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        if keys.is_new(omitted.main) {
+            let bytes = omitted.put_bytes + omitted.deleted_bytes;
+            keys.bytes += bytes;
+            keys.prefixes.add(&omitted.first_key, bytes);
         }
     }
 

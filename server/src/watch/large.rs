@@ -1,0 +1,148 @@
+//! Sends the events of a revision that is too large for a queue, such as the delete of a million keys.
+//!
+//! The stream's reader reads them from the history in small parts, each from the newest view. So a reader that stalls
+//! holds one part in memory, and does not hold back compaction. The client still gets the revision as one response:
+//!
+//! | the client | gets |
+//! |---|---|
+//! | asked for fragments | a fragment for each part |
+//! | uses gRPC | one message. It begins with its length, so the parts are read twice, except for those that fit into spare memory |
+//! | is in this process | one response, which is assembled in memory |
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bramble_store::types::Event;
+use bramble_store::watch::{LargeRevision, encoded_len};
+
+use crate::limits::budget::{BudgetPermit, Loan};
+use crate::replica::answers::WatchResponse;
+
+/// Bytes of events that are read at a time.
+pub(super) const PART_BYTES: usize = 64 << 10;
+
+/// How a large revision reaches a watcher that did not ask for fragments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LargeResponses {
+    /// As one [`Piece::Whole`].
+    Assembled,
+    /// As a [`Piece::Head`] and its [`Piece::Events`].
+    InPieces,
+    /// In fragments anyway.
+    Fragmented,
+}
+
+/// A response, or a piece of one.
+pub(crate) enum Piece {
+    /// A complete response.
+    Whole(WatchResponse),
+    /// A response without its events, and the bytes that these take in etcd's encoding.
+    Head(WatchResponse, usize),
+    /// The next events of that response.
+    Events(Vec<Event>),
+}
+
+/// The response to a large revision, while it is sent.
+pub(super) struct LargeResponse {
+    /// The response without its events.
+    envelope: WatchResponse,
+    /// The events that the current pass has not read yet.
+    pub(super) unread: LargeRevision,
+    phase: Phase,
+    /// Events of the first pass that need not be read again.
+    kept: VecDeque<(Vec<Event>, Loan)>,
+    /// Whether the client has got a part of the response.
+    pub(super) has_begun: bool,
+}
+
+enum Phase {
+    Fragments,
+    Assemble,
+    /// The first pass. `again` has the events after the kept ones.
+    Measure {
+        bytes: usize,
+        again: LargeRevision,
+        keeps: bool,
+    },
+    /// The second pass, with the bytes that were announced and not sent yet.
+    Send {
+        bytes: usize,
+    },
+}
+
+/// The two passes have found different events, because a compaction has removed `prev_kv` in between.
+pub(super) struct Changed;
+
+impl LargeResponse {
+    pub(super) fn new(envelope: WatchResponse, unread: LargeRevision, form: LargeResponses) -> LargeResponse {
+        let phase = match form {
+            _ if envelope.fragment => Phase::Fragments,
+            LargeResponses::Fragmented => Phase::Fragments,
+            LargeResponses::Assembled => Phase::Assemble,
+            LargeResponses::InPieces => Phase::Measure { bytes: 0, again: unread.clone(), keeps: true },
+        };
+        LargeResponse { envelope, unread, phase, kept: VecDeque::new(), has_begun: false }
+    }
+
+    /// Returns the next piece if it is in memory.
+    pub(super) fn take_kept(&mut self) -> Option<Piece> {
+        let Phase::Send { bytes } = &mut self.phase else { return None };
+        let (events, _) = self.kept.pop_front()?;
+        *bytes -= wire_bytes(&events);
+        Some(Piece::Events(events))
+    }
+
+    /// Takes the part that was read from `unread`. Returns what the client gets now.
+    pub(super) fn advance(
+        &mut self,
+        events: Vec<Event>,
+        permit: &Arc<BudgetPermit>,
+    ) -> Result<Option<Piece>, Changed> {
+        let is_last = self.unread.is_read();
+        let piece = match &mut self.phase {
+            _ if events.is_empty() => None,
+            Phase::Fragments => {
+                Some(Piece::Whole(WatchResponse { events, fragment: !is_last, ..self.envelope.clone() }))
+            }
+            Phase::Assemble => {
+                self.envelope.events.extend(events);
+                is_last.then(|| Piece::Whole(std::mem::take(&mut self.envelope)))
+            }
+            Phase::Measure { bytes, again, keeps } => {
+                let part_bytes = wire_bytes(&events);
+                *bytes += part_bytes;
+                match keeps.then(|| permit.borrow_spare(part_bytes + size_of_val(&events[..]), 0)).flatten() {
+                    Some(loan) => {
+                        self.kept.push_back((events, loan));
+                        again.clone_from(&self.unread);
+                    }
+                    None => *keeps = false,
+                }
+                let bytes = *bytes;
+                if is_last {
+                    self.unread = again.clone();
+                    self.phase = Phase::Send { bytes };
+                }
+                is_last.then(|| Piece::Head(self.envelope.clone(), bytes))
+            }
+            Phase::Send { bytes } => {
+                *bytes = bytes
+                    .checked_sub(wire_bytes(&events))
+                    .filter(|left| (*left == 0) == is_last)
+                    .ok_or(Changed)?;
+                Some(Piece::Events(events))
+            }
+        };
+        self.has_begun |= piece.is_some();
+        Ok(piece)
+    }
+
+    /// Returns whether the client has got all of it.
+    pub(super) fn is_sent(&self) -> bool {
+        self.unread.is_read() && self.kept.is_empty()
+    }
+}
+
+/// Returns the bytes that events take in a message, each behind a tag of one byte and its length.
+fn wire_bytes(events: &[Event]) -> usize {
+    events.iter().map(encoded_len).map(|bytes| 1 + prost::length_delimiter_len(bytes) + bytes).sum()
+}
