@@ -1,5 +1,6 @@
 //! A cgroup with limited memory, like that of a container or a systemd unit.
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 const MOUNT: &str = "/sys/fs/cgroup";
@@ -25,7 +26,8 @@ impl Cgroup {
     /// # Errors
     /// What this machine does not permit.
     pub fn with_memory(bytes: u64) -> Result<Cgroup, String> {
-        let name = format!("bramble-test-{}", std::process::id());
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let name = format!("bramble-test-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let controllers = std::fs::read_to_string(Path::new(MOUNT).join("cgroup.controllers"));
         let two = controllers.is_ok_and(|names| names.split_whitespace().any(|name| name == "memory"));
         let (parent, version, limit) = match two {

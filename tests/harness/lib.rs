@@ -11,6 +11,7 @@ pub mod cgroup;
 pub mod cluster;
 pub mod history;
 pub mod kine;
+pub mod many_keys;
 pub mod networks;
 pub mod process;
 pub mod rng;

@@ -24,6 +24,8 @@ pub const KINE_VERSION: &str = "0.17.8";
 
 /// The commit whose server the upgrade tests start with; `.ci/older` builds it.
 pub const OLDER_COMMIT: &str = "96860a6";
+/// The commit of the last release; `.ci/older` builds it, too.
+pub const RELEASED_COMMIT: &str = "13507b2";
 
 /// Returns the root of the workspace.
 pub fn workspace() -> &'static Path {
@@ -78,16 +80,25 @@ pub fn profile_folder() -> PathBuf {
 
 /// Returns the server of an earlier version. A clone without the commit skips the test, in CI too.
 pub fn bramble_older() -> Option<PathBuf> {
+    bramble_of(OLDER_COMMIT)
+}
+
+/// Returns the server of the last release, like [`bramble_older`].
+pub fn bramble_released() -> Option<PathBuf> {
+    bramble_of(RELEASED_COMMIT)
+}
+
+fn bramble_of(commit: &str) -> Option<PathBuf> {
     let known = |git| {
         let mut asked = Command::new(git);
-        asked.current_dir(workspace()).args(["cat-file", "-e", OLDER_COMMIT]).stderr(Stdio::null());
+        asked.current_dir(workspace()).args(["cat-file", "-e", commit]).stderr(Stdio::null());
         asked.status().is_ok_and(|status| status.success())
     };
     if !git().is_some_and(known) {
-        println!("SKIPPED: this clone has no commit {OLDER_COMMIT}");
+        println!("SKIPPED: this clone has no commit {commit}");
         return None;
     }
-    cached(&format!("bramble-{OLDER_COMMIT}"))
+    cached(&format!("bramble-{commit}"))
 }
 
 /// Returns etcd, the reference server.

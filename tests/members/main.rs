@@ -6,6 +6,7 @@ mod doctor;
 mod every_member;
 mod failover;
 mod invited;
+mod large_delete;
 mod old_copy;
 mod reasons;
 mod upgrade;

@@ -7,6 +7,7 @@ mod backups;
 mod bit_rot;
 mod faults;
 mod lab;
+mod large_delete;
 mod ledger;
 mod load;
 mod read_back;
