@@ -1,8 +1,9 @@
-//! Runs an idle Kubernetes cluster on Bramble, at a hundred times the normal speed.
+//! Runs simulated Kubernetes clusters on Bramble: an idle one at a hundred times the normal speed, and days of a year.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_bench::load::idle::{self, IdleSummary, Plan, RESOURCES, RequestSet};
+use bramble_bench::load::year::Year;
 use bramble_bench::versus::{Programs, Rival, Running};
 use bramble_proto::etcdserverpb::RangeRequest;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
@@ -73,4 +74,17 @@ async fn of_who_knows_puts_alone_nothing_else_is_asked() {
     assert_eq!((played.failed(), played.events()), (0, 0), "{played}");
     assert_one_revision_each(revisions, &played);
     assert_eq!(first, Ok(()), "{played}");
+}
+
+/// Each day checks the objects that it finds. Months can only be compared if all days do the same work.
+#[tokio::test]
+async fn all_days_of_a_year_have_the_same_requests() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let server = Running::start(Rival::Bramble, &programs(), dir.path()).await.expect("it serves");
+    let mut year = Year::begin(server.connect().await.expect("a connection")).await.expect("the first days");
+    for _ in 0..2 {
+        year.day().await.expect("a day");
+        let tally = year.take_tally();
+        assert_eq!((tally.latencies_us.len(), tally.writes), (574, 548));
+    }
 }

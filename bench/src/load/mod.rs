@@ -6,6 +6,7 @@
 pub mod idle;
 mod tally;
 mod work;
+pub mod year;
 
 use std::collections::VecDeque;
 use std::time::Duration;
