@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::answer_budget::GroupBudget;
 use super::change_log::ChangeLog;
 use super::count_buckets::CountBuckets;
-use super::history::{OlderVersions, Version, newest_version, record};
+use super::history::{OlderVersions, Version, newest_from, newest_version, record};
 use super::state_view::StateView;
 use crate::codec::encode_key_value;
 use crate::codec::rows::{VersionRow, encode_newest, newest_row, older_row, rev_row};
@@ -129,11 +129,12 @@ impl<V: Read> WriteTxn<'_, V> {
         Ok(reply)
     }
 
-    /// Deletes single keys, in the given order. Skips keys that do not exist.
+    /// Deletes different single keys, in the given order. Skips keys that do not exist.
     pub(crate) fn delete_keys(&mut self, keys: Vec<Bytes>) -> Result<(), Fatal> {
-        for key in keys {
-            if let Some(version) = self.live_now(&key)? {
-                self.delete_live(key, version)?;
+        let rows: Vec<_> = keys.iter().map(|key| newest_row(key)).collect();
+        for ((key, row), found) in keys.into_iter().zip(&rows).zip(self.rows.get_many(Family::Idx, &rows)?) {
+            if let Some(value) = found {
+                self.delete_live(key, newest_from(row, &value)?)?;
             }
         }
         Ok(())

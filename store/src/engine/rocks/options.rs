@@ -97,8 +97,12 @@ enum Filters {
 }
 
 fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters) -> Result<Options, Fatal> {
-    // Read every new file back whole before it is used.
-    let mut options = options_from("paranoid_file_checks=true;memtable_batch_lookup_optimization=true")?;
+    // Read every new file back whole before it is used. Batches are sorted, so an insert begins its search where the last
+    // one into the same table ended.
+    let mut options = options_from(concat!(
+        "paranoid_file_checks=true;memtable_batch_lookup_optimization=true;",
+        "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1"
+    ))?;
     // The limit for both families together triggers flushes, so one family alone must not reach its own limit first.
     options.set_write_buffer_size(hard_memtable_bytes(memory));
     options.set_arena_block_size(256 * 1024);
