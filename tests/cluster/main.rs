@@ -7,6 +7,7 @@ mod budget;
 mod clock;
 mod data_dir;
 mod doctor;
+mod large_list;
 mod load;
 mod log_partition;
 mod log_reader;

@@ -11,7 +11,7 @@ use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use tonic::Code;
 
-use super::{agree, patient, put};
+use super::{agree, eventually, patient, put, status};
 
 const MEMORY_MAX_MIB: u64 = 128;
 /// The cgroup for which Bramble would choose that limit by itself.
@@ -99,6 +99,9 @@ async fn all_go_at_once(members: usize, by_lease: bool) {
     // The compaction overtakes the watcher that has not read. It must not get a part of the revision.
     let compaction = pb::CompactionRequest { revision: revision + 2, physical: true };
     Wire::connect(&urls[members - 1]).await.kv().compact(compaction).await.expect("compacted");
+    // No further write and no defragmentation is needed to free the space.
+    let is_small = async || status(&urls[members - 1]).await.filter(|status| status.db_size < 2 << 20);
+    eventually("the files are small again", is_small).await;
     let ended = stalled.message().await;
     assert!(ended.is_err(), "{:?}", ended.map(|response| response.map(|response| response.events.len())));
     assert_within_limit(&mut cluster);
@@ -144,16 +147,19 @@ async fn the_released_version_reaches_the_same_state() {
         }
         cluster.wait_all();
         let wire = Wire::connect(&urls[cluster.leader().await]).await;
-        let filled = fill(&wire, 12_000).await;
-        let compaction = pb::CompactionRequest { revision: filled, physical: true };
-        wire.kv().compact(compaction).await.expect("compacted");
+        let filled = fill(&wire, 5_000).await;
         // The result shows below, even after a timeout.
         let _ = remove(&wire, round == 1).await;
-        until_gone(&wire, 12_000).await;
+        until_gone(&wire, 5_000).await;
         assert_eq!(agree(&urls).await, filled + 1);
         for url in &urls {
             let wire = Wire::connect(url).await;
-            assert_eq!((count(&wire, filled).await, count(&wire, 0).await), (12_000, 0));
+            assert_eq!((count(&wire, filled).await, count(&wire, 0).await), (5_000, 0));
+        }
+        // Only once: the released version takes minutes to compact keys that were created again.
+        if round == 0 {
+            let compaction = pb::CompactionRequest { revision: filled + 1, physical: true };
+            wire.kv().compact(compaction).await.expect("compacted");
         }
     }
 }

@@ -290,6 +290,9 @@ fn open(
     let log_place = log_place(builder, disk, &dir, media.choice.kind)?;
     let home = engine_home(builder, &dir, &memory, media.choice.kind);
     let (mut writer, reader) = store::open(home.open()?)?;
+    // The answers for a group of commands are made before the budget can count their memory.
+    writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
+    writer.keep_changes(memory.feed_bytes);
     let mut log = Log::open(log_place.disk, &log_place.dir, log_place.options)?;
     log.1.fits(writer.applied())?;
     let earlier = match (dir.fresh(), log.0.is_sealed()) {
@@ -321,9 +324,6 @@ fn open(
     let remote = remote
         .map(|settings| RemoteBackups::new(settings, builder.calendar.clone(), builder.threads.clone()));
     let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
-    // The answers for a group of commands are made before the budget can count their memory.
-    writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
-    writer.keep_changes(memory.feed_bytes);
     let data = replica::Opened { writer, home, reader, log, apply_meter };
     Ok((Opened { dir, starts, media, device, memory, backups, earlier, since }, data))
 }

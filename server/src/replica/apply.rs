@@ -270,8 +270,6 @@ impl Applier {
             Scrub::More => Some(self.clock.now() + self.pace.pause),
             Scrub::Done { revision } => {
                 self.out.erased.send_replace(revision);
-                // The background thread then looks for space to free.
-                (self.out.nudge_flush)(usize::MAX / 2);
                 None
             }
         };

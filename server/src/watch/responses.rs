@@ -28,7 +28,7 @@ pub struct WatchResponses {
 }
 
 /// A part of a large revision: the events after it, and its own.
-type Part = (LargeRevision, Result<Vec<Event>, ReadError>);
+type RevisionPart = (LargeRevision, Result<Vec<Event>, ReadError>);
 
 impl WatchResponses {
     pub(super) fn new(
@@ -122,7 +122,7 @@ impl WatchResponses {
     }
 
     /// Continues the large response with a part that was read.
-    fn advance(&mut self, (unread, events): Part) -> Result<Option<Piece>, Error> {
+    fn advance(&mut self, (unread, events): RevisionPart) -> Result<Option<Piece>, Error> {
         let Some(large) = &mut self.large else { return Ok(None) };
         large.unread = unread;
         let why = match events.map(|events| large.advance(events, &self.permit)) {
@@ -156,7 +156,7 @@ impl WatchResponses {
     }
 }
 
-fn read_part(mut unread: LargeRevision, view: &View) -> Part {
+fn read_part(mut unread: LargeRevision, view: &View) -> RevisionPart {
     let events = unread.read(view, PART_BYTES);
     (unread, events)
 }

@@ -4,7 +4,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::{Member, PATIENCE, loopback, post};
+use crate::{Config, Member, PATIENCE, loopback, post};
 
 /// A POST request whose body stays open.
 struct Open {
@@ -185,4 +185,23 @@ async fn a_large_answer_and_a_large_request() {
     let answer = post(member.connect().await, "/v3/kv/range", r#"{"key":"Zm9v"}"#).await;
     assert_eq!(answer.json()["kvs"][0]["value"], value);
     member.node.shutdown().await;
+}
+
+/// The gateway needs each message whole in memory.
+#[tokio::test]
+async fn with_a_memory_limit_a_large_revision_comes_in_fragments() {
+    let member = Member::start(Config { memory_max_bytes: Some(96 << 20), ..loopback() }).await;
+    for number in 0..30 {
+        member.node.client().put(format!("k{number}"), vec![7; 100_000]).await.expect("written");
+    }
+    let mut watch = Open::begin(&member, "/v3/watch").await;
+    watch.send(r#"{"create_request":{"key":"aw==","range_end":"bA==","prev_kv":true}}"#).await;
+    watch.head().await;
+    assert_eq!(watch.line().await["result"]["created"], json!(true));
+    post(member.connect().await, "/v3/kv/deleterange", r#"{"key":"aw==","range_end":"bA=="}"#).await;
+    for number in 1..=30 {
+        let result = &watch.line().await["result"];
+        assert_eq!(result["events"].as_array().map(Vec::len), Some(1));
+        assert_eq!(result["fragment"] == json!(true), number < 30);
+    }
 }

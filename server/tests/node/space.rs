@@ -233,8 +233,10 @@ async fn defragmenting_gives_the_disk_back_while_the_node_serves() {
     let all = DeleteRequest { range: KeyRange::prefix("fill/"), prev_kv: false };
     let deleted = client.delete(&anyone(), all).await.expect("deleted").header.revision;
     let kept = put_at(&client, "kept", "v").await;
+    // Measured before the compaction, because the engine may begin to free the space by itself.
+    let before = folders(dir.path());
     client.compact(&anyone(), deleted, true).await.expect("compacted");
-    let (before, ring) = (folders(dir.path()), node.log_use());
+    let ring = node.log_use();
     let served = {
         let client = client.clone();
         tokio::spawn(async move {

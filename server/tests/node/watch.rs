@@ -201,3 +201,31 @@ async fn streams_end_with_the_node_and_shutdown_is_quick() {
     }
     assert!(client.watch(&anyone()).await.is_err());
 }
+
+/// The records before these deletes take more memory than the hub holds for one revision.
+#[tokio::test]
+async fn a_large_revision_is_one_response_between_its_neighbours() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = start(dir.path()).await;
+    let (client, value) = (node.client(), "v".repeat(500_000));
+    for number in 0..24 {
+        put_at(&client, &format!("k{number:02}"), &value).await;
+    }
+    let mut stream = client.watch(&anyone()).await.expect("a stream");
+    stream.create(WatchCreate { prev_kv: true, ..WatchCreate::new(everything()) }).await.expect("asked");
+    assert!(next(&mut stream).await.created);
+    let before = put_at(&client, "a", "").await;
+    let delete = DeleteRequest { range: KeyRange::prefix("k"), prev_kv: false };
+    client.delete(&anyone(), delete).await.expect("deleted");
+    put_at(&client, "z", "").await;
+    for (revision, events, previous_bytes) in
+        [(before, 1, 0), (before + 1, 24, 24 * value.len()), (before + 2, 1, 0)]
+    {
+        let response = next(&mut stream).await;
+        assert!(!response.fragment && response.events.iter().all(|event| event.kv.mod_revision == revision));
+        let bytes: usize =
+            response.events.iter().flat_map(|event| &event.prev_kv).map(|kv| kv.value.len()).sum();
+        assert_eq!((response.events.len(), bytes), (events, previous_bytes));
+    }
+    node.shutdown().await;
+}

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use super::staged::Staged;
 use super::{Cursor, Engine, Family, InOrder, Read, Span};
 use crate::codec::rows::{
-    VersionRow, decode_newest, encode_newest, key_of_newest, lease_key_row, lease_row, newest_row, older_row,
-    rev_row, table,
+    VersionRow, decode_newest, encode_newest, key_of_newest, lease_key_row, lease_row, newest_row, older_of,
+    older_row, rev_row, split_older_row, table,
 };
 use crate::error::Fatal;
 use crate::types::{LeaseId, Revision};
@@ -17,8 +17,8 @@ pub(crate) struct Bulk<'a, E: Engine> {
     engine: &'a E,
     rows: Staged<E::View>,
     bytes: usize,
-    /// Live versions that a create follows, because the delete in between is lost.
-    orphans: Vec<Revision>,
+    /// Rows of `rev` to remove: see [`Bulk::forget_versions`].
+    orphans: Vec<Vec<u8>>,
 }
 
 impl<'a, E: Engine> Bulk<'a, E> {
@@ -57,8 +57,7 @@ impl<'a, E: Engine> Bulk<'a, E> {
         let replaced =
             found.map(|value| decode_newest(&value).ok_or_else(|| unreadable(&newest))).transpose()?;
         match &replaced {
-            // A compaction would never erase it, because it does not look for versions before a create.
-            Some((at, _)) if version.version == 1 => self.orphans.push(*at),
+            Some((at, _)) if version.version == 1 => self.forget_versions(key, *at)?,
             Some((at, replaced)) => self.put(Family::Idx, older_row(key, *at), replaced.encode())?,
             None => {}
         }
@@ -71,11 +70,27 @@ impl<'a, E: Engine> Bulk<'a, E> {
         Ok(replaced.map(|(_, replaced)| replaced))
     }
 
+    /// Removes the versions of a key, up to the live one at `newest`, when a create follows them because the delete in
+    /// between is lost. They are below the floor, but a compaction does not look for versions before a create.
+    fn forget_versions(&mut self, key: &[u8], newest: Revision) -> Result<(), Fatal> {
+        self.orphans.push(rev_row(newest, false));
+        let (mut cursor, mut older) = (self.rows.scan(Span::prefix(&older_of(key)))?, Vec::new());
+        while let Some((row, value)) = cursor.row() {
+            let (_, at) = split_older_row(row).ok_or_else(|| unreadable(row))?;
+            self.orphans.push(rev_row(at, VersionRow::decode(value) == Some(VersionRow::TOMBSTONE)));
+            older.push(row.to_vec());
+            cursor.next()?;
+        }
+        drop(cursor);
+        older.into_iter().for_each(|row| self.rows.delete(Family::Idx, row));
+        Ok(())
+    }
+
     /// Writes the pending rows, then attaches all live keys to the leases that their newest versions name. Returns the
     /// number of live keys. The history must be complete.
     pub(crate) fn attach(&mut self) -> Result<u64, Fatal> {
-        for at in std::mem::take(&mut self.orphans) {
-            self.rows.delete(Family::Rev, rev_row(at, false));
+        for row in std::mem::take(&mut self.orphans) {
+            self.rows.delete(Family::Rev, row);
         }
         self.write()?;
         let view = self.engine.view();
@@ -117,4 +132,26 @@ impl<E: Engine> InOrder for FamilyRows<'_, E> {
 
 fn unreadable(row: &[u8]) -> Fatal {
     Fatal::Inconsistent(format!("version row {row:02x?} cannot be read"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::mem::Mem;
+
+    #[test]
+    fn versions_whose_delete_is_lost_are_left_out() {
+        let engine = Mem::new();
+        let mut out = Bulk::into(&engine);
+        let at = |main| Revision { main, sub: 0 };
+        for (main, create, version) in [(2, 2, 1), (3, 2, 2), (9, 9, 1)] {
+            out.put_version(b"k", at(main), &VersionRow { create, version, lease: LeaseId::NONE })
+                .expect("memory");
+            out.put(Family::Rev, rev_row(at(main), false), "record").expect("memory");
+        }
+        out.attach().expect("memory");
+        let has = |family, row: Vec<u8>| engine.view().get(family, &row).expect("memory").is_some();
+        assert_eq!([2, 3, 9].map(|main| has(Family::Rev, rev_row(at(main), false))), [false, false, true]);
+        assert_eq!([2, 3].map(|main| has(Family::Idx, older_row(b"k", at(main)))), [false, false]);
+    }
 }

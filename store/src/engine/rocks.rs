@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
-    Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBRawIterator, ErrorKind, FlushOptions,
-    Options, ReadOptions, Snapshot, WriteBatch, WriteOptions, properties,
+    BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    DBRawIterator, ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    properties,
 };
 use self_cell::self_cell;
 
@@ -230,6 +231,9 @@ impl Engine for Rocks {
         let mut options = CompactOptions::default();
         // RocksDB's own compactions may run at the same time.
         options.set_exclusive_manual_compaction(false);
+        if parts::has_markers_in_last_level(part, &self.db.live_files().map_err(fatal)?) {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
         let (family, first, last) = (self.family(part.family), &part.first, &part.last);
         self.db.compact_range_cf_opt(family, Some(first), Some(last), &options);
         // RocksDB's C interface does not return the result. A failure shows in the next flush.

@@ -23,7 +23,7 @@ pub(crate) struct Bucket {
 
 /// A kind of bucket that a scan has to visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum BucketKind {
     /// Buckets with live keys.
     Occupied,
     /// Buckets in which a key may have been created or deleted after this main revision.
@@ -53,34 +53,34 @@ impl Summary {
         }
     }
 
-    fn any(&self, wanted: Wanted) -> bool {
+    fn any(&self, wanted: BucketKind) -> bool {
         match wanted {
-            Wanted::Occupied => self.live > 0,
-            Wanted::ChangedAfter(main) => self.changed_max > main,
+            BucketKind::Occupied => self.live > 0,
+            BucketKind::ChangedAfter(main) => self.changed_max > main,
         }
     }
 
-    fn all(&self, wanted: Wanted) -> bool {
+    fn all(&self, wanted: BucketKind) -> bool {
         match wanted {
-            Wanted::Occupied => self.live_min > 0,
-            Wanted::ChangedAfter(main) => self.changed_min > main,
+            BucketKind::Occupied => self.live_min > 0,
+            BucketKind::ChangedAfter(main) => self.changed_min > main,
         }
     }
 }
 
-type Link = Option<Arc<Node>>;
+type Subtree = Option<Arc<BucketNode>>;
 
 #[derive(Clone, Debug)]
-struct Node {
+struct BucketNode {
     start: Bytes,
     bucket: Bucket,
     priority: u64,
     subtree: Summary,
-    left: Link,
-    right: Link,
+    left: Subtree,
+    right: Subtree,
 }
 
-impl Node {
+impl BucketNode {
     fn summarise(&mut self) {
         let children = [&self.left, &self.right].into_iter().flatten();
         self.subtree = children.fold(Summary::of(self.bucket), |sum, child| sum.and(child.subtree));
@@ -90,7 +90,7 @@ impl Node {
 /// Buckets by their first key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BucketTree {
-    root: Link,
+    root: Subtree,
     inserted: u64,
 }
 
@@ -134,7 +134,11 @@ impl BucketTree {
     }
 
     /// Finds the first stretch of `range` that lies in wanted buckets only. Returns it, and the rest of the range.
-    pub(crate) fn stretch(&self, range: &KeyRange, wanted: Wanted) -> Option<(KeyRange, Option<KeyRange>)> {
+    pub(crate) fn stretch(
+        &self,
+        range: &KeyRange,
+        wanted: BucketKind,
+    ) -> Option<(KeyRange, Option<KeyRange>)> {
         let start = match self.holding(&range.start) {
             Some((_, bucket)) if Summary::of(bucket).any(wanted) => &range.start,
             Some(_) | None => &first_after(&self.root, &range.start, &|some| some.any(wanted))?.start,
@@ -174,7 +178,7 @@ impl BucketTree {
         self.inserted += 1;
         let (before, behind) = split(self.root.take(), &start);
         let (priority, subtree) = (scramble(self.inserted), Summary::of(bucket));
-        let node = Node { start, bucket, priority, subtree, left: None, right: None };
+        let node = BucketNode { start, bucket, priority, subtree, left: None, right: None };
         self.root = join(join(before, Some(Arc::new(node))), behind);
     }
 
@@ -186,7 +190,11 @@ impl BucketTree {
 }
 
 /// Returns the first node after `key` whose bucket passes `test`. A subtree passes if one of its buckets does.
-fn first_after<'a>(link: &'a Link, key: &[u8], test: &impl Fn(&Summary) -> bool) -> Option<&'a Node> {
+fn first_after<'a>(
+    link: &'a Subtree,
+    key: &[u8],
+    test: &impl Fn(&Summary) -> bool,
+) -> Option<&'a BucketNode> {
     let node = link.as_deref().filter(|node| test(&node.subtree))?;
     if node.start <= key {
         return first_after(&node.right, key, test);
@@ -196,7 +204,7 @@ fn first_after<'a>(link: &'a Link, key: &[u8], test: &impl Fn(&Summary) -> bool)
         .or_else(|| first_after(&node.right, key, test))
 }
 
-fn replace(link: &mut Link, start: &[u8], bucket: Bucket) {
+fn replace(link: &mut Subtree, start: &[u8], bucket: Bucket) {
     let Some(node) = link.as_mut().map(Arc::make_mut) else { return };
     match start.cmp(&node.start) {
         Ordering::Less => replace(&mut node.left, start, bucket),
@@ -207,7 +215,7 @@ fn replace(link: &mut Link, start: &[u8], bucket: Bucket) {
 }
 
 /// Returns the nodes before `key`, and the others.
-fn split(link: Link, key: &[u8]) -> (Link, Link) {
+fn split(link: Subtree, key: &[u8]) -> (Subtree, Subtree) {
     let Some(mut top) = link else { return (None, None) };
     let node = Arc::make_mut(&mut top);
     let other;
@@ -223,7 +231,7 @@ fn split(link: Link, key: &[u8]) -> (Link, Link) {
 }
 
 /// Joins two trees. All of `low` is before all of `high`.
-fn join(low: Link, high: Link) -> Link {
+fn join(low: Subtree, high: Subtree) -> Subtree {
     match (low, high) {
         (None, only) | (only, None) => only,
         (Some(mut low), Some(high)) if low.priority >= high.priority => {
@@ -258,7 +266,7 @@ mod tests {
         format!("{number:03}").into()
     }
 
-    fn depth(link: &Link) -> usize {
+    fn depth(link: &Subtree) -> usize {
         link.as_ref().map_or(0, |node| 1 + depth(&node.left).max(depth(&node.right)))
     }
 
@@ -288,7 +296,7 @@ mod tests {
             let whole = before(holding(to).0);
             let last = list.keys().rev().find(|start| before(start) + 5 <= whole);
             assert_eq!(tree.start_of_last(5, Some(&key(to))), last);
-            for wanted in [Wanted::Occupied, Wanted::ChangedAfter(4)] {
+            for wanted in [BucketKind::Occupied, BucketKind::ChangedAfter(4)] {
                 let mut rest = Some(KeyRange { start: key(from), end: RangeEnd::Before(key(to)) });
                 let mut visited = Vec::new();
                 while let Some((stretch, behind)) = rest.and_then(|rest| tree.stretch(&rest, wanted)) {

@@ -4,7 +4,7 @@
 //! it corrects that count by the keys that were created and deleted since then. It finds them in the history, or by
 //! scanning the buckets that have changed if that is less work.
 use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped};
-use super::bucket_tree::Wanted;
+use super::bucket_tree::BucketKind;
 use super::count_buckets::SEEK_ROWS;
 use super::history::HistoryRow;
 use super::state_view::StateView;
@@ -111,7 +111,7 @@ impl<R: Read> StateView<'_, R> {
         let mut rest = (main < self.revision).then(|| range.clone());
         std::iter::from_fn(move || {
             let part;
-            (part, rest) = self.buckets.stretch(&rest.take()?, Wanted::ChangedAfter(main))?;
+            (part, rest) = self.buckets.stretch(&rest.take()?, BucketKind::ChangedAfter(main))?;
             Some(part)
         })
     }

@@ -5,7 +5,7 @@
 //! table of older versions, but only in buckets in which keys were created or deleted since.
 use bytes::Bytes;
 
-use super::bucket_tree::{BucketTree, Wanted};
+use super::bucket_tree::{BucketKind, BucketTree};
 use super::history::{Version, damaged, newest_from, older_from, older_version};
 use super::state_view::StateView;
 use crate::codec::rows;
@@ -33,11 +33,11 @@ impl<'a, R: Read> LiveKeys<'a, R> {
             let found = view.live_at(&range.start, main)?;
             return Ok(LiveKeys::One(found.map(|version| (range.start.clone(), version))));
         }
-        let newest = Stretches::of(view, range, Wanted::Occupied)?;
+        let newest = Stretches::of(view, range, BucketKind::Occupied)?;
         if main == view.revision {
             return Ok(LiveKeys::Now(newest));
         }
-        let older = Stretches::of(view, range, Wanted::ChangedAfter(main))?;
+        let older = Stretches::of(view, range, BucketKind::ChangedAfter(main))?;
         let mut then = Then { newest, older, older_key: None, prefix: Vec::new(), main };
         then.enter_older()?;
         Ok(LiveKeys::Then(Box::new(then)))
@@ -61,19 +61,19 @@ impl<'a, R: Read> LiveKeys<'a, R> {
     }
 }
 
-/// A forward cursor over the parts of a range that lie in wanted buckets: over live keys for [`Wanted::Occupied`], and
+/// A forward cursor over the parts of a range that lie in wanted buckets: over live keys for [`BucketKind::Occupied`], and
 /// over older versions otherwise.
 pub(crate) struct Stretches<'a, R: Read> {
     rows: &'a R,
     buckets: &'a BucketTree,
-    wanted: Wanted,
+    wanted: BucketKind,
     /// The part of the range behind the current stretch.
     rest: Option<KeyRange>,
     cursor: Option<Bounded<R::Cursor<'a>>>,
 }
 
 impl<'a, R: Read> Stretches<'a, R> {
-    fn of(view: &StateView<'a, R>, range: &KeyRange, wanted: Wanted) -> Result<Self, Fatal> {
+    fn of(view: &StateView<'a, R>, range: &KeyRange, wanted: BucketKind) -> Result<Self, Fatal> {
         let rest = Some(range.clone());
         let mut stretches = Stretches { rows: view.rows, buckets: view.buckets, wanted, rest, cursor: None };
         stretches.settle()?;
@@ -101,8 +101,8 @@ impl<'a, R: Read> Stretches<'a, R> {
             let found = self.rest.take().and_then(|rest| self.buckets.stretch(&rest, self.wanted));
             let Some((stretch, rest)) = found else { break };
             let span = match self.wanted {
-                Wanted::Occupied => rows::newest_span(&stretch),
-                Wanted::ChangedAfter(_) => rows::older_span(&stretch),
+                BucketKind::Occupied => rows::newest_span(&stretch),
+                BucketKind::ChangedAfter(_) => rows::older_span(&stretch),
             };
             (self.cursor, self.rest) = (Some(self.rows.scan(span)?), rest);
         }

@@ -12,7 +12,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped, found_bytes};
-use super::bucket_tree::Wanted;
+use super::bucket_tree::BucketKind;
 use super::history::{Version, record, records};
 use super::state_view::StateView;
 use crate::engine::Read;
@@ -134,7 +134,7 @@ impl<R: Read> StateView<'_, R> {
         let start = self.buckets.start_of_last(keys as u64, range.end_key())?;
         let tail = KeyRange { start: start.clone(), end: range.end.clone() };
         // The buckets count the keys of today.
-        let same_keys = self.buckets.stretch(&tail, Wanted::ChangedAfter(main)).is_none();
+        let same_keys = self.buckets.stretch(&tail, BucketKind::ChangedAfter(main)).is_none();
         (same_keys && *start > range.start).then_some(tail)
     }
 

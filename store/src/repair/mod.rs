@@ -334,6 +334,9 @@ impl Examination {
     }
 
     fn replay(&self, writer: &mut Writer<Rocks>, replay: &RangeInclusive<u64>) -> Result<(), RepairError> {
+        // Nobody reads the results, and those of one delete can be larger than the memory.
+        writer.keep_answers(0);
+        writer.keep_changes(0);
         let mut next = *replay.start();
         while next <= *replay.end() {
             let mut entries = self.log.entries_from(next)?;

@@ -277,6 +277,19 @@ fn the_last_of_many_keys_costs_little_work_and_any_first_little_memory() {
     }
 }
 
+#[test]
+fn a_hash_needs_no_look_up_for_unchanged_keys() {
+    let mut world = World::new(1);
+    let keys: Vec<_> = (0..5_000).map(|_| world.new_key("/a/", false)).collect();
+    world.put_all(&keys, LeaseId::NONE);
+    world.put_all(&keys[..1], LeaseId::NONE);
+    let revision = world.writer().revision();
+    world.apply(Action::Compact { revision });
+    world.put_all(&keys[1..10], LeaseId::NONE);
+    let (_, work) = ReadWork::of(|| world.reader().view().hash_kv(0).expect("hashes"));
+    assert!(work.seeks < 50, "{work:?}");
+}
+
 /// The keys of a lease have no count buckets. There, readers pay for markers only until that has cost as much as
 /// rewriting the index.
 #[test]
