@@ -18,6 +18,8 @@ use clap::Parser;
 use crate::report::Month;
 
 const DISK_BYTES: u64 = 2 << 30;
+/// Days before the first month. In them, a new server allocates its log and fills its caches, which it does only once.
+const WARM_UP_DAYS: u32 = 30;
 
 /// Replays a Kubernetes cluster's year on Bramble and etcd, each on a new ext4 file system; needs root
 #[derive(Parser)]
@@ -68,7 +70,12 @@ impl Contestant {
         let data = disk.files().join("data");
         std::fs::create_dir(&data)?;
         let server = Running::start(rival, programs, &data).await?;
-        Ok(Contestant { year: Year::begin(server.connect().await?).await?, server, disk })
+        let mut year = Year::begin(server.connect().await?).await?;
+        for _ in 0..WARM_UP_DAYS {
+            year.day().await?;
+        }
+        year.take_tally();
+        Ok(Contestant { year, server, disk })
     }
 
     /// Returns the bytes that the device has got, after the file system has written what it holds back.

@@ -121,8 +121,11 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
             options.set_level_compaction_dynamic_level_bytes(true);
             options.set_max_bytes_for_level_base(8 * MIB as u64);
             options.set_max_bytes_for_level_multiplier(8.0);
-            options.set_target_file_size_base(8 * MIB as u64);
-            options.set_max_compaction_bytes(24 * MIB as u64);
+            // Files grow with the database, so that a small one is not rewritten at once and a large one has few.
+            options.set_target_file_size_base(2 * MIB as u64);
+            options.set_target_file_size_multiplier(2);
+            // Also the most that a file overlaps in the next level. A flush must fit, or its file is rewritten at once.
+            options.set_max_compaction_bytes(12 * MIB as u64);
         }
         // Small rows in random order: universal compaction rewrites least, for at most twice the space.
         Family::Idx => {
