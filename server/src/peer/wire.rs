@@ -20,6 +20,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -56,6 +57,8 @@ struct WireState {
     timing: Timing,
     message_bytes_max: usize,
     listeners: Mutex<Vec<(TcpListener, bool)>>,
+    /// Set by `listen`.
+    inbox: watch::Sender<Option<Inbox>>,
     addrs: Vec<SocketAddr>,
     tls: Option<PeerTls>,
     connections: Mutex<HashMap<(u64, ConnectionKind), PeerConnection>>,
@@ -109,6 +112,7 @@ impl Wire {
             timing,
             message_bytes_max,
             listeners,
+            inbox: watch::Sender::new(None),
             addrs,
             tls,
             connections,
@@ -119,6 +123,19 @@ impl Wire {
     /// Returns the addresses of the listeners, with the ports that the system chose.
     pub fn addrs(&self) -> &[SocketAddr] {
         &self.0.addrs
+    }
+
+    /// Serves one more listener, with the inbox that `listen` was or will be given.
+    pub(crate) fn add_listener(&self, listener: TcpListener, tls: bool) {
+        let net = &self.0;
+        let (tls, timing, bytes_max) = (net.tls.clone().filter(|_| tls), net.timing, net.message_bytes_max);
+        let mut inbox = net.inbox.subscribe();
+        net.tasks.spawn(net.stop.clone().run_until_cancelled_owned(async move {
+            let inbox = inbox.wait_for(Option::is_some).await.ok().and_then(|inbox| inbox.clone());
+            if let Some(inbox) = inbox {
+                accept(listener, PeerListener { tls, inbox, timing, bytes_max }).await;
+            }
+        }));
     }
 }
 
@@ -203,21 +220,9 @@ impl PeerNet for Wire {
     fn listen(&self, inbox: Inbox) {
         let net = &self.0;
         let listeners = std::mem::take(&mut *net.listeners.lock().unwrap_or_else(PoisonError::into_inner));
-        for (listener, encrypted) in listeners {
-            let tls = net.tls.clone().filter(|_| encrypted);
-            let door = PeerListener {
-                tls,
-                inbox: inbox.clone(),
-                timing: net.timing,
-                bytes_max: net.message_bytes_max,
-            };
-            let stop = net.stop.clone();
-            net.tasks.spawn(async move {
-                tokio::select! {
-                    () = accept(listener, door) => {}
-                    () = stop.cancelled() => {}
-                }
-            });
+        net.inbox.send_replace(Some(inbox));
+        for (listener, tls) in listeners {
+            self.add_listener(listener, tls);
         }
     }
 
@@ -311,7 +316,8 @@ struct PeerListener {
 }
 
 async fn accept(listener: TcpListener, door: PeerListener) {
-    let listener = match tokio::net::TcpListener::from_std(listener) {
+    let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
+    let listener = match listener {
         Ok(listener) => listener,
         Err(error) => return warn!(%error, "the listener for peers cannot be served"),
     };
