@@ -36,6 +36,7 @@ impl Contacts {
         locked(&self.silent).clone()
     }
 
+    #[allow(dead_code)]
     pub(super) fn set_silent(&self, silent: Vec<String>) {
         *locked(&self.silent) = silent;
     }

@@ -3,7 +3,6 @@
 //!
 //! The leader asks the silent members. While there is no leader, every member asks all others. So a machine that has
 //! lost its data, and knows no other member, is found soon after its start.
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,10 +32,8 @@ use crate::raft::Alone;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The same while there is no other member.
 const LOOK_WHEN_SINGLE: Duration = Duration::from_secs(60);
-/// Number of heartbeats that a member must be silent before it is asked.
+/// Number of heartbeats that a member must be silent, beyond twice its round trip, before it is asked.
 const SILENT: u32 = 3;
-/// Number of checks in a row that must find a member silent before it is logged as missing.
-const MISSED: u32 = 10;
 
 /// How much longer a single member waits at its start once another machine has greeted it as a member. The wait must end:
 /// that machine may be a removed member of an earlier version, which never says what it knows.
@@ -44,13 +41,11 @@ const WHEN_GREETED: Duration = Duration::from_secs(10);
 
 /// Asks silent members for as long as the node runs.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut silent = BTreeMap::new();
     while cluster.replica.alive().is_ok() {
         cluster.replica.raft.rest(LOOK_EVERY, LOOK_WHEN_SINGLE).await;
         let known = cluster.replica.raft.members();
         let asked = whom(&cluster, &known);
-        if asked.is_empty() && silent.is_empty() {
-            cluster.contacts.set_silent(Vec::new());
+        if asked.is_empty() {
             continue;
         }
         let own = own(&cluster).await;
@@ -58,14 +53,14 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let asked: Vec<_> = asked.into_iter().filter(|other| names(&own, other)).collect();
         let answers = join_all(asked.iter().map(|other| ask(&cluster, other, own.clone()))).await;
         for (other, answer) in asked.iter().zip(&answers) {
-            if let Ok(theirs) = answer
+            if let Some(theirs) = answer
                 && learn(&cluster, theirs, &other.urls.join(",")) == Verdict::Unknown
             {
                 announce(&cluster, other).await;
             }
         }
         let told =
-            asked.iter().zip(&answers).filter_map(|(other, answer)| Some((other.id, answer.as_ref().ok()?)));
+            asked.iter().zip(&answers).filter_map(|(other, answer)| Some((other.id, answer.as_ref()?)));
         let told: Vec<_> = told.collect();
         if cluster.replica.raft.standing().leader.is_none()
             && let Ok(view) = cluster.replica.view()
@@ -73,63 +68,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         {
             stop_as_outdated(&cluster, theirs.clone());
         }
-        let unheard = asked.iter().zip(&answers).filter_map(|(other, answer)| {
-            let why = answer.as_ref().err()?;
-            Some(described(&name(&cluster, &known, other), &other.urls, why))
-        });
-        cluster.contacts.set_silent(unheard.collect());
-        miss(&cluster, &known, &mut silent, asked.iter().zip(answers.into_iter().map(Result::err)));
-    }
-}
-
-/// Logs once that a member is missing, and once that it is back.
-fn miss<'a>(
-    cluster: &Cluster,
-    known: &Members,
-    silent: &mut BTreeMap<u64, u32>,
-    asked: impl Iterator<Item = (&'a Address, Option<String>)>,
-) {
-    let asked: BTreeMap<u64, (&Address, Option<String>)> =
-        asked.filter(|(other, _)| other.id != 0).map(|(other, why)| (other.id, (other, why))).collect();
-    silent.retain(|id, looks| {
-        let stays = known.peers.contains_key(id) && asked.contains_key(id);
-        if !stays && *looks >= MISSED {
-            tracing::info!(
-                member = format!("{id:x}"),
-                "a member that was missing is there again, or was removed"
-            );
-        }
-        stays
-    });
-    for (id, (other, why)) in asked {
-        let looks = silent.entry(id).or_default();
-        *looks += 1;
-        if *looks == MISSED {
-            tracing::warn!(
-                member = format!("{id:x}"),
-                name = name(cluster, known, other),
-                address = other.urls.join(","),
-                reason = why.unwrap_or_else(|| "it answers, and does not follow yet".into()),
-                leads = cluster.replica.leads(),
-                "a member is missing"
-            );
-        }
-    }
-}
-
-/// Returns the name of a member. The membership has none for a member that never started; the flags do.
-fn name(cluster: &Cluster, known: &Members, other: &Address) -> String {
-    let told = known.peers.get(&other.id).map(|peer| &peer.name).filter(|name| !name.is_empty());
-    let named = || Some(&cluster.config.others().find(|member| member.peer_urls == other.urls)?.name);
-    told.or_else(named).cloned().unwrap_or_default()
-}
-
-/// Says for people why a member does not answer. Its addresses stand in front, so the reason need not repeat them.
-fn described(name: &str, urls: &[String], why: &str) -> String {
-    let why = urls.iter().fold(why.to_owned(), |why, url| why.replace(&format!("{url}: "), ""));
-    match name.is_empty() {
-        true => format!("{}: {why}", urls.join(",")),
-        false => format!("{name} ({}): {why}", urls.join(",")),
     }
 }
 
@@ -139,14 +77,16 @@ fn whom(cluster: &Cluster, known: &Members) -> Vec<Address> {
         // This member has joined, but has not heard from a leader yet.
         return cluster.config.others().map(super::join::address).collect();
     }
-    let within = cluster.replica.timing.heartbeat * SILENT;
-    let heard = match cluster.replica.leads() {
-        true => cluster.replica.raft.heard_of(within.as_millis() as u64),
-        false if cluster.replica.raft.hears_a_leader(within) => return Vec::new(),
-        false => [cluster.replica.ids.member].into(),
+    let (raft, within) = (&cluster.replica.raft, cluster.replica.timing.heartbeat * SILENT);
+    let (leads, trips) = (cluster.replica.leads(), cluster.contacts.round_trips());
+    if !leads && raft.hears_a_leader(within) {
+        return Vec::new();
+    }
+    let is_heard = |id: &u64| {
+        let within = within + trips.get(id).map_or(Duration::ZERO, |trip| *trip * 2);
+        *id == cluster.replica.ids.member || leads && raft.heard_of(within.as_millis() as u64).contains(id)
     };
-    let silent =
-        known.peers.iter().filter(|(id, _)| !heard.contains(id) && **id != cluster.replica.ids.member);
+    let silent = known.peers.iter().filter(|(id, _)| !is_heard(id));
     silent.map(|(id, peer)| Address { id: *id, urls: peer.peer_urls.clone(), pin: None }).collect()
 }
 
@@ -156,26 +96,19 @@ fn names(own: &pb::Identity, other: &Address) -> bool {
     own.members.as_ref().is_none_or(|members| members.members.iter().any(is_it))
 }
 
-/// Asks another machine what it knows about the cluster. The error says why it did not tell.
-async fn ask(cluster: &Cluster, other: &Address, own: pb::Identity) -> Result<pb::Identity, String> {
-    match cluster.replica.raft.ask_at(other, 0, Ask::Identify(own), cluster.replica.timing.election).await {
-        Ok(Say::Identity(theirs)) => Ok(theirs),
+/// Asks another machine what it knows about the cluster.
+async fn ask(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
+    let (raft, within) = (&cluster.replica.raft, cluster.replica.timing.election);
+    match raft.ask_at(other, 0, Ask::Identify(own), within).await.ok()? {
+        Say::Identity(theirs) => Some(theirs),
         // A member of an earlier version says who belongs to the cluster, but not since which log entry.
-        Ok(Say::Declined(declined)) if declined.reason() == Reason::Unknown => {
-            let within = cluster.replica.timing.election * 2;
-            match cluster.replica.raft.ask_at(other, 0, Ask::Directory(pb::Directory {}), within).await {
-                Ok(Say::Directory(members)) => Ok(pb::Identity {
-                    members: Some(members),
-                    at: Some(pb::LogId::default()),
-                    current: true,
-                    ..pb::Identity::default()
-                }),
-                _ => Err(declined.text),
-            }
+        Say::Declined(declined) if declined.reason() == Reason::Unknown => {
+            let answer = raft.ask_at(other, 0, Ask::Directory(pb::Directory {}), within * 2).await;
+            let Ok(Say::Directory(members)) = answer else { return None };
+            let at = Some(pb::LogId::default());
+            Some(pb::Identity { members: Some(members), at, current: true, ..pb::Identity::default() })
         }
-        Ok(Say::Declined(declined)) => Err(declined.text),
-        Ok(_) => Err("it answers another question".into()),
-        Err(trouble) => Err(trouble.to_string()),
+        _ => None,
     }
 }
 
@@ -263,10 +196,7 @@ fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
              the cluster again, run `bramblectl member add {name} --peer-urls={}` there and start it: it sets them aside",
             urls.join(",")
         )),
-        Verdict::Twin => cluster.replica.failure.trip(&format_args!(
-            "another machine runs as this member, as {who} says: {dir} is a copy of its data. Give this one a data \
-             directory of its own, and a name and address of its own"
-        )),
+        Verdict::Twin => stop_as_twin(cluster, who),
         Verdict::Stranger => {
             if !cluster.met_strangers.swap(true, Ordering::Relaxed) {
                 tracing::error!(
@@ -278,6 +208,15 @@ fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
         Verdict::Outdated => stop_as_outdated(cluster, theirs.clone()),
     }
     verdict
+}
+
+/// Stops this member because `who` knows another machine that runs as it.
+pub(super) fn stop_as_twin(cluster: &Cluster, who: &str) {
+    cluster.replica.failure.trip(&format_args!(
+        "another machine runs as this member, as {who} says: {} is a copy of its data. Give this one a data \
+         directory of its own, and a name and address of its own",
+        cluster.config.data_dir.display()
+    ));
 }
 
 /// Notes for the next start that the data are outdated, and stops the member. Several members may say so at once, but
