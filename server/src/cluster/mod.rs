@@ -14,6 +14,8 @@ mod founding;
 pub(crate) mod health;
 mod identity;
 pub(crate) mod identity_exchange;
+#[cfg(test)]
+mod identity_table;
 mod ids;
 pub(crate) mod inbox;
 mod incoming_image;
