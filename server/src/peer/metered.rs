@@ -68,7 +68,7 @@ impl PeerNet for Metered {
         .boxed()
     }
 
-    /// Counts the first answer of a stream, and its error. openraft sends each heartbeat as a stream of one question.
+    /// Counts the first answer of a stream, and its error.
     fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, Trouble>> {
         let (meter, first) = (self.meter.clone(), Arc::new(OnceLock::new()));
         let (meter_of_bytes, begins) = (meter.clone(), first.clone());

@@ -1,18 +1,20 @@
 //! The handle on a running Raft: propose, read barrier, standing, stop. Requests to other members are in `forward`,
 //! requests from them in `inbox`, changes of the membership in `change`.
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bramble_store::data_dir::Ids;
 use bramble_store::log::{Log, Recovered};
-use bramble_store::seams::Clock;
+use bramble_store::seams::{Clock, Entropy};
 use bramble_store::types::LogId;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
-use openraft::{Config, Instant as _, Raft, RaftMetrics, ReadPolicy, SnapshotPolicy};
+use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::{Config, Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +30,7 @@ use super::proposal_forwarder::ProposalForwarder;
 use super::single_member::SingleMember;
 use super::standing::{Metrics, Setback, Standing};
 use super::tail::Tail;
+use super::timers::{Timers, has_quorum, leader_lease};
 use super::types::{self, Opaque, Settle, Types};
 use crate::failure::Failure;
 use crate::metrics::LogMeter;
@@ -75,6 +78,8 @@ pub struct Start {
     pub tasks: Tasks,
     /// The clock by which the log notices that it is idle.
     pub clock: Arc<dyn Clock>,
+    /// Varies the election timeouts.
+    pub(crate) entropy: Arc<dyn Entropy>,
     /// Tripped when the log fails.
     pub(crate) failure: Failure,
     /// The measurements of the log thread.
@@ -144,7 +149,7 @@ impl Consensus {
         let shared = SharedLog::new(&log, &recovered, tail, threads.bell(), failure, start.meter);
         let tasks = start.tasks;
         let log_thread = spawn_log(&*threads, log, &shared, start.clock, start.notes)?;
-        let config = Arc::new(settings(start.heartbeat, start.election)?);
+        let config = Arc::new(settings(start.election)?);
         let (ids, net) = (start.ids, start.net);
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
         let single = SingleMember::new(threads.clone());
@@ -167,6 +172,7 @@ impl Consensus {
             images: start.images,
             metrics: known.clone(),
             elections: elections.clone(),
+            heartbeat: start.heartbeat,
         };
         let made =
             tasks.handle().spawn(async move { Raft::new(ids.member, config, links, store, machine).await });
@@ -199,6 +205,7 @@ impl Consensus {
         };
         consensus.watch_for_death(start.failure);
         consensus.begin(start.first, start.alone).await?;
+        consensus.start_timers(start.heartbeat, start.entropy);
         Ok(consensus)
     }
 
@@ -223,14 +230,26 @@ impl Consensus {
         }
     }
 
+    fn start_timers(&self, heartbeat: Duration, entropy: Arc<dyn Entropy>) {
+        let timers = Timers {
+            raft: self.raft.clone(),
+            elections: self.elections.clone(),
+            eligibility: self.eligibility.clone(),
+            single: self.single.clone(),
+            entropy,
+            heartbeat,
+            election: self.election,
+        };
+        drop(self.spawn(self.closed.clone().run_until_cancelled_owned(timers.run())));
+    }
+
     /// Waits between two rounds of a task that looks after other members: for `pause`, or up to `when_single` as long
     /// as there are none.
     pub(crate) async fn rest(&self, pause: Duration, when_single: Duration) {
         self.single.rest(pause, when_single).await;
     }
 
-    /// Asks whether a sole voter may lead alone, and then lets `eligibility` turn elections on and off. Until then
-    /// openraft begins none.
+    /// Asks whether a sole voter may lead alone, and then gives `eligibility` the memberships in the log.
     async fn watch_memberships(&self, alone: Option<Alone>) -> Result<(), StartError> {
         let found = self.raft.with_raft_state(|state| {
             let state = &state.membership_state;
@@ -242,9 +261,7 @@ impl Consensus {
             let at = effective.log_id().as_ref().map(types::log_id);
             alone(types::plain(effective.membership()), at).await.map_err(StartError::Alone)?;
         }
-        let raft = self.raft.clone();
-        let campaign = Box::new(move |may| raft.runtime_config().elect(may));
-        self.eligibility.begin(&[&committed, &effective], campaign);
+        self.eligibility.begin(&[&committed, &effective]);
         Ok(())
     }
 
@@ -291,7 +308,28 @@ impl Consensus {
             // A stopped openraft drops the callback. The command may have been committed, so it counts as lost.
             None => settled(Some(Setback::Lost)),
         });
+        if self.lease_has_lapsed(&self.metrics.borrow_watched()) {
+            Box::pin(self.lease_renewed()).await;
+        }
         let _ = self.raft.write(Opaque(command)).with_leader(term).responder(settle).await;
+    }
+
+    /// Waits for the next acknowledgement of a quorum. openraft refuses writes while the leader's lease has lapsed, which
+    /// on a slow link it does for a part of each round trip. A follower would need a whole round trip to try again.
+    async fn lease_renewed(&self) {
+        let mut metrics = self.metrics.clone();
+        let renewed = async {
+            while self.lease_has_lapsed(&metrics.borrow_and_update()) {
+                if metrics.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        let _ = timeout(self.election, renewed).await;
+    }
+
+    fn lease_has_lapsed(&self, metrics: &RaftMetrics<Types>) -> bool {
+        metrics.state == ServerState::Leader && !has_quorum(metrics, leader_lease(self.election))
     }
 
     /// Returns the index up to which entries must be applied before a linearizable read, if this member leads.
@@ -299,7 +337,10 @@ impl Consensus {
     /// # Errors
     /// `NotLeader` (try again) or `Stopped`.
     pub async fn read_index_here(&self) -> Result<u64, Setback> {
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        // The heartbeat that confirms the leader may have to wait for the answer to the one before.
+        let confirmed =
+            LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.election * 2);
+        match self.raft.get_read_linearizer(confirmed).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().log_id().index),
             Err(RaftError::Fatal(_)) => Err(Setback::Stopped),
             Err(RaftError::APIError(
@@ -320,7 +361,7 @@ impl Consensus {
         self.ids
     }
 
-    pub(super) fn net(&self) -> &Arc<dyn PeerNet> {
+    pub(crate) fn net(&self) -> &Arc<dyn PeerNet> {
         &self.net
     }
 
@@ -330,13 +371,11 @@ impl Consensus {
     }
 
     /// Derives the standing from openraft's metrics. openraft remembers a leader until it knows of another one, so the
-    /// leader is left out when it seems to be gone: when this member leads others and has not heard from a majority for
-    /// an election timeout, or when it follows a leader that has been silent for two.
+    /// leader is left out when it seems to be gone: when this member has not heard from its quorum, or from its leader,
+    /// for two election timeouts. On a slow link the last acknowledged heartbeat is up to two round trips old.
     fn as_told(&self, metrics: &RaftMetrics<Types>) -> Standing {
-        let by_majority =
-            || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < self.election);
         let is_there = |leader: &u64| match *leader == metrics.id {
-            true => is_alone(metrics) || by_majority(),
+            true => has_quorum(metrics, self.election * 2),
             false => self.elections.leader_contact.elapsed() < self.election * 2,
         };
         Standing {
@@ -354,6 +393,11 @@ impl Consensus {
     /// Returns whether a leader has reached this member since its start.
     pub fn has_heard_a_leader(&self) -> bool {
         self.elections.leader_contact.was_recorded()
+    }
+
+    /// Returns why voters refused their votes when this member last asked them.
+    pub(crate) fn refusals(&self) -> BTreeMap<u64, String> {
+        self.elections.refusals().clone()
     }
 
     /// Returns why this term began, or `None` if this member did not notice.
@@ -461,7 +505,6 @@ impl Consensus {
         if let Some(images) = self.images.upgrade() {
             images.end();
         }
-        self.eligibility.end();
         self.closed.cancel();
         self.log.close();
         self.tasks.stop();
@@ -472,11 +515,6 @@ impl Drop for Consensus {
     fn drop(&mut self) {
         self.abandon();
     }
-}
-
-fn is_alone(metrics: &RaftMetrics<Types>) -> bool {
-    let config = metrics.membership_config.membership().get_joint_config();
-    matches!(&config[..], [voters] if voters.len() == 1 && voters.contains(&metrics.id))
 }
 
 fn state(error: impl std::fmt::Display) -> StartError {
@@ -494,17 +532,17 @@ fn spawn_log(
     threads.spawn("log", Box::new(move || log_thread::run(log, &shared, clock, notes)))
 }
 
-fn settings(heartbeat: Duration, election: Duration) -> Result<Config, StartError> {
-    // After the last message from a leader, openraft waits for the leader's lease, which is as long as the longest
-    // timeout, and then for a random timeout. Together they take between 1 and 1 1/3 times `election`.
-    let third_ms = (election.as_millis() as u64 / 3).max(heartbeat.as_millis() as u64 + 1);
+fn settings(election: Duration) -> Result<Config, StartError> {
+    let lease_ms = (leader_lease(election).as_millis() as u64).max(3);
     let config = Config {
         cluster_name: "bramble".into(),
-        heartbeat_interval: heartbeat.as_millis() as u64,
-        election_timeout_min: third_ms,
-        election_timeout_max: 2 * third_ms,
+        // See `timers`. These three are the timeout of a heartbeat, the timeout of a request for a vote, and the leader's
+        // lease. openraft requires that each is longer than the one before.
+        enable_tick: false,
+        heartbeat_interval: lease_ms - 2,
+        election_timeout_min: lease_ms - 1,
+        election_timeout_max: lease_ms,
         enable_pre_vote: Some(true),
-        // `eligibility` turns elections on.
         enable_elect: false,
         // A restarted leader would serve its old state before it has replayed the rest of its log.
         enable_leader_restore: Some(false),

@@ -1,4 +1,5 @@
 //! Records why elections begin: how long the leader had been silent, or that it handed the leadership over.
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -53,6 +54,10 @@ pub(super) struct Elections {
     handover: Mutex<Option<Instant>>,
     /// Why this member hands the leadership over.
     reason: Mutex<&'static str>,
+    /// How long the last answer to a request for a vote took.
+    round_trip: Mutex<Duration>,
+    /// Why each voter refused its vote when it was last asked.
+    refusals: Mutex<BTreeMap<u64, String>>,
 }
 
 impl Elections {
@@ -63,6 +68,8 @@ impl Elections {
             newest: Mutex::default(),
             handover: Mutex::default(),
             reason: Mutex::default(),
+            round_trip: Mutex::default(),
+            refusals: Mutex::default(),
         }
     }
 
@@ -85,6 +92,23 @@ impl Elections {
                 newest.1.handed_over = None;
             }
         }
+    }
+
+    /// Records the answer of a voter to this member's request for its vote.
+    pub(super) fn answered(&self, voter: u64, took: Duration, refusal: Option<String>) {
+        *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner) = took;
+        match refusal {
+            Some(why) => self.refusals().insert(voter, why),
+            None => self.refusals().remove(&voter),
+        };
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn refusals(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the leader of a term hands the leadership over.

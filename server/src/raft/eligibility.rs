@@ -15,44 +15,25 @@ use openraft::Membership;
 use super::types::{self, RaftMembership};
 use bramble_store::members::Peer;
 
-/// Allows or forbids openraft to begin elections.
-pub(super) type Campaign = Box<dyn Fn(bool) + Send + Sync>;
-
 /// Keeps track of the memberships in the log. See the module.
 pub(super) struct Eligibility {
     ids: Ids,
     /// Whether the member joined an existing cluster. Then a membership without instance ids is that of the founders,
     /// and does not name this member's data.
     joined: bool,
-    inner: Mutex<KnownMemberships>,
-}
-
-#[derive(Default)]
-struct KnownMemberships {
     /// Memberships in log order: the entry that made each, and whether it names this member's data.
-    known: Vec<(Option<LogId>, bool)>,
-    campaign: Option<Campaign>,
+    known: Mutex<KnownMemberships>,
 }
 
-impl KnownMemberships {
-    fn is_given(&self) -> bool {
-        self.known.last().is_some_and(|(_, names)| *names)
-    }
-
-    fn notify(&self) {
-        if let Some(campaign) = &self.campaign {
-            campaign(self.is_given());
-        }
-    }
-}
+type KnownMemberships = Vec<(Option<LogId>, bool)>;
 
 impl Eligibility {
     pub(super) fn new(ids: Ids, joined: bool) -> Eligibility {
-        Eligibility { ids, joined, inner: Mutex::default() }
+        Eligibility { ids, joined, known: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownMemberships> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn names(&self, membership: &Membership<u64, Peer>) -> bool {
@@ -62,62 +43,45 @@ impl Eligibility {
         })
     }
 
-    /// Takes the memberships that openraft found in the log, before any entry is appended. From now on `campaign` is
-    /// called when they change.
-    pub(super) fn begin(&self, found: &[&RaftMembership], campaign: Campaign) {
-        let mut inner = self.lock();
+    /// Takes the memberships that openraft found in the log, before any entry is appended.
+    pub(super) fn begin(&self, found: &[&RaftMembership]) {
         let found =
             found.iter().map(|one| (one.log_id().as_ref().map(types::log_id), self.names(one.membership())));
-        inner.known = found.collect();
-        inner.campaign = Some(campaign);
-        inner.notify();
+        *self.lock() = found.collect();
     }
 
-    /// Adds a membership that is appended to the log. openraft checks only later whether an election is due.
+    /// Adds a membership that is appended to the log.
     pub(super) fn appended(&self, id: LogId, membership: &Membership<u64, Peer>) {
-        let mut inner = self.lock();
-        inner.known.push((Some(id), self.names(membership)));
-        inner.notify();
+        self.lock().push((Some(id), self.names(membership)));
     }
 
     /// Forgets the memberships after `kept`, whose entries were truncated.
     pub(super) fn truncated(&self, kept: Option<LogId>) {
-        let mut inner = self.lock();
-        inner.known.retain(|(id, _)| *id <= kept);
-        inner.notify();
+        self.lock().retain(|(id, _)| *id <= kept);
     }
 
     /// Forgets old memberships: entries up to `purged` can no longer be truncated.
     pub(super) fn purged(&self, purged: LogId) {
-        let mut inner = self.lock();
-        let older = inner.known.iter().take_while(|(id, _)| *id <= Some(purged)).count();
-        inner.known.drain(..older.saturating_sub(1));
+        let mut known = self.lock();
+        let older = known.iter().take_while(|(id, _)| *id <= Some(purged)).count();
+        known.drain(..older.saturating_sub(1));
     }
 
     /// Replaces all memberships by that of an installed snapshot.
     pub(super) fn installed(&self, membership: &RaftMembership) {
-        let mut inner = self.lock();
-        inner.known =
+        *self.lock() =
             vec![(membership.log_id().as_ref().map(types::log_id), self.names(membership.membership()))];
-        inner.notify();
     }
 
     /// Returns whether this member may vote, as far as it knows.
     pub(super) fn is_given(&self) -> bool {
-        self.lock().is_given()
-    }
-
-    /// Drops `campaign`, which would keep openraft alive.
-    pub(super) fn end(&self) {
-        self.lock().campaign = None;
+        self.lock().last().is_some_and(|(_, names)| *names)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
 
@@ -134,24 +98,23 @@ mod tests {
 
     #[test]
     fn only_a_membership_that_names_its_data_lets_it_campaign() {
-        let (eligibility, campaigns) = (Eligibility::new(IDS, true), Arc::new(AtomicBool::new(true)));
-        let told = campaigns.clone();
-        eligibility.begin(&[], Box::new(move |may| told.store(may, Ordering::Relaxed)));
-        let may = || (eligibility.is_given(), campaigns.load(Ordering::Relaxed));
-        assert_eq!(may(), (false, false), "it has no log");
+        let eligibility = Eligibility::new(IDS, true);
+        eligibility.begin(&[]);
+        let may = || eligibility.is_given();
+        assert!(!may(), "it has no log");
         eligibility.appended(at(0), &membership(0));
-        assert_eq!(may(), (false, false), "the cluster's founders");
+        assert!(!may(), "the cluster's founders");
         eligibility.appended(at(5), &membership(69));
-        assert_eq!(may(), (false, false), "itself before its disk was lost");
+        assert!(!may(), "itself before its disk was lost");
         eligibility.appended(at(9), &membership(70));
-        assert_eq!(may(), (true, true));
+        assert!(may());
         eligibility.truncated(Some(at(8)));
-        assert_eq!(may(), (false, false), "that one never was");
+        assert!(!may(), "that one never was");
         eligibility.appended(at(9), &membership(70));
         eligibility.purged(at(20));
-        assert_eq!(may(), (true, true));
+        assert!(may());
         eligibility.installed(&RaftMembership::new(Some(types::raft_log_id(at(30))), membership(71)));
-        assert_eq!(may(), (false, false), "the state of a time when it had other data");
+        assert!(!may(), "the state of a time when it had other data");
     }
 
     #[test]

@@ -81,12 +81,25 @@ impl Consensus {
     pub async fn read_index(&self, within: Duration) -> Result<u64, Setback> {
         match self.standing().leader {
             Some(leader) if leader != self.ids().member => {
-                match self.ask(leader, Ask::ReadIndex(pb::ReadIndex {}), within).await {
-                    Ok(Say::ReadIndex(pb::Index { leads: true, index })) => Ok(index),
+                match self.ask_leader(Ask::ReadIndex(pb::ReadIndex {}), within).await {
+                    Some(Say::ReadIndex(pb::Index { leads: true, index })) => Ok(index),
                     _ => Err(Setback::NotLeader),
                 }
             }
             _ => self.read_index_here().await,
+        }
+    }
+
+    /// Asks the leader; `None` if there is none, if it is this member, or if it does not answer while it is the leader.
+    pub(crate) async fn ask_leader(&self, ask: Ask, within: Duration) -> Option<Say> {
+        let standing = self.standing();
+        let leader = standing.leader.filter(|leader| *leader != self.ids().member)?;
+        // A change of the membership that is made twice is refused the second time, so it waits for its answer.
+        let may_give_up = !matches!(ask, Ask::Change(_));
+        tokio::select! {
+            biased;
+            said = self.ask(leader, ask, within) => said.ok(),
+            _ = self.standing_change(standing), if may_give_up => None,
         }
     }
 

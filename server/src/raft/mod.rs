@@ -19,6 +19,7 @@ mod consensus;
 mod elections;
 mod eligibility;
 mod forward;
+mod heartbeat;
 mod image;
 mod inbox;
 mod known_commit;
@@ -34,6 +35,7 @@ mod single_member;
 mod standing;
 mod stored;
 mod tail;
+mod timers;
 mod types;
 
 pub use change::{Change, ChangeError};

@@ -2,6 +2,7 @@
 use std::future::Future;
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use crate::peer::words as pb;
 use bramble_store::data_dir::Ids;
@@ -17,8 +18,10 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use tokio::time::Instant;
 
 use super::elections::Elections;
+use super::heartbeat;
 use super::image::{self, Images, Unsent};
 use super::machine::Data;
 use super::messages::{self, unreadable};
@@ -37,6 +40,8 @@ pub(super) struct PeerLinks {
     /// openraft's metrics, once it runs.
     pub(super) metrics: Arc<OnceLock<Metrics>>,
     pub(super) elections: Arc<Elections>,
+    /// Time between heartbeats.
+    pub(super) heartbeat: Duration,
 }
 
 /// openraft's connection to one member.
@@ -45,6 +50,8 @@ pub(super) struct PeerLink {
     images: Arc<Images>,
     elections: Arc<Elections>,
     other: Other,
+    /// The time between heartbeats, if this link carries them.
+    heartbeat: Option<Duration>,
 }
 
 /// The member at the other end of a link. openraft keeps a link for as long as the member exists, so the member's
@@ -69,7 +76,12 @@ impl RaftNetworkFactory<Types> for PeerLinks {
             images,
             elections,
             other: Other { metrics, ids: self.ids, id: target, peer: peer.clone() },
+            heartbeat: None,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> PeerLink {
+        PeerLink { heartbeat: Some(self.heartbeat), ..self.new_client(target, peer).await }
     }
 }
 
@@ -102,7 +114,7 @@ impl Other {
 impl PeerLink {
     async fn ask(&self, ask: Ask, option: &RPCOption) -> Result<Say, RPCError<Types>> {
         let (to, question) = (self.other.address(), self.other.question(ask));
-        said(self.net.ask(&to, question, option.soft_ttl()).await)
+        said(self.net.ask(&to, question, option.hard_ttl()).await)
     }
 }
 
@@ -116,6 +128,13 @@ fn said(answer: Result<Answer, Trouble>) -> Result<Say, RPCError<Types>> {
         Err(Trouble::Unreachable(why) | Trouble::Unanswered(why)) => {
             Err(Unreachable::from_string(why).into())
         }
+    }
+}
+
+fn appended(answer: Result<Answer, Trouble>) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    match said(answer)? {
+        Say::Appended(appended) => messages::appended_in(appended).map_err(|error| broken(&error)),
+        _ => Err(unexpected()),
     }
 }
 
@@ -156,7 +175,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<
         's,
         Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
@@ -164,21 +183,20 @@ impl RaftNetworkV2<Types> for PeerLink {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
+        if let Some(interval) = self.heartbeat {
+            let answers = input.then(move |append| self.send_heartbeat(append, interval, option.hard_ttl()));
+            return std::future::ready(Ok(answers.boxed())).boxed();
+        }
         let (other, (input, revoker)) = (self.other.clone(), revocable(input));
         let questions = input.map(move |append| other.question(Ask::Append(messages::append_out(append))));
         let talk = self.net.talk(&self.other.address(), questions.boxed());
         async move {
             let answers = talk.await.map_err(|trouble| Unreachable::from_string(trouble.to_string()))?;
-            let appended = answers.map(move |answer| {
+            let answers = answers.map(move |answer| {
                 let _lives_as_long_as_the_answers = &revoker;
-                match said(answer)? {
-                    Say::Appended(appended) => {
-                        messages::appended_in(appended).map_err(|error| broken(&error))
-                    }
-                    _ => Err(unexpected()),
-                }
+                appended(answer)
             });
-            Ok(appended.boxed())
+            Ok(answers.boxed())
         }
         .boxed()
     }
@@ -231,7 +249,34 @@ impl RaftNetworkV2<Types> for PeerLink {
     }
 }
 
+/// Returns why a voter did not grant its vote, for people.
+fn refusal(ballot: &pb::Ballot, say: &Say) -> Option<String> {
+    let position = |id: Option<pb::LogId>| id.map(|id| (id.term, id.index));
+    Some(match say {
+        Say::Declined(declined) => declined.text.clone(),
+        Say::Balloted(pb::Balloted { granted: false, vote, last }) => {
+            match vote.filter(|vote| vote.committed) {
+                _ if position(*last) > position(ballot.last) => "it has a longer log".to_owned(),
+                Some(vote) => format!("its leader is member {:x}", vote.node),
+                None => "it has voted for another candidate".to_owned(),
+            }
+        }
+        _ => return None,
+    })
+}
+
 impl PeerLink {
+    fn send_heartbeat(
+        &self,
+        append: AppendEntriesRequest<Types>,
+        interval: Duration,
+        within: Duration,
+    ) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + use<> {
+        let (net, to) = (self.net.clone(), self.other.address());
+        let question = self.other.question(Ask::Append(messages::append_out(append)));
+        async move { appended(heartbeat::send(&*net, &to, question, interval, within).await) }
+    }
+
     /// Returns the id of the newest membership here, if this member's data has a vote in it.
     fn voter_by(&self) -> Option<RaftLogId> {
         let metrics = self.other.metrics.get()?.borrow_watched();
@@ -250,7 +295,13 @@ impl PeerLink {
         let ballot = messages::ballot_out(&ballot, trial, self.voter_by());
         self.elections.asked(&ballot);
         self.elections.commit.check(&ballot).map_err(Unreachable::from_string)?;
-        match self.ask(Ask::Ballot(ballot), option).await? {
+        let (to, question, asked_at) =
+            (self.other.address(), self.other.question(Ask::Ballot(ballot)), Instant::now());
+        let answer = self.net.ask(&to, question, option.hard_ttl()).await;
+        if let Ok(Answer { say: Some(say) }) = &answer {
+            self.elections.answered(to.id, asked_at.elapsed(), refusal(&ballot, say));
+        }
+        match said(answer)? {
             Say::Balloted(balloted) => messages::balloted_in(balloted).map_err(|error| broken(&error)),
             _ => Err(unexpected()),
         }

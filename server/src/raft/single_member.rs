@@ -1,6 +1,6 @@
 //! Saves work while this member is the only one of its cluster, and leads.
 //!
-//! Then no heartbeat and no election is ever due. So openraft's timer stops, and Raft's thread may wait for the disk: it
+//! Then no heartbeat and no election is ever due. So the timers stop, and Raft's thread may wait for the disk: it
 //! writes the log and applies the entries itself. The steps of a write and their order stay the same, but a put wakes
 //! two threads instead of six:
 //!
@@ -61,7 +61,6 @@ impl SingleMember {
                 now.state == ServerState::Leader
                     && now.membership_config.nodes().map(|(id, _)| *id).eq([now.id])
             };
-            raft.runtime_config().tick(!is_single);
             self.is_single.send_replace(is_single);
             if server.changed().await.is_err() {
                 return;
@@ -69,11 +68,14 @@ impl SingleMember {
         }
     }
 
+    /// Waits until there are other members, or this one is not the leader.
+    pub(super) async fn others(&self) {
+        drop(self.is_single.subscribe().wait_for(|is_single| !is_single).await);
+    }
+
     /// See `Consensus::rest`.
     pub(super) async fn rest(&self, pause: Duration, when_single: Duration) {
-        let mut is_single = self.is_single.subscribe();
-        let joined = async { drop(is_single.wait_for(|is_single| !is_single).await) };
-        if timeout(when_single, joined).await.is_ok() {
+        if timeout(when_single, self.others()).await.is_ok() {
             sleep(pause).await;
         }
     }

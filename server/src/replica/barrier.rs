@@ -44,7 +44,8 @@ impl ReadBarrier {
         metrics: Arc<Metrics>,
     ) -> (ReadBarrier, tokio::task::JoinHandle<()>) {
         let (readers, queue) = mpsc::channel(READERS_MAX);
-        let (raft, patience) = (state.raft.clone(), state.timing.election);
+        // A follower's question takes a round trip to the leader, which may need two more to confirm that it leads.
+        let (raft, patience) = (state.raft.clone(), state.timing.election * 3);
         let served = state.raft.spawn(serve(raft, patience, queue));
         (ReadBarrier { state, readers, settled_alone: AtomicU64::new(NEVER), metrics }, served)
     }

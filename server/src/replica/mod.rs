@@ -173,8 +173,7 @@ impl Replica {
 
     /// Asks the leader; `None` if there is none, if it is this member, or if it does not answer.
     pub(crate) async fn ask_leader(&self, ask: Ask, within: Duration) -> Option<Say> {
-        let leader = self.raft.standing().leader.filter(|leader| *leader != self.ids.member)?;
-        self.raft.ask(leader, ask, within).await.ok()
+        self.raft.ask_leader(ask, within).await
     }
 
     /// Ends all pending proposals: their callers get an unknown outcome.

@@ -192,6 +192,7 @@ async fn start_raft(
         threads: setup.environment.threads.clone(),
         tasks,
         clock: setup.environment.clock.clone(),
+        entropy: setup.environment.entropy.clone(),
         failure: setup.failure.clone(),
         meter: setup.metrics.log.clone(),
         notes: notes(setup.wear.clone()),
