@@ -33,7 +33,7 @@ pub struct Question {
     pub greeting: ::core::option::Option<Greeting>,
     #[prost(
         oneof = "question::Ask",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub ask: ::core::option::Option<question::Ask>,
 }
@@ -76,13 +76,15 @@ pub mod question {
         Identify(super::Identity),
         #[prost(message, tag = "18")]
         Condition(super::GetCondition),
+        #[prost(message, tag = "19")]
+        Hello(super::Hello),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answer {
     #[prost(
         oneof = "answer::Say",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub say: ::core::option::Option<answer::Say>,
 }
@@ -125,6 +127,8 @@ pub mod answer {
         Identity(super::Identity),
         #[prost(message, tag = "17")]
         Condition(super::Condition),
+        #[prost(message, tag = "18")]
+        Hello(super::Hello),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -529,7 +533,8 @@ pub mod change {
         /// Changes the peer URLs of a member.
         #[prost(message, tag = "4")]
         Readdress(super::PeerRow),
-        /// The sender announces its own name, instance, start and client URLs.
+        /// The sender announces its own name, instance, start and client URLs. With peer URLs, it also asks the membership to
+        /// follow it there if it cannot be reached at the recorded ones.
         #[prost(message, tag = "5")]
         Announce(super::PeerRow),
     }
@@ -643,6 +648,31 @@ pub struct Identity {
     /// The newest revision that the sender has applied; 0 = it does not tell.
     #[prost(int64, tag = "8")]
     pub revision: i64,
+}
+/// Members send this to each other once a second, and answer with their own.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Hello {
+    /// The sender's id, instance and start, and the peer URLs that it advertises.
+    #[prost(message, optional, tag = "1")]
+    pub sender: ::core::option::Option<PeerRow>,
+    /// Whom the sender reaches, and the same for the members that the receiver does not reach.
+    #[prost(message, repeated, tag = "2")]
+    pub reach: ::prost::alloc::vec::Vec<Reach>,
+    /// Only in an answer: the URLs at which another process runs as the member that asked.
+    #[prost(string, repeated, tag = "3")]
+    pub twin_at: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The members that answer when one member dials them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Reach {
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    /// Their ids and starts; also the peer URLs of those that answer at other URLs than the recorded ones.
+    #[prost(message, repeated, tag = "2")]
+    pub reached: ::prost::alloc::vec::Vec<PeerRow>,
+    /// The age of this information.
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
 }
 /// The restored or imported data of a founder. Founders compare them before they begin a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

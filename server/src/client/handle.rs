@@ -101,6 +101,11 @@ impl Client {
         }
     }
 
+    /// Returns whether this member refuses clients until it has become a voter.
+    pub(crate) fn is_joining(&self) -> bool {
+        crate::cluster::reconcile::is_joining(&self.services.cluster)
+    }
+
     /// Returns whether auth is enabled, as far as this member knows.
     pub(crate) fn auth_is_on(&self) -> Result<bool, Error> {
         Ok(self.replica().view()?.auth().enabled)

@@ -138,7 +138,7 @@ fn tell_contacts(services: &Services, scrape: &mut Scrape) {
     scrape.family(
         Kind::Gauge,
         "bramble_peer_round_trip_seconds",
-        "Latest round trip of an empty question to each member that answered it. Measured twice a minute.",
+        "Latest round trip of a greeting to each member that answers. Measured once a second.",
         &["To"],
         round_trips.iter().map(|(id, trip)| ([format!("{id:x}")], trip.as_secs_f64())),
     );

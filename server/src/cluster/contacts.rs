@@ -1,75 +1,107 @@
-//! How well this member reaches the others: the latest round trip to each, and why one does not answer.
-//!
-//! Raft's messages go from the leader to its followers only. So each member asks all others now and then, as etcd does:
-//! a broken path between two followers is found before one of them has to lead.
+//! How this member reaches the others, and they it: the state that `hello` keeps up to date and the rest reads.
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use super::state::Cluster;
-use crate::peer::Ask;
-use crate::peer::words as pb;
+use super::address_book::AddressBook;
+use crate::peer::Routes;
+use crate::replica::Replica;
 
-/// Time between two measurements.
-const EVERY: Duration = Duration::from_secs(30);
-/// The same while a member does not answer.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// The shortest time without an answer after which a member counts as unreachable. It spans three greetings.
+const SILENCE_MIN: Duration = Duration::from_millis(2500);
 
-/// What is known about the other members.
-#[derive(Default)]
+/// See the module.
 pub(crate) struct Contacts {
-    round_trips: Mutex<BTreeMap<u64, Duration>>,
-    silent: Mutex<Vec<String>>,
+    /// How long a member must leave greetings unanswered to count as unreachable.
+    pub(super) silence: Duration,
+    pub(super) routes: Arc<Routes>,
+    /// Asks for the next round of greetings at once.
+    pub(super) wake: Notify,
+    book: Mutex<AddressBook>,
+    own_urls: Mutex<Vec<String>>,
+    /// Whether the membership has yet to follow this member to `own_urls`. A later `member update` does not set it: the
+    /// operator is about to restart the member at those URLs.
+    has_moved: AtomicBool,
+    /// When another member last greeted this one, or this one last had no others.
+    greeted_at: Mutex<Instant>,
 }
 
 impl Contacts {
-    /// Returns the latest round trip to each member that answered.
+    pub(super) fn new(replica: &Replica, own_urls: Vec<String>, routes: Arc<Routes>) -> Contacts {
+        let (own, silence) = (replica.ids.member, replica.timing.election.max(SILENCE_MIN));
+        Contacts {
+            has_moved: AtomicBool::new(replica.raft.peer(own).is_some_and(|peer| peer.peer_urls != own_urls)),
+            silence,
+            routes,
+            wake: Notify::new(),
+            book: Mutex::new(AddressBook::new(own, silence)),
+            own_urls: Mutex::new(own_urls),
+            greeted_at: Mutex::new(Instant::now()),
+        }
+    }
+
+    pub(super) fn book(&self) -> MutexGuard<'_, AddressBook> {
+        locked(&self.book)
+    }
+
+    /// Changes the address book, and sends further questions where it says.
+    pub(super) fn change(&self, change: impl FnOnce(&mut AddressBook)) {
+        let mut book = self.book();
+        change(&mut book);
+        self.routes.set(book.routes().map(|(id, route)| (id, route.urls.clone())).collect());
+    }
+
+    /// Returns the latest round trip to each member that answers.
     pub(crate) fn round_trips(&self) -> BTreeMap<u64, Duration> {
-        locked(&self.round_trips).clone()
+        self.book().routes().map(|(id, route)| (id, route.round_trip)).collect()
     }
 
-    /// Returns the members that this one should hear from and does not, each with what it answered, for people.
-    pub(crate) fn silent(&self) -> Vec<String> {
-        locked(&self.silent).clone()
+    /// Takes a URL at which some member may be. It is tried while a member is unreachable, for half a minute.
+    pub(crate) fn hint(&self, url: String) {
+        self.book().hint(&[url], Instant::now());
     }
 
-    #[allow(dead_code)]
-    pub(super) fn set_silent(&self, silent: Vec<String>) {
-        *locked(&self.silent) = silent;
+    /// Returns whether some member is unreachable.
+    pub(crate) fn is_searching(&self) -> bool {
+        self.book().unreachable(Instant::now()).next().is_some()
+    }
+
+    /// Returns whether there are other members, and none has greeted this one for some seconds.
+    pub(crate) fn is_unreached(&self) -> bool {
+        self.book().has_others() && locked(&self.greeted_at).elapsed() >= self.silence * 2
+    }
+
+    pub(super) fn note_greeting(&self) {
+        *locked(&self.greeted_at) = Instant::now();
+    }
+
+    /// Returns the peer URLs that this member advertises.
+    pub(crate) fn own_urls(&self) -> Vec<String> {
+        locked(&self.own_urls).clone()
+    }
+
+    /// Advertises other peer URLs from now on. The membership follows if this member cannot be reached at its old ones.
+    pub(crate) fn set_own_urls(&self, urls: Vec<String>) {
+        *locked(&self.own_urls) = urls;
+        self.has_moved.store(true, Ordering::Relaxed);
+        self.wake.notify_one();
+    }
+
+    /// Returns the URLs to which the membership should follow this member, if any. `start` is that of this process.
+    pub(super) fn moved_to(&self, recorded: &[String], start: u64) -> Option<Vec<String>> {
+        let urls = self.own_urls();
+        if urls == recorded {
+            self.has_moved.store(false, Ordering::Relaxed);
+        }
+        (self.has_moved.load(Ordering::Relaxed) && self.book().is_reached_only_at(start, &urls))
+            .then_some(urls)
     }
 }
 
 fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Measures the round trips for as long as the node runs.
-pub(crate) async fn measure(cluster: Arc<Cluster>) {
-    while cluster.replica.alive().is_ok() {
-        let members = cluster.replica.raft.members();
-        let others: Vec<u64> =
-            members.peers.keys().copied().filter(|id| *id != cluster.replica.ids.member).collect();
-        let measured = join_all(others.iter().map(|id| round_trip(&cluster, *id))).await;
-        let trips = others.iter().zip(measured).filter_map(|(id, trip)| Some((*id, trip?)));
-        let trips: BTreeMap<u64, Duration> = trips.collect();
-        let pause = if trips.len() == others.len() { EVERY } else { AGAIN_AFTER };
-        *locked(&cluster.contacts.round_trips) = trips;
-        sleep(pause).await;
-    }
-}
-
-/// Returns how long a member takes to answer a question that it need not think about.
-async fn round_trip(cluster: &Cluster, id: u64) -> Option<Duration> {
-    let ask = async || {
-        let begun = Instant::now();
-        let ask = Ask::Understands(pb::Understands {});
-        let answer = cluster.replica.raft.ask(id, ask, cluster.replica.timing.election).await;
-        answer.ok().map(|_| begun.elapsed())
-    };
-    // The first question may have to make the connection.
-    let (first, second) = (ask().await?, ask().await?);
-    Some(first.min(second))
 }

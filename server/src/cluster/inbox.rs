@@ -13,7 +13,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 
 use super::state::Cluster;
 use super::{
-    corruption_check, health, identity_exchange, join_request, membership, state_transfer, versions,
+    corruption_check, health, hello, identity_exchange, join_request, membership, state_transfer, versions,
 };
 use crate::peer::greeting::{check, decline, declined, unheard};
 use crate::peer::{Answer, Ask, Greeting, Inbox, Question, Questions, Say};
@@ -49,6 +49,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
         return unheard(declined);
     }
     match ask {
+        Ask::Hello(hello) => hello::answer(&cluster, &greeting, &hello),
         Ask::Append(_) | Ask::Ballot(_) | Ask::Handover(_) | Ask::Image(_) => {
             cluster.replica.raft.answer(ask).await
         }
@@ -156,8 +157,8 @@ async fn read_index(cluster: &Cluster) -> pb::Index {
 
 /// Checks that the question is for this member, and that the speaker may ask it.
 fn greeted(cluster: &Cluster, greeting: &Greeting, ask: &Ask) -> Result<(), pb::Declined> {
-    if matches!(ask, Ask::Identify(_)) {
-        // Machines that do not know each other find out by this question.
+    if matches!(ask, Ask::Identify(_) | Ask::Hello(_)) {
+        // By these questions machines find out who and where the other is.
         return Ok(());
     }
     check(cluster.replica.ids, greeting)?;

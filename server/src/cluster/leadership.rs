@@ -13,13 +13,25 @@ pub(crate) async fn resign(replica: &Replica, reason: &'static str) {
         return;
     }
     let members = replica.raft.members();
-    let there = replica.raft.heard_of(replica.timing.election.as_millis() as u64);
+    let there = replica.raft.heard_of(2 * replica.timing.election.as_millis() as u64);
     let heirs = members.peers.keys().filter(|id| members.is_voter(**id) && **id != replica.ids.member);
     let heir = heirs.filter(|id| there.contains(id)).max_by_key(|id| replica.raft.progress(**id));
     if let Some(heir) = heir
         && let Err(error) = hand_over(replica, *heir, reason).await
     {
         tracing::warn!(%error, "nobody else leads yet; the others will elect one");
+    }
+}
+
+/// Hands over to a voter through which more members can serve clients: see `connectivity`.
+pub(super) async fn yield_to(replica: &Replica, target: u64) {
+    let member = format!("{target:x}");
+    tracing::warn!(
+        member,
+        "some voters and this leader cannot connect to each other: transferring leadership"
+    );
+    if let Err(error) = hand_over(replica, target, "some voters and it cannot connect to each other").await {
+        tracing::warn!(%error, member, "the leadership transfer failed; the voters will elect a leader");
     }
 }
 

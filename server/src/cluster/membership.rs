@@ -10,8 +10,9 @@ use crate::peer::words::change::Change as MemberChange;
 use crate::peer::words::changed::Outcome;
 use tokio::time::{Instant, sleep};
 
+use super::address_book::Process;
 use super::state::Cluster;
-use super::{ids, members};
+use super::{hello, ids, members, reconcile};
 use crate::config::urls::{as_meant, check_advertised};
 use crate::error::{Error, MembersError, Unknown};
 use crate::peer::{Ask, Say};
@@ -134,6 +135,11 @@ pub(crate) fn check_urls(urls: &[String]) -> Result<(), MembersError> {
 }
 
 async fn decide(cluster: &Cluster, asked: &MemberChange) -> Outcome {
+    if let MemberChange::Announce(new) = asked
+        && !is_reached(cluster, new).await
+    {
+        return Outcome::NotLeader;
+    }
     let members = cluster.replica.raft.members();
     let changes = match planned(cluster, &members, asked) {
         Ok(changes) => changes,
@@ -152,6 +158,22 @@ async fn decide(cluster: &Cluster, asked: &MemberChange) -> Outcome {
         }
     }
     Outcome::Done
+}
+
+/// Returns whether the process that announces itself is the one that answers when this member dials that member now.
+/// Otherwise a clone would displace its original.
+async fn is_reached(cluster: &Cluster, new: &pb::PeerRow) -> bool {
+    let announced = Process::of(new);
+    if new.id == cluster.replica.ids.member {
+        return announced == Process::of(&reconcile::own_row(cluster));
+    }
+    // `planned` refuses a member that does not exist.
+    if cluster.replica.raft.peer(new.id).is_none() {
+        return true;
+    }
+    let to = cluster.contacts.book().address(new.id);
+    let route = hello::greet_member(cluster, to).await;
+    route.is_some_and(|route| route.process.is_none_or(|reached| reached == announced))
 }
 
 /// Checks a request, and returns the changes that Raft must make for it.
@@ -204,7 +226,10 @@ fn planned(cluster: &Cluster, members: &Members, asked: &MemberChange) -> Result
 /// next one continues from there, because the member stays in the membership.
 fn announced(new: &pb::PeerRow, found: Peer, votes: bool) -> Vec<Change> {
     let (name, client_urls) = (new.name.clone(), new.client_urls.clone());
-    let told = Peer { instance: new.instance, name, client_urls, start: new.start, ..found.clone() };
+    // Another member may still be recorded at the new URLs: members that have swapped addresses follow one by one.
+    let peer_urls = if new.peer_urls.is_empty() { &found.peer_urls } else { &new.peer_urls }.clone();
+    let told =
+        Peer { instance: new.instance, name, peer_urls, client_urls, start: new.start, ..found.clone() };
     if found.instance == new.instance && !start::may_follow(new.start, found.start) {
         tracing::warn!(member = format!("{:x}", new.id), "an old copy of a member's data was put back");
         return Vec::new();

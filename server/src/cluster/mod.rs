@@ -3,15 +3,18 @@
 //! ```text
 //! start ─► startup_inbox, join, founding ─► this member's place in a cluster
 //! run   ─► inbox (what others ask) ─ membership, state_transfer, leases of the leader
-//!       ─► reconcile, identity_exchange, contacts, corruption_check (what members do by themselves)
+//!       ─► reconcile, identity_exchange, hello, corruption_check (what members do by themselves)
 //! ```
+mod address_book;
 pub(crate) mod beginning;
 pub(crate) mod boot;
+mod connectivity;
 pub(crate) mod contacts;
 pub(crate) mod corruption_check;
 pub(crate) mod force_new;
 mod founding;
 pub(crate) mod health;
+pub(crate) mod hello;
 mod identity;
 pub(crate) mod identity_exchange;
 #[cfg(test)]
@@ -25,6 +28,7 @@ mod join_request;
 pub(crate) mod leadership;
 pub(crate) mod members;
 pub(crate) mod membership;
+pub(crate) mod outages;
 pub(crate) mod outdated;
 pub(crate) mod reconcile;
 pub(crate) mod restored;

@@ -1,4 +1,4 @@
-//! Keeps the membership up to date without an operator: each member announces who it is, and the leader gives a vote to
+//! Keeps the membership up to date without an operator: each member announces who and where it is, and the leader gives a vote to
 //! members that have caught up.
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +8,10 @@ use crate::peer::words::change::Change as MemberChange;
 use tokio::time::sleep;
 
 use super::state::Cluster;
-use super::{leadership, membership, versions};
+use super::{leadership, members, membership, versions};
 use crate::raft::Change;
 use bramble_store::command::{Action, AlarmChange};
+use bramble_store::data_dir::Ids;
 use bramble_store::members::{Members, Peer};
 
 /// Interval between two checks of the membership. It is in memory, so a check costs little.
@@ -51,8 +52,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         // An early copy remembers a leader, and must not pass for new data there.
         let is_reached = cluster.replica.leads() || cluster.replica.raft.has_heard_a_leader();
         let has_leader = leader.is_some() && (is_reached || !cluster.may_be_early_copy());
-        if has_leader && members.peers.len() > 1 && !is_told {
-            announce(&cluster).await;
+        let recorded = members.peers.get(&cluster.replica.ids.member).map(|own| &own.peer_urls);
+        let moved_to = recorded.and_then(|urls| cluster.contacts.moved_to(urls, cluster.starts.now()));
+        if has_leader && members.peers.len() > 1 && (!is_told || moved_to.is_some()) {
+            announce(&cluster, moved_to).await;
         }
         // A single member that has had its first round only has to notice a downgrade.
         let when_single = if led_for > 1 { LOOK_WHEN_SINGLE } else { LOOK_EVERY };
@@ -73,15 +76,29 @@ async fn readdress(cluster: &Cluster, members: &Members) {
     }
 }
 
-/// Waits until the others know who this member is, if there are any.
-pub(crate) async fn known_to_others(cluster: &Cluster) {
+/// Waits until the others know who this member is, if there are any, and it is no longer [joining](is_joining).
+pub(crate) async fn accepted(cluster: &Cluster) {
     loop {
         let members = cluster.replica.raft.members();
-        if members.peers.len() < 2 || is_told(cluster, &members) || cluster.replica.alive().is_err() {
+        let is_known = members.peers.len() < 2 || is_told(cluster, &members);
+        if is_known && !is_joining(cluster) || cluster.replica.alive().is_err() {
             return;
         }
         sleep(LOOK_EVERY / 20).await;
     }
+}
+
+/// Returns whether this member is to be a voter, and refuses clients until it is one. A learner that was added as such
+/// is not joining: it serves what a learner serves.
+pub(crate) fn is_joining(cluster: &Cluster) -> bool {
+    let Ids { member, instance, .. } = cluster.replica.ids;
+    let lacks_its_vote = |members: &Members| {
+        // A member that has lost its data is still listed as the voter that it was, and is about to lose that vote.
+        let is_listed = members.peers.get(&member).is_some_and(|own| [0, instance].contains(&own.instance));
+        !is_listed || members.votes(member) && !members.is_voter(member)
+    };
+    let applied = cluster.replica.view().ok().and_then(|view| members::agreed(&view));
+    lacks_its_vote(&cluster.replica.raft.members()) || applied.as_ref().is_some_and(lacks_its_vote)
 }
 
 fn is_stuck(cluster: &Cluster) -> bool {
@@ -192,8 +209,13 @@ fn is_told_of_start(cluster: &Cluster, members: &Members) -> bool {
     members.incarnation().id == 0 || known == Some(cluster.starts.now())
 }
 
-async fn announce(cluster: &Cluster) {
-    if let Err(error) = membership::change(cluster, MemberChange::Announce(own_row(cluster))).await {
-        tracing::debug!(%error, "the others could not be told who this member is");
+async fn announce(cluster: &Cluster, moved_to: Option<Vec<String>>) {
+    let row = pb::PeerRow { peer_urls: moved_to.clone().unwrap_or_default(), ..own_row(cluster) };
+    match (membership::change(cluster, MemberChange::Announce(row)).await, moved_to) {
+        (Ok(()), Some(urls)) => {
+            tracing::info!(urls = urls.join(","), "the cluster has the new peer URLs of this member")
+        }
+        (Ok(()), None) => {}
+        (Err(error), _) => tracing::debug!(%error, "the others could not be told who this member is"),
     }
 }

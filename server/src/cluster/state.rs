@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::environment::Environment;
 use crate::lease::Leases;
 use crate::media::Media;
+use crate::peer::Routes;
 use crate::peer::words as pb;
 use crate::replica::Replica;
 
@@ -50,10 +51,12 @@ impl Cluster {
     pub(crate) fn new(
         (replica, leases): (Arc<Replica>, Arc<Leases>),
         (config, environment): (&Arc<Config>, &Environment),
+        routes: Arc<Routes>,
         media: Media,
         (starts, client_urls, restored): (Starts, Vec<String>, Option<pb::Restored>),
     ) -> Cluster {
         Cluster {
+            contacts: Contacts::new(&replica, config.advertise_peer.clone(), routes),
             began_unnamed: restored.is_none()
                 && replica.raft.last_index() > 0
                 && is_unnamed_founder(&replica),
@@ -66,7 +69,6 @@ impl Cluster {
             restored,
             client_urls,
             invitations: Invitations::default(),
-            contacts: Contacts::default(),
             incoming: Arc::default(),
             met_strangers: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),

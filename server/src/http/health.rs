@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::text;
 use crate::client::{Caller, Client, Consistency};
-use crate::error::Error;
+use crate::error::{Error, NotNow};
 use crate::rpc::status;
 use crate::version;
 
@@ -139,7 +139,7 @@ impl Check {
             Check::DataCorruption if alarms(client).await?.iter().any(|alarm| alarm == "CORRUPT") => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Check::NonLearner if own_status(client).await?.learner => {
+            Check::NonLearner if own_status(client).await?.learner || client.is_joining() => {
                 Err("not supported for learner".to_owned())
             }
             Check::DataCorruption | Check::NonLearner => Ok(()),
@@ -206,7 +206,9 @@ async fn find_problem(client: &Client, query: &Query) -> Option<String> {
         return Some("RAFT NO LEADER".to_owned());
     }
     let consistency = if query.serializable { Consistency::Serializable } else { Consistency::Linearizable };
-    read(client, consistency).await.err().map(|why| format!("RANGE ERROR:{why}"))
+    let refused =
+        || (!query.serializable && client.is_joining()).then(|| in_etcds_words(NotNow::Learner.into()));
+    read(client, consistency).await.err().or_else(refused).map(|why| format!("RANGE ERROR:{why}"))
 }
 
 async fn read(client: &Client, consistency: Consistency) -> Result<(), String> {

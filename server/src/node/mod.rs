@@ -44,7 +44,7 @@ pub use crate::{client, error};
 pub use builder::{Builder, KeyError, StartError};
 
 use crate::client::{Caller, Services};
-use crate::cluster::{boot, leadership, reconcile};
+use crate::cluster::{boot, leadership, outages, reconcile};
 use crate::config::Config;
 use crate::media::Choice;
 use budget::{Kind, Usage};
@@ -95,14 +95,15 @@ impl Node {
         check::problems(config)
     }
 
-    /// Waits until the node answers linearizable requests and the other members know its name and addresses.
+    /// Waits until the node answers linearizable requests and the other members know its name and addresses. A member that
+    /// was added as a voter is ready once it is one.
     ///
     /// # Errors
     /// [`error::NotNow`] if `timeout` passes first or the node fails.
     pub async fn ready(&self, timeout: Duration) -> Result<(), error::NotNow> {
         let ready = async {
             self.services.replica.barrier.pass().await?;
-            reconcile::known_to_others(&self.services.cluster).await;
+            reconcile::accepted(&self.services.cluster).await;
             Ok(())
         };
         match tokio::time::timeout(timeout, ready).await {
@@ -116,13 +117,11 @@ impl Node {
     /// they answered, or what else it waits for.
     pub fn waits_for(&self) -> String {
         let Services { replica, cluster, .. } = &*self.services;
-        let (silent, members) = (cluster.contacts.silent(), replica.raft.members().peers.len());
         match replica.raft.standing().leader {
-            None if !silent.is_empty() => silent.join("; "),
-            None if members == 0 => "no leader has contacted this member yet".to_owned(),
-            None => "the members answer, and none of them leads yet".to_owned(),
+            None => outages::no_leader(cluster),
             Some(leader) if leader == replica.ids.member => "its own disk takes long".to_owned(),
-            Some(_) => "it does not have everything from the leader yet".to_owned(),
+            Some(leader) => outages::unusable_leader(cluster, leader)
+                .unwrap_or_else(|| "it has not caught up with the leader yet".to_owned()),
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::client::Services;
-use crate::cluster::{contacts, corruption_check, identity_exchange, reconcile};
+use crate::cluster::{corruption_check, hello, identity_exchange, reconcile};
 use crate::failure::Failure;
 use crate::overview::{self, Overview};
 use crate::replica::ReplicaThreads;
@@ -77,7 +77,7 @@ impl Parts {
             raft.spawn(leases.clone().expire()),
             raft.spawn(reconcile::run(cluster.clone())),
             raft.spawn(identity_exchange::run(cluster.clone())),
-            raft.spawn(contacts::measure(cluster.clone())),
+            raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),
             raft.spawn(quota::keep(replica.clone(), quota.clone())),
             raft.spawn(abandon_on_failure(services.clone())),

@@ -44,7 +44,7 @@ use crate::metrics::{ApplyMeter, Device, Kind, MeteredDisk, Metrics};
 use crate::peer::tls::PeerTls;
 use crate::peer::wire::{self, Wire};
 use crate::peer::words as pb;
-use crate::peer::{Metered, PeerNet};
+use crate::peer::{Metered, PeerNet, Routes};
 use crate::replica::{self, Beginning, Hooks, Replica, Setup};
 use crate::threads::{Tasks, Threads, away};
 use crate::tls::expiries;
@@ -93,6 +93,7 @@ struct Contact {
     place: ClusterPlace,
     startup: Option<StartupInbox>,
     net: Arc<dyn PeerNet>,
+    routes: Arc<Routes>,
     tasks: Tasks,
 }
 
@@ -129,7 +130,8 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
         Some(net) => net.clone(),
         None => wire(&builder.config, peers, tls.clone(), tasks.handle().clone()),
     };
-    let net: Arc<dyn PeerNet> = Arc::new(Metered { net, meter: metrics.peers.clone() });
+    let routes = Routes::new(net);
+    let net: Arc<dyn PeerNet> = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
     let disk = builder.disk();
     let (place, startup) = find_place(&mut builder, &*disk, &*net, tls).await?;
     let (opened, data, builder) = open_aside(builder, place.clone(), (metrics.clone(), apply_meter)).await?;
@@ -139,7 +141,7 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let failure = Failure::new(&config.data_dir).with_log_on(config.log_partition.as_deref());
     let ground = Ground { config: Arc::new(config), environment, metrics, failure, watch };
     tell_certificates(&ground);
-    let contact = Contact { client_urls, place, startup: startup.clone(), net, tasks };
+    let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks };
     let (services, overview, mut parts) = assemble(&ground, opened, data, contact).await?;
     tell_at_each_scrape(&services);
     match &startup {
@@ -405,10 +407,12 @@ async fn assemble(
         wear: wear.clone(),
     };
     let restored = contact.place.restoration.as_ref().map(|agreed| agreed.data);
+    let routes = contact.routes.clone();
     let replica = start_replica(setup, (&starts, since), data, hooks, contact, &mut parts).await?;
     let leases = Arc::new(Leases::new((lease_clock, piggyback), replica.clone(), environment.clone()));
     let known = (starts, client_urls, restored);
-    let cluster = Cluster::new((replica.clone(), leases.clone()), (config, environment), choice.kind, known);
+    let cluster =
+        Cluster::new((replica.clone(), leases.clone()), (config, environment), routes, choice.kind, known);
     let services = Arc::new(Services {
         replica,
         watches,
@@ -454,7 +458,7 @@ async fn start_replica(
     (starts, since): (&Starts, Option<Since>),
     mut data: replica::Opened,
     hooks: Hooks,
-    Contact { client_urls, place, startup, net, tasks }: Contact,
+    Contact { client_urls, place, startup, net, tasks, .. }: Contact,
     parts: &mut Parts,
 ) -> Result<Arc<Replica>, StartError> {
     let (ids, environment) = (setup.ids, &setup.environment);

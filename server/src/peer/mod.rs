@@ -9,10 +9,12 @@ pub(crate) mod condition;
 pub mod greeting;
 pub mod invitation;
 mod metered;
+mod routes;
 pub mod tls;
 pub mod wire;
 
 pub(crate) use metered::Metered;
+pub(crate) use routes::Routes;
 
 use std::fmt;
 use std::sync::Arc;

@@ -87,7 +87,7 @@ enum ConnectionKind {
 impl ConnectionKind {
     fn of(question: &Question) -> ConnectionKind {
         match question.ask {
-            Some(Ask::Append(_) | Ask::Ballot(_) | Ask::Handover(_)) => ConnectionKind::Raft,
+            Some(Ask::Append(_) | Ask::Ballot(_) | Ask::Handover(_) | Ask::Hello(_)) => ConnectionKind::Raft,
             Some(Ask::Image(_)) => ConnectionKind::Image,
             _ => ConnectionKind::Rest,
         }

@@ -1,0 +1,104 @@
+//! Decides which voter should be the leader, from who can dial whom.
+//!
+//! A follower serves clients only if it and the leader can dial each other. Each voter that belongs to a majority whose
+//! members can all dial each other must serve. So the leader hands over to a voter that is linked with more of these
+//! than it is itself. With up to five voters there is always one that is linked with all of them.
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The search tries every subset of the voters.
+const VOTERS_MAX: usize = 12;
+
+/// The members that answer each member. A member is missing if nobody has heard from it, or it is too old to tell.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Connectivity(pub(super) BTreeMap<u64, BTreeSet<u64>>);
+
+impl Connectivity {
+    /// Returns whether `from` can dial `to`; `None` if that is not known.
+    pub(super) fn dials(&self, from: u64, to: u64) -> Option<bool> {
+        self.0.get(&from).map(|reached| reached.contains(&to))
+    }
+
+    /// Returns whether two members can dial each other. If only one direction is known, it stands for both.
+    pub(super) fn is_linked(&self, a: u64, b: u64) -> bool {
+        a == b
+            || matches!(
+                (self.dials(a, b), self.dials(b, a)),
+                (Some(true), Some(true) | None) | (None, Some(true))
+            )
+    }
+
+    /// Returns the voters that belong to a majority whose members are all linked. `voters` has two sets during a change.
+    fn must_serve(&self, voters: &[BTreeSet<u64>]) -> BTreeSet<u64> {
+        let all: Vec<u64> = voters.iter().flatten().copied().collect::<BTreeSet<_>>().into_iter().collect();
+        let is_clique = |some: &[u64]| some.iter().all(|a| some.iter().all(|b| self.is_linked(*a, *b)));
+        if is_clique(&all) || all.len() > VOTERS_MAX {
+            return all.into_iter().collect();
+        }
+        let subset = |bits: u32| (0..all.len()).filter(|at| bits >> at & 1 == 1).map(|at| all[at]).collect();
+        let is_majority = |some: &[u64]| {
+            voters.iter().all(|set| 2 * some.iter().filter(|id| set.contains(id)).count() > set.len())
+        };
+        let subsets = (1..1 << all.len()).map(subset);
+        subsets.filter(|some: &Vec<u64>| is_majority(some) && is_clique(some)).flatten().collect()
+    }
+
+    /// Returns the voter to which `leader` should hand over; `None` if it can dial none that would serve more members.
+    pub(super) fn better_leader(&self, voters: &[BTreeSet<u64>], leader: u64) -> Option<u64> {
+        let must_serve = self.must_serve(voters);
+        let served = |by: u64| must_serve.iter().filter(|id| self.is_linked(by, **id)).count();
+        let candidates = must_serve.iter().copied().filter(|id| self.dials(leader, *id) == Some(true));
+        candidates.max_by_key(|id| served(*id)).filter(|best| served(*best) > served(leader))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns members 1 to `count`, which can dial each other except from the first to the second id of a pair.
+    fn without(count: u64, blocked: &[(u64, u64)]) -> (Connectivity, Vec<BTreeSet<u64>>) {
+        let reached =
+            |from| (1..=count).filter(|to| *to != from && !blocked.contains(&(from, *to))).collect();
+        (Connectivity((1..=count).map(|from| (from, reached(from))).collect()), vec![(1..=count).collect()])
+    }
+
+    #[test]
+    fn a_leader_hands_over_only_if_more_members_serve_then() {
+        let cases: [(_, _, &[_], _); 7] = [
+            ("all is well", 3, &[], None),
+            ("nobody can dial the leader", 3, &[(2, 1), (3, 1)], Some(3)),
+            ("one follower cannot dial the leader", 3, &[(3, 1)], Some(2)),
+            ("the leader cannot dial one follower", 3, &[(1, 2)], Some(3)),
+            ("nobody can dial a follower", 3, &[(1, 3), (2, 3)], None),
+            ("the followers cannot dial each other", 3, &[(2, 3), (3, 2)], None),
+            ("two members, one direction", 2, &[(2, 1)], None),
+        ];
+        for (case, count, blocked, expected) in cases {
+            let (connectivity, voters) = without(count, blocked);
+            assert_eq!(connectivity.better_leader(&voters, 1), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn members_that_tell_nothing_are_not_linked_with_each_other() {
+        // 2 runs an earlier version, and 3 is down.
+        let connectivity = Connectivity([(1, [2].into())].into());
+        assert_eq!(connectivity.better_leader(&[[1, 2, 3].into()], 1), None);
+    }
+
+    /// Every graph of links among five voters, with every leader that can dial all others.
+    #[test]
+    fn with_five_voters_one_handover_serves_every_majority() {
+        let pairs: Vec<(u64, u64)> = (1..=5).flat_map(|a| (a + 1..=5).map(move |b| (b, a))).collect();
+        for bits in 0..1u32 << pairs.len() {
+            let blocked: Vec<_> =
+                (0..pairs.len()).filter(|at| bits >> at & 1 == 1).map(|at| pairs[at]).collect();
+            let (connectivity, voters) = without(5, &blocked);
+            let leader = connectivity.better_leader(&voters, 1).unwrap_or(1);
+            let unserved =
+                connectivity.must_serve(&voters).into_iter().find(|id| !connectivity.is_linked(leader, *id));
+            assert_eq!(unserved, None, "{blocked:?}");
+            assert_eq!(connectivity.better_leader(&voters, leader), None, "it stays: {blocked:?}");
+        }
+    }
+}

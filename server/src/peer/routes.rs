@@ -1,0 +1,59 @@
+//! Sends the questions for a member to the URLs at which it answers. These differ from the URLs in the membership after
+//! the member has moved, and after `member update` until it has restarted.
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::{Address, Answer, Answers, Inbox, PeerNet, Question, Questions, Trouble};
+
+/// A network that replaces the URLs of members.
+pub(crate) struct Routes {
+    net: Arc<dyn PeerNet>,
+    urls: Mutex<BTreeMap<u64, Vec<String>>>,
+}
+
+impl Routes {
+    pub(crate) fn new(net: Arc<dyn PeerNet>) -> Arc<Routes> {
+        Arc::new(Routes { net, urls: Mutex::default() })
+    }
+
+    /// Returns the network that takes URLs as they are given.
+    pub(crate) fn direct(&self) -> &dyn PeerNet {
+        &*self.net
+    }
+
+    /// Replaces all routes. A member without one is dialled at the URLs that the caller gives.
+    pub(crate) fn set(&self, urls: BTreeMap<u64, Vec<String>>) {
+        *self.urls() = urls;
+    }
+
+    fn urls(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<String>>> {
+        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn other_than(&self, to: &Address) -> Option<Address> {
+        let urls = self.urls().get(&to.id).filter(|urls| **urls != to.urls)?.clone();
+        Some(Address { id: to.id, urls, pin: to.pin })
+    }
+}
+
+impl PeerNet for Routes {
+    fn listen(&self, inbox: Inbox) {
+        self.net.listen(inbox);
+    }
+
+    fn ask(
+        &self,
+        to: &Address,
+        question: Question,
+        within: Duration,
+    ) -> BoxFuture<'static, Result<Answer, Trouble>> {
+        self.net.ask(self.other_than(to).as_ref().unwrap_or(to), question, within)
+    }
+
+    fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, Trouble>> {
+        self.net.talk(self.other_than(to).as_ref().unwrap_or(to), questions)
+    }
+}
