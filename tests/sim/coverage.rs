@@ -91,6 +91,14 @@ pub const IN_CLUSTERS: &[&str] = &[
     "partition: one way only",
     "partition: one sees both halves",
     "partition: flapping",
+    "firewall",
+    "one member moved",
+    "all members moved",
+    "members swapped addresses",
+    "names were stale",
+    "name resolution was slow",
+    "long round trips",
+    "a majority served while other faults stayed",
 ];
 
 /// The events that a few long worlds have to cover.

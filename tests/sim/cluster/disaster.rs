@@ -3,7 +3,6 @@
 //! The operator takes the newest data, so clients lose nothing, and their history is checked as usual. What a real
 //! disaster loses is played by the machines that are [left behind](super::left_behind): they may go on for a while and
 //! take writes of their own, none of which may ever appear in the new cluster.
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -68,7 +67,7 @@ pub async fn restore(world: &mut World) {
     if founders > 1 && percent == 100 {
         world.shared.invariants.hit("restored on all founders");
     }
-    world.net.cut(BTreeSet::new(), None);
+    world.net.mend();
     resume(world, all);
     begins(world).await;
     // Founders refuse to begin beside members of the old cluster.
@@ -98,6 +97,7 @@ async fn halt(world: &mut World) -> Option<(Vec<Supervisor>, usize)> {
     world.net.raft.forget();
     world.outside.clear();
     world.wiped = false;
+    world.suspect.clear();
     let machines = all.len();
     all.iter_mut().for_each(|supervisor| supervisor.after_disaster(machines));
     Some((all, newest))

@@ -62,7 +62,7 @@ pub struct FaultPlan {
     kills: bool,
     stops: bool,
     errors: bool,
-    stalls: bool,
+    pub stalls: bool,
     flushes: bool,
     house: bool,
     partitions: bool,
@@ -127,6 +127,7 @@ impl FaultPlan {
                 loss_percent: if loses { 1 + rng.below(10) } else { 0 },
                 double_percent: if doubles { 1 + rng.below(30) } else { 0 },
                 break_permille: if breaks { 1 + rng.below(20) } else { 0 },
+                distance_ms: 0,
             },
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bramble_server::node::client::{Caller, Client};
 use bramble_server::node::error::{Error, NotNow, Refusal};
+use bramble_store::members::Members;
 use bramble_store::types::{LeaseId, PutRequest};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,10 +32,9 @@ const HEALER: usize = 99;
 pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) {
     let shared = world.shared.clone();
     shared.invariants.note(format_args!("no more faults from here on"));
-    world.net.cut(BTreeSet::new(), None);
-    world
-        .net
-        .set_conditions(Conditions { delay_ms: world.plan.conditions.delay_ms, ..Conditions::default() });
+    world.net.mend();
+    let Conditions { delay_ms, distance_ms, .. } = world.plan.conditions;
+    world.net.set_conditions(Conditions { delay_ms, distance_ms, ..Conditions::default() });
     world.order_all(Order::Calm);
     shared.invariants.set_preempt_percent(0);
     shared.invariants.leader_elected();
@@ -52,6 +52,7 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     let settled = || members.len() == 1 || world.net.raft.is_settled();
     until(&shared.invariants, "changes of voters are finished", ALIKE, settled).await;
     let members = only_members(world).await;
+    follows_moves(world, &members).await;
     watchers_know(world, &members, watchers).await;
     shared.registry.stop_clients();
     while let Some(ended) = clients.join_next().await {
@@ -70,7 +71,7 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     }
 }
 
-fn put(shared: &Shared, key: String) -> Op {
+pub fn put(shared: &Shared, key: String) -> Op {
     // No value is ever written twice.
     let (value, lease) = (format!("healed at {}", shared.invariants.moment()), LeaseId::NONE);
     Op::Put(PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() })
@@ -141,6 +142,16 @@ async fn only_members(world: &World) -> BTreeSet<usize> {
         }
         sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Checks that the membership has the address of each member.
+async fn follows_moves(world: &World, members: &BTreeSet<usize>) {
+    let has_followed = |known: &Members| {
+        let recorded = |who: usize| known.peers.values().filter(move |peer| peer.name == format!("m{who}"));
+        members.iter().all(|who| recorded(*who).all(|peer| peer.peer_urls == [world.net.url(*who)]))
+    };
+    let all_have = || world.shared.invariants.memberships().iter().all(has_followed);
+    until(&world.shared.invariants, "the membership has the address of each member", ALIKE, all_have).await;
 }
 
 /// Writes every key once more and checks that every watcher gets the events.

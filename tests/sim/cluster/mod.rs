@@ -7,11 +7,14 @@
 //!                             Net: links, partitions ◄─┘─► RaftInvariants: leaders and entries in the messages
 //! ```
 //! Clients, watchers, the recorded truth and its checkers are those of the world with one member.
+mod addresses;
 mod disaster;
 mod fault_plan;
 mod heal;
 mod left_behind;
+mod liveness;
 mod net;
+mod network_faults;
 mod raft_invariants;
 pub mod setup;
 mod stalls;

@@ -1,16 +1,21 @@
-//! The network between members: requests and answers take time, get lost or arrive twice, and links are cut.
+//! The network between members: requests and answers take time, get lost or arrive twice, links are cut, and a
+//! firewall lets a machine dial another but not be dialled by it.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use bramble_server::peer::{Address, Answer, Answers, Ask, Inbox, PeerNet, Question, Questions, Trouble};
+use bramble_proto::peerpb::declined::Reason;
+use bramble_server::peer::{
+    Address, Answer, Answers, Ask, Inbox, PeerNet, Question, Questions, Say, Trouble,
+};
 use bramble_store::disk::sim::Rng;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
 use tokio::time::{sleep, timeout};
 
+use super::addresses::Addresses;
 use super::raft_invariants::RaftInvariants;
-use super::{setup, streams};
+use super::streams;
 use crate::invariants::Invariants;
 
 /// How the network treats messages.
@@ -18,6 +23,8 @@ use crate::invariants::Invariants;
 pub struct Conditions {
     /// The longest usual delay of a message, in milliseconds.
     pub delay_ms: u64,
+    /// The delay that every message has in addition.
+    pub distance_ms: u64,
     /// The percentage of requests and of answers that are lost, and of requests that arrive twice.
     pub loss_percent: u64,
     pub double_percent: u64,
@@ -32,6 +39,13 @@ pub struct End {
     pub life: u64,
     /// Whether the member has data from before a restore or recovery.
     pub left_behind: bool,
+}
+
+/// Whether a message goes from the machine that dialled, or back to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Out,
+    Back,
 }
 
 pub struct Net {
@@ -50,6 +64,17 @@ struct State {
     cut: BTreeSet<(usize, usize)>,
     /// The period after which the cut links open, and close again.
     flapping: Option<Duration>,
+    /// Who cannot dial whom. Answers pass.
+    blocked: BTreeSet<(usize, usize)>,
+    /// The machines between which no fault applies.
+    repaired: BTreeSet<usize>,
+    addresses: Addresses,
+}
+
+impl State {
+    fn is_repaired(&self, from: usize, to: usize) -> bool {
+        self.repaired.contains(&from) && self.repaired.contains(&to)
+    }
 }
 
 impl Net {
@@ -61,6 +86,9 @@ impl Net {
             plugged: BTreeMap::new(),
             cut: BTreeSet::new(),
             flapping: None,
+            blocked: BTreeSet::new(),
+            repaired: BTreeSet::new(),
+            addresses: Addresses::default(),
         };
         Arc::new(Net { state: Mutex::new(state), raft: RaftInvariants::default(), invariants })
     }
@@ -89,17 +117,79 @@ impl Net {
         (state.cut, state.flapping) = (ways, flapping);
     }
 
+    /// Lets exactly these machines not dial those from here on.
+    pub fn block(&self, ways: BTreeSet<(usize, usize)>) {
+        self.state().blocked = ways;
+    }
+
+    /// Opens all links, and lets all names resolve correctly and at once.
+    pub fn mend(&self) {
+        let mut state = self.state();
+        (state.cut, state.flapping, state.blocked) = (BTreeSet::new(), None, BTreeSet::new());
+        state.addresses.mend();
+    }
+
+    /// Ends all faults between these machines, and no others.
+    pub fn repair(&self, machines: BTreeSet<usize>) {
+        let mut state = self.state();
+        machines.iter().for_each(|machine| state.addresses.refresh(*machine));
+        state.repaired = machines;
+    }
+
+    pub fn addresses(&self, change: impl FnOnce(&mut Addresses)) {
+        change(&mut self.state().addresses);
+    }
+
+    /// Returns the peer URL of a machine.
+    pub fn url(&self, machine: usize) -> String {
+        self.state().addresses.url(machine)
+    }
+
+    /// Returns the machine of a member. It has no name until it has started.
+    pub fn machine_of(&self, name: &str, urls: &[String]) -> Option<usize> {
+        let named = name.strip_prefix('m').and_then(|number| number.parse().ok());
+        named.or_else(|| self.state().addresses.owner(urls.first()?))
+    }
+
+    /// Returns the machine that a member is connected to at a URL, once the name is resolved.
+    async fn dial(&self, from: End, url: &str) -> Result<usize, Trouble> {
+        let now = self.invariants.now();
+        let (connection, is_repaired) = {
+            let mut state = self.state();
+            let connection = state.addresses.dial(from.life, url, now);
+            (connection, connection.to.is_some_and(|to| state.is_repaired(from.at, to)))
+        };
+        if connection.ready_at > now && !is_repaired {
+            sleep(connection.ready_at - now).await;
+        }
+        connection.to.ok_or_else(|| Trouble::Unreachable("no machine has that address".into()))
+    }
+
+    /// Ends the connection if this result shows that it is broken, or leads to another member.
+    fn note(&self, from: End, url: &str, result: Result<&Answer, &Trouble>) {
+        let is_useless = result.map_or(true, |answer| {
+            matches!(&answer.say, Some(Say::Declined(declined))
+                if matches!(declined.reason(), Reason::OtherMember | Reason::OtherCluster))
+        });
+        if is_useless {
+            let now = self.invariants.now();
+            self.state().addresses.hang_up(from.life, url, now);
+        }
+    }
+
     pub fn set_conditions(&self, conditions: Conditions) {
         self.state().conditions = conditions;
     }
 
     /// Returns the delay of a message, or `None` if the link is cut now.
-    pub fn passes(&self, from: End, to: usize) -> Option<Duration> {
+    pub fn passes(&self, from: End, to: usize, direction: Direction) -> Option<Duration> {
         let now = self.invariants.now();
         let mut state = self.state();
         let lives = state.plugged.get(&from.at).is_some_and(|(life, _)| *life == from.life);
         let shut = state.flapping.is_none_or(|pause| (now.as_millis() / pause.as_millis()).is_multiple_of(2));
-        if !lives || shut && state.cut.contains(&(from.at, to)) {
+        let is_blocked = direction == Direction::Out && state.blocked.contains(&(from.at, to));
+        let is_closed = is_blocked || shut && state.cut.contains(&(from.at, to));
+        if !lives || is_closed && !state.is_repaired(from.at, to) {
             return None;
         }
         let most = state.conditions.delay_ms;
@@ -109,7 +199,7 @@ impl Net {
             1..10 => state.rng.below(most + 1),
             _ => state.rng.below(most / 4 + 1),
         };
-        Some(Duration::from_millis(ms))
+        Some(Duration::from_millis(state.conditions.distance_ms + ms))
     }
 
     /// Returns the inbox of the member that listens at a machine.
@@ -125,36 +215,37 @@ impl Net {
         }
     }
 
-    /// Draws whether something happens that the conditions make so likely.
-    pub fn happens(&self, per_thousand: impl Fn(&Conditions) -> u64) -> bool {
+    /// Draws whether something happens on a link that the conditions make so likely.
+    pub fn happens(&self, (from, to): (End, usize), per_thousand: impl Fn(&Conditions) -> u64) -> bool {
         let mut state = self.state();
         let among = per_thousand(&state.conditions);
-        state.rng.below(1000) < among
+        state.rng.below(1000) < among && !state.is_repaired(from.at, to)
     }
 
-    async fn carry(&self, from: End, to: usize) -> bool {
-        if self.happens(|conditions| conditions.loss_percent * 10) {
+    async fn carry(&self, from: End, to: usize, direction: Direction) -> bool {
+        if self.happens((from, to), |conditions| conditions.loss_percent * 10) {
             self.invariants.hit("message lost");
             return false;
         }
-        let Some(delay) = self.passes(from, to) else { return false };
+        let Some(delay) = self.passes(from, to, direction) else { return false };
         sleep(delay).await;
         true
     }
 
     /// Delivers a request and its answer; never completes if one of them is lost.
-    async fn exchange(self: Arc<Self>, from: End, to: usize, question: Question) -> Result<Answer, Trouble> {
-        if !self.carry(from, to).await {
+    async fn exchange(self: Arc<Self>, from: End, url: &str, question: Question) -> Result<Answer, Trouble> {
+        let to = self.dial(from, url).await?;
+        if !self.carry(from, to, Direction::Out).await {
             return std::future::pending().await;
         }
         let Some((inbox, there)) = self.inbox(to) else {
             return Err(Trouble::Unreachable("no member listens there".into()));
         };
-        if comes_twice(&question) && self.happens(|conditions| conditions.double_percent * 10) {
+        if comes_twice(&question) && self.happens((from, to), |conditions| conditions.double_percent * 10) {
             self.invariants.hit("request delivered twice");
             let (net, inbox, question) = (self.clone(), inbox.clone(), question.clone());
             tokio::spawn(async move {
-                if net.carry(from, to).await {
+                if net.carry(from, to, Direction::Out).await {
                     inbox.ask(question).await;
                 }
             });
@@ -162,7 +253,7 @@ impl Net {
         // The member goes on with the request even if nobody waits for the answer any more.
         let answer = tokio::spawn(inbox.ask(question)).await;
         match answer {
-            Ok(answer) if self.carry(there, from.at).await => Ok(answer),
+            Ok(answer) if self.carry(there, from.at, Direction::Back).await => Ok(answer),
             Ok(_) => std::future::pending().await,
             Err(panicked) => self.invariants.violated(format_args!("member {to} panicked: {panicked}")),
         }
@@ -198,20 +289,27 @@ impl PeerNet for Plug {
         within: Duration,
     ) -> BoxFuture<'static, Result<Answer, Trouble>> {
         self.net.check(self.end, &question);
-        let (net, from, to) = (self.net.clone(), self.end, setup::number(&to.urls));
+        let (net, from, url) = (self.net.clone(), self.end, to.urls.join(","));
         async move {
-            let Some(to) = to else { return Err(Trouble::Unreachable("it has no address".into())) };
-            let silent = || Err(Trouble::Unanswered(format!("m{to} is silent for {within:?}")));
-            timeout(within, net.exchange(from, to, question)).await.unwrap_or_else(|_| silent())
+            let Ok(result) = timeout(within, net.clone().exchange(from, &url, question)).await else {
+                return Err(Trouble::Unanswered(format!("{url} is silent for {within:?}")));
+            };
+            net.note(from, &url, result.as_ref());
+            result
         }
         .boxed()
     }
 
-    fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, Trouble>> {
-        let (net, from, to) = (self.net.clone(), self.end, setup::number(&to.urls));
+    fn talk(&self, to: &Address, mut questions: Questions) -> BoxFuture<'static, Result<Answers, Trouble>> {
+        let (net, from, url) = (self.net.clone(), self.end, to.urls.join(","));
         async move {
-            let Some(to) = to else { return Err(Trouble::Unreachable("it has no address".into())) };
-            streams::begin(net, from, to, questions).await
+            // Like the real network, it takes the first question before it connects. openraft's backoff relies on that.
+            let Some(first) = questions.next().await else { return Ok(stream::empty().boxed()) };
+            let questions = stream::iter([first]).chain(questions).boxed();
+            let begun =
+                async { streams::begin(net.clone(), from, net.dial(from, &url).await?, questions).await };
+            let answers = begun.await.inspect_err(|trouble| net.note(from, &url, Err(trouble)))?;
+            Ok(answers.inspect(move |result| net.note(from, &url, result.as_ref())).boxed())
         }
         .boxed()
     }

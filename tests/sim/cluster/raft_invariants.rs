@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use bramble_proto::peerpb::{Append, Entry, LogId, entry::Payload};
 use bramble_server::peer::{Ask, Question};
 
-use bramble_store::members;
+use bramble_store::members::{self, Members};
 
 use crate::invariants::Invariants;
 
@@ -22,8 +22,8 @@ struct Seen {
     entries: BTreeMap<(u64, u64), u64>,
     /// The term of the committed entry at each index that a message named.
     committed: BTreeMap<u64, u64>,
-    /// The memberships in the log by index: the term, and whether the change of voters is still under way.
-    memberships: BTreeMap<u64, (u64, bool)>,
+    /// The memberships in the log by index: the term, and the membership.
+    memberships: BTreeMap<u64, (u64, Members)>,
     /// The snapshots whose transfer began.
     images: BTreeSet<u64>,
 }
@@ -34,6 +34,19 @@ impl RaftInvariants {
         self.0.lock().expect("one thread runs at a time").leaders.len()
     }
 
+    /// Returns the id of the last leader.
+    pub fn leader(&self) -> Option<u64> {
+        self.0.lock().expect("one thread runs at a time").leaders.values().next_back().copied()
+    }
+
+    /// Returns the last membership that is known to be committed, and those after it.
+    pub fn memberships(&self) -> Vec<Members> {
+        let seen = self.0.lock().expect("one thread runs at a time");
+        let committed = seen.committed.keys().next_back().copied().unwrap_or(0);
+        let first = seen.memberships.range(..=committed).next_back().map_or(0, |(index, _)| *index);
+        seen.memberships.range(first..).map(|(_, (_, members))| members.clone()).collect()
+    }
+
     /// Forgets everything: a cluster that was restored or recovered uses terms and indexes again.
     pub fn forget(&self) {
         *self.0.lock().expect("one thread runs at a time") = Seen::default();
@@ -42,7 +55,7 @@ impl RaftInvariants {
     /// Whether no change of voters is left unfinished.
     pub fn is_settled(&self) -> bool {
         let seen = self.0.lock().expect("one thread runs at a time");
-        seen.memberships.last_key_value().is_none_or(|(_, (_, joint))| !joint)
+        seen.memberships.last_key_value().is_none_or(|(_, (_, members))| members.voters.len() < 2)
     }
 
     /// Checks a request that a member sends to another.
@@ -89,7 +102,7 @@ impl Seen {
             self.memberships.retain(|index, (term, _)| *index < id.index || *term >= id.term);
             if let Some(Payload::Membership(bytes)) = &entry.payload {
                 let members = members::decode(bytes).map_err(|why| why.to_string())?;
-                self.memberships.insert(id.index, (id.term, members.voters.len() > 1));
+                self.memberships.insert(id.index, (id.term, members));
             }
         }
         append.committed.as_ref().map_or(Ok(()), |committed| self.commit(committed))

@@ -27,10 +27,11 @@ pub struct Setup {
 impl Setup {
     /// Fills in the member's settings.
     pub fn configure(&self, config: &mut Config) {
+        let url = |number: &usize| self.net.url(*number);
         config.name = name(self.number);
-        config.advertise_peer = vec![url(self.number)];
+        config.advertise_peer = vec![url(&self.number)];
         (config.heartbeat, config.election) = (Some(HEARTBEAT), Some(ELECTION));
-        let member = |number: &usize| InitialMember { name: name(*number), peer_urls: vec![url(*number)] };
+        let member = |number: &usize| InitialMember { name: name(*number), peer_urls: vec![url(number)] };
         config.cluster.initial = self.initial.iter().map(member).collect();
         config.cluster.joining = self.joining;
         config.cluster.forced = self.forced;
@@ -40,14 +41,4 @@ impl Setup {
 
 fn name(number: usize) -> String {
     format!("m{number}")
-}
-
-/// Returns the peer URL of a machine.
-pub fn url(number: usize) -> String {
-    format!("http://m{number}:2380")
-}
-
-/// Returns the number of the machine with this peer URL.
-pub fn number(urls: &[String]) -> Option<usize> {
-    urls.first()?.strip_prefix("http://m")?.strip_suffix(":2380")?.parse().ok()
 }

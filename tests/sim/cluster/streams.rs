@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::net::{End, Net};
+use super::net::{Direction, End, Net};
 use super::setup::ELECTION;
 
 /// The most messages in flight, in each direction.
@@ -22,7 +22,7 @@ type Sent<T> = (Instant, T);
 
 /// Opens a stream.
 pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) -> Result<Answers, Trouble> {
-    let Some(delay) = way(&net, from, to).await else {
+    let Some(delay) = way(&net, (from, to, Direction::Out)).await else {
         return Err(Trouble::Unreachable(format!("no way to m{to}")));
     };
     sleep(delay).await;
@@ -35,13 +35,13 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
     let questions = questions.inspect(move |question| checked.check(from, question)).boxed();
     let (back, broken) = (net.clone(), say.clone());
     tokio::spawn(async move {
-        if carry(&net, (from, to), questions, &ask, |question| question).await.is_err() {
+        if carry(&net, (from, to, Direction::Out), questions, &ask, |question| question).await.is_err() {
             breaks(&broken).await;
         }
     });
     let answers = inbox.talk(arriving(asked).boxed());
     tokio::spawn(async move {
-        if carry(&back, (there, from.at), answers, &say, Ok).await.is_err() {
+        if carry(&back, (there, from.at, Direction::Back), answers, &say, Ok).await.is_err() {
             breaks(&say).await;
         }
     });
@@ -58,7 +58,7 @@ async fn breaks<T>(say: &Sender<Sent<Result<T, Trouble>>>) {
 /// Carries messages until they end, their reader is gone, or the link breaks.
 async fn carry<T, S>(
     net: &Net,
-    (from, to): (End, usize),
+    link @ (from, to, _): (End, usize, Direction),
     mut words: BoxStream<'static, T>,
     into: &Sender<Sent<S>>,
     sent: impl Fn(T) -> S,
@@ -71,11 +71,11 @@ async fn carry<T, S>(
             word = words.next() => word,
         };
         let Some(word) = word else { return Ok(()) };
-        if net.happens(|conditions| conditions.break_permille) {
+        if net.happens((from, to), |conditions| conditions.break_permille) {
             net.invariants.hit("stream broke off");
             return Err(Broken);
         }
-        let delay = way(net, from, to).await.ok_or(Broken)?;
+        let delay = way(net, link).await.ok_or(Broken)?;
         last = last.max(Instant::now() + delay);
         if into.send((last, sent(word))).await.is_err() {
             return Ok(());
@@ -84,10 +84,10 @@ async fn carry<T, S>(
 }
 
 /// Returns the delay of a message as soon as the link is open, or `None` if it stays cut for too long.
-async fn way(net: &Net, from: End, to: usize) -> Option<Duration> {
+async fn way(net: &Net, (from, to, direction): (End, usize, Direction)) -> Option<Duration> {
     let begun = Instant::now();
     while begun.elapsed() < ELECTION {
-        if let Some(delay) = net.passes(from, to) {
+        if let Some(delay) = net.passes(from, to, direction) {
             return Some(delay);
         }
         sleep(LOOK_EVERY).await;

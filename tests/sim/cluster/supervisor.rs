@@ -10,7 +10,6 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::left_behind::{self, LeftBehind};
-use super::setup;
 use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::machine::{Life, Machine, last_start};
@@ -325,7 +324,9 @@ impl Supervisor {
     fn copy_is_known_as_old(&self) -> bool {
         let Some(DiskCopy { disk, left_behind, alone, .. }) = &self.copy else { return false };
         let (number, copied) = (Some(self.machine.number()), last_start(disk));
-        let started_later = |peer: &Peer| setup::number(&peer.peer_urls) == number && peer.start > copied;
+        let net = &self.machine.setup.as_ref().expect("a machine of a cluster").net;
+        let started_later =
+            |peer: &Peer| net.machine_of(&peer.name, &peer.peer_urls) == number && peer.start > copied;
         let knows = |members: &Members| {
             *alone && members.peers.len() > 1 || members.peers.values().any(started_later)
         };

@@ -1,5 +1,5 @@
-//! One cluster, all by one seed: first faults, then a phase without any in which everything has to work, then
-//! the check of the history.
+//! One cluster, all by one seed: first faults, then a majority that has to serve while the other faults stay, then a
+//! phase without any in which everything has to work, then the check of the history.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,9 +15,10 @@ use tokio::time::{sleep, timeout};
 
 use super::fault_plan::{ClusterFault, FaultPlan};
 use super::net::Net;
-use super::setup::{self, Setup};
+use super::network_faults::{self, NetworkFaults};
+use super::setup::Setup;
 use super::supervisor::{Order, Supervisor};
-use super::{disaster, heal};
+use super::{disaster, heal, liveness};
 use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::invariants::Invariants;
@@ -48,6 +49,9 @@ pub struct World {
     seed: u64,
     /// Whether a disk was lost since the cluster began.
     pub wiped: bool,
+    /// The machines that may lack their data or have been removed. No majority counts on them.
+    pub suspect: BTreeSet<usize>,
+    pub network: NetworkFaults,
 }
 
 /// Runs the whole world of a seed on the current runtime, with `faults` faults or a random number of them.
@@ -55,12 +59,19 @@ pub async fn live(seed: u64, faults: Option<u64>, verbose: bool) {
     let mut rng = Rng::new(seed ^ 0xc1);
     let mut plan = FaultPlan::draw(&mut rng);
     plan.faults = faults.unwrap_or(plan.faults);
+    let (network, distance_ms) = NetworkFaults::draw(seed);
+    plan.conditions.distance_ms = distance_ms;
     let mut world = World::begin(seed, verbose, plan, rng);
+    world.network = network;
+    if distance_ms > 0 {
+        world.shared.invariants.hit("long round trips");
+    }
     let longer = FAULT_TIME * faults.unwrap_or(0) as u32;
     world.shared.invariants.takes_longer(longer);
     world.shared.recorder.history().leaderless_s = longer.as_secs();
     let (clients, watchers) = spawn_clients(&world.shared, &mut world.rng, seed, world.plan.slow_watchers);
     world.chaos().await;
+    liveness::check(&mut world).await;
     heal::heal(&mut world, clients, watchers).await;
     check_history(&world.shared, &[(0, NEVER)]);
     world.shared.invariants.report();
@@ -98,6 +109,8 @@ impl World {
             rng,
             seed,
             wiped: false,
+            suspect: BTreeSet::new(),
+            network: NetworkFaults::none(),
         };
         for number in 0..world.plan.members {
             world.add_machine(number, (0..world.plan.members).collect(), false);
@@ -143,6 +156,7 @@ impl World {
             self.shared.invariants.note(format_args!("next: {fault:?}"));
             self.inject(fault).await;
             sleep(Duration::from_millis(100 + self.rng.below(3500))).await;
+            network_faults::inject(self).await;
         }
     }
 
@@ -159,11 +173,12 @@ impl World {
                 let (ways, flapping) = shape.ways(self.orders.len(), &mut self.rng);
                 self.net.cut(ways, flapping);
             }
-            ClusterFault::Mend => self.net.cut(BTreeSet::new(), None),
+            ClusterFault::Mend => self.net.mend(),
             // A world loses one disk only: a second loss before the first member has its data again would
             // lose acknowledged writes.
             ClusterFault::Wipe(who) if !self.wiped && self.orders.len() > 2 && self.all_know(who).await => {
                 self.wiped = true;
+                self.suspect.insert(who);
                 self.shared.registry.quorum.store(0, Ordering::SeqCst);
                 self.order(who, Order::Wipe);
                 self.wait_for_founder(who).await;
@@ -187,6 +202,7 @@ impl World {
         let alarm = self.orders.len();
         invariants.set_enough_space(alarm, !is_pair || invariants.shortages().is_empty());
         self.wiped = true;
+        self.suspect.insert(who);
         self.shared.registry.quorum.store(0, Ordering::SeqCst);
         self.order(who, Order::Back);
         self.wait_for_founder(who).await;
@@ -196,15 +212,20 @@ impl World {
         invariants.set_enough_space(alarm, true);
     }
 
-    /// Whether all members know this one's identity. One that does not would take an empty disk for the same
-    /// member.
+    /// Whether all members know this one's identity, and where each member is. One that does not would take an empty
+    /// disk for the same member, or for another.
     async fn all_know(&self, who: usize) -> bool {
         let clients = self.shared.registry.clients();
         for client in clients.values() {
             let members = client.members(&Caller::default(), Consistency::Serializable).await;
-            let is_known =
-                |member: &Member| setup::number(&member.peer_urls) == Some(who) && !member.name.is_empty();
-            if !members.is_ok_and(|members| members.body.iter().any(is_known)) {
+            let is_known = |member: &Member| member.name == format!("m{who}");
+            let is_there = |member: &Member| {
+                let machine = self.net.machine_of(&member.name, &member.peer_urls);
+                machine.is_some_and(|machine| member.peer_urls == [self.net.url(machine)])
+            };
+            if !members
+                .is_ok_and(|members| members.body.iter().any(is_known) && members.body.iter().all(is_there))
+            {
                 return false;
             }
             if !client.status(&Caller::default()).await.is_ok_and(|status| !status.body.learner) {
@@ -214,13 +235,23 @@ impl World {
         clients.len() == self.orders.len() && clients.len() > 1
     }
 
+    /// Whether all machines run members that know each other.
+    pub async fn all_know_all(&self) -> bool {
+        for who in 0..self.orders.len() {
+            if !self.all_know(who).await {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Lets a founder whose flags name nobody else get back into its cluster. If no other member can reach it then, it
     /// cannot know of them, and goes on alone.
     async fn wait_for_founder(&mut self, who: usize) {
         if self.plan.members > 1 || who > 0 {
             return;
         }
-        self.net.cut(BTreeSet::new(), None);
+        self.net.mend();
         let is_back = async {
             // Until the supervisor has its turn, the member with the old disk would answer.
             sleep(Duration::from_millis(1)).await;
@@ -256,7 +287,7 @@ impl World {
         self.shared.registry.quorum.store(0, Ordering::SeqCst);
         let Some(client) = self.shared.registry.client(&mut self.rng) else { return };
         let (new, anyone) = (self.outside.first().copied().unwrap_or(self.orders.len()), Caller::default());
-        let asked = client.add_member(&anyone, vec![setup::url(new)], false);
+        let asked = client.add_member(&anyone, vec![self.net.url(new)], false);
         let added = timeout(PATIENCE, asked).await;
         self.shared.invariants.note(format_args!("m{new} is added: {added:?}"));
         if !matches!(added, Ok(Err(Error::Members(_) | Error::NotNow(_)))) {
@@ -276,6 +307,7 @@ impl World {
         let Some(id) = clients.get(&who).map(|client| client.header().member_id) else { return };
         let Some(client) = self.shared.registry.client(&mut self.rng) else { return };
         self.order(who, Order::Retire);
+        self.suspect.insert(who);
         let removed = timeout(PATIENCE, client.remove_member(&Caller::default(), id)).await;
         self.shared.invariants.note(format_args!("m{who} is removed: {removed:?}"));
         if let Ok(Ok(_)) = removed {
@@ -293,7 +325,7 @@ impl World {
                     return members
                         .body
                         .iter()
-                        .filter_map(|member| setup::number(&member.peer_urls))
+                        .filter_map(|member| self.net.machine_of(&member.name, &member.peer_urls))
                         .collect();
                 }
             }

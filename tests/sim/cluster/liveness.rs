@@ -1,0 +1,163 @@
+//! The promise of liveness: if a majority of the voters can reach each other in both directions, each of them serves
+//! clients, whatever the rest of the network does.
+//!
+//! After the faults, only the machines of one majority and the links between them are repaired. All other faults stay,
+//! and the rest of the network may get a firewall on top.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bramble_server::node::client::Consistency;
+use bramble_server::node::error::{Error, Refusal};
+use bramble_store::members::Members;
+use bramble_store::types::{KeyRange, RangeRequest};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::heal::put;
+use super::supervisor::Order;
+use super::world::World;
+use crate::clients::ask;
+use crate::record::{Op, Outcome};
+
+/// The time within which each member of the majority serves.
+const SERVED: Duration = Duration::from_secs(10);
+/// A client gives up a request after this time, and starts another at each interval.
+const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_EVERY: Duration = Duration::from_millis(500);
+/// The time within which the last fault has reached a machine, and the longest stall of its disk is over.
+const SETTLES: Duration = Duration::from_secs(1);
+const STALL_MAX: Duration = Duration::from_secs(6);
+/// The time within which repaired machines run.
+const STARTS: Duration = Duration::from_secs(15);
+/// The first client number of the requests in this file.
+const PROBER: usize = 100;
+
+/// Repairs a majority and checks that each of its members serves. Does nothing if no majority has its data.
+pub async fn check(world: &mut World) {
+    let (shared, begun) = (world.shared.clone(), Instant::now());
+    let Some(majority) = choose(world) else { return };
+    shared.invariants.note(format_args!("the machines {majority:?} are repaired"));
+    majority.iter().for_each(|who| world.order(*who, Order::Calm));
+    sleep(if world.plan.stalls { STALL_MAX } else { SETTLES }).await;
+    let all_run = async {
+        while !majority.iter().all(|who| shared.registry.clients().contains_key(who)) {
+            sleep(RETRY_EVERY).await;
+        }
+    };
+    if timeout(STARTS, all_run).await.is_ok() {
+        if world.network.firewalls {
+            let machines = world.orders.len();
+            let target = leader(world).unwrap_or(0);
+            world.net.block(world.network.firewall(machines, target));
+        }
+        world.net.repair(majority.clone());
+        shared.invariants.note(format_args!("the links between them are repaired"));
+        let served = join_all(majority.iter().map(|who| timeout(SERVED, serves(world, *who)))).await;
+        match majority.iter().zip(served).find(|(_, served)| served.is_err()) {
+            None => shared.invariants.hit("a majority served while other faults stayed"),
+            // A change of the membership that was in progress may have made them a minority.
+            Some(_) if !is_majority(world, &majority) => {}
+            Some((who, _)) => shared.invariants.violated(format_args!(
+                "member {who} does not serve {SERVED:?} after the majority {majority:?} was repaired"
+            )),
+        }
+    }
+    shared.recorder.history().leaderless_s += begun.elapsed().as_secs();
+}
+
+fn leader(world: &World) -> Option<usize> {
+    let id = world.net.raft.leader()?;
+    world
+        .shared
+        .registry
+        .clients()
+        .into_iter()
+        .find(|(_, client)| client.header().member_id == id)
+        .map(|(who, _)| who)
+}
+
+/// Draws a smallest majority, mostly one without the leader.
+fn choose(world: &mut World) -> Option<BTreeSet<usize>> {
+    let mut machines: Vec<(u64, usize)> = Vec::new();
+    let leader = leader(world).filter(|_| world.network.rng.chance(75));
+    for who in
+        (0..world.orders.len()).filter(|who| !world.outside.contains(who) && !world.suspect.contains(who))
+    {
+        machines.push((if Some(who) == leader { 0 } else { 1 + world.network.rng.below(1000) }, who));
+    }
+    machines.sort_unstable();
+    let voters: BTreeSet<usize> = voter_sets(world).into_iter().flatten().collect();
+    let mut chosen: BTreeSet<usize> =
+        machines.iter().map(|(_, who)| *who).filter(|who| voters.contains(who)).collect();
+    chosen.retain(|who| memberships(world).last().is_some_and(|members| has_vote(world, members, *who)));
+    for (_, who) in machines {
+        if chosen.remove(&who) && !is_majority(world, &chosen) {
+            chosen.insert(who);
+        }
+    }
+    is_majority(world, &chosen).then_some(chosen)
+}
+
+/// Returns the memberships that are in effect or may be. A single member sends its own to nobody.
+fn memberships(world: &World) -> Vec<Members> {
+    let sent = world.net.raft.memberships();
+    let applied =
+        world.shared.invariants.memberships().into_iter().filter(|members| !members.peers.is_empty());
+    if sent.is_empty() { applied.collect() } else { sent }
+}
+
+fn has_vote(world: &World, members: &Members, who: usize) -> bool {
+    let machine = |id: &u64| world.net.machine_of(&members.peers[id].name, &members.peers[id].peer_urls);
+    members.voters.iter().all(|set| set.iter().any(|id| machine(id) == Some(who)))
+}
+
+/// Returns the machines of each set of voters whose majority may be needed, also once joining members have their votes.
+fn voter_sets(world: &World) -> Vec<Vec<usize>> {
+    let of = |members: Members| {
+        let future: BTreeSet<u64> = members.peers.keys().copied().filter(|id| members.votes(*id)).collect();
+        let machine = |id: &u64| world.net.machine_of(&members.peers[id].name, &members.peers[id].peer_urls);
+        let machines = |set: &BTreeSet<u64>| set.iter().map(|id| machine(id).unwrap_or(usize::MAX)).collect();
+        members.voters.iter().chain([&future]).map(machines).collect::<Vec<Vec<usize>>>()
+    };
+    memberships(world).into_iter().flat_map(of).collect()
+}
+
+fn is_majority(world: &World, machines: &BTreeSet<usize>) -> bool {
+    let sets = voter_sets(world);
+    !sets.is_empty()
+        && sets.iter().all(|set| 2 * set.iter().filter(|who| machines.contains(who)).count() > set.len())
+}
+
+/// Returns once this member has answered a write and a linearizable read.
+async fn serves(world: &World, who: usize) {
+    let shared = &world.shared;
+    let answered = async |op: &dyn Fn() -> Op| {
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if let Some(client) = shared.registry.clients().remove(&who) {
+                let op = op();
+                attempts.push(async move { ask(shared, PROBER + who, &client, op, PATIENCE).await });
+            }
+            let is_answered = async {
+                // A full disk outside the majority raises an alarm for all, which is an answer.
+                while let Some(outcome) = attempts.next().await {
+                    if matches!(
+                        outcome,
+                        Outcome::Answered(..) | Outcome::Refused(Error::Refused(Refusal::NoSpace))
+                    ) {
+                        return;
+                    }
+                }
+                std::future::pending().await
+            };
+            if timeout(RETRY_EVERY, is_answered).await.is_ok() {
+                return;
+            }
+        }
+    };
+    let write = || put(shared, format!("healed{who}"));
+    let read = || Op::Range(RangeRequest::new(KeyRange::single("k00")), Consistency::Linearizable);
+    tokio::join!(biased; answered(&write), answered(&read));
+}
