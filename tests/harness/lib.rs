@@ -16,6 +16,7 @@ pub mod networks;
 pub mod process;
 pub mod rng;
 pub mod samples;
+pub mod slow_link;
 pub mod stalls;
 pub mod times;
 pub mod tools;

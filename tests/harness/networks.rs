@@ -75,6 +75,11 @@ impl Networks {
         self.direct(from, to, NO_ADDRESS);
     }
 
+    /// Lets no connection to this TCP port of a member get an answer. The member can still dial the others.
+    pub fn firewall(&self, at: usize, port: &str) {
+        ip(&["-n", &self.members[at], "rule", "add", "ipproto", "tcp", "sport", port, "blackhole"]);
+    }
+
     /// Delivers all packets again.
     pub fn heal(&self) {
         for from in 0..self.members.len() {

@@ -1,4 +1,5 @@
 //! Clusters as their users see them: processes that are started, killed, added, removed and wiped.
+mod addresses;
 mod alone;
 mod cards;
 mod change;
@@ -8,6 +9,7 @@ mod failover;
 mod invited;
 mod large_delete;
 mod old_copy;
+mod reachability;
 mod reasons;
 mod upgrade;
 

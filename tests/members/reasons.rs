@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{eventually, patient, status};
 
 /// Returns the reasons on the log lines with this text.
-fn reasons(server: &Server, text: &str) -> Vec<String> {
+pub fn reasons(server: &Server, text: &str) -> Vec<String> {
     let log = server.log();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let with = lines.filter(|line| line["msg"].as_str().is_some_and(|msg| msg.contains(text)));

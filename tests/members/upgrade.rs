@@ -13,6 +13,7 @@ use bramble_tests::wire::Wire;
 
 use super::change::votes;
 use super::failover::{has_all, write};
+use super::reachability::serves;
 use super::{agree, eventually, here, put, status, votes_again};
 
 /// One member goes back to the old version once, as operators do to compare. Another one has lost its data,
@@ -62,6 +63,30 @@ async fn members_are_upgraded_while_clients_write() {
     let asked = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
     let left = Wire::connect(&urls[first]).await.lease().lease_time_to_live(asked).await;
     assert_eq!(left.expect("the lease is there").into_inner().keys, [b"leased".as_slice()]);
+}
+
+/// The last release writes the same state version, so its members come back without a downgrade.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_the_last_release_are_upgraded_and_go_back() {
+    let Some(released) = tools::bramble_released() else { return };
+    let (released, newer) = (Setup::bramble_at(&released), Setup::bramble());
+    let mut cluster = Cluster::start(&released, 3);
+    let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
+    lease_with_key(&urls[0]).await;
+    let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
+    for setup in [&newer, &released] {
+        for at in 0..3 {
+            restart(&mut cluster, at, setup, false).await;
+            for url in &urls {
+                serves(url).await;
+            }
+        }
+    }
+    end.store(true, Ordering::Relaxed);
+    let acknowledged = writer.await.expect("no panic");
+    agree(&urls).await;
+    assert!(!acknowledged.is_empty(), "nothing was written meanwhile");
+    has_all(&urls[0], &acknowledged).await;
 }
 
 /// Once all members have the new version, the earlier one cannot read what they write. After a downgrade
