@@ -102,6 +102,11 @@ pub(super) fn peer(
     let Some(((cert_file, key_file), self_signed)) =
         wanted.pair(sources, config, (&encrypted, &config.advertise_peer), notices)?
     else {
+        for name in ["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"] {
+            if sources.text(name).is_some_and(|text| !text.is_empty()) {
+                notices.push(Notice::Warn(format!("--{name} has no effect: no peer listener uses TLS")));
+            }
+        }
         return Ok(None);
     };
     let authority = self_signed.as_ref().and_then(|own| own.authority.clone());
