@@ -5,11 +5,11 @@
 //! together, the server warns once and keeps the old ones. It renews certificates that it made itself (`generated`)
 //! before they expire.
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use bramble_tls::{Clients, Revoked, Unfit};
+use bramble_tls::{Clients, Unfit};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
@@ -31,15 +31,15 @@ mod files;
 mod generated;
 mod member_verifier;
 mod refusals;
+mod revocations;
 
 pub(crate) use expiry::expiries;
 pub use files::TlsError;
-use files::{TRUSTED, authorities, malformed, read};
+use files::{TRUSTED, authorities, malformed, read, revoked};
 pub use member_verifier::{MemberVerifier, sha256};
 use refusals::Refusals;
+pub(crate) use revocations::RevocationList;
 
-/// The content of `--client-crl-file`, for messages.
-const LIST: &str = "the revocation list";
 /// The shortest time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -155,13 +155,14 @@ impl Identity {
 }
 
 fn stamps(files: &ClientTls) -> Vec<Option<Stamp>> {
-    use std::os::unix::fs::MetadataExt;
     let optional = [&files.trusted_ca_file, &files.crl_file].into_iter().flatten();
-    let stamp = |path: &PathBuf| {
-        let metadata = std::fs::metadata(path).ok()?;
-        Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
-    };
-    [&files.cert_file, &files.key_file].into_iter().chain(optional).map(stamp).collect()
+    [&files.cert_file, &files.key_file].into_iter().chain(optional).map(|path| stamp(path)).collect()
+}
+
+fn stamp(path: &Path) -> Option<Stamp> {
+    use std::os::unix::fs::MetadataExt;
+    let metadata = std::fs::metadata(path).ok()?;
+    Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
 }
 
 fn load(files: &ClientTls) -> Result<ServerConfig, TlsError> {
@@ -238,17 +239,30 @@ fn verifier(
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     // As in etcd, only the client's own certificate is checked for revocation, and one that no list covers is accepted.
-    let revoked = match &files.crl_file {
-        Some(path) => Revoked::of_pem(&read(LIST, path)?).map_err(|why| malformed(LIST, path, why))?,
-        None => Revoked::default(),
-    };
+    let revoked = files.crl_file.as_deref().map(revoked).transpose()?.unwrap_or_default();
     let signed =
         Clients::new(authorities(ca)?, revoked, provider).map_err(|why| malformed(TRUSTED, ca, why))?;
-    let parse =
-        |name: &String| ServerName::try_from(name.clone()).map_err(|_| TlsError::Hostname(name.clone()));
-    let hostnames = files.allowed_hostnames.iter().map(parse).collect::<Result<_, _>>()?;
+    let hostnames = hostnames(files)?;
     let (names, members) = (files.allowed_names.clone(), files.authority().is_some());
     Ok(Arc::new(ClientVerifier { signed, hostnames, names, members }))
+}
+
+/// Parses the allowed host names.
+pub(crate) fn hostnames(files: &ClientTls) -> Result<Vec<ServerName<'static>>, TlsError> {
+    let parse =
+        |name: &String| ServerName::try_from(name.clone()).map_err(|_| TlsError::Hostname(name.clone()));
+    files.allowed_hostnames.iter().map(parse).collect()
+}
+
+/// Returns whether a certificate is valid for one of these host names or addresses.
+pub(crate) fn has_hostname(certificate: &CertificateDer<'_>, names: &[ServerName<'_>]) -> bool {
+    ParsedCertificate::try_from(certificate)
+        .is_ok_and(|parsed| names.iter().any(|name| verify_server_name(&parsed, name).is_ok()))
+}
+
+/// Returns whether the common name of a certificate is one of these.
+pub(crate) fn has_common_name(certificate: &CertificateDer<'_>, names: &[String]) -> bool {
+    common_name(certificate).is_some_and(|name| names.contains(&name))
 }
 
 /// Checks who signed a client's certificate, and the names in it.
@@ -276,13 +290,8 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let now = if self.members { generated::members_now() } else { now };
         let verified = self.signed.verify_client_cert(end_entity, intermediates, now)?;
-        let certificate = ParsedCertificate::try_from(end_entity);
-        let is_to = |name| {
-            certificate.as_ref().is_ok_and(|certificate| verify_server_name(certificate, name).is_ok())
-        };
-        let is_host = self.hostnames.is_empty() || self.hostnames.iter().any(is_to);
-        let is_one =
-            self.names.is_empty() || common_name(end_entity).is_some_and(|name| self.names.contains(&name));
+        let is_host = self.hostnames.is_empty() || has_hostname(end_entity, &self.hostnames);
+        let is_one = self.names.is_empty() || has_common_name(end_entity, &self.names);
         match is_host && is_one {
             true => Ok(verified),
             false => Err(CertificateError::NotValidForName.into()),

@@ -1,7 +1,7 @@
 //! Reading the files of TLS, and what may be wrong with them.
 use std::path::{Path, PathBuf};
 
-use bramble_tls::Authorities;
+use bramble_tls::{Authorities, Revoked};
 
 /// The content of `--trusted-ca-file`, for messages.
 pub(super) const TRUSTED: &str = "the trusted CA";
@@ -55,11 +55,20 @@ pub enum TlsError {
     /// A malformed host name.
     #[error("--client-cert-allowed-hostname: {0:?} is neither a host name nor an address")]
     Hostname(String),
+    /// A malformed host name of a member.
+    #[error("--peer-cert-allowed-hostname: {0:?} is neither a host name nor an address")]
+    PeerHostname(String),
 }
 
 /// The authorities in a file.
 pub(super) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
     Authorities::of_pem(&read(TRUSTED, path)?).map_err(|why| malformed(TRUSTED, path, why))
+}
+
+/// The revoked certificates in a file.
+pub(super) fn revoked(path: &Path) -> Result<Revoked, TlsError> {
+    const LIST: &str = "the revocation list";
+    Revoked::of_pem(&read(LIST, path)?).map_err(|why| malformed(LIST, path, why))
 }
 
 pub(super) fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {

@@ -1,0 +1,137 @@
+//! One outgoing connection: the TLS and HTTP/2 handshakes on a connected socket, and the gRPC client on top.
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bramble_proto::peerpb::peer_client::PeerClient;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http::Uri;
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls_pki_types::{CertificateDer, ServerName};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::body::Body;
+
+use super::socket::{self, SocketStatus, WatchedSocket};
+use super::{PONG_MAX, WINDOW_BYTES, WireSettings};
+use crate::peer::{Pin, tls};
+
+/// An open connection. Dropping it closes it.
+pub(super) struct PeerChannel {
+    pub(super) client: PeerClient<Http2Sender>,
+    pub(super) remote: SocketAddr,
+    pub(super) status: Arc<SocketStatus>,
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+pub(super) struct ChannelEnd<'a> {
+    pub(super) uri: &'a Uri,
+    pub(super) remote: SocketAddr,
+    pub(super) pin: Option<Pin>,
+}
+
+/// Returns the host of a URL, without the brackets of an IPv6 address.
+pub(super) fn host(uri: &Uri) -> &str {
+    uri.host().unwrap_or_default().trim_matches(['[', ']'])
+}
+
+pub(super) fn is_tls(uri: &Uri) -> bool {
+    uri.scheme() == Some(&http::uri::Scheme::HTTPS)
+}
+
+impl PeerChannel {
+    /// Returns when each side has accepted the other. Until then, no question is sent.
+    pub(super) async fn open(
+        socket: TcpStream,
+        end: ChannelEnd<'_>,
+        settings: &WireSettings,
+    ) -> Result<PeerChannel, String> {
+        socket::tune(&socket);
+        if !is_tls(end.uri) {
+            return PeerChannel::start(socket, None, end, settings).await;
+        }
+        let config = match &settings.tls {
+            Some(tls) => tls.client(end.pin)?,
+            None => tls::without_certificate()?,
+        };
+        let name = ServerName::try_from(host(end.uri).to_owned()).map_err(|error| error.to_string())?;
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+        let stream = stream.map_err(|error| socket::explain(&error))?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        let certificate = certificate.ok_or("it shows no certificate")?;
+        if let Some(tls) = &settings.tls {
+            tls.check_listener(&certificate).inspect_err(|reason| tls.log_refusal(end.remote, reason))?;
+        }
+        PeerChannel::start(stream, Some(certificate), end, settings).await
+    }
+
+    async fn start(
+        stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
+        certificate: Option<CertificateDer<'static>>,
+        ChannelEnd { uri, remote, .. }: ChannelEnd<'_>,
+        settings: &WireSettings,
+    ) -> Result<PeerChannel, String> {
+        let status = Arc::new(SocketStatus::default());
+        let (sender, connection) = Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(settings.timing.ping)
+            .keep_alive_timeout(PONG_MAX)
+            .keep_alive_while_idle(true)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .initial_stream_window_size(WINDOW_BYTES / 2)
+            .handshake(TokioIo::new(WatchedSocket::new(stream, settings.timing, status.clone())))
+            .await
+            .map_err(|error| status.closed().map_or_else(|| bramble_tls::explain(&error), str::to_owned))?;
+        let (checked, socket) = (settings.tls.clone().zip(certificate), status.clone());
+        tokio::spawn(async move {
+            let revoked = async {
+                match &checked {
+                    Some((tls, certificate)) => tls.until_revoked(certificate, remote).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                _ = connection => socket.close("the connection has ended"),
+                reason = revoked => socket.close(&reason),
+            }
+        });
+        let client = PeerClient::with_origin(Http2Sender(sender), uri.clone())
+            .max_decoding_message_size(settings.message_bytes_max)
+            .max_encoding_message_size(usize::MAX);
+        let channel = PeerChannel { client, remote, status };
+        // The kernel accepts connections for a stopped process, and with TLS 1.3 the refusal of this side's certificate
+        // arrives after the handshake. The server's first frame rules out both.
+        channel.status.established().await?;
+        Ok(channel)
+    }
+}
+
+impl Drop for PeerChannel {
+    fn drop(&mut self) {
+        self.status.close("this member closed the connection");
+    }
+}
+
+/// Carries the generated client's requests. Unlike tonic's channel, it never reconnects by itself.
+#[derive(Clone)]
+pub(super) struct Http2Sender(SendRequest<Body>);
+
+impl tower::Service<http::Request<Body>> for Http2Sender {
+    type Response = http::Response<Incoming>;
+    type Error = hyper::Error;
+    type Future = BoxFuture<'static, hyper::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<hyper::Result<()>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        self.0.send_request(request).boxed()
+    }
+}

@@ -1,0 +1,171 @@
+//! Accepts the connections of other members, and passes their questions to the inbox.
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_proto::peerpb::declined::Reason;
+use bramble_proto::peerpb::peer_server::{Peer, PeerServer};
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tonic::{Request, Response, Status, Streaming};
+use tracing::{debug, warn};
+
+use super::incoming::{IncomingConnection, IncomingConnections};
+use super::socket::{self, WatchedSocket};
+use super::{HANDSHAKE_MAX, PONG_MAX, WINDOW_BYTES, WireSettings};
+use crate::peer::greeting::decline;
+use crate::peer::tls::Guest;
+use crate::peer::{Answer, Ask, Inbox, Question};
+
+/// Pause after an error of `accept`, such as a full file table.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The most requests that the other side may have cancelled before this one has read them. After a stall of the link,
+/// all heartbeats that timed out arrive at once, and HTTP/2's default of 20 would close the connection.
+const CANCELLED_MAX: usize = 256;
+
+type Failed = Box<dyn std::error::Error + Send + Sync>;
+
+/// What a listener needs to accept connections.
+#[derive(Clone)]
+pub(super) struct PeerListener {
+    pub(super) settings: Arc<WireSettings>,
+    pub(super) incoming: Arc<IncomingConnections>,
+    pub(super) inbox: Inbox,
+    pub(super) is_tls: bool,
+}
+
+impl PeerListener {
+    pub(super) async fn accept(self, listener: TcpListener) {
+        let listener =
+            listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
+        let listener = match listener {
+            Ok(listener) => listener,
+            Err(error) => return warn!(%error, "the listener for peers cannot be served"),
+        };
+        if let (Some(tls), false, Ok(address)) = (&self.settings.tls, self.is_tls, listener.local_addr()) {
+            tls.warn_if_unchecked(&[format!("http://{address}")]);
+        }
+        loop {
+            match listener.accept().await {
+                Ok((socket, remote)) => {
+                    let (listener, connection) = (self.clone(), self.incoming.admit(remote.ip()));
+                    tokio::spawn(connection.displaced.clone().run_until_cancelled_owned(async move {
+                        if let Err(error) = listener.welcome(socket, remote, connection).await {
+                            debug!(%remote, %error, "a peer's connection has ended");
+                        }
+                    }));
+                    // Lets a displaced connection release its descriptor, and Raft run during a flood.
+                    tokio::task::yield_now().await;
+                }
+                Err(error) => {
+                    warn!(%error, "a peer's connection cannot be accepted");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn welcome(
+        &self,
+        socket: TcpStream,
+        remote: SocketAddr,
+        connection: Arc<IncomingConnection>,
+    ) -> Result<(), Failed> {
+        socket::tune(&socket);
+        let Some(tls) = self.settings.tls.as_ref().filter(|_| self.is_tls) else {
+            return self.serve(socket, Guest::Member, connection).await;
+        };
+        let acceptor = TlsAcceptor::from(tls.server.config());
+        let stream = match timeout(HANDSHAKE_MAX, acceptor.accept(socket)).await? {
+            Ok(stream) => stream,
+            Err(error) => {
+                // One side does not know the other's certificate. An empty question tells the inbox: see
+                // `cluster::startup_inbox`.
+                if error.kind() == std::io::ErrorKind::InvalidData {
+                    tls.log_refusal(remote, &bramble_tls::explain_refusal(&error));
+                    self.inbox.ask(Question::default()).await;
+                }
+                return Err(error.into());
+            }
+        };
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        let guest = tls.guest(certificate.as_ref()).inspect_err(|reason| tls.log_refusal(remote, reason))?;
+        let Some(certificate) = certificate else { return self.serve(stream, guest, connection).await };
+        connection.set_member();
+        tokio::select! {
+            served = self.serve(stream, guest, connection) => served,
+            reason = tls.until_revoked(&certificate, remote) => Err(reason.into()),
+        }
+    }
+
+    async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
+        guest: Guest,
+        connection: Arc<IncomingConnection>,
+    ) -> Result<(), Failed> {
+        let service = PeerServer::new(PeerService { inbox: self.inbox.clone(), guest, connection })
+            .max_decoding_message_size(self.settings.message_bytes_max)
+            .max_encoding_message_size(usize::MAX);
+        let socket = WatchedSocket::new(stream, self.settings.timing, Arc::default());
+        hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(self.settings.timing.ping)
+            .keep_alive_timeout(PONG_MAX)
+            .max_pending_accept_reset_streams(CANCELLED_MAX)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .initial_stream_window_size(WINDOW_BYTES / 2)
+            .serve_connection(TokioIo::new(socket), TowerToHyperService::new(service))
+            .await?;
+        Ok(())
+    }
+}
+
+/// Serves the inbox through the generated server.
+struct PeerService {
+    inbox: Inbox,
+    guest: Guest,
+    connection: Arc<IncomingConnection>,
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    async fn ask(&self, question: Request<Question>) -> Result<Response<Answer>, Status> {
+        let question = question.into_inner();
+        let for_strangers = matches!(question.ask, Some(Ask::Join(_) | Ask::Directory(_) | Ask::Identify(_)));
+        match self.guest {
+            Guest::Member => self.connection.set_member(),
+            Guest::Stranger if for_strangers => {}
+            Guest::Stranger => {
+                return Ok(Response::new(decline(
+                    Reason::Unknown,
+                    "it shows no certificate of this cluster",
+                )));
+            }
+        }
+        Ok(Response::new(self.inbox.ask(question).await))
+    }
+
+    type TalkStream = BoxStream<'static, Result<Answer, Status>>;
+
+    async fn talk(
+        &self,
+        questions: Request<Streaming<Question>>,
+    ) -> Result<Response<Self::TalkStream>, Status> {
+        if self.guest == Guest::Stranger {
+            return Err(Status::permission_denied("it shows no certificate of this cluster"));
+        }
+        self.connection.set_member();
+        // A broken stream ends here like a complete one. The speaker begins another.
+        let questions = questions.into_inner().take_while(|question| std::future::ready(question.is_ok()));
+        let questions = questions.filter_map(|question| std::future::ready(question.ok()));
+        Ok(Response::new(self.inbox.talk(questions.boxed()).map(Ok).boxed()))
+    }
+}

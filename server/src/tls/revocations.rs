@@ -1,0 +1,49 @@
+//! A revocation list that follows its file, for checks after the handshake.
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+use bramble_tls::Revoked;
+use rustls_pki_types::CertificateDer;
+use tracing::warn;
+
+use super::files::{TlsError, revoked};
+use super::{CHECK_INTERVAL, Stamp, stamp};
+
+/// The list in a file.
+pub(crate) struct RevocationList {
+    path: PathBuf,
+    loaded: Mutex<LoadedList>,
+}
+
+struct LoadedList {
+    revoked: Revoked,
+    stamp: Option<Stamp>,
+    checked: Instant,
+}
+
+impl RevocationList {
+    /// Reads the file.
+    pub(crate) fn open(path: &Path) -> Result<RevocationList, TlsError> {
+        let loaded = LoadedList { stamp: stamp(path), revoked: revoked(path)?, checked: Instant::now() };
+        Ok(RevocationList { path: path.to_owned(), loaded: Mutex::new(loaded) })
+    }
+
+    /// Returns whether a certificate is revoked. Reads the file again if it has changed.
+    pub(crate) fn has(&self, certificate: &CertificateDer<'_>) -> bool {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.checked.elapsed() >= CHECK_INTERVAL {
+            loaded.checked = Instant::now();
+            let stamp = stamp(&self.path);
+            if std::mem::replace(&mut loaded.stamp, stamp) != stamp {
+                match revoked(&self.path) {
+                    Ok(revoked) => loaded.revoked = revoked,
+                    Err(error) => {
+                        warn!(%error, "the new revocation list is not usable; the old one still applies")
+                    }
+                }
+            }
+        }
+        loaded.revoked.has(certificate)
+    }
+}
