@@ -3,14 +3,17 @@ mod addresses;
 mod alone;
 mod cards;
 mod change;
+mod dns;
 mod doctor;
 mod every_member;
 mod failover;
 mod invited;
 mod large_delete;
 mod old_copy;
+mod peer_checks;
 mod reachability;
 mod reasons;
+mod transport;
 mod upgrade;
 
 use bramble_proto::etcdserverpb as pb;

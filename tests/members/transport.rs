@@ -1,0 +1,158 @@
+//! The TCP transport between members by itself, on links that drop or throttle packets.
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use bramble_server::peer::greeting::decline;
+use bramble_server::peer::wire::{Timing, Wire};
+use bramble_server::peer::words::declined::Reason;
+use bramble_server::peer::{Address, Answer, Ask, Greeting, Inbox, PeerNet, Question, Say, Trouble, words};
+use bramble_tests::isolated::{blackhole, configure, isolated};
+use futures_util::{FutureExt, StreamExt, stream};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HEARTBEAT: Duration = Duration::from_millis(100);
+/// The id of the member that listens.
+const ID: u64 = 1;
+const HERE: &str = "http://127.0.0.1:2380";
+const AWAY: &str = "http://10.77.0.50:2380";
+
+/// Returns a network with the default timing.
+fn net(listeners: Vec<(TcpListener, bool)>) -> Wire {
+    Wire::new(Handle::current(), listeners, None, Timing { ping: SECOND / 2, silence: SECOND }, 4 << 20)
+}
+
+/// Listens on port 2380 of all addresses as member [`ID`].
+fn listening() -> Wire {
+    let listener = TcpListener::bind("0.0.0.0:2380").expect("a free port");
+    listener.set_nonblocking(true).expect("a socket option");
+    let answer = |question: Question| match question.greeting.unwrap_or_default().to {
+        ID => Answer::default(),
+        _ => decline(Reason::OtherMember, "another member was meant"),
+    };
+    let net = net(vec![(listener, false)]);
+    net.listen(Inbox::new(
+        move |question| std::future::ready(answer(question)).boxed(),
+        move |questions| questions.map(answer).boxed(),
+    ));
+    net
+}
+
+fn address(id: u64, urls: &[&str]) -> Address {
+    Address { id, urls: urls.iter().map(|url| (*url).to_owned()).collect(), pin: None }
+}
+
+fn question(to: u64, bytes: usize) -> Question {
+    let ask = Ask::Propose(words::Propose { command: vec![7; bytes].into(), ..Default::default() });
+    Question { greeting: Some(Greeting { from: 9, to, ..Greeting::default() }), ask: Some(ask) }
+}
+
+/// Asks as often and as impatiently as a leader's heartbeats, and returns how long it took to get an answer.
+async fn until_answered(net: &Wire, to: &Address) -> Duration {
+    let begun = Instant::now();
+    while let Err(trouble) = net.ask(to, question(to.id, 0), HEARTBEAT).await {
+        assert!(begun.elapsed() < 10 * SECOND, "{trouble}");
+    }
+    begun.elapsed()
+}
+
+/// Returns how many TCP sockets of this namespace have remote port 2380 and this state.
+fn sockets(state: &str) -> usize {
+    let table = std::fs::read_to_string("/proc/thread-self/net/tcp").expect("the table of sockets");
+    table.lines().filter(|line| line.contains(&format!(":094C {state} "))).count()
+}
+const ESTABLISHED: &str = "01";
+const SYN_SENT: &str = "02";
+const TIME_WAIT: &str = "06";
+
+#[test]
+fn a_blackholed_url_does_not_hide_the_next() {
+    isolated(async || {
+        blackhole("10.77.0.50");
+        let _member = listening();
+        let took = until_answered(&net(Vec::new()), &address(ID, &[AWAY, HERE])).await;
+        assert!(took < 2 * SECOND, "{took:?}");
+    });
+}
+
+#[test]
+fn callers_share_an_attempt_that_recovers_soon_after_a_blackhole() {
+    isolated(async || {
+        blackhole("10.77.0.50");
+        let (_member, net, to) = (listening(), net(Vec::new()), address(ID, &[AWAY]));
+        for _ in 0..35 {
+            let trouble = net.ask(&to, question(ID, 0), HEARTBEAT).await.expect_err("nobody is there");
+            assert!(matches!(&trouble, Trouble::Unreachable(why) if why.contains("connect")), "{trouble}");
+            assert!(sockets(SYN_SENT) <= 4);
+        }
+        configure("ip addr add 10.77.0.50/32 dev lo");
+        let took = until_answered(&net, &to).await;
+        assert!(took < 2 * SECOND, "{took:?}");
+    });
+}
+
+#[test]
+fn a_connection_survives_a_full_link_and_not_a_dead_one() {
+    isolated(async || {
+        configure("ip link set lo mtu 1500");
+        configure("tc qdisc add dev lo root tbf rate 2mbit burst 10k latency 600ms");
+        let (_member, net, to) = (listening(), net(Vec::new()), address(ID, &[HERE]));
+        let questions = stream::iter([question(ID, 1 << 20)]).chain(stream::pending());
+        let mut answers = net.talk(&to, questions.boxed()).await.expect("a stream");
+        answers.next().await.expect("an answer").expect("four seconds of sending are no silence");
+        // Lets the round trip time settle.
+        for _ in 0..40 {
+            until_answered(&net, &to).await;
+        }
+        configure("tc qdisc replace dev lo root pfifo limit 0");
+        let ended = timeout(3 * SECOND, answers.next()).await.expect("the silence is noticed");
+        assert!(matches!(ended, Some(Err(Trouble::Unanswered(_)))), "{ended:?}");
+    });
+}
+
+#[test]
+fn questions_for_the_wrong_member_reconnect_slowly_and_do_not_disturb_the_right_one() {
+    isolated(async || {
+        let (_member, net, begun) = (listening(), net(Vec::new()), Instant::now());
+        let (right, wrong) = (address(ID, &[HERE]), address(2, &[HERE]));
+        let mut answers = net
+            .talk(&right, stream::repeat(question(ID, 0)).take(1).chain(stream::pending()).boxed())
+            .await
+            .expect("a stream");
+        answers.next().await.expect("an answer").expect("no error");
+        for _ in 0..4 {
+            let answer = net.ask(&wrong, question(2, 0), 5 * SECOND).await.expect("an answer");
+            assert!(matches!(answer.say, Some(Say::Declined(_))));
+            net.ask(&right, question(ID, 0), 5 * SECOND).await.expect("an answer");
+        }
+        assert!(sockets(ESTABLISHED) + sockets(TIME_WAIT) > 1, "it connects again");
+        assert!(begun.elapsed() > SECOND, "with pauses");
+        assert!(answers.next().now_or_never().is_none(), "the stream to the right member is still open");
+    });
+}
+
+#[test]
+fn strangers_cannot_use_up_connections_or_displace_members() {
+    isolated(async || {
+        let (_member, early, to) = (listening(), net(Vec::new()), address(ID, &[HERE]));
+        let questions = stream::iter([question(ID, 0)]).chain(stream::pending());
+        let mut answers = early.talk(&to, questions.boxed()).await.expect("a stream");
+        answers.next().await.expect("an answer").expect("no error");
+        let mut strangers = Vec::new();
+        for _ in 0..400 {
+            let mut stranger = TcpStream::connect("127.0.0.1:2380").await.expect("a connection");
+            stranger.write_all(b"PRI").await.expect("written");
+            strangers.push(stranger);
+            if strangers.len() % 50 == 0 {
+                // The listener's backlog holds 128.
+                sleep(HEARTBEAT / 2).await;
+            }
+        }
+        until_answered(&net(Vec::new()), &to).await;
+        assert!(sockets(ESTABLISHED) <= 260, "{} connections", sockets(ESTABLISHED));
+        assert!(answers.next().now_or_never().is_none(), "the member's stream is still open");
+    });
+}
