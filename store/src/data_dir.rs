@@ -17,7 +17,7 @@
 //! BOOT      whether the directory changed since its last start; lost in a power cut
 //! JOINED    exists if the member joined an existing cluster and did not found it
 //! BELONGS   the cluster and its addresses, if other members told them to a member that did not know
-//! RESTORED  the restored data with which several machines began the cluster, and who lacked them
+//! RESTORED  the incarnation that restored data replace; with several founders, also the data and who lacked them
 //! aside-1/  data that the member no longer uses: see [`aside`]
 //! ```
 //! Invariants: FORMAT and IDENTITY appear whole or not at all (written under another name, synced, renamed, the

@@ -26,18 +26,47 @@ pub(crate) use row::{Membership, load, stage};
 pub struct Incarnation {
     /// Drawn at random when the cluster begins, is restored, or continues after a recovery; 0 = not agreed on yet.
     pub id: u64,
-    /// The id of the incarnation whose state this one continued, at an operator's request; 0 = none.
+    /// The incarnation that this one replaces: its id after a recovery, and the complement of its id after a restore;
+    /// 0 = none. The two differ because a restored cluster may be a drill, for which the original must not stop.
     pub replaces: u64,
 }
 
 impl Incarnation {
-    /// The value of `replaces` for a cluster that was restored, or that continued one without an incarnation.
+    /// The value of `replaces` for a cluster that was restored or recovered from an incarnation that is not known.
     pub const UNKNOWN: u64 = u64::MAX;
 
     /// Returns a new incarnation with a random number. `replaces` is the earlier one whose state it continues.
     pub fn new(random: u64, replaces: Option<Incarnation>) -> Incarnation {
         let known = |earlier: Incarnation| if earlier.id == 0 { Incarnation::UNKNOWN } else { earlier.id };
         Incarnation { id: random.clamp(1, Incarnation::UNKNOWN - 1), replaces: replaces.map_or(0, known) }
+    }
+
+    /// Returns a new incarnation for restored data. `replaced` is the id that the restore has recorded.
+    pub fn restored(random: u64, replaced: Option<u64>) -> Incarnation {
+        Incarnation {
+            replaces: replaced.map_or(Incarnation::UNKNOWN, |id| !id),
+            ..Incarnation::new(random, None)
+        }
+    }
+
+    /// Returns the id, if the members have agreed on one.
+    pub fn agreed(self) -> Option<u64> {
+        (self.id != 0).then_some(self.id)
+    }
+
+    /// Returns whether it replaces no other incarnation.
+    pub fn is_original(self) -> bool {
+        self.replaces == 0
+    }
+
+    /// Returns whether it is known to be recovered from a member of `earlier`.
+    pub fn was_recovered_from(self, earlier: Incarnation) -> bool {
+        earlier.agreed() == Some(self.replaces)
+    }
+
+    /// Returns whether it is known to be restored from a backup of `earlier`, or over one of its data directories.
+    pub fn was_restored_from(self, earlier: Incarnation) -> bool {
+        earlier.agreed() == Some(!self.replaces)
     }
 }
 
@@ -114,6 +143,11 @@ impl Members {
     pub fn is_voter(&self, id: u64) -> bool {
         self.voters.iter().any(|set| set.contains(&id))
     }
+}
+
+/// Returns the id of the incarnation in an encoded membership, if it has one.
+pub(crate) fn incarnation_in(membership: &Bytes) -> Option<u64> {
+    decode(membership).ok()?.incarnation().agreed()
 }
 
 const FORMAT: u8 = 1;

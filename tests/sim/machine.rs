@@ -184,6 +184,10 @@ impl Machine {
         let applied = writer.applied().expect("restored data count as an entry");
         log.note_durable(applied);
         log.reset_to(applied).and_then(|()| log.seal()).expect("a new disk");
+        if let Some(id) = image.incarnation() {
+            note::write(&self.disk, Path::new(DATA), note::RESTORED, &note::replaces_line(id))
+                .expect("a new disk");
+        }
     }
 
     /// Returns a copy of its state with the whole log applied.

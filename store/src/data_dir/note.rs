@@ -22,7 +22,7 @@ pub const JOINED: &str = "JOINED";
 /// The name of the note about the cluster that a member belongs to, and the addresses where it finds the cluster.
 pub const BELONGS: &str = "BELONGS";
 
-/// The name of the note about the restored data with which several machines began their cluster.
+/// The name of the note about restored data: the incarnation that they replace, and what several founders agreed on.
 pub const RESTORED: &str = "RESTORED";
 
 /// The name of the note by which a server detects a replaced directory. It is never flushed.
@@ -32,6 +32,17 @@ pub const BOOT: &str = "BOOT";
 /// write that note for a log in the directory, too.
 pub(crate) fn log_is_elsewhere(disk: &dyn Disk, dir: &Path) -> bool {
     read(disk, dir, PLACE).map_or(true, |place| place.is_some_and(|place| place != IN_DIRECTORY))
+}
+
+/// Returns the line of [`RESTORED`] which records that the data replace the incarnation with this id.
+pub fn replaces_line(incarnation: u64) -> String {
+    format!("replaces {incarnation:016x}\n")
+}
+
+/// Returns the id of the incarnation that the restored data in `dir` replace. A damaged note counts as missing.
+pub fn replaced_incarnation(disk: &dyn Disk, dir: &Path) -> Option<u64> {
+    let body = read(disk, dir, RESTORED).ok()??;
+    body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("replaces ")?, 16).ok())
 }
 
 /// Reads the note `name` in the directory `dir`; `None` when there is none.

@@ -12,15 +12,18 @@ use std::path::{Path, PathBuf};
 
 use super::locked::write_format_and_ids;
 use super::{
-    DataDirError, IMPORT, Ids, failed, is_ours, make_directories, refuse_unfit, take_lock, write_whole,
+    DataDirError, IMPORT, Ids, failed, is_ours, make_directories, note, refuse_unfit, take_lock, write_whole,
 };
 use crate::disk::{Disk, LockGuard};
 use crate::repair::swap_files::give_to;
 
 /// The files that an import makes, in the order in which they are removed. IDENTITY and IMPORT go last: they tell that
 /// the rest comes from an import.
-const MADE: [&[&str]; 3] =
-    [&["engine", "log", "IDENTITY.new", "FORMAT", "FORMAT.new"], &["IDENTITY"], &[IMPORT]];
+const MADE: [&[&str]; 3] = [
+    &["engine", "log", "IDENTITY.new", "FORMAT", "FORMAT.new", note::RESTORED, "RESTORED.new"],
+    &["IDENTITY"],
+    &[IMPORT],
+];
 /// Names that an otherwise empty directory may hold.
 pub(super) const NOTHING: [&str; 3] = ["LOCK", "lost+found", "IMPORT.new"];
 

@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 
 use super::RepairError;
 use crate::data_dir::REPAIR;
-use crate::data_dir::note::PLACE;
+use crate::data_dir::note::{PLACE, RESTORED};
 use crate::disk::{Disk, real::RealDisk};
 
 pub(crate) const STAGE: &str = "repair.new";
 
 /// The files and folders that may be replaced, in this order.
-const PARTS: [&str; 5] = ["FORMAT", "IDENTITY", "engine", "log", PLACE];
+const PARTS: [&str; 6] = ["FORMAT", "IDENTITY", "engine", "log", PLACE, RESTORED];
 
 /// The names of the folders that keep replaced files, without their number.
 const KEPT: [&str; 2] = ["damaged", "old"];

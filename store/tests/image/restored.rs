@@ -1,10 +1,14 @@
 //! A restore that drops the history uses a faster method, which must give the same state.
 use std::path::Path;
+use std::sync::Arc;
 
 use bramble_store::command::Action;
+use bramble_store::data_dir::{DataDir, Ids, note};
+use bramble_store::disk::real::RealDisk;
 use bramble_store::engine::mem::Mem;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
 use bramble_store::engine::{Batch, Change, Engine, Family, Read};
+use bramble_store::members::{self, Incarnation, Members, Peer};
 use bramble_store::snapshot::image::{Image, ImageFileError, RestoreOptions, Restored, restore_image};
 use bramble_store::store;
 use bramble_store::types::{DeleteRequest, KeyRange, LeaseId, PutRequest, RangeRequest};
@@ -47,6 +51,43 @@ fn a_state_is_the_same_however_it_is_restored() {
         comes_to_the_same(&image_of(reader.view()));
     });
     comes_to_the_same(&image_of(store::open(Mem::new()).expect("memory").1.view()));
+}
+
+#[test]
+fn a_restore_records_the_incarnation_that_it_replaces() {
+    let membership = |id| {
+        let peer = Peer { version: 3, incarnation: Incarnation::new(id, None), ..Peer::default() };
+        members::encode(&Members::sole(1, peer))
+    };
+    let (mut writer, reader) = store::open(Mem::new()).expect("memory");
+    apply(&mut writer, Action::LeaseGrant { id: LeaseId(7), ttl_s: 600 }).expect("a lease");
+    let without = image_of(reader.view());
+    writer.begin_membership(membership(5)).expect("memory");
+    let of_5 = image_of(reader.view());
+    comes_to_the_same(&of_5);
+    // A foreign file makes the restore replace the store inside its directory.
+    for in_place in [false, true] {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = temp.path().join("data");
+        let record = |file: &[u8]| {
+            restored(file, &dir).expect("our own image");
+            note::replaced_incarnation(&RealDisk, &dir)
+        };
+        assert_eq!(record(&without), None);
+        if in_place {
+            std::fs::write(dir.join("settings"), "").expect("a file");
+        }
+        assert_eq!(record(&of_5), Some(5));
+        assert_eq!(record(&without), Some(5), "the store in between never ran");
+        let ids = Ids { cluster: 1, member: 1, instance: 1 };
+        drop(DataDir::open(Arc::new(RealDisk), &dir, ids).expect("restored"));
+        let engine = Rocks::open(&dir.join("engine"), RocksOptions::default()).expect("restored");
+        let (mut writer, reader) = store::open(engine).expect("it opens");
+        writer.begin_membership(membership(6)).expect("written");
+        writer.prepare_flush().and_then(|_| writer.flusher().flush()).expect("flushed");
+        drop((writer, reader));
+        assert_eq!(record(&of_5), Some(6), "the same backup again, over the cluster that it became");
+    }
 }
 
 /// The state has so many blocks of keys and history that several threads restore it.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::in_place::InPlace;
 use super::newest::load_newest;
 use super::{Image, ImageError, ImageExport, ImageLoadError, Label, load};
-use crate::data_dir::DataDirError;
 use crate::data_dir::replacement::{Occupied, Replacement, can_exchange};
 use crate::data_dir::unfinished::UnfinishedDir;
+use crate::data_dir::{DataDirError, note};
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File, Open};
 use crate::engine::rocks::{Rocks, RocksOptions};
@@ -116,7 +116,8 @@ pub fn open_image_as<S: Source>(
 
 /// Creates a data directory from an image; `from` is the image's path, for errors. An existing store in `dir` is
 /// replaced in one step and kept; foreign files stay where they are. The first server or embedded store that opens the
-/// directory sets its ids.
+/// directory sets its ids. The directory records the incarnation that it replaces: that of the existing store, or else
+/// that of the image.
 ///
 /// # Errors
 /// [`ImageFileError`]. The content of `dir` is unchanged then.
@@ -127,20 +128,29 @@ pub fn restore_image<S: Source + Sync>(
     options: RestoreOptions,
 ) -> Result<Restored, ImageFileError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let make = |into: &Path, given: Given| {
+    let make = |into: &Path, given: Given, replaced: Option<u64>| {
         let make = |engine: &Rocks| match given.raise > 0 {
             true => load_newest(image, engine, given),
             false => load(image, engine, given),
         };
-        fill(&disk, into, make).map_err(|source| ImageFileError::Load { path: from.to_owned(), source })
+        let made = fill(&disk, into, make)
+            .map_err(|source| ImageFileError::Load { path: from.to_owned(), source })?;
+        if let Some(id) = replaced.or_else(|| image.incarnation()) {
+            note::write(&*disk, into, note::RESTORED, &note::replaces_line(id))?;
+        }
+        Ok::<_, ImageFileError>(made)
     };
     match Occupied::look(&*disk, dir)? {
         Occupied::Store if options.if_empty => Ok(Restored::LeftAlone),
         Occupied::Store => {
-            let given = beyond(highest_revision(dir), image.head().revision, options.given);
+            let old = Examination::of(dir).ok();
+            let given = beyond(old.as_ref().and_then(highest_revision), image.head().revision, options.given);
+            // A restored store that never ran has no incarnation, and passes its record on.
+            let replaced = old.and_then(|old| old.members().ok()?.incarnation().agreed());
+            let replaced = replaced.or_else(|| note::replaced_incarnation(&*disk, dir));
             if !can_exchange(&*disk, dir)? {
                 let in_place = InPlace::begin(&*disk, dir)?;
-                return match make(in_place.path(), given) {
+                return match make(in_place.path(), given, replaced) {
                     Ok(made) => Ok(Restored::Made(made, vec![in_place.finish(&*disk)?])),
                     Err(error) => {
                         // If this fails, the next restore removes the rest.
@@ -150,7 +160,7 @@ pub fn restore_image<S: Source + Sync>(
                 };
             }
             let replacement = Replacement::begin(&*disk, dir)?;
-            match make(replacement.path(), given) {
+            match make(replacement.path(), given, replaced) {
                 Ok(made) => Ok(Restored::Made(made, replacement.finish(&*disk)?)),
                 Err(error) => {
                     // If this fails, the next restore removes the rest.
@@ -161,7 +171,7 @@ pub fn restore_image<S: Source + Sync>(
         }
         Occupied::No => {
             let unfinished = UnfinishedDir::begin(&*disk, dir)?;
-            match make(dir, options.given) {
+            match make(dir, options.given, None) {
                 Ok(made) => {
                     unfinished.finish(&*disk)?;
                     Ok(Restored::Made(made, Vec::new()))
@@ -176,10 +186,9 @@ pub fn restore_image<S: Source + Sync>(
     }
 }
 
-/// Returns a revision that the store in `dir` has not exceeded; `None` if the store is damaged, so that this is
+/// Returns a revision that the examined store has not exceeded; `None` if the store is damaged, so that this is
 /// unknown.
-fn highest_revision(dir: &Path) -> Option<i64> {
-    let examination = Examination::of(dir).ok()?;
+fn highest_revision(examination: &Examination) -> Option<i64> {
     let found = examination.findings();
     let (_, revision) = found.engine.filter(|_| found.damages.is_empty())?;
     let entries = found.replay.as_ref().map_or(0, |entries| 1 + entries.end() - entries.start());

@@ -9,10 +9,10 @@ use crate::codec::rows::{VersionRow, decode_newest, key_of_newest, parse_rev_row
 use crate::codec::varint::{put_bytes, put_i64, put_u64};
 use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
-use crate::mvcc;
 use crate::snapshot::{Export, ExportError, Step};
 use crate::store::ReadView;
 use crate::types::Revision;
+use crate::{members, mvcc};
 
 /// Number of rows that one step looks at. Some are left out, and some are short.
 const STEP_ROWS: usize = 4_096;
@@ -122,6 +122,8 @@ impl<V: Read> ImageExport<V> {
             let replica = Replica::of(&self.view);
             let nothing = || ExportError::Unfit { what: "no entry was applied to it".into() };
             bytes.extend(self.seal(kind::REPLICA, &replica.ok_or_else(nothing)?.encode())?);
+        } else if let Some(id) = self.view.membership().and_then(|(_, row)| members::incarnation_in(row)) {
+            bytes.extend(self.seal(kind::ORIGIN, &id.to_be_bytes())?);
         }
         self.part = ExportPart::Table(0);
         Ok(Step::Bytes(bytes))

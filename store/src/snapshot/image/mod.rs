@@ -14,7 +14,8 @@
 //! The contents of an image only depend on the state, not on how far erasing has come: [`Ended::content`] is a CRC-32
 //! over all contents before the index, and equal values mean equal states.
 //!
-//! An image for another member ([`ImageExport::of_replica`]) has an additional block after HEAD.
+//! An image for another member ([`ImageExport::of_replica`]) has an additional block after HEAD. A backup has one there
+//! with its cluster's incarnation ([`Image::incarnation`]).
 //!
 //! The magic number includes the version of the format. A reader skips unknown kinds of blocks with the bit `0x80`,
 //! which do not count for [`Ended::content`], and refuses all other unknown kinds. `since` in HEAD is 0; it is reserved
@@ -74,6 +75,8 @@ mod kind {
     pub(super) const OPTIONAL: u8 = 0x80;
     /// The additional block of an image for a member. It follows HEAD.
     pub(super) const REPLICA: u8 = OPTIONAL | 1;
+    /// The incarnation of the cluster that a backup was taken from. It follows HEAD.
+    pub(super) const ORIGIN: u8 = OPTIONAL | 2;
 }
 
 /// The reason why an image cannot be read.

@@ -152,6 +152,13 @@ impl<S: Source> Image<S> {
         }
     }
 
+    /// Returns the id of the incarnation that a backup was taken from. `None` if it does not say, or if that block is
+    /// damaged, which reading the image reports.
+    pub fn incarnation(&self) -> Option<u64> {
+        let block = self.behind_head.read(&self.source, self.index_at.offset).ok()?;
+        block.contents.first_chunk().filter(|_| block.kind == kind::ORIGIN).map(|id| u64::from_be_bytes(*id))
+    }
+
     /// Returns the totals, and who made the image.
     pub fn ended(&self) -> &Ended {
         &self.ended
