@@ -68,7 +68,7 @@ impl Recover {
 /// Asks the user to type the member's name.
 fn confirm(name: &str, dir: &Path) -> Result<(), Failure> {
     eprintln!(
-        "Whatever the other members have and {name} does not is lost, and they must not come back with it."
+        "Writes that only the other members have are lost. Wipe those members before they start again."
     );
     eprint!("To have {name} in {} go on alone, type its name: ", dir.display());
     io::stderr().flush()?;
@@ -113,7 +113,12 @@ impl RecoveryReport {
         );
         line(
             out,
-            "Start it with its old flags. Then bring back the others, one at a time, each with an empty data directory:",
+            "Wipe the lost members before they start again: move their data directories away. If a majority of",
+        );
+        line(out, "them returns while this member is down, it serves without this member's writes.");
+        line(
+            out,
+            "Start this member with its old flags. Then bring back the others, one at a time, each with an empty data directory:",
         );
         if self.cluster.makes_certificates {
             // Without its data, a member also lacks its certificate. Only an invitation gives it another one.
