@@ -95,6 +95,12 @@ async fn a_copy_of_a_lone_member_from_before_a_restore_is_put_back() {
     live("begin1 copy1 add2 restore2 add1 add3 back1").await;
 }
 
+/// The founders must record together which incarnation they replace, also if only one of them has the snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_from_before_a_restore_over_one_data_directory_is_put_back() {
+    live("begin123 copy2 over123 back2").await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_a_recovered_member_is_put_back() {
     live("begin1 recover1 copy1 add2 add3 back1").await;

@@ -32,6 +32,8 @@ pub struct Registry {
     media: Mutex<BTreeMap<usize, (Medium, LogOptions)>>,
     /// How many machines must have an acknowledged write on their disks: a majority, or 0 = do not check.
     pub quorum: AtomicUsize,
+    /// Turns off the machines that a restore or recovery has left behind.
+    pub stop_old_cluster: tokio::sync::Notify,
     paused: AtomicBool,
     faults_ended: AtomicBool,
     stopped: AtomicBool,

@@ -1,6 +1,5 @@
 //! Decides how a member begins to run: as a founder, as a new member of an existing cluster, or with the data that it
 //! has.
-use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_store::command::{Entry, Payload};
@@ -63,20 +62,19 @@ impl StartingMember<'_> {
     ) -> Result<FirstMembership, BeginError> {
         let StartingMember { config, environment, ids, starts, .. } = self;
         let is_imported = writer.applied().is_some() && writer.membership().is_none();
-        let replaced = is_imported.then(Incarnation::default);
-        let without_data = self.place.restoration.as_ref().map_or(&[][..], |agreed| &agreed.without_data);
-        let founder = Founder {
-            client_urls: self.client_urls,
-            start: starts.now(),
-            incarnation: Incarnation::new(environment.entropy.next_u64(), replaced),
-            without_data,
+        let (disk, dir, random) = (&*environment.disk, &config.data_dir, environment.entropy.next_u64());
+        let incarnation = match is_imported {
+            true => Incarnation::restored(random, note::replaced_incarnation(disk, dir)),
+            false => Incarnation::new(random, None),
         };
+        let without_data = self.place.restoration.as_ref().map_or(&[][..], |agreed| &agreed.without_data);
+        let founder =
+            Founder { client_urls: self.client_urls, start: starts.now(), incarnation, without_data };
         // The leader's snapshot will replace the data of this member.
         let gives_way = is_imported && without_data.contains(&config.name);
         if is_imported && !gives_way {
             begin_imported(writer, &join::first_members(config, ids, &founder))?;
         }
-        let (disk, dir) = (&*environment.disk, &config.data_dir);
         let is_new = writer.applied().is_none() && log.last.is_none() && log.vote.is_none();
         let mut joined = note::read(disk, dir, note::JOINED).map_or(true, |note| note.is_some());
         let first = match is_new && !joined {
@@ -95,9 +93,13 @@ impl StartingMember<'_> {
             is_imported || !self.place.is_stored || since == Since::Nothing || config.cluster.forced;
         let may_have_others = self.startup.filter(|_| !needs_nobody);
         let alone = may_have_others.map(|startup| {
-            let (own, disk): (_, Arc<_>) =
-                ((ids, starts.clone(), writer.revision()), environment.disk.clone());
-            identity_exchange::before_it_leads_alone(own, config, disk, startup, listens)
+            identity_exchange::before_it_leads_alone(
+                (ids, starts.clone()),
+                config,
+                environment.disk.clone(),
+                startup,
+                listens,
+            )
         });
         Ok(FirstMembership { first, joined, alone })
     }

@@ -1,33 +1,30 @@
 //! Decides whether a member's data are still valid, by comparing them with what another machine knows.
 //!
-//! Ids are derived from flags, so a cluster that begins anew has the ids of the one before it. Random numbers tell them
-//! apart: the cluster's incarnation, a member's instance and its starts. The membership contains all of them, and
-//! members show it to each other whenever one does not hear from another:
-//!
-//! ```text
-//!   own data ─┐
-//!             ├─ judge ─► it is the same │ it was removed │ its data are not those that the others know: set aside
-//!   theirs ───┘
-//! ```
+//! Ids are derived from flags, so a cluster that is founded again has the ids of the one before it. Random numbers tell
+//! them apart: the cluster's incarnation, a member's instance and its starts. The membership contains all of them.
+//! An address proves nothing by itself, because machines change and swap addresses.
 use std::collections::BTreeSet;
 
 use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::members::{Incarnation, Members};
-use bramble_store::repair::LEAP;
 use bramble_store::types::LogId;
 
 use crate::peer::words as pb;
 
-/// What a member knows about itself from its own data.
+/// What a member knows about itself.
 pub(crate) struct Own<'a> {
     pub(crate) ids: Ids,
     pub(crate) starts: &'a Starts,
-    /// The URLs at which other members reach it.
+    /// The peer URLs at which it runs, and whether its ids were derived from these.
     pub(crate) urls: &'a [String],
+    pub(crate) is_at_first_address: bool,
     /// The newest membership in its log; `at` is the entry that made it.
     pub(crate) members: &'a Members,
     pub(crate) at: Option<LogId>,
+    pub(crate) has_leader: bool,
+    /// Whether it started with a log from the first moments of a cluster, before any entry named its data.
+    pub(crate) may_be_early_copy: bool,
 }
 
 /// The result of comparing a member's data with what another machine knows.
@@ -37,148 +34,162 @@ pub(crate) enum Verdict {
     Same,
     /// The member belongs to their cluster, but they do not know its new data yet.
     Unknown,
-    /// The cluster removed the member after the newest membership that the member knows.
+    /// The cluster has removed the member.
     Removed,
-    /// An operator recovered or restored the cluster without this member.
+    /// An operator recovered the cluster without this member.
     LeftBehind,
-    /// They know the member with other data, and have newer ones: it must begin anew and get everything from them.
+    /// The data are superseded, and the cluster expects a member at this address: it must rejoin without them.
     Outdated,
-    /// Another machine runs as this member.
+    /// The data are superseded, and the member runs at another address.
     Twin,
-    /// The other machine belongs to another cluster with the same ids or addresses, and nothing shows that either is
-    /// outdated.
+    /// The member is about to lead alone, but their cluster may have replaced its own. An operator must decide.
+    Ambiguous,
+    /// The other machine belongs to another cluster, which has no say over this member.
     Stranger,
 }
 
+/// How their cluster is related to ours.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lineage {
+    Same,
+    /// It was recovered from a member of ours.
+    Recovered,
+    /// It was restored from a backup of ours, or over a data directory of ours.
+    Restored,
+    /// It was restored or recovered, and nothing says that it was from ours, or ours from it.
+    Unrecorded,
+    Unrelated,
+}
+
+/// What their membership says about this member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listed {
+    Absent,
+    /// Its id and instance, and a start that it has had.
+    Known,
+    /// Its id, and no data yet.
+    Awaited,
+    /// Its id and another instance.
+    OtherData,
+    /// A start of its data that it has not had, or a member at its address that it does not know.
+    Superseded,
+}
+
 /// Compares this member's data with `theirs`, which is what another machine knows.
+///
+/// 1. The only voter has every committed entry. If it lacks one, its data are an old copy.
+/// 2. Otherwise, data that they know by id, instance and start are valid, at any address.
+/// 3. Within a cluster, a membership decides if a leader confirms it and it is not older than ours.
+/// 4. A recovery declares the other members lost, so it overrules their quorum, unless it runs on other machines.
+/// 5. A restore may be a drill. It supersedes a member without a leader, once it has run on a majority of our machines:
+///    then ours cannot have a quorum. If the restore has no record, a member that needs no quorum must not go on.
+/// 6. A member that founded a cluster alone, where one with the same ids has a member, had lost its data.
 pub(crate) fn judge(own: &Own<'_>, theirs: &pb::Identity) -> Verdict {
     let (Some(members), Some(at)) = (&theirs.members, theirs.at) else { return Verdict::Same };
     let at = Some(LogId { term: at.term, index: at.index });
-    let incarnation = own.members.incarnation();
-    let is_same_cluster = members.cluster == own.ids.cluster;
-    let is_same_incarnation = theirs.incarnation == incarnation.id || got_its_incarnation_later(own, theirs);
-    // The same log entry as ours, or a later one, made their membership.
-    let is_later = is_same_cluster && is_same_incarnation && at >= own.at;
-    // Data of an earlier version have no incarnation, so a recovery of such data replaces the incarnation `UNKNOWN`.
-    let own_id = if incarnation.id == 0 { Incarnation::UNKNOWN } else { incarnation.id };
-    let replaces_it = !own.members.peers.is_empty() && theirs.replaces == own_id;
-    let is_named =
-        own.members.peers.get(&own.ids.member).is_some_and(|peer| peer.instance == own.ids.instance);
-    let Some(row) = row(own, members) else {
-        return match theirs.current {
-            _ if replaces_it => Verdict::LeftBehind,
-            true if is_later || !is_named && is_same_cluster => Verdict::Removed,
-            _ if theirs.incarnation == incarnation.id => Verdict::Same,
-            _ => Verdict::Stranger,
-        };
+    let (lineage, (record, row)) = (lineage(own, theirs, members), record(own, members));
+    let is_here = row.is_some_and(|row| is_at(row, own.urls));
+    let superseded = if is_here { Verdict::Outdated } else { Verdict::Twin };
+    let (has_same_ids, is_named) = (members.cluster == own.ids.cluster, own.is_named());
+    let is_only_voter = is_named && own.members.voters == [BTreeSet::from([own.ids.member])];
+    // A member tells its revision only with a committed membership.
+    let is_committed = theirs.current || theirs.revision > 0;
+    let lacks_entry = match own.at {
+        Some(_) => lineage == Lineage::Same && is_committed && at > own.at,
+        None => has_same_ids,
     };
-    let is_known = row.instance == own.ids.instance && own.starts.has_had(row.start);
-    let is_here = row.peer_urls.iter().any(|url| own.urls.contains(url));
-    // They expect this member but have not seen any data of it yet. It may never have started.
-    let is_open = row.instance == 0 && row.id == own.ids.member;
-    let began_alone = is_same_cluster && incarnation.replaces == 0 && own.members.peers.len() == 1;
-    match () {
-        () if is_named && is_here && is_later && at > own.at && went_on_without_its_vote(own, theirs) => {
-            Verdict::Outdated
-        }
-        () if is_known => Verdict::Same,
-        // These data are a copy from before any membership named them.
-        () if !is_named && theirs.current && row.instance == own.ids.instance => match is_here {
-            true => Verdict::Outdated,
-            false => Verdict::Twin,
-        },
-        // The member was removed and added again with another id before it had received its log.
-        () if !is_named && theirs.current && row.id != own.ids.member => Verdict::Outdated,
-        // Its own log does not name its data yet, so these data cannot be outdated.
-        () if !is_named && theirs.current => Verdict::Unknown,
-        () if !is_named => Verdict::Same,
-        () if replaces_it => Verdict::Outdated,
-        () if is_open => Verdict::Same,
-        () if is_later && !is_here => Verdict::Twin,
-        () if is_later && theirs.current => Verdict::Outdated,
-        () if theirs.incarnation == incarnation.id => Verdict::Same,
-        // It began a cluster alone and without data, although an existing cluster knows it.
-        () if began_alone => Verdict::Outdated,
-        () => Verdict::Stranger,
+    if is_only_voter && lacks_entry && record != Listed::Absent {
+        return superseded;
+    }
+    if record == Listed::Known {
+        return Verdict::Same;
+    }
+    let has_run_here = is_here && row.is_some_and(|row| row.instance != 0);
+    let is_replaced = theirs.current && has_run_here && has_run_on_majority(own, members);
+    let is_founder = own.members.peers.len() == 1 && own.members.incarnation().is_original();
+    let founded_beside = is_named && is_founder && has_same_ids && is_here && own.is_at_first_address;
+    let shares_address = own.members.peers.values().any(|peer| by_url(&peer.peer_urls, members).is_some());
+    match (lineage, record) {
+        (Lineage::Same, _) if !theirs.current || is_named && at < own.at => Verdict::Same,
+        (Lineage::Same, Listed::Absent) => Verdict::Removed,
+        (Lineage::Same, Listed::Awaited) if !is_named => Verdict::Unknown,
+        (Lineage::Same, Listed::OtherData) if !is_named && !own.may_be_early_copy => Verdict::Unknown,
+        (Lineage::Same, Listed::OtherData | Listed::Superseded) => superseded,
+        (Lineage::Recovered, _) if own.has_leader && !shares_address => Verdict::Stranger,
+        (Lineage::Recovered, Listed::Absent) => Verdict::LeftBehind,
+        (Lineage::Recovered, _) => superseded,
+        (_, Listed::Awaited) => Verdict::Same,
+        (Lineage::Restored, _) if is_replaced && (!own.has_leader || founded_beside) => Verdict::Outdated,
+        (Lineage::Unrecorded | Lineage::Unrelated, _) if founded_beside => Verdict::Outdated,
+        (Lineage::Unrecorded, _) if is_replaced && !own.has_leader && is_only_voter => Verdict::Ambiguous,
+        _ => Verdict::Stranger,
     }
 }
 
-/// Returns whether a later membership of theirs shows that these data are an old copy, even if they have no leader. The only
-/// voter has every committed entry, and a member tells its revision only with a committed membership.
-fn went_on_without_its_vote(own: &Own<'_>, theirs: &pb::Identity) -> bool {
-    let is_only_voter = own.members.voters == [BTreeSet::from([own.ids.member])];
-    is_only_voter && (theirs.current || theirs.revision > 0)
+impl Own<'_> {
+    /// Returns whether its own membership names its data. That of a member that is still joining does not.
+    fn is_named(&self) -> bool {
+        self.members.peers.get(&self.ids.member).is_some_and(|peer| peer.instance == self.ids.instance)
+    }
 }
 
-/// Returns whether the other machine belongs to another cluster that has a leader, and had other data on this machine.
-/// One of the two has then replaced the other. A restore does not know which incarnation it replaces, so `judge` takes
-/// them for strangers.
-fn has_run_here(own: &Own<'_>, theirs: &pb::Identity) -> bool {
-    knows_other_data(own, theirs) && theirs.current && judge(own, theirs) == Verdict::Stranger
-}
-
-/// Returns whether their membership names other data on this machine.
-pub(crate) fn knows_other_data(own: &Own<'_>, theirs: &pb::Identity) -> bool {
-    let here = theirs.members.as_ref().and_then(|members| by_url(own.urls, members));
-    here.is_some_and(|row| ![0, own.ids.instance].contains(&row.instance))
-}
-
-/// Returns whether their cluster was restored after data at `revision` were written: each restore raises the revisions by
-/// [`LEAP`].
-fn was_restored_since(revision: i64, theirs: &pb::Identity) -> bool {
-    theirs.revision.saturating_sub(revision) > LEAP / 2
-}
-
-/// Returns whether a member that starts as the only voter, with data at `revision`, must give way to the cluster that
-/// has contacted it.
-pub(crate) fn is_old_copy(own: &Own<'_>, revision: i64, theirs: &pb::Identity) -> bool {
-    // The copy was made in the first start, before the log had an entry.
-    let is_empty = own.at.is_none() && revision <= 1;
-    is_empty && theirs.members.as_ref().is_some_and(|members| row(own, members).is_some())
-        || judge(own, theirs) == Verdict::Outdated
-        || was_restored_since(revision, theirs) && has_run_here(own, theirs)
-}
-
-/// Returns a cluster that has taken the place of this member's, if the `answers` from the addresses of its voters show
-/// one. Call it only while this member, whose data are at `revision`, has no leader.
-///
-/// Unless the revisions show a later restore, either cluster may be the older one. Then the other must have been recovered
-/// or restored, and have a majority of the machines.
-pub(crate) fn successor<'a>(
-    own: &Own<'_>,
-    revision: i64,
-    answers: &[(u64, &'a pb::Identity)],
-) -> Option<&'a pb::Identity> {
-    let taken =
-        || answers.iter().filter(|(id, theirs)| own.members.is_voter(*id) && has_run_here(own, theirs));
-    let is_majority =
-        |voters: &BTreeSet<u64>| 2 * taken().filter(|(id, _)| voters.contains(id)).count() > voters.len();
-    let has_majority = own.members.voters.iter().all(is_majority);
-    let is_later =
-        |theirs: &pb::Identity| was_restored_since(revision, theirs) || has_majority && theirs.replaces != 0;
-    taken().map(|(_, theirs)| *theirs).find(|theirs| is_later(theirs))
-}
-
-/// Returns whether their cluster is the one that this member knows from before it had an incarnation: both know the same
-/// data of a member.
-fn got_its_incarnation_later(own: &Own<'_>, theirs: &pb::Identity) -> bool {
-    let rows = theirs.members.iter().flat_map(|members| &members.members);
-    let is_known_to_both = |row: &pb::PeerRow| {
+fn lineage(own: &Own<'_>, theirs: &pb::Identity, members: &pb::Members) -> Lineage {
+    let (ours, other) =
+        (own.members.incarnation(), Incarnation { id: theirs.incarnation, replaces: theirs.replaces });
+    let is_shared = |row: &pb::PeerRow| {
         row.instance != 0 && own.members.peers.get(&row.id).is_some_and(|peer| peer.instance == row.instance)
     };
-    own.members.incarnation().id == 0 && theirs.replaces == 0 && rows.into_iter().any(is_known_to_both)
+    // Data without an incarnation recognise their cluster by its members' data. A member that is joining knows none.
+    let is_kin = ours.agreed().is_none() && members.members.iter().any(is_shared);
+    let is_same = other.id == ours.id || is_kin || ours.agreed().is_none() && !own.is_named();
+    let is_earlier = ours.was_recovered_from(other) || ours.was_restored_from(other);
+    if other.was_recovered_from(ours) || is_kin && other.replaces == Incarnation::UNKNOWN {
+        Lineage::Recovered
+    } else if is_same && members.cluster == own.ids.cluster {
+        Lineage::Same
+    } else if other.was_restored_from(ours) {
+        Lineage::Restored
+    } else if (theirs.has_data || !other.is_original()) && !is_earlier {
+        Lineage::Unrecorded
+    } else {
+        Lineage::Unrelated
+    }
 }
 
-/// Returns the row of this member in their membership. A member that began a cluster of its own has another id there,
-/// so it is also looked up by its URLs.
-pub(crate) fn row<'a>(own: &Own<'_>, members: &'a pb::Members) -> Option<&'a pb::PeerRow> {
-    let by_id = members.members.iter().find(|row| row.id == own.ids.member);
-    by_id.filter(|_| members.cluster == own.ids.cluster).or_else(|| by_url(own.urls, members))
+/// Looks this member up in their membership: by its id, or else by its address, since it may have been added again.
+fn record<'a>(own: &Own<'_>, members: &'a pb::Members) -> (Listed, Option<&'a pb::PeerRow>) {
+    let has_same_ids = members.cluster == own.ids.cluster;
+    let Some(row) = members.members.iter().find(|row| has_same_ids && row.id == own.ids.member) else {
+        let is_new = |row: &&pb::PeerRow| !(has_same_ids && own.members.peers.contains_key(&row.id));
+        let row = by_url(own.urls, members).filter(is_new);
+        return (row.map_or(Listed::Absent, |_| Listed::Superseded), row);
+    };
+    let record = match row.instance {
+        0 => Listed::Awaited,
+        instance if instance != own.ids.instance => Listed::OtherData,
+        _ if own.starts.has_had(row.start) => Listed::Known,
+        _ => Listed::Superseded,
+    };
+    (record, Some(row))
+}
+
+/// Returns whether their members have had data at the addresses that our membership has for a majority of its voters.
+fn has_run_on_majority(own: &Own<'_>, members: &pb::Members) -> bool {
+    let is_taken = |id: &&u64| {
+        let row = own.members.peers.get(id).and_then(|peer| by_url(&peer.peer_urls, members));
+        row.is_some_and(|row| row.instance != 0)
+    };
+    own.members.voters.iter().all(|voters| 2 * voters.iter().filter(is_taken).count() > voters.len())
 }
 
 /// Returns the member that is reached at one of these URLs.
 pub(crate) fn by_url<'a>(urls: &[String], members: &'a pb::Members) -> Option<&'a pb::PeerRow> {
-    members.members.iter().find(|row| row.peer_urls.iter().any(|url| urls.contains(url)))
+    members.members.iter().find(|row| is_at(row, urls))
+}
+
+/// Returns whether a member is reached at one of these URLs.
+pub(crate) fn is_at(row: &pb::PeerRow, urls: &[String]) -> bool {
+    row.peer_urls.iter().any(|url| urls.contains(url))
 }
 
 #[cfg(test)]
@@ -226,9 +237,41 @@ mod tests {
         }
     }
 
+    /// Judges a member without a leader, after `change` has altered what it knows about itself.
+    fn judged_if(members: &Members, theirs: &pb::Identity, change: impl Fn(&mut Own<'_>)) -> Verdict {
+        judged_at(7, members, theirs, change)
+    }
+
+    fn judged_at(
+        machine: u64,
+        members: &Members,
+        theirs: &pb::Identity,
+        change: impl Fn(&mut Own<'_>),
+    ) -> Verdict {
+        let mut own = Own {
+            ids: IDS,
+            starts: &Starts::default(),
+            urls: &url(machine),
+            is_at_first_address: machine == 7,
+            members,
+            at: (!members.peers.is_empty()).then_some(LogId { term: 2, index: 20 }),
+            has_leader: false,
+            may_be_early_copy: false,
+        };
+        change(&mut own);
+        judge(&own, theirs)
+    }
+
     fn judged(members: &Members, theirs: &pb::Identity) -> Verdict {
-        let at = (!members.peers.is_empty()).then_some(LogId { term: 2, index: 20 });
-        judge(&Own { ids: IDS, starts: &Starts::default(), urls: &url(7), members, at }, theirs)
+        judged_if(members, theirs, |_| {})
+    }
+
+    /// Gives their cluster and its members other ids.
+    fn with_other_ids(mut theirs: pb::Identity) -> pb::Identity {
+        let members = theirs.members.as_mut().expect("some");
+        members.cluster = 2;
+        members.members.iter_mut().for_each(|row| row.id += 100);
+        theirs
     }
 
     #[test]
@@ -280,47 +323,66 @@ mod tests {
     }
 
     #[test]
-    fn data_from_before_a_restore_give_way_to_the_cluster_on_their_machines() {
-        let gives_way = |theirs: &pb::Identity, at: &[u64]| {
-            let (members, starts) = (&members(FIRST, &[(7, 70), (8, 80), (9, 90)]), &Starts::default());
-            let own =
-                Own { ids: IDS, starts, urls: &url(7), members, at: Some(LogId { term: 2, index: 20 }) };
-            successor(&own, 900, &at.iter().map(|id| (*id, theirs)).collect::<Vec<_>>()).is_some()
-        };
-        let restored = |id, instances: &[(u64, u64)]| pb::Identity {
-            revision: LEAP + 100,
-            ..says(Incarnation { id, replaces: 0 }, 10, instances)
-        };
-        let theirs = restored(6, &[(7, 71), (8, 81), (9, 91)]);
-        assert!(gives_way(&theirs, &[8]));
-        assert!(!gives_way(&theirs, &[3]), "that machine was no voter");
-        let recovered = pb::Identity { revision: 1000, replaces: 4, ..theirs.clone() };
-        assert!(!gives_way(&recovered, &[8]), "that one may be the old card");
-        assert!(gives_way(&recovered, &[8, 9]));
+    fn a_restore_supersedes_data_only_where_it_has_replaced_their_quorum() {
+        let own = members(FIRST, &[(7, 70), (8, 80), (9, 90)]);
+        let restored = |instances| with_other_ids(says(Incarnation::restored(6, Some(5)), 10, instances));
+        let theirs = restored(&[(7, 71), (8, 81), (9, 91)]);
+        assert_eq!(judged(&own, &theirs), Verdict::Outdated);
+        assert_eq!(judged_if(&own, &theirs, |own| own.has_leader = true), Verdict::Stranger);
         for (theirs, why) in [
             (pb::Identity { current: false, ..theirs.clone() }, "they have no leader either"),
-            (pb::Identity { revision: 1000, ..theirs.clone() }, "they began with nothing"),
-            (restored(6, &[(8, 81), (9, 91)]), "they do not know this machine"),
-            (restored(6, &[(7, 0), (8, 81), (9, 91)]), "it never had their data"),
-            (restored(5, &[(7, 70), (8, 80), (9, 90)]), "it is the same cluster"),
+            (pb::Identity { replaces: Incarnation::UNKNOWN, ..theirs.clone() }, "they have no record"),
+            (restored(&[(17, 71), (18, 81), (19, 91)]), "a drill on other machines"),
+            (restored(&[(7, 71), (18, 81), (19, 91)]), "a drill that had this address"),
+            (restored(&[(7, 0), (8, 81), (9, 91)]), "this machine never had their data"),
         ] {
-            assert!(!gives_way(&theirs, &[8, 9]), "{why}");
+            assert_eq!(judged(&own, &theirs), Verdict::Stranger, "{why}");
+        }
+        let drill = restored(&[(17, 71), (18, 81), (19, 91)]);
+        assert_eq!(
+            judged_at(17, &own, &drill, |_| {}),
+            Verdict::Stranger,
+            "it has moved to an address of the drill"
+        );
+    }
+
+    #[test]
+    fn the_only_voter_does_not_lead_beside_a_cluster_that_may_have_replaced_it() {
+        let own = members(Incarnation::restored(5, Some(4)), &[(7, 70)]);
+        let theirs = |incarnation| with_other_ids(says(incarnation, 30, &[(7, 71), (8, 81)]));
+        for (incarnation, verdict, why) in [
+            (Incarnation::restored(6, Some(5)), Verdict::Outdated, "restored over this one"),
+            (Incarnation::restored(6, Some(4)), Verdict::Ambiguous, "the same backup was restored twice"),
+            (Incarnation::restored(6, None), Verdict::Ambiguous, "restored without a record"),
+            (Incarnation::restored(4, None), Verdict::Stranger, "this one was restored from theirs"),
+            (Incarnation::new(6, None), Verdict::Stranger, "they began without data"),
+        ] {
+            assert_eq!(judged(&own, &theirs(incarnation)), verdict, "{why}");
+            let leads = judged_if(&own, &theirs(incarnation), |own| own.has_leader = true);
+            assert_eq!(leads, Verdict::Stranger, "{why}");
         }
     }
 
     #[test]
-    fn a_single_member_gives_way_only_to_a_cluster_that_was_restored_later() {
-        let restored = |id| Incarnation { id, replaces: Incarnation::UNKNOWN };
-        let (members, starts) = (&members(restored(5), &[(7, 70)]), &Starts::default());
-        let own = Own { ids: IDS, starts, urls: &url(7), members, at: Some(LogId { term: 2, index: 20 }) };
-        let gives_way = |revision, instance| {
-            let theirs = pb::Identity { revision, ..says(restored(6), 30, &[(7, instance), (8, 81)]) };
-            is_old_copy(&own, LEAP + 900, &theirs)
-        };
-        assert!(gives_way(2 * LEAP + 100, 71));
-        assert!(!gives_way(2 * LEAP + 100, 0), "this machine never had their data");
-        assert!(!gives_way(LEAP + 5000, 71), "the same backup may have been restored again");
-        assert!(!gives_way(100, 71) && !gives_way(0, 71), "they are the older ones, or do not tell");
+    fn an_address_alone_supersedes_no_data() {
+        let own = members(FIRST, &[(7, 70), (8, 80), (9, 90)]);
+        let cluster = says(FIRST, 30, &[(7, 70), (8, 80), (9, 90)]);
+        assert_eq!(judged_at(8, &own, &cluster, |_| {}), Verdict::Same);
+        let without_it = says(FIRST, 30, &[(8, 80), (9, 90)]);
+        assert_eq!(
+            judged_at(8, &own, &without_it, |_| {}),
+            Verdict::Removed,
+            "that address is another member's"
+        );
+        let unrelated = says(Incarnation::new(6, None), 30, &[(7, 71), (8, 81), (9, 91)]);
+        for own in
+            [&own, &members(FIRST, &[(7, 70)]), &members(FIRST, &[(7, 69), (8, 80)]), &Members::default()]
+        {
+            assert_eq!(judged(own, &with_other_ids(unrelated.clone())), Verdict::Stranger);
+        }
+        // Clusters that were founded with the default peer URL have the same ids.
+        let moved = judged_if(&members(FIRST, &[(7, 70)]), &unrelated, |own| own.is_at_first_address = false);
+        assert_eq!(moved, Verdict::Stranger);
     }
 
     #[test]
@@ -367,7 +429,16 @@ mod tests {
         disk.create_dir(Path::new("/data")).expect("a directory");
         let starts = Starts::next(&disk, Path::new("/data"), 1).expect("noted");
         let judged_copy = |theirs| {
-            let own = Own { ids: IDS, starts: &starts, urls: &url(7), members: &begins, at: None };
+            let own = Own {
+                ids: IDS,
+                starts: &starts,
+                urls: &url(7),
+                is_at_first_address: true,
+                members: &begins,
+                at: None,
+                has_leader: false,
+                may_be_early_copy: false,
+            };
             judge(&own, &theirs)
         };
         assert_eq!(judged_copy(started(7)), Verdict::Outdated);

@@ -11,22 +11,22 @@ use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::disk::Disk;
 use bramble_store::members::Members;
-use bramble_store::types::LogId;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::identity::{Own, Verdict, is_old_copy, judge, knows_other_data, successor};
+use super::identity::{Own, Verdict, judge};
 use super::membership::row;
 use super::startup_inbox::StartupInbox;
 use super::state::Cluster;
-use super::{members, outdated, reconcile};
+use super::{join, members, outdated, reconcile};
 use crate::config::Config;
 use crate::peer::words as pb;
 use crate::peer::words::change::Change as MemberChange;
 use crate::peer::words::declined::Reason;
 use crate::peer::{Address, Ask, Say};
 use crate::raft::Alone;
+use crate::replica::View;
 
 /// Interval between two checks for silent members.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -59,15 +59,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 announce(&cluster, other).await;
             }
         }
-        let told =
-            asked.iter().zip(&answers).filter_map(|(other, answer)| Some((other.id, answer.as_ref()?)));
-        let told: Vec<_> = told.collect();
-        if cluster.replica.raft.standing().leader.is_none()
-            && let Ok(view) = cluster.replica.view()
-            && let Some(theirs) = with_own(&cluster, |own| successor(own, view.revision(), &told))
-        {
-            stop_as_outdated(&cluster, theirs.clone());
-        }
     }
 }
 
@@ -75,7 +66,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 fn whom(cluster: &Cluster, known: &Members) -> Vec<Address> {
     if known.peers.is_empty() {
         // This member has joined, but has not heard from a leader yet.
-        return cluster.config.others().map(super::join::address).collect();
+        return cluster.config.others().map(join::address).collect();
     }
     let (raft, within) = (&cluster.replica.raft, cluster.replica.timing.heartbeat * SILENT);
     let (leads, trips) = (cluster.replica.leads(), cluster.contacts.round_trips());
@@ -125,38 +116,28 @@ async fn announce(cluster: &Cluster, other: &Address) {
 }
 
 /// Returns what this member knows about its cluster.
-pub(crate) async fn own(cluster: &Cluster) -> pb::Identity {
+async fn own(cluster: &Cluster) -> pb::Identity {
+    let replica = &cluster.replica;
     // Without a leader, the barrier would only wait.
-    let asked = async {
-        cluster.replica.raft.standing().leader.is_some() && cluster.replica.barrier.pass().await.is_ok()
-    };
-    let current = timeout(cluster.replica.timing.election, asked).await.unwrap_or(false);
-    let agreed =
-        cluster.replica.view().ok().and_then(|view| Some((members::agreed(&view)?, view.membership()?.0)));
+    let asked = async { replica.raft.standing().leader.is_some() && replica.barrier.pass().await.is_ok() };
+    let current = timeout(replica.timing.election, asked).await.unwrap_or(false);
+    let applied = |view: View| Some((members::agreed(&view)?, view.membership()?.0, view.revision()));
     // After a start, the applied state may be behind the log until there is a leader.
-    match (agreed, cluster.replica.raft.membership()) {
-        (Some((known, at)), _) => identity(cluster, &known, at, current),
-        (None, (known, Some(at))) => pb::Identity { revision: 0, ..identity(cluster, &known, at, current) },
-        (None, _) => pb::Identity::default(),
-    }
-}
-
-fn identity(cluster: &Cluster, known: &Members, at: LogId, current: bool) -> pb::Identity {
-    let incarnation = known.incarnation();
-    let rows = known.peers.iter().map(|(id, peer)| row(*id, peer, known)).collect();
+    let (known, at, revision) = match (replica.view().ok().and_then(applied), replica.raft.membership()) {
+        (Some(applied), _) => applied,
+        (None, (known, Some(at))) => (known, at, 0),
+        (None, _) => return pb::Identity::default(),
+    };
+    let members = known.peers.iter().map(|(id, peer)| row(*id, peer, &known)).collect();
     pb::Identity {
-        members: Some(pb::Members {
-            cluster: cluster.replica.ids.cluster,
-            members: rows,
-            ..pb::Members::default()
-        }),
-        incarnation: incarnation.id,
-        replaces: incarnation.replaces,
+        members: Some(pb::Members { cluster: replica.ids.cluster, members, ..pb::Members::default() }),
+        incarnation: known.incarnation().id,
+        replaces: known.incarnation().replaces,
         at: Some(pb::LogId { term: at.term, index: at.index }),
         current,
         has_data: cluster.restored.is_some(),
         restored: cluster.restored,
-        revision: cluster.replica.view().map_or(0, |view| view.revision()),
+        revision,
     }
 }
 
@@ -167,97 +148,115 @@ pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: pb::Identity) -> pb::
     own
 }
 
-/// Calls `look` with what this member knows about itself.
-fn with_own<T>(cluster: &Cluster, look: impl FnOnce(&Own<'_>) -> T) -> T {
-    // This uses the log, because after a start the applied state is behind it until there is a leader.
-    let ((known, at), urls) = (cluster.replica.raft.membership(), &cluster.config.advertise_peer);
-    look(&Own { ids: cluster.replica.ids, starts: &cluster.starts, urls, members: &known, at })
-}
-
-/// Compares this member's data with what another machine knows, and stops the member if its data are not valid any
-/// more.
+/// Compares this member's data with what another machine knows, and acts on the verdict.
 fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
-    let verdict = with_own(cluster, |own| match judge(own, theirs) {
-        Verdict::Unknown if cluster.may_be_early_copy() && knows_other_data(own, theirs) => Verdict::Outdated,
-        verdict => verdict,
-    });
-    let urls = &cluster.config.advertise_peer;
-    let (dir, name) = (cluster.config.data_dir.display(), &cluster.config.name);
+    let (replica, config) = (&cluster.replica, &cluster.config);
+    // This uses the log, because after a start the applied state is behind it until there is a leader.
+    let (members, at) = replica.raft.membership();
+    let own = Own {
+        ids: replica.ids,
+        starts: &cluster.starts,
+        urls: &config.advertise_peer,
+        is_at_first_address: join::founded(config).member == replica.ids.member,
+        members: &members,
+        at,
+        has_leader: replica.raft.standing().leader.is_some(),
+        may_be_early_copy: cluster.may_be_early_copy(),
+    };
+    let verdict = judge(&own, theirs);
+    let Some(why) = explain(verdict, config, who) else { return verdict };
     match verdict {
-        Verdict::Same | Verdict::Unknown => {}
-        Verdict::Removed => cluster.replica.failure.exclude(&format_args!(
-            "this member was removed from the cluster, as {who} says. Its data stay in {dir}. To have it in the cluster again, \
-             run `bramblectl member add {name} --peer-urls={}` there and start it: it sets them aside. If the others are \
-             gone for ever, `bramblectl recover --data-dir {dir}` goes on with them",
-            urls.join(",")
-        )),
-        Verdict::LeftBehind => cluster.replica.failure.exclude(&format_args!(
-            "the cluster was recovered or restored without this member, as {who} says. Its data stay in {dir}. To have it in \
-             the cluster again, run `bramblectl member add {name} --peer-urls={}` there and start it: it sets them aside",
-            urls.join(",")
-        )),
-        Verdict::Twin => stop_as_twin(cluster, who),
-        Verdict::Stranger => {
-            if !cluster.met_strangers.swap(true, Ordering::Relaxed) {
-                tracing::error!(
-                    "{who} belongs to another cluster that has the same addresses, and neither goes by what the other has: look \
-                     at both, and stop the one that is not to be; `bramblectl snapshot save` keeps what it has"
-                );
-            }
+        Verdict::Removed | Verdict::LeftBehind => replica.failure.exclude(&why),
+        Verdict::Twin | Verdict::Ambiguous => replica.failure.trip(&why),
+        // Several members may say so at once, but only one thread may write the note.
+        Verdict::Outdated if !cluster.is_outdated.swap(true, Ordering::Relaxed) => {
+            let (disk, config, theirs) = (cluster.environment.disk.clone(), config.clone(), theirs.clone());
+            let (ids, failure) = (replica.ids, replica.failure.clone());
+            cluster.environment.threads.work(Box::new(move || {
+                let noted = outdated::note(&*disk, &config, ids, &theirs);
+                failure.trip(&noted.map_or_else(|error| error.to_string(), |()| why));
+            }));
         }
-        Verdict::Outdated => stop_as_outdated(cluster, theirs.clone()),
+        Verdict::Stranger if !cluster.met_strangers.swap(true, Ordering::Relaxed) => tracing::error!("{why}"),
+        Verdict::Same | Verdict::Unknown | Verdict::Outdated | Verdict::Stranger => {}
     }
     verdict
 }
 
 /// Stops this member because `who` knows another machine that runs as it.
 pub(super) fn stop_as_twin(cluster: &Cluster, who: &str) {
-    cluster.replica.failure.trip(&format_args!(
-        "another machine runs as this member, as {who} says: {} is a copy of its data. Give this one a data \
-         directory of its own, and a name and address of its own",
-        cluster.config.data_dir.display()
-    ));
+    cluster.replica.failure.trip(&explain(Verdict::Twin, &cluster.config, who).unwrap_or_default());
 }
 
-/// Notes for the next start that the data are outdated, and stops the member. Several members may say so at once, but
-/// only one thread may write the note.
-fn stop_as_outdated(cluster: &Cluster, theirs: pb::Identity) {
-    if cluster.is_outdated.swap(true, Ordering::Relaxed) {
-        return;
-    }
-    let (disk, config) = (cluster.environment.disk.clone(), cluster.config.clone());
-    let (ids, failure) = (cluster.replica.ids, cluster.replica.failure.clone());
-    cluster.environment.threads.work(Box::new(move || match outdated::note(&*disk, &config, ids, &theirs) {
-        Ok(outdated) => failure.trip(&outdated),
-        Err(error) => failure.trip(&error),
-    }));
+/// Returns what an operator needs to know about a verdict; `None` if nothing is wrong.
+fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
+    let (dir, name, urls) =
+        (config.data_dir.components().as_path().display(), &config.name, config.advertise_peer.join(","));
+    let add_again = format!(
+        "Its data stay in {dir}. To add it again, run `bramblectl member add {name} --peer-urls={urls}` on a member and \
+         start this one: it moves its old data aside"
+    );
+    Some(match verdict {
+        Verdict::Same | Verdict::Unknown => return None,
+        Verdict::Removed => format!(
+            "this member was removed from the cluster, according to {who}. {add_again}. If the others are lost for \
+             ever, `bramblectl recover --data-dir {dir}` continues with these data"
+        ),
+        Verdict::LeftBehind => {
+            format!(
+                "the cluster was recovered or restored without this member, according to {who}. {add_again}"
+            )
+        }
+        Verdict::Outdated => format!(
+            "the cluster knows this member with newer data than those in {dir}: start it again, and it moves them to a \
+             subdirectory and copies the current data from the leader"
+        ),
+        Verdict::Twin => format!(
+            "another machine runs as this member, as {who} reports: {dir} is a copy of its data. Give this machine \
+             its own data directory, name and peer URL"
+        ),
+        Verdict::Ambiguous | Verdict::Stranger => format!(
+            "two clusters use the same peer URLs: {who} belongs to another cluster than the data in {dir}. To keep \
+             these data in service, stop the other cluster or correct its peer URLs. To join the other cluster \
+             instead, run `mv {dir} {dir}.old` while this member is stopped, and start it again"
+        ),
+    })
 }
 
-/// Returns a check that a member without others makes before it leads. If its data were restored from an old copy, the
-/// cluster may have gained members since. These contact this one soon, so it waits for them.
+/// Returns a check that the only voter makes before it leads. If its data are an old copy, the cluster may have gained
+/// members since. These contact this one soon, so it waits for them.
 pub(crate) fn before_it_leads_alone(
-    (ids, starts, revision): (Ids, Starts, i64),
+    (ids, starts): (Ids, Starts),
     config: &Config,
     disk: Arc<dyn Disk>,
     startup: StartupInbox,
     within: Duration,
 ) -> Alone {
     let config = config.clone();
-    Box::new(move |known, at| {
+    Box::new(move |members, at| {
         let heard = async move {
             let mut told = startup.told_within(within).await;
             if told.is_none() && startup.heard().is_known {
                 told = startup.told_within(WHEN_GREETED).await;
             }
             let Some(theirs) = told else { return Ok(()) };
-            let own = Own { ids, starts: &starts, urls: &config.advertise_peer, members: &known, at };
-            if !is_old_copy(&own, revision, &theirs) {
-                return Ok(());
+            let own = Own {
+                ids,
+                starts: &starts,
+                urls: &config.advertise_peer,
+                is_at_first_address: join::founded(&config).member == ids.member,
+                members: &members,
+                at,
+                has_leader: false,
+                may_be_early_copy: false,
+            };
+            let verdict = judge(&own, &theirs);
+            if verdict == Verdict::Outdated {
+                outdated::note(&*disk, &config, ids, &theirs).map_err(|error| error.to_string())?;
             }
-            match outdated::note(&*disk, &config, ids, &theirs) {
-                Ok(outdated) => Err(outdated.to_string()),
-                Err(error) => Err(error.to_string()),
-            }
+            // A stranger asks again, and is logged then.
+            let why = explain(verdict, &config, "another member").filter(|_| verdict != Verdict::Stranger);
+            why.map_or(Ok(()), Err)
         };
         heard.boxed()
     })

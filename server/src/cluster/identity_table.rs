@@ -12,7 +12,7 @@ use bramble_store::disk::sim::SimDisk;
 use bramble_store::members::{Incarnation, Members, Peer};
 use bramble_store::types::LogId;
 
-use super::identity::{Own, Verdict, is_old_copy, judge, knows_other_data, successor};
+use super::identity::{Own, Verdict, judge};
 use crate::peer::words as pb;
 
 const IDS: Ids = Ids { cluster: 1, member: 7, instance: 70 };
@@ -116,19 +116,17 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
     };
     let at = (!["blank", "empty"].contains(&data)).then_some(LogId { term: 2, index: 20 });
     let (members, urls) = (&own_members(data), &url(address));
-    let own = Own { ids: IDS, starts, urls, members, at };
-    // What the callers of `judge` make of its verdict.
-    let own_revision = if at.is_some() { 900 } else { 1 };
-    let answers = if others == "apart" { vec![] } else { vec![(8, &theirs), (9, &theirs)] };
-    let gives_way = match members.peers.len() {
-        1 => is_old_copy(&own, own_revision, &theirs),
-        _ => successor(&own, own_revision, &answers).is_some(),
+    let own = Own {
+        ids: IDS,
+        starts,
+        urls,
+        is_at_first_address: state != "moved",
+        members,
+        at,
+        has_leader: state == "leader",
+        may_be_early_copy: data == "early",
     };
-    match judge(&own, &theirs) {
-        _ if gives_way && state != "leader" => Verdict::Outdated,
-        Verdict::Unknown if data == "early" && knows_other_data(&own, &theirs) => Verdict::Outdated,
-        verdict => verdict,
-    }
+    judge(&own, &theirs)
 }
 
 /// Returns the lines for all cases that begin with `case`. Values with the same verdicts share a branch.

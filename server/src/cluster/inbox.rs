@@ -212,7 +212,7 @@ fn is_of_this_cluster(cluster: &Cluster, greeting: &Greeting, ask: &Ask) -> Resu
     }
     let members = cluster.replica.raft.members();
     let incarnation = members.incarnation();
-    if incarnation.id == 0 || incarnation.id == greeting.incarnation {
+    if incarnation.agreed().is_none_or(|id| id == greeting.incarnation) {
         return Ok(());
     }
     // Members of one cluster may differ, too: during a downgrade, or if the entry with its incarnation was not
@@ -224,8 +224,13 @@ fn is_of_this_cluster(cluster: &Cluster, greeting: &Greeting, ask: &Ask) -> Resu
     }
     let is_left_behind =
         incarnation.replaces == greeting.incarnation || !knows(greeting.from, greeting.from_instance);
-    if incarnation.replaces != 0 && is_left_behind {
-        let text = "the cluster was recovered or restored, and goes on without what the speaker has";
+    // Until restored founders have committed their incarnation, the next leader may have another one.
+    let applied = || cluster.replica.view().ok().and_then(|view| super::members::agreed(&view));
+    if !incarnation.is_original()
+        && is_left_behind
+        && applied().is_some_and(|it| it.incarnation() == incarnation)
+    {
+        let text = "the cluster was recovered or restored, and continues without the sender's data";
         return Err(declined(Reason::OtherCluster, text));
     }
     Ok(())

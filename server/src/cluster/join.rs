@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::identity::{by_url, is_at};
 use super::restored::Restoration;
 use super::startup_inbox::StartupInbox;
 use super::{founding, ids, outdated};
@@ -117,9 +118,11 @@ impl ClusterPlace {
     }
 
     /// Returns the notes without which a later start would take the member for a founder like any other.
-    pub(crate) fn notes(&self, config: &Config) -> Vec<(&'static str, String)> {
+    pub(crate) fn notes(&self, config: &Config, disk: &dyn Disk) -> Vec<(&'static str, String)> {
         let told = self.is_told.then(|| outdated::note_of_members(config));
-        told.into_iter().chain(self.restoration.as_ref().map(Restoration::note)).collect()
+        told.into_iter()
+            .chain(self.restoration.as_ref().map(|agreed| agreed.note(disk, &config.data_dir)))
+            .collect()
     }
 }
 
@@ -199,7 +202,7 @@ fn warn_of_namesake(config: &Config, members: &[InitialMember]) {
 
 pub(crate) fn initial(config: &Config, members: pb::Members) -> Vec<InitialMember> {
     let member = |row: pb::PeerRow| {
-        let own = row.peer_urls.iter().any(|url| config.advertise_peer.contains(url));
+        let own = is_at(&row, &config.advertise_peer);
         InitialMember { name: if own { config.name.clone() } else { row.name }, peer_urls: row.peer_urls }
     };
     members.members.into_iter().map(member).collect()
@@ -234,9 +237,7 @@ async fn joined(config: &Config, net: &dyn PeerNet) -> Result<ClusterPlace, Join
 }
 
 fn own_place(config: &Config, found: &pb::Members) -> Result<ClusterPlace, JoinError> {
-    let own =
-        found.members.iter().find(|row| row.peer_urls.iter().any(|url| config.advertise_peer.contains(url)));
-    match own {
+    match by_url(&config.advertise_peer, found) {
         Some(row) => Ok(ClusterPlace::new(found.cluster, row.id)),
         None => Err(JoinError::Unknown { name: config.name.clone(), urls: config.advertise_peer.join(",") }),
     }

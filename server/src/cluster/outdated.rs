@@ -1,7 +1,6 @@
 //! Handles a member that its cluster knows with newer data. The member stops. Its next start sets the data aside, and
 //! the others send it everything again. Its flags alone may not name the others, so it notes who they are.
 use std::fmt::Write as _;
-use std::path::PathBuf;
 
 use bramble_store::data_dir::aside::set_aside;
 use bramble_store::data_dir::{DataDirError, Ids, member_ids, note};
@@ -9,18 +8,6 @@ use bramble_store::disk::Disk;
 
 use crate::config::{Config, InitialMember};
 use crate::peer::words as pb;
-
-/// Why such a member stops.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the cluster knows this member with newer data than those in {}: start it again, and it keeps them in a folder beside \
-     its new ones, which it gets from the others",
-    dir.display()
-)]
-pub struct Outdated {
-    /// The data directory of the member.
-    pub dir: PathBuf,
-}
 
 /// Notes for the next start that these data must be set aside, and who belongs to the cluster.
 ///
@@ -31,12 +18,11 @@ pub(crate) fn note(
     config: &Config,
     ids: Ids,
     theirs: &pb::Identity,
-) -> Result<Outdated, DataDirError> {
+) -> Result<(), DataDirError> {
     let members = theirs.members.iter().flat_map(|members| &members.members);
     let others = members.map(|row| (format!("{:x}", row.id), &row.peer_urls));
     let body = text(config, format!("data {:016x}\n", ids.instance), others);
-    note::write(disk, &config.data_dir, note::BELONGS, &body)?;
-    Ok(Outdated { dir: config.data_dir.clone() })
+    note::write(disk, &config.data_dir, note::BELONGS, &body)
 }
 
 /// Returns the name and the text of a note that says who belongs to the cluster, for a member whose flags may not.
@@ -71,7 +57,7 @@ pub(crate) fn recall(disk: &dyn Disk, config: &mut Config) -> Result<(), DataDir
     if member_ids(disk, dir).is_some_and(|own| Some(own.instance) == outdated) {
         let aside = set_aside(disk, dir)?;
         tracing::warn!(
-            "the cluster knows this member with newer data: what it had is in {}, and is not needed once all is well",
+            "the cluster knows this member with newer data: its old data are in {}; remove them once it has caught up",
             aside.display()
         );
     }

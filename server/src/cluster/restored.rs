@@ -35,14 +35,15 @@ pub(crate) fn summary(engine: AnyEngine) -> Result<pb::Restored, Fatal> {
 }
 
 impl Restoration {
-    /// Returns the name and the text of its note.
-    pub(crate) fn note(&self) -> (&'static str, String) {
+    /// Returns the name and the text of its note, which keeps what the restore has recorded in `dir`.
+    pub(crate) fn note(&self, disk: &dyn Disk, dir: &Path) -> (&'static str, String) {
         let pb::Restored { revision, history, state } = self.data;
         let mut body = format!("data {revision} {history} {state}\n");
         for name in &self.without_data {
             // Writing to a string cannot fail.
             let _ = writeln!(body, "without {name}");
         }
+        body.extend(note::replaced_incarnation(disk, dir).map(note::replaces_line));
         (note::RESTORED, body)
     }
 

@@ -11,6 +11,7 @@
 use std::sync::atomic::Ordering;
 
 use bramble_store::codec::STATE_VERSION;
+use bramble_store::data_dir::note;
 use bramble_store::members::{Incarnation, Members};
 use futures_util::future::join_all;
 
@@ -41,12 +42,13 @@ pub(crate) async fn agree(cluster: &Cluster, members: &Members) {
     if wanted == spoken {
         return;
     }
-    match cluster
-        .replica
-        .raft
-        .change(Change::Speak(wanted, Incarnation::new(cluster.environment.entropy.next_u64(), None)))
-        .await
-    {
+    // Founders that were restored together may have different records. Each is true, and they agree on the leader's.
+    let random = cluster.environment.entropy.next_u64();
+    let incarnation = match note::replaced_incarnation(&*cluster.environment.disk, &cluster.config.data_dir) {
+        Some(replaced) => Incarnation::restored(random, Some(replaced)),
+        None => Incarnation::new(random, None),
+    };
+    match cluster.replica.raft.change(Change::Speak(wanted, incarnation)).await {
         Ok(()) => tracing::info!("all members speak version {wanted} from now on"),
         Err(error) => tracing::debug!(%error, "the members cannot agree on another version yet"),
     }

@@ -271,7 +271,8 @@ fn open(
     let has_starts = matches!(builder.storage, Storage::Directory) && builder.has_peers();
     // `boot::since` must run before anything is written to the directory.
     let since = has_starts.then(|| boot::since(&config.data_dir));
-    let dir = DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, &place.notes(config))?;
+    let dir =
+        DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, &place.notes(config, &*disk))?;
     if dir.fresh() {
         let path = config.data_dir.display();
         tracing::info!(%path, "there are no data yet: a new store begins in this directory");

@@ -25,6 +25,9 @@ const OUTDATED: &str = "newer data than those in";
 const REMOVED: &str = "was removed from the cluster";
 const WITHOUT_IT: &str = "recovered or restored without this member";
 
+/// Part of the message of a sole voter that cannot tell whether another cluster has replaced its own.
+const AMBIGUOUS: &str = "two clusters use the same peer URLs";
+
 /// What a supervisor is ordered to do. The end of its orders cuts the power.
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
@@ -260,6 +263,9 @@ impl Supervisor {
             machine.engine = machine.engine.survivor();
         } else if (self.put_back || machine.left_behind) && error.to_string().contains(OUTDATED) {
             invariants.note(format_args!("its next start sets the data aside"));
+        } else if self.machines > 0 && error.to_string().contains(AMBIGUOUS) {
+            invariants.note(format_args!("the operator stops the old cluster"));
+            self.shared.registry.stop_old_cluster.notify_waiters();
         } else if !matches!(error, StartError::Join(_)) {
             invariants.violated(format_args!("member {} does not start: {error}", machine.number()));
         }
@@ -272,6 +278,7 @@ impl Supervisor {
 
     async fn live(&mut self, life: &Life) -> Ended {
         let (invariants, is_behind) = (self.shared.invariants.clone(), self.behind.is_some());
+        let is_outside = self.behind.is_some_and(|behind| !behind.awaited);
         if !is_behind {
             self.shared.registry.add(self.machine.number(), life, self.machine.log_options());
         }
@@ -280,6 +287,7 @@ impl Supervisor {
                 biased;
                 why = life.node.failed() => return self.died(&why),
                 order = self.orders.recv() => order,
+                () = self.shared.registry.stop_old_cluster.notified(), if is_outside => Some(Order::Off),
                 _ = left_behind::write(life.node.client(), &invariants), if is_behind => continue,
             };
             let ended = match order {
