@@ -14,7 +14,7 @@ use bramble_store::types::LogId;
 
 use super::boot::Since;
 use super::identity_exchange;
-use super::join::{self, ClusterPlace, Founder};
+use super::join::{self, ClusterPlace};
 use super::startup_inbox::StartupInbox;
 use crate::config::Config;
 use crate::environment::Environment;
@@ -68,17 +68,17 @@ impl StartingMember<'_> {
             false => Incarnation::new(random, None),
         };
         let without_data = self.place.restoration.as_ref().map_or(&[][..], |agreed| &agreed.without_data);
-        let founder =
-            Founder { client_urls: self.client_urls, start: starts.now(), incarnation, without_data };
+        let alone = join::alone(config, (ids, starts), self.client_urls, incarnation);
+        let first = join::first_members(config, alone, without_data);
         // The leader's snapshot will replace the data of this member.
         let gives_way = is_imported && without_data.contains(&config.name);
         if is_imported && !gives_way {
-            begin_imported(writer, &join::first_members(config, ids, &founder))?;
+            begin_imported(writer, &first)?;
         }
         let is_new = writer.applied().is_none() && log.last.is_none() && log.vote.is_none();
         let mut joined = note::read(disk, dir, note::JOINED).map_or(true, |note| note.is_some());
         let first = match is_new && !joined {
-            true => join::beginning(config, ids, &founder, self.net, self.election).await,
+            true => join::beginning(config, ids, first, self.net, self.election).await,
             false => None,
         };
         if is_new && first.is_none() || gives_way {

@@ -8,11 +8,11 @@ use bramble_store::data_dir::start::Starts;
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
 use bramble_store::log::{Log, Recovered};
+use bramble_store::members;
 use bramble_store::store::Writer;
 
-use super::join::{self, Founder};
+use super::join;
 use crate::config::Config;
-use bramble_store::members;
 
 /// Bytes of log entries that are applied in one batch.
 const GROUP_BYTES: u64 = 4 << 20;
@@ -31,13 +31,8 @@ pub(crate) fn go_on_alone(
         writer.apply(&log.read(next..last.index + 1, GROUP_BYTES)?)?;
     }
     let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
-    let founder = Founder {
-        client_urls: &config.advertise_client,
-        start: starts.now(),
-        incarnation: known.recovered(random),
-        without_data: &[],
-    };
-    writer.force_membership(members::encode(&join::alone(config, own, &founder)))?;
+    let alone = join::alone(config, (own, starts), &config.advertise_client, known.recovered(random));
+    writer.force_membership(members::encode(&alone))?;
     writer.prepare_flush()?;
     writer.flusher().flush()?;
     let applied = writer.applied().unwrap_or(last);

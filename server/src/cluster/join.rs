@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::peer::words as pb;
 use crate::peer::words::declined::Reason;
 use bramble_store::codec::STATE_VERSION;
-use bramble_store::data_dir::{Ids, is_unclaimed, member_ids};
+use bramble_store::data_dir::start::Starts;
+use bramble_store::data_dir::{Ids, is_unclaimed, member_ids, note};
 use bramble_store::disk::Disk;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -119,7 +120,7 @@ impl ClusterPlace {
 
     /// Returns the notes without which a later start would take the member for a founder like any other.
     pub(crate) fn notes(&self, config: &Config, disk: &dyn Disk) -> Vec<(&'static str, String)> {
-        let told = self.is_told.then(|| outdated::note_of_members(config));
+        let told = self.is_told.then(|| (note::BELONGS, outdated::others(config, &config.cluster.initial)));
         told.into_iter()
             .chain(self.restoration.as_ref().map(|agreed| agreed.note(disk, &config.data_dir)))
             .collect()
@@ -272,16 +273,18 @@ pub(crate) async fn asked(
     }
 }
 
-/// Returns the membership with which a member with an empty log begins. `None` if it belongs to an existing cluster,
+/// Returns `first` if a member with an empty log begins with that membership. `None` if it belongs to an existing cluster,
 /// whose leader will send it the membership.
 pub(crate) async fn beginning(
     config: &Config,
     own: Ids,
-    founder: &Founder<'_>,
+    first: Members,
     net: &dyn PeerNet,
     within: Duration,
 ) -> Option<Members> {
-    let first = founding(config, own, founder)?;
+    if !founding(config, own) {
+        return None;
+    }
     let others = first.peers.iter().filter(|(id, _)| **id != own.member);
     let asked = others.map(|(_, peer)| is_other_data(&peer.peer_urls, own, net, within));
     if !join_all(asked).await.contains(&true) {
@@ -306,36 +309,26 @@ async fn is_other_data(urls: &[String], own: Ids, net: &dyn PeerNet, within: Dur
     matches!(answer, Ok(Answer { say: Some(Say::Declined(declined)) }) if declined.reason() == Reason::Lost)
 }
 
-/// Returns the first membership if this member founds its cluster. If it began alone beside an existing cluster, there
+/// Returns whether this member founds its cluster. If it began alone beside an existing cluster, there
 /// would be two clusters with the same id.
-fn founding(config: &Config, own: Ids, founder: &Founder<'_>) -> Option<Members> {
+fn founding(config: &Config, own: Ids) -> bool {
     let founded = founded(config);
     // If the address has changed since the directory was made, the flags give other ids for the same member.
     let is_alone = config.cluster.initial.len() < 2 && own.cluster == ids::cluster_id(&[own.member]);
     let founds = is_alone || (founded.cluster, founded.member) == (own.cluster, own.member);
-    (founds && !config.cluster.joining).then(|| first_members(config, own, founder))
-}
-
-/// What a founder writes about itself and the others into the first membership.
-pub(crate) struct Founder<'a> {
-    pub(crate) client_urls: &'a [String],
-    /// See [`bramble_store::data_dir::start`].
-    pub(crate) start: u64,
-    pub(crate) incarnation: Incarnation,
-    /// The names of the founders that lack the data of this one.
-    pub(crate) without_data: &'a [String],
+    founds && !config.cluster.joining
 }
 
 /// Returns the first membership of a new cluster: this member alone, or all founders. Every founder must write the same
 /// membership, so it leaves out what only one of them knows. A founder without the data that the others have first
 /// receives these, and then a vote.
-pub(crate) fn first_members(config: &Config, own: Ids, founder: &Founder<'_>) -> Members {
+pub(crate) fn first_members(config: &Config, alone: Members, without_data: &[String]) -> Members {
     if config.cluster.initial.len() < 2 {
-        return alone(config, own, founder);
+        return alone;
     }
     let peer = |member: &InitialMember| {
         let id = ids::member_id(&member.peer_urls, &config.initial_cluster_token);
-        let joining = founder.without_data.contains(&member.name);
+        let joining = without_data.contains(&member.name);
         (id, Peer { peer_urls: member.peer_urls.clone(), joining, ..Peer::default() })
     };
     let peers: BTreeMap<u64, Peer> = config.cluster.initial.iter().map(peer).collect();
@@ -344,16 +337,21 @@ pub(crate) fn first_members(config: &Config, own: Ids, founder: &Founder<'_>) ->
 }
 
 /// Returns a membership of this member alone.
-pub(crate) fn alone(config: &Config, own: Ids, founder: &Founder<'_>) -> Members {
+pub(crate) fn alone(
+    config: &Config,
+    (own, starts): (Ids, &Starts),
+    client_urls: &[String],
+    incarnation: Incarnation,
+) -> Members {
     let peer = Peer {
         instance: own.instance,
         name: config.name.clone(),
         peer_urls: config.advertise_peer.clone(),
-        client_urls: founder.client_urls.to_vec(),
+        client_urls: client_urls.to_vec(),
         joining: false,
         version: STATE_VERSION,
-        incarnation: founder.incarnation,
-        start: founder.start,
+        incarnation,
+        start: starts.now(),
     };
     Members::sole(own.member, peer)
 }

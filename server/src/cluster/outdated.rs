@@ -1,11 +1,10 @@
 //! Handles a member that its cluster knows with newer data. The member stops. Its next start sets the data aside, and
 //! the others send it everything again. Its flags alone may not name the others, so it notes who they are.
-use std::fmt::Write as _;
-
 use bramble_store::data_dir::aside::set_aside;
 use bramble_store::data_dir::{DataDirError, Ids, member_ids, note};
 use bramble_store::disk::Disk;
 
+use super::join;
 use crate::config::{Config, InitialMember};
 use crate::peer::words as pb;
 
@@ -19,30 +18,19 @@ pub(crate) fn note(
     ids: Ids,
     theirs: &pb::Identity,
 ) -> Result<(), DataDirError> {
-    let members = theirs.members.iter().flat_map(|members| &members.members);
-    let others = members.map(|row| (format!("{:x}", row.id), &row.peer_urls));
-    let body = text(config, format!("data {:016x}\n", ids.instance), others);
+    let members = join::initial(config, theirs.members.clone().unwrap_or_default());
+    let body = format!("data {:016x}\n{}", ids.instance, others(config, &members));
     note::write(disk, &config.data_dir, note::BELONGS, &body)
 }
 
-/// Returns the name and the text of a note that says who belongs to the cluster, for a member whose flags may not.
-pub(crate) fn note_of_members(config: &Config) -> (&'static str, String) {
-    let others =
-        config.cluster.initial.iter().map(|member| (member.name.replace(' ', "-"), &member.peer_urls));
-    (note::BELONGS, text(config, String::new(), others))
-}
-
-fn text<'a>(
-    config: &Config,
-    mut body: String,
-    members: impl Iterator<Item = (String, &'a Vec<String>)>,
-) -> String {
-    let is_other = |urls: &Vec<String>| !urls.iter().any(|url| config.advertise_peer.contains(url));
-    for (name, urls) in members.filter(|(_, urls)| is_other(urls)) {
-        // Writing to a string cannot fail.
-        let _ = writeln!(body, "member {name} {}", urls.join(","));
-    }
-    body
+/// Returns the lines of the note that name the other members.
+pub(crate) fn others(config: &Config, members: &[InitialMember]) -> String {
+    let is_other =
+        |member: &&InitialMember| !member.peer_urls.iter().any(|url| config.advertise_peer.contains(url));
+    let line = |other: &InitialMember| {
+        format!("member {} {}\n", other.name.replace(' ', "-"), other.peer_urls.join(","))
+    };
+    members.iter().filter(is_other).map(line).collect()
 }
 
 /// Follows the note of an earlier run: sets outdated data aside, and puts the members of the cluster into `config`.
@@ -86,6 +74,7 @@ mod tests {
         assert!(!config.cluster.joining);
         let row = |id, urls: &[&str]| pb::PeerRow {
             id,
+            name: format!("{id:x}"),
             peer_urls: urls.iter().map(|url| (*url).to_owned()).collect(),
             ..pb::PeerRow::default()
         };
