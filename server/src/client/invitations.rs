@@ -48,8 +48,11 @@ impl Client {
         let entropy = &self.services.environment.entropy;
         let secret = u128::from(entropy.next_u64()) << 64 | u128::from(entropy.next_u64());
         self.services.cluster.invitations.add(secret, self.services.environment.clock.now() + ttl);
-        let invited =
-            Invited { peer_urls: config.advertise_peer.clone(), token: Token { pin, secret, own }, ttl };
+        let invited = Invited {
+            peer_urls: self.services.cluster.contacts.own_urls(),
+            token: Token { pin, secret, own },
+            ttl,
+        };
         Ok(self.answer(0, invited))
     }
 }
