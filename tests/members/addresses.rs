@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::certs::Certs;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::wire::Wire;
@@ -72,16 +73,28 @@ async fn a_clone_does_not_displace_its_running_original() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_are_updated_to_https_and_then_restarted() {
+async fn members_change_to_https_with_their_own_certificates() {
+    change_to_https(&["--peer-auto-tls".to_owned()]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_change_to_https_with_an_authority() {
+    let folder = tempfile::tempdir().expect("a directory");
+    change_to_https(&Certs::make(folder.path()).peer_flags()).await;
+}
+
+/// Updates the URLs of all members, and only then restarts them one by one.
+async fn change_to_https(tls_flags: &[String]) {
     let folder = tempfile::tempdir().expect("a directory");
     let ports = [(); 3].map(|()| (free_port(), free_port()));
     let url = |scheme: &str, at: usize| format!("{scheme}://127.0.0.1:{}", ports[at].1);
     let all: Vec<_> = (0..3).map(|at| format!("n{at}={}", url("http", at))).collect();
     let setup = |scheme: &str, at: usize| {
-        Setup::bramble()
+        tls_flags
+            .iter()
+            .fold(Setup::bramble(), Setup::arg)
             .data_dir(&folder.path().join(at.to_string()))
             .arg(format!("--name=n{at}"))
-            .arg("--peer-auto-tls")
             .arg(format!("--initial-cluster={}", all.join(",")))
             .arg(format!("--listen-peer-urls={}", url(scheme, at)))
             .arg(format!("--initial-advertise-peer-urls={}", url(scheme, at)))

@@ -166,7 +166,9 @@ impl Wanted {
     ) -> Result<Option<(Pair, Option<SelfSigned>)>, ConfigError> {
         let Wanted { kind, own, cert, key } = self;
         let (given, makes) = (pair(sources, cert, key)?, sources.is_on(own));
-        if makes && (given.is_some() || encrypted.is_empty()) {
+        // While a cluster changes to TLS, a member that still listens without it dials members that already use it.
+        let is_needed = !encrypted.is_empty() || *kind == "peer" && !config.cluster.listen.is_empty();
+        if makes && (given.is_some() || !is_needed) {
             let why = match given {
                 Some(_) => format!("--{cert} and --{key} are given"),
                 None => "no listener uses TLS (https://)".to_owned(),
@@ -175,12 +177,12 @@ impl Wanted {
         }
         match (given, encrypted.first()) {
             (Some(pair), _) => Ok(Some((pair, None))),
-            (None, None) => Ok(None),
-            (None, Some(_)) if makes => {
+            (None, _) if makes && is_needed => {
                 let years = sources.number("self-signed-cert-validity", 1, 100)?.unwrap_or(1) as u32;
                 let own = SelfSigned { hosts: urls::hosts(encrypted, advertised), years, authority: None };
                 Ok(Some(made_in(&fixtures(config, kind), own)))
             }
+            (None, None) => Ok(None),
             (None, Some(_)) if *kind == "peer" && may_have_authority(config) => {
                 let folder = fixtures(config, CLUSTER);
                 let (hosts, authority) = (urls::hosts(encrypted, advertised), Some(folder.join(AUTHORITY)));
