@@ -139,7 +139,16 @@ impl AddressBook {
         recorded.chain(hints.map(|urls| Address { urls: urls.clone(), ..Address::default() })).collect()
     }
 
+    /// Takes URLs from the flags or the local network. Without TLS anybody there could pose as a member, so a cluster that
+    /// uses it everywhere tries only URLs with TLS.
     pub(super) fn hint(&mut self, urls: &[String], now: Instant) {
+        let has_tls = |urls: &[String]| urls.iter().all(|url| url.starts_with("https://"));
+        if has_tls(urls) || !self.members.peers.values().all(|peer| has_tls(&peer.peer_urls)) {
+            self.keep_hint(urls, now);
+        }
+    }
+
+    fn keep_hint(&mut self, urls: &[String], now: Instant) {
         self.hints.retain(|(known, _)| known != urls);
         if self.hints.len() == HINTS_MAX {
             self.hints.pop_front();
@@ -188,7 +197,7 @@ impl AddressBook {
         let is_rival = self.route(sender.id).is_some_and(|route| route.process != Some(process));
         for row in hello.reach.iter().flat_map(|reach| &reach.reached).chain([sender]) {
             if row.id != self.own && !row.peer_urls.is_empty() && row.peer_urls != self.recorded(row.id) {
-                self.hint(&row.peer_urls, now);
+                self.keep_hint(&row.peer_urls, now);
             }
         }
         for reach in hello.reach.iter().filter(|_| !is_rival) {
@@ -365,6 +374,18 @@ mod tests {
         answers(&mut book, "b", ORIGINAL, later);
         assert_eq!(book.original_of(&row(2, ORIGINAL, "b"), later), None, "the original");
         assert_eq!(book.original_of(&clone, later), Some(urls("b")));
+    }
+
+    #[test]
+    fn only_a_member_can_lead_a_cluster_with_tls_to_a_url_without() {
+        let (now, mut secured) = (Instant::now(), members("b"));
+        secured.peers.values_mut().for_each(|peer| peer.peer_urls[0].insert(4, 's'));
+        let mut book = AddressBook::new(1, SILENCE);
+        book.update(secured, now);
+        book.ask_all(now);
+        book.hint(&urls("anybody"), now);
+        book.heard(&pb::Hello { sender: Some(row(2, ORIGINAL, "b")), ..pb::Hello::default() }, now);
+        assert_eq!(book.alternatives(now + SILENCE), [Address { urls: urls("b"), ..Address::default() }]);
     }
 
     #[test]
