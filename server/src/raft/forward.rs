@@ -10,11 +10,15 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::consensus::Consensus;
 use super::proposal_forwarder::{Callback, Proposal, ProposalForwarder, outcome};
+use super::repeated::repeated;
 use super::standing::{Setback, Standing};
 use super::{messages, types};
 use crate::peer::greeting::greeting;
 use crate::peer::{Address, Ask, Question, Say, Trouble};
 use bramble_store::members::{Incarnation, Members, Peer};
+
+/// How often a follower asks for a read index before the first question times out. All its reads wait for the answer.
+const READ_INDEX_COPIES: u32 = 6;
 
 impl Consensus {
     /// Forwards a command to the leader in `standing`, which is not this member. The leader appends it in that term
@@ -81,7 +85,8 @@ impl Consensus {
     pub async fn read_index(&self, within: Duration) -> Result<u64, Setback> {
         match self.standing().leader {
             Some(leader) if leader != self.ids().member => {
-                match self.ask_leader(Ask::ReadIndex(pb::ReadIndex {}), within).await {
+                let ask = || self.ask_leader(Ask::ReadIndex(pb::ReadIndex {}), within);
+                match repeated(within / READ_INDEX_COPIES, ask).await {
                     Some(Say::ReadIndex(pb::Index { leads: true, index })) => Ok(index),
                     _ => Err(Setback::NotLeader),
                 }

@@ -21,10 +21,10 @@ use openraft::type_config::alias::SnapshotOf;
 use tokio::time::Instant;
 
 use super::elections::Elections;
-use super::heartbeat;
 use super::image::{self, Images, Unsent};
 use super::machine::Data;
 use super::messages::{self, unreadable};
+use super::repeated::repeated;
 use super::revocable::revocable;
 use super::standing::Metrics;
 use super::types::{self, RaftLogId, RaftVote, Types};
@@ -266,6 +266,8 @@ fn refusal(ballot: &pb::Ballot, say: &Say) -> Option<String> {
 }
 
 impl PeerLink {
+    /// openraft sends the next heartbeat only when it has the answer to this one. On a slow link, or while the follower's
+    /// disk stalls, that would leave the follower without heartbeats, so this one is repeated meanwhile.
     fn send_heartbeat(
         &self,
         append: AppendEntriesRequest<Types>,
@@ -274,7 +276,7 @@ impl PeerLink {
     ) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + use<> {
         let (net, to) = (self.net.clone(), self.other.address());
         let question = self.other.question(Ask::Append(messages::append_out(append)));
-        async move { appended(heartbeat::send(&*net, &to, question, interval, within).await) }
+        async move { appended(repeated(interval, || net.ask(&to, question.clone(), within)).await) }
     }
 
     /// Returns the id of the newest membership here, if this member's data has a vote in it.

@@ -102,7 +102,7 @@ impl Timers {
             }
             if voted != vote {
                 // An election is in progress, and needs its time.
-                (vote, retry_at, timeout) = (voted, self.retry_at(), self.election + self.jitter());
+                (vote, retry_at, timeout) = (voted, self.next_term_at(), self.election + self.jitter());
             }
             let contact = &self.elections.leader_contact;
             let silence = if contact.was_recorded() { contact.elapsed() } else { timeout };
@@ -119,7 +119,19 @@ impl Timers {
         }
     }
 
-    /// Returns when an election that begins now counts as failed.
+    /// Returns when to try the next term if the election that has just begun has no winner. Voters take turns in the order
+    /// of their ids, a round trip apart. Random times would split the votes again and again on a slow link.
+    fn next_term_at(&self) -> Instant {
+        let before = self.look(|now| now.membership_config.voter_ids().filter(|id| *id < now.id).count());
+        let turn = self.elections.round_trip() * 5 / 4 + self.election / 10;
+        Instant::now()
+            + self.election / 3
+            + self.elections.round_trip()
+            + turn * before as u32
+            + self.jitter() / 8
+    }
+
+    /// Returns when to ask again if the voters do not agree to an election now.
     fn retry_at(&self) -> Instant {
         Instant::now() + self.election / 3 + self.jitter() + self.elections.round_trip()
     }
