@@ -3,13 +3,14 @@
 //! Exit statuses: 0 after `--help`, 1 after an error, 2 for a command line that cannot be parsed, 4 if the cluster goes
 //! on without the member: it was removed, or a recovery left it behind. When a signal stops the member, it ends by that
 //! signal (143, 130); as process 1 it ends with 0.
-use std::io::{IsTerminal, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_server::config::{self, Config, Invocation, LogOutput, Notice};
-use bramble_server::node::Node;
+use bramble_server::node::{Node, StartError};
 use bramble_server::version;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
     // The library that connects to other members takes part of its TLS from the process's default provider, and only
     // this one supports all kinds of certificates. It cannot fail: no provider was installed before.
     let _ = bramble_tls::provider().install_default();
+    raise_descriptor_limit();
     if let Some(read) = config::read_to_check(&argv, env()) {
         return check_config::run(read);
     }
@@ -56,6 +58,27 @@ fn main() -> ExitCode {
     }
 }
 
+/// Raises the soft limit of open files to the hard one, as etcd does. If that fails, the member works within the lower one.
+fn raise_descriptor_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
+/// tokio panics if it cannot make a thread. That would silently end whichever task has asked, so the process ends instead.
+fn fail_without_threads(config: &Config) {
+    let (config, other_panics) = (config.clone(), std::panic::take_hook());
+    std::panic::set_hook(Box::new(move |panic| {
+        let text = panic.payload().downcast_ref::<String>().map_or("", String::as_str);
+        match text.strip_prefix("OS can't spawn worker thread: ") {
+            Some(why) => {
+                let error = StartError::Thread(std::io::Error::new(ErrorKind::WouldBlock, why));
+                fail(&config, &error.to_string(), FAILED)
+            }
+            None => other_panics(panic),
+        }
+    }));
+}
+
 fn run(config: &Config, notices: &[Notice]) -> ExitCode {
     if let Err(why) = logging::begin(&config.log) {
         eprintln!("bramble: {why}");
@@ -68,6 +91,7 @@ fn run(config: &Config, notices: &[Notice]) -> ExitCode {
             Notice::Warn(text) => warn!("{text}"),
         }
     }
+    fail_without_threads(config);
     // For signals, timers and accepting connections. The connections have threads of their own.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(1).thread_name("main").enable_all().build() {

@@ -11,6 +11,7 @@ mod large_list;
 mod load;
 mod log_partition;
 mod log_reader;
+mod process_limits;
 mod refusals;
 mod repair;
 mod slow_log;

@@ -1,4 +1,4 @@
-//! A cgroup with limited memory, like that of a container or a systemd unit.
+//! A cgroup with limited memory or threads, like that of a container or a systemd unit.
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ const MOUNT: &str = "/sys/fs/cgroup";
 /// The kernel may count processes for a moment after they ended.
 const EMPTY_WITHIN: Duration = Duration::from_secs(5);
 
-/// A cgroup with a memory limit. Dropping it removes it, which needs all its processes to have ended.
+/// A cgroup with a limit. Dropping it removes it, which needs all its processes to have ended.
 #[derive(Debug)]
 pub struct Cgroup {
     folder: PathBuf,
@@ -26,24 +26,37 @@ impl Cgroup {
     /// # Errors
     /// What this machine does not permit.
     pub fn with_memory(bytes: u64) -> Result<Cgroup, String> {
+        Cgroup::with("memory", ("memory.limit_in_bytes", "memory.max"), bytes)
+    }
+
+    /// Creates a cgroup with this limit of processes and threads.
+    ///
+    /// # Errors
+    /// What this machine does not permit.
+    pub fn with_threads(threads: u64) -> Result<Cgroup, String> {
+        Cgroup::with("pids", ("pids.max", "pids.max"), threads)
+    }
+
+    /// `files` hold the limit in versions 1 and 2.
+    fn with(controller: &str, files: (&str, &str), most: u64) -> Result<Cgroup, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let name = format!("bramble-test-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let controllers = std::fs::read_to_string(Path::new(MOUNT).join("cgroup.controllers"));
-        let two = controllers.is_ok_and(|names| names.split_whitespace().any(|name| name == "memory"));
+        let two = controllers.is_ok_and(|names| names.split_whitespace().any(|name| name == controller));
         let (parent, version, limit) = match two {
-            true => (PathBuf::from(MOUNT), Version::Two, "memory.max"),
-            false => (Path::new(MOUNT).join("memory"), Version::One, "memory.limit_in_bytes"),
+            true => (PathBuf::from(MOUNT), Version::Two, files.1),
+            false => (Path::new(MOUNT).join(controller), Version::One, files.0),
         };
         if two {
             // The controller may be on already. If it is off, setting the limit fails below.
-            std::fs::write(parent.join("cgroup.subtree_control"), "+memory").ok();
+            std::fs::write(parent.join("cgroup.subtree_control"), format!("+{controller}")).ok();
         }
         let folder = parent.join(name);
         let why = |what: &Path, error| format!("{} cannot be made: {error}", what.display());
         std::fs::create_dir(&folder).map_err(|error| why(&folder, error))?;
         let cgroup = Cgroup { folder, version };
         let limit = cgroup.folder.join(limit);
-        std::fs::write(&limit, bytes.to_string()).map_err(|error| why(&limit, error))?;
+        std::fs::write(&limit, most.to_string()).map_err(|error| why(&limit, error))?;
         Ok(cgroup)
     }
 

@@ -45,6 +45,8 @@ pub struct Setup {
     first_words: Vec<String>,
     arguments: Vec<String>,
     environment: Vec<(&'static str, String)>,
+    /// A program with its arguments that becomes the server, such as `prlimit`.
+    wrapper: Vec<String>,
     cgroup: Option<PathBuf>,
     host: IpAddr,
     /// The network namespace to start it in; `None` = this machine's own.
@@ -83,6 +85,7 @@ impl Setup {
             first_words: Vec::new(),
             arguments,
             environment,
+            wrapper: Vec::new(),
             cgroup: None,
             host: Ipv4Addr::LOCALHOST.into(),
             net: None,
@@ -119,6 +122,12 @@ impl Setup {
         self
     }
 
+    /// Starts it through a program that becomes the server, such as `prlimit`.
+    pub fn through(mut self, words: &[&str]) -> Self {
+        self.wrapper = words.iter().map(|word| (*word).to_owned()).collect();
+        self
+    }
+
     /// Starts it inside this cgroup.
     pub fn in_cgroup(mut self, folder: &Path) -> Self {
         self.cgroup = Some(folder.to_path_buf());
@@ -135,7 +144,14 @@ impl Setup {
     /// becomes the server.
     fn command(&self) -> Command {
         let mut command = match (&self.cgroup, &self.net) {
-            (None, None) => Command::new(&self.program),
+            (None, None) => match self.wrapper.split_first() {
+                Some((wrapper, words)) => {
+                    let mut command = Command::new(wrapper);
+                    command.args(words).arg(&self.program);
+                    command
+                }
+                None => Command::new(&self.program),
+            },
             (None, Some(net)) => {
                 let mut command = Command::new("nsenter");
                 command.arg(format!("--net={}", net.display())).arg("--").arg(&self.program);

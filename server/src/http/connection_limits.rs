@@ -2,7 +2,8 @@
 //!
 //! The budget says how many connections there may be. Nearly all of them may come from one address: an API server has
 //! one for each kind of object, and is often the only client. The server closes one connection too many at once, since
-//! a client that gets an error can go elsewhere, and one that waits in the system's queue cannot.
+//! a client that gets an error can go elsewhere, and one that waits in the system's queue cannot. Only health probes
+//! are still answered: see `serve`.
 //!
 //! A connection is silent until it has sent its first bytes, and only few may be silent. When another one comes, the
 //! server closes the one that has been silent longest. A client speaks at once, so this meets only connections that
@@ -28,6 +29,8 @@ const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// The connections of some listeners.
 pub(super) struct ConnectionLimits {
     budget: Arc<Budget>,
+    /// How to allow more connections, for the log; `None` = refusals are not logged.
+    advice: Option<String>,
     counts: Mutex<ConnectionCounts>,
 }
 
@@ -94,8 +97,8 @@ impl OpenConnection {
 }
 
 impl ConnectionLimits {
-    pub(super) fn new(budget: Arc<Budget>) -> Arc<ConnectionLimits> {
-        Arc::new(ConnectionLimits { budget, counts: Mutex::default() })
+    pub(super) fn new(budget: Arc<Budget>, advice: Option<String>) -> Arc<ConnectionLimits> {
+        Arc::new(ConnectionLimits { budget, advice, counts: Mutex::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, ConnectionCounts> {
@@ -107,20 +110,24 @@ impl ConnectionLimits {
         self: &Arc<ConnectionLimits>,
         address: Address,
     ) -> Option<(Connection, SilentConnection)> {
-        let mut counts = self.lock();
+        let (mut counts, advice) = (self.lock(), self.advice.as_deref());
         let own = counts.by_address.get(&address).map_or(0, |own| own.all);
         if address.is_some() && own >= self.budget.limit(Kind::Connections).one {
             self.budget.count_refusal(Kind::Connections);
-            counts.warn(address, "too many connections from one address; closing the new one");
+            counts.warn(address, "too many connections from one address; closing the new one", advice);
             return None;
         }
         let Some(share) = self.budget.connection() else {
-            counts.warn(address, "too many connections; closing the new one");
+            counts.warn(address, "too many connections; closing the new one", advice);
             return None;
         };
         if counts.evict_silent(address, self.silent_max()) {
             self.budget.count_refusal(Kind::Connections);
-            counts.warn(address, "too many connections that send nothing; closing the oldest of them");
+            counts.warn(
+                address,
+                "too many connections that send nothing; closing the oldest of them",
+                advice,
+            );
         }
         counts.total += 1;
         let (number, evicted) = (counts.total, CancellationToken::new());
@@ -168,7 +175,8 @@ impl ConnectionCounts {
     }
 
     /// Logs a refusal: the client only sees that its connection is closed.
-    fn warn(&mut self, address: Address, what: &'static str) {
+    fn warn(&mut self, address: Address, what: &'static str, advice: Option<&str>) {
+        let Some(advice) = advice else { return };
         if self.warned.is_some_and(|when| when.elapsed() < WARN_INTERVAL) {
             return;
         }
@@ -176,7 +184,7 @@ impl ConnectionCounts {
         let from = address.map_or_else(|| "a unix socket".to_owned(), |address| address.to_string());
         let own = self.by_address.get(&address).map_or(0, |own| own.all);
         let all: usize = self.by_address.values().map(|counts| counts.all).sum();
-        warn!(from, own, all, "{what}; a higher --memory-max, or no --profile=pi, allows more");
+        warn!(from, own, all, "{what}; {advice}");
     }
 }
 
@@ -221,7 +229,7 @@ mod tests {
     #[test]
     fn few_may_be_silent_and_the_oldest_of_them_is_closed() {
         let budget = Budget::new(Memory::of(Profile::Default).clients);
-        let limits = ConnectionLimits::new(budget.clone());
+        let limits = ConnectionLimits::new(budget.clone(), None);
         let admit = |from: u8, count: usize| {
             (0..count).map(|_| limits.admit(address(from)).expect("there is room")).collect::<Vec<_>>()
         };
@@ -254,7 +262,7 @@ mod tests {
     #[test]
     fn nearly_all_connections_may_come_from_one_address() {
         let budget = Budget::new(Memory::within(Profile::Pi, Some(MEMORY_MIN_BYTES)).clients);
-        let limits = ConnectionLimits::new(budget.clone());
+        let limits = ConnectionLimits::new(budget.clone(), None);
         let most = budget.limit(Kind::Connections);
         let admit = |address| limits.admit(address).map(|(connection, _)| connection);
         let connections: Vec<_> = (0..most.all).filter_map(|_| admit(address(1))).collect();

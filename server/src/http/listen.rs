@@ -14,7 +14,8 @@ use super::serve::{self, App, ConnectionContext, Limits, Listener};
 use super::socket::{self, Socket};
 use super::workers::Workers;
 use crate::config::{Config, ListenAddr, ListenUrl, Profile};
-use crate::limits::budget::Budget;
+use crate::limits::budget::{Budget, Kind};
+use crate::limits::descriptors::{self, Descriptors};
 use crate::limits::memory::Memory;
 use crate::rpc::Front;
 use crate::tls::{Identity, TlsError};
@@ -80,6 +81,7 @@ pub struct Listeners {
     identity: Option<Arc<Identity>>,
     limits: Limits,
     http_apart: bool,
+    descriptors: Descriptors,
 }
 
 struct Bound {
@@ -117,7 +119,13 @@ impl Listeners {
             client_ping_interval_min: config.keepalive_min,
             connection_window: Memory::within(config.profile, config.memory_max_bytes).connection_window,
         };
-        Ok(Listeners { bound, identity, limits, http_apart: !config.listen_client_http.is_empty() })
+        let http_apart = !config.listen_client_http.is_empty();
+        Ok(Listeners { bound, identity, limits, http_apart, descriptors: Descriptors::of_process(config) })
+    }
+
+    /// How many connections the limit of open files allows.
+    pub(crate) fn descriptors(&self) -> Descriptors {
+        self.descriptors
     }
 
     /// Addresses of the client listeners on TCP, with the ports the system chose.
@@ -151,9 +159,19 @@ impl Listeners {
     /// There can be no more threads.
     pub fn serve(self, apps: Apps, stop: CancellationToken) -> io::Result<tokio::task::JoinHandle<()>> {
         let workers = if self.bound.is_empty() { Workers::none() } else { Workers::start()? };
-        let clients = ConnectionLimits::new(apps.budget);
+        let limits = |budget: Arc<Budget>, descriptors| {
+            let advice = if budget.limit(Kind::Connections).all < descriptors {
+                "a higher --memory-max, or no --profile=pi, allows more".to_owned()
+            } else {
+                self.descriptors.advice()
+            };
+            ConnectionLimits::new(budget, Some(advice))
+        };
+        let clients = limits(apps.budget, self.descriptors.clients);
         // Whatever clients do, the server answers probes.
-        let probes = ConnectionLimits::new(Budget::new(Memory::of(Profile::Pi).clients));
+        let own_budget = |most| Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, most));
+        let probes = limits(own_budget(self.descriptors.metrics), self.descriptors.metrics);
+        let overflow = ConnectionLimits::new(own_budget(descriptors::PROBES), None);
         let mut listeners = Vec::new();
         let access = Arc::new(apps.access);
         for bound in self.bound {
@@ -164,10 +182,11 @@ impl Listeners {
                 Role::Metrics => (None, apps.metrics.clone()),
             };
             let limits = if bound.role == Role::Metrics { probes.clone() } else { clients.clone() };
+            let overflow = (bound.role != Role::Metrics).then(|| overflow.clone());
             let access = (bound.role != Role::Metrics).then(|| access.clone());
             let app = App { rpc, http, remote: None, access, encrypted: bound.tls };
             let identity = self.identity.clone().filter(|_| bound.tls);
-            let context = ConnectionContext { app, limits, identity };
+            let context = ConnectionContext { app, limits, overflow, identity };
             listeners.push(Listener { socket: bound.socket, context });
         }
         Ok(tokio::spawn(serve::run(listeners, self.limits, workers, stop)))

@@ -7,9 +7,13 @@
 //! Every wait has a bound. A connection has [`FIRST_BYTES`] for its TLS handshake, and as much again for its first
 //! bytes; [`ConnectionLimits`] bounds how many are that far at once; hyper cuts off a slow header. Only `stop` ends the
 //! accept loop: it waits while the file table is full.
+//!
+//! A client listener that is full still takes a few connections for one HTTP/1.1 request each, and answers it if it is a
+//! health probe. Otherwise too many clients would make a supervisor restart a member that works.
 use std::io;
+use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -42,6 +46,9 @@ use crate::tls::{Identity, PeerName};
 
 /// Bound on a TLS handshake, and again on the first bytes after it.
 const FIRST_BYTES: Duration = Duration::from_secs(10);
+/// Bounds on a connection to a full listener: for its request, and for all of it.
+const PROBE_HEADER: Duration = Duration::from_secs(1);
+const PROBE: Duration = Duration::from_secs(10);
 /// Bound on the time for the header of an HTTP/1.1 request, and on the silence between two requests.
 const HEADER: Duration = Duration::from_secs(30);
 /// Bytes of one stream's response that hyper holds, whatever window the client opens.
@@ -171,8 +178,28 @@ pub(super) struct Listener {
 pub(super) struct ConnectionContext {
     pub app: App,
     pub limits: Arc<ConnectionLimits>,
+    /// Counts the connections beyond `limits`, which may only be health probes; `None` = they are closed.
+    pub overflow: Option<Arc<ConnectionLimits>>,
     /// With TLS.
     pub identity: Option<Arc<Identity>>,
+}
+
+/// A connection that was accepted.
+struct Admitted {
+    connection: Connection,
+    silent: SilentConnection,
+    /// Whether its listener is full.
+    is_overflow: bool,
+}
+
+impl ConnectionContext {
+    /// Counts a new connection. `None`: it has to be closed.
+    fn admit(&self, address: Option<IpAddr>) -> Option<Admitted> {
+        let regular = self.limits.admit(address);
+        let is_overflow = regular.is_none();
+        let (connection, silent) = regular.or_else(|| self.overflow.as_ref()?.admit(address))?;
+        Some(Admitted { connection, silent, is_overflow })
+    }
 }
 
 /// Serves all sockets until `stop`, then waits for their connections.
@@ -225,13 +252,13 @@ async fn accept_one(
     if let Some(listener) = tcp {
         let (stream, remote) = listener.accept().await?;
         context.app.remote = Some(Remote(remote.to_string().into()));
-        let Some(counted) = context.limits.admit(Some(remote.ip())) else { return Ok(()) };
+        let Some(counted) = context.admit(Some(remote.ip())) else { return Ok(()) };
         stream.set_nodelay(true)?;
         let served = serve_socket(server.clone(), stream.into_std()?, TcpStream::from_std, counted, context);
         workers.spawn(&server.connections, served);
     } else if let Some(listener) = unix {
         let (stream, _) = listener.accept().await?;
-        let Some(counted) = context.limits.admit(None) else { return Ok(()) };
+        let Some(counted) = context.admit(None) else { return Ok(()) };
         let served = serve_socket(server.clone(), stream.into_std()?, UnixStream::from_std, counted, context);
         workers.spawn(&server.connections, served);
     } else {
@@ -255,7 +282,7 @@ async fn serve_socket<T, S>(
     server: Arc<Server>,
     socket: T,
     open: fn(T) -> io::Result<S>,
-    (connection, silent): (Connection, SilentConnection),
+    counted: Admitted,
     context: ConnectionContext,
 ) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -264,33 +291,34 @@ async fn serve_socket<T, S>(
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "connection lost"),
     };
-    let evicted = silent.evicted();
+    let evicted = counted.silent.evicted();
     tokio::select! {
         () = evicted.cancelled() => {}
-        () = shake_hands(server, stream, (connection, silent), context) => {}
+        () = shake_hands(server, stream, counted, context) => {}
     }
 }
 
 /// Serves a connection after its TLS handshake, if its listener has TLS.
-async fn shake_hands<S>(
-    server: Arc<Server>,
-    stream: S,
-    counted: (Connection, SilentConnection),
-    context: ConnectionContext,
-) where
+async fn shake_hands<S>(server: Arc<Server>, stream: S, counted: Admitted, context: ConnectionContext)
+where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let ConnectionContext { app, identity, .. } = context;
     let Some(identity) = identity else {
         return serve_http(server, stream, counted, app, None).await;
     };
-    let handshake = tokio::time::timeout(FIRST_BYTES, TlsAcceptor::from(identity.config()).accept(stream));
+    let mut config = identity.config();
+    if counted.is_overflow {
+        // A gRPC client fails before the costly part of the handshake.
+        Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];
+    }
+    let handshake = tokio::time::timeout(FIRST_BYTES, TlsAcceptor::from(config).accept(stream));
     let stream = tokio::select! {
         () = server.stop.cancelled() => return,
         shaken = handshake => match shaken {
             Ok(Ok(stream)) => stream,
             // One side refuses the other. A client that only looks whether the port is open leaves no line.
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData && !counted.is_overflow => {
                 let remote = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
                 return identity.log_refusal("a client", remote, &bramble_tls::explain_refusal(&error));
             }
@@ -305,16 +333,24 @@ async fn shake_hands<S>(
 async fn serve_http<S>(
     server: Arc<Server>,
     stream: S,
-    (connection, silent): (Connection, SilentConnection),
+    Admitted { connection, silent, is_overflow }: Admitted,
     app: App,
     peer: Option<PeerName>,
 ) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let builder = protocol(server.limits);
     let share = connection.share().clone();
     let open = OpenConnection::new(connection, server.stop.clone(), server.connections.token());
     let http = Arc::new(HttpConnection { app, open: Arc::new(open), peer });
+    if is_overflow {
+        // In a box, so that other connections need not make room for it.
+        return server
+            .stop
+            .run_until_cancelled(Box::pin(serve_probe(stream, http, silent)))
+            .await
+            .unwrap_or(());
+    }
+    let builder = protocol(server.limits);
     let service = hyper::service::service_fn(move |request| {
         let http = http.clone();
         // In a box, since hyper and the runtime move the future a few times.
@@ -334,6 +370,29 @@ async fn serve_http<S>(
     if let Err(error) = ended {
         debug!(%error, "connection ended");
     }
+}
+
+/// Serves a connection to a full listener. HTTP/2 is not spoken, so a gRPC client sees a connection that fails, sends no
+/// request, and tries another member.
+async fn serve_probe<S>(stream: S, http: Arc<HttpConnection>, silent: SilentConnection)
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let silent = Mutex::new(Some(silent));
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        drop(silent.lock().unwrap_or_else(PoisonError::into_inner).take());
+        let http = http.clone();
+        async move {
+            let response = match request.uri().path().split('/').nth(1) {
+                Some("health" | "livez" | "readyz") => http.answer_http(request).await,
+                _ => super::text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n"),
+            };
+            Ok::<_, std::convert::Infallible>(response)
+        }
+    });
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(PROBE_HEADER).keep_alive(false);
+    let _ = tokio::time::timeout(PROBE, builder.serve_connection(TokioIo::new(stream), service)).await;
 }
 
 fn protocol(limits: Limits) -> auto::Builder<TokioExecutor> {

@@ -51,8 +51,7 @@ impl BlockingPool {
     /// # Errors
     /// A thread cannot be created.
     pub(crate) fn of_this_machine(threads: &dyn Threads) -> io::Result<BlockingPool> {
-        let processors = std::thread::available_parallelism().map_or(NUMBER_MIN, std::num::NonZero::get);
-        BlockingPool::new(threads, processors.clamp(NUMBER_MIN, NUMBER_MAX))
+        BlockingPool::new(threads, threads_of_this_machine())
     }
 
     /// Creates a pool of `number` threads.
@@ -98,6 +97,11 @@ impl BlockingPool {
             free.close();
         }
     }
+}
+
+/// Returns the size of [`BlockingPool::of_this_machine`].
+pub(super) fn threads_of_this_machine() -> usize {
+    std::thread::available_parallelism().map_or(NUMBER_MIN, usize::from).clamp(NUMBER_MIN, NUMBER_MAX)
 }
 
 fn run_jobs(queue: &Receiver<Body>) {

@@ -16,6 +16,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant, SystemTime};
 
 use bramble_server::config::{LogFormat, LogLevel, LogOutput, LogRotation, LogSettings};
+use bramble_server::node::StartError;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber, warn};
@@ -43,6 +44,7 @@ pub fn begin(settings: &LogSettings) -> Result<(), String> {
     let mut queues = Vec::new();
     for output in &settings.outputs {
         let queue = open(output, settings.rotation.as_ref()).map_err(|error| match output {
+            _ if error.kind() == io::ErrorKind::WouldBlock => StartError::Thread(error).to_string(),
             LogOutput::File(path) => unopened(path, &error),
             _ => format!("cannot write the log: {error}"),
         })?;
@@ -93,12 +95,15 @@ pub fn say(to: impl AsFd, text: String) {
     finish();
     let Ok(file) = stream(to) else { return };
     let (done, said) = channel();
-    let write = move || {
+    let write = std::sync::Arc::new(move || {
         write_line(&file, text.as_bytes());
         let _ = done.send(());
-    };
-    if std::thread::Builder::new().spawn(write).is_ok() {
-        let _ = said.recv_timeout(LAST_LINES);
+    });
+    let aside = write.clone();
+    match std::thread::Builder::new().spawn(move || aside()) {
+        Ok(_) => drop(said.recv_timeout(LAST_LINES)),
+        // The text may be the one that says that there are no threads left.
+        Err(_) => write(),
     }
 }
 

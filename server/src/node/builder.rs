@@ -20,6 +20,7 @@ use crate::cluster::beginning::BeginError;
 pub use crate::cluster::join::JoinError;
 use crate::config::{self, Config, ConfigError, Invocation, ListenAddr, ListenUrl};
 use crate::http::listen::ListenError;
+pub use crate::limits::descriptors::TooFewDescriptors;
 use crate::media::Kernel;
 use crate::peer::PeerNet;
 use crate::threads::SystemThreads;
@@ -73,8 +74,21 @@ pub enum StartError {
     #[error(transparent)]
     Settings(#[from] ConfigError),
     /// A thread could not be made.
-    #[error("cannot start a thread: {0}")]
+    #[error("cannot start a thread: {0}{advice}", advice = thread_advice(.0))]
     Thread(std::io::Error),
+    /// The limit of open files is too low.
+    #[error(transparent)]
+    Descriptors(#[from] TooFewDescriptors),
+}
+
+fn thread_advice(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::WouldBlock => {
+            "; raise the limit of threads: TasksMax= and LimitNPROC= in the systemd unit, `ulimit -u` in a shell, or \
+             `--pids-limit` for a container"
+        }
+        _ => "",
+    }
 }
 
 impl From<BeginError> for StartError {

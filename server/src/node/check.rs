@@ -10,6 +10,7 @@ use crate::auth::tokens::Tokens;
 use crate::backups;
 use crate::config::Config;
 use crate::http::listen;
+use crate::limits::descriptors::Descriptors;
 use crate::peer::tls::PeerTls;
 use crate::tls::Identity;
 
@@ -28,6 +29,7 @@ pub(super) fn problems(config: &Config) -> Vec<String> {
         tokens.err().map(|error| text(&error)),
         folder.err().map(|error| text(&error)),
         data.err().map(|error| text(&error)),
+        Descriptors::of_process(config).check().err().map(|error| text(&error)),
         config.log_partition.as_deref().and_then(missing),
     ];
     found.into_iter().flatten().chain(listen::check(config).iter().map(|error| text(error))).collect()

@@ -41,7 +41,7 @@ pub use crate::failure::NodeFailure;
 pub use crate::limits::{blocking_pool, budget, memory};
 #[doc(inline)]
 pub use crate::{client, error};
-pub use builder::{Builder, KeyError, StartError};
+pub use builder::{Builder, KeyError, StartError, TooFewDescriptors};
 
 use crate::client::{Caller, Services};
 use crate::cluster::{boot, leadership, outages, reconcile};

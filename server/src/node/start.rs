@@ -39,6 +39,7 @@ use crate::lease::{self, Leases};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{self, Budget};
 use crate::limits::memory::{Memory, engine_profile};
+use crate::limits::{descriptors, thread_limit};
 use crate::media::{Media, Timing};
 use crate::metrics::{ApplyMeter, Device, Kind, MeteredDisk, Metrics};
 use crate::peer::tls::PeerTls;
@@ -118,6 +119,11 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     // about the directory's lock.
     let listeners = Listeners::bind(&builder.config)?;
     let peers = bind_peers(&builder.config)?;
+    let descriptors = listeners.descriptors();
+    if matches!(builder.storage, Storage::Directory) {
+        descriptors.check()?;
+        thread_limit::check().map_err(StartError::Thread)?;
+    }
     let client_urls = client_urls(&builder.config, &listeners);
     let (metrics, apply_meter) = Metrics::new(builder.config.warn_apply);
     let metrics = Arc::new(metrics);
@@ -134,7 +140,9 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let net: Arc<dyn PeerNet> = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
     let disk = builder.disk();
     let (place, startup) = find_place(&mut builder, &*disk, &*net, tls).await?;
-    let (opened, data, builder) = open_aside(builder, place.clone(), (metrics.clone(), apply_meter)).await?;
+    let (mut opened, data, builder) =
+        open_aside(builder, place.clone(), (metrics.clone(), apply_meter)).await?;
+    opened.memory.clients = descriptors::capped(opened.memory.clients, descriptors.clients);
     let bodies_bytes = opened.memory.bodies_bytes;
     let Builder { config, clock, calendar, entropy, threads, watch, .. } = builder;
     let environment = Environment { clock, calendar, entropy, threads, disk };

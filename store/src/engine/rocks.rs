@@ -30,6 +30,7 @@ use super::{
 use crate::disk::real::make_private_dir;
 use crate::error::Fatal;
 use folders::Database;
+pub use options::open_files_max;
 use options::{caches, database_options, family_options};
 pub use read_work::ReadWork;
 use record_cache::RecordCache;

@@ -17,7 +17,7 @@ fn ping() -> Vec<u8> {
 
 /// A client, and the server's end of its connection; the pipe between them holds so many bytes.
 fn connected(pipe: usize) -> (DuplexStream, ClientStream<DuplexStream>) {
-    let limits = ConnectionLimits::new(Budget::new(Memory::of(Profile::Pi).clients));
+    let limits = ConnectionLimits::new(Budget::new(Memory::of(Profile::Pi).clients), None);
     let (connection, silent) = limits.admit(None).expect("the first");
     let (client, server) = duplex(pipe);
     let guard = FloodGuard::new(Duration::from_secs(5));

@@ -4,6 +4,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, LogLevel, Options,
     UniversalCompactOptions,
 };
+use rustix::process::{Resource, getrlimit};
 
 use super::{MIB, RecordCache, fatal};
 use crate::engine::{Family, Memory, Profile};
@@ -12,6 +13,19 @@ use crate::error::Fatal;
 /// Returns the caches for blocks and for records, which have `bytes` bytes together.
 pub(super) fn caches(bytes: usize) -> (Cache, RecordCache) {
     (Cache::new_lru_cache(bytes / 2), RecordCache::new(bytes / 2))
+}
+
+/// Returns how many table files the engine keeps open in a process that may have `descriptors` open files: the
+/// profile's number, but at most a quarter of the limit, and at least 64.
+pub fn open_files_max(profile: Profile, descriptors: u64) -> u16 {
+    /// RocksDB's table cache has this many shards, and rounds the size of each up.
+    const SHARDS: u16 = 64;
+    let of_profile = match profile {
+        Profile::Pi => 128,
+        Profile::Default => 512,
+    };
+    let quarter = u16::try_from(descriptors / 4).unwrap_or(u16::MAX);
+    (quarter / SHARDS * SHARDS).clamp(SHARDS, of_profile)
 }
 
 /// Parses options for which the binding has no setter.
@@ -52,13 +66,13 @@ pub(super) fn database_options(
             // (RocksDB runs them strictly in turn when its pool has no threads for flushes. But all databases of the
             // process share that pool: without its threads, a queued flush of another database would wait for ever.)
             options.set_max_background_jobs(1);
-            options.set_max_open_files(128);
         }
-        Profile::Default => {
-            options.set_max_background_jobs(2);
-            options.set_max_open_files(512);
-        }
+        Profile::Default => options.set_max_background_jobs(2),
     }
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    options.set_max_open_files(open_files_max(profile, descriptors).into());
+    // The default is 16, and RocksDB aborts the process if it cannot make one of them.
+    options.set_max_file_opening_threads(1);
     let of_profile = match profile {
         Profile::Pi => Some(8 * MIB as u64),
         Profile::Default => None,

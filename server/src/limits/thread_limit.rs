@@ -1,0 +1,39 @@
+//! Checks at the start that the system lets a member have its threads.
+//!
+//! RocksDB aborts the process and tokio panics if a thread cannot be made. The limits (RLIMIT_NPROC, `pids.max` of each
+//! cgroup above the process, `threads-max`) also count other processes, so the only reliable check is to make the threads.
+use std::io;
+use std::sync::{PoisonError, RwLock};
+use std::thread::{self, Builder};
+
+use super::blocking_pool::threads_of_this_machine;
+
+/// Five for the log, applying, watches, background work and Raft, three of RocksDB, one for scans, two for backups, and
+/// five that come and go: scrapes, name resolution, password hashes, mDNS.
+const FIXED: usize = 16;
+const STACK_BYTES: usize = 64 << 10;
+
+/// Makes as many threads as a member needs, and ends them again.
+///
+/// # Errors
+/// The system's error, with the number of threads that are needed.
+pub(crate) fn check() -> io::Result<()> {
+    let workers = thread::available_parallelism().map_or(1, usize::from);
+    let needed = FIXED + workers + threads_of_this_machine();
+    let gate = RwLock::new(());
+    thread::scope(|scope| {
+        let closed = gate.write().unwrap_or_else(PoisonError::into_inner);
+        let spawn = |made| {
+            let spawned = Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || drop(gate.read()));
+            spawned.map_err(|error| {
+                let text = format!("{error}: this member needs {needed} more threads and got {made}");
+                io::Error::new(error.kind(), text)
+            })
+        };
+        let threads = (0..needed).map(spawn).collect::<io::Result<Vec<_>>>();
+        drop(closed);
+        // The scope only waits for the closures, and a thread counts until it has exited.
+        threads?.into_iter().for_each(|thread| drop(thread.join()));
+        Ok(())
+    })
+}
