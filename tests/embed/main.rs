@@ -9,6 +9,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_server::node::Node;
 use bramble_server::node::client::{Caller, Consistency};
 use bramble_store::types::{KeyRange, PutRequest, RangeRequest};
+use bramble_tests::process::free_port;
 use bramble_tests::times::promised;
 use bramble_tests::wire::Wire;
 
@@ -66,6 +67,16 @@ async fn two_nodes_live_in_one_process() {
     assert_eq!(over_the_wire(&wire(&one).await).await, [("k".to_string(), "one".to_string())]);
     one.shutdown().await;
     two.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_peer_address_may_be_a_host_name() {
+    let (dir, addr) = (tempfile::tempdir().expect("a directory"), format!("pi-1:{}", free_port()));
+    let builder = Node::builder().data_dir(dir.path()).client_addr("127.0.0.1:0").peer_addr(&addr);
+    let node = builder.build().await.expect("the node starts");
+    node.ready(Duration::from_secs(20)).await.expect("the node gets ready");
+    assert!(node.invite().await.expect("an invitation").starts_with(&format!("https://{addr} ")));
+    node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! Reads what the kernel tells about a machine. Members use it for their settings and metrics, `bramblectl doctor` for its
 //! checks, and measurements to find out what disturbs them.
+pub mod addresses;
 pub mod clock;
 pub mod media;
 pub mod memory;

@@ -78,15 +78,17 @@ fn apply_policy(
     Ok(())
 }
 
+/// Returns the data directory of the member with this name.
+pub(super) fn data_dir(sources: &Sources, name: &str, called_etcd: bool) -> PathBuf {
+    let suffix = if called_etcd { "etcd" } else { "bramble" };
+    sources.text("data-dir").unwrap_or_else(|| format!("{name}.{suffix}")).into()
+}
+
 fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(), ConfigError> {
     if let Some(name) = sources.text("name") {
         config.name = name;
     }
-    let suffix = if called_etcd { "etcd" } else { "bramble" };
-    config.data_dir = match sources.text("data-dir") {
-        Some(dir) => PathBuf::from(dir),
-        None => PathBuf::from(format!("{}.{suffix}", config.name)),
-    };
+    config.data_dir = data_dir(sources, &config.name, called_etcd);
     if let Some(urls) = sources.listen_urls("listen-client-urls")? {
         config.listen_client = urls;
         if sources.get("advertise-client-urls").is_none() {

@@ -1,8 +1,9 @@
 //! The cluster that a member starts, joins or belongs to: `--initial-cluster` and its relatives, and the peer listeners.
 //!
-//! As in etcd, the `initial` flags make a cluster and have no effect once there is data: installers leave them in their
-//! unit files for ever, with `existing`, too. But an interrupted first start leaves files without data. So the flags are
-//! read in any case, and `cluster::join` decides whether they count.
+//! As in etcd, the `initial` flags make a cluster and do not change one that has data: installers leave them in their
+//! unit files for ever, with `existing`, too. Their addresses then serve as hints where members may have moved. But an
+//! interrupted first start leaves files without data. So the flags are read in any case, and `cluster::join` decides
+//! whether they count.
 use bramble_store::data_dir::has_member_data;
 use bramble_store::disk::real::RealDisk;
 
@@ -42,13 +43,17 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
         cluster.listen = vec![ListenUrl::localhost(2380)];
     }
     let joining = sources.text("initial-cluster-state").as_deref() == Some("existing");
+    let has_data = has_member_data(&RealDisk, &config.data_dir);
     if let Some(invitation) = &sources.invitation {
         // The cluster tells the member who belongs to it when the member shows the invitation.
         (config.cluster.joining, config.cluster.invitation) = (true, Some(invitation.clone()));
+        config.peer_address_is_derived = sources.peer_address_is_derived;
+        if has_data && !members.is_empty() {
+            (config.cluster.initial, config.initial_cluster_is_hint) = (members, true);
+        }
         return Ok(());
     }
     let alone = members.iter().all(|member| member.name == config.name);
-    let has_data = has_member_data(&RealDisk, &config.data_dir);
     if alone && !joining {
         // Two machines with one name, each of which would start a cluster of its own.
         return match own.filter(|own| own.peer_urls.len() > 1 && !has_data) {
@@ -58,14 +63,16 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     }
     if has_data {
         notices.push(Notice::Info(
-            "--initial-cluster and --initial-cluster-state are ignored: there is data".into(),
+            "there is data: the addresses in --initial-cluster only serve as hints where to look for members, and \
+             --initial-cluster-state is ignored".into(),
         ));
     }
     match check_own(own, config) {
-        Err(_) if has_data => return Ok(()),
-        checked => checked?,
+        Ok(()) => config.cluster.joining = joining,
+        Err(_) if has_data => config.initial_cluster_is_hint = true,
+        Err(error) => return Err(error),
     }
-    (config.cluster.initial, config.cluster.joining) = (members, joining);
+    config.cluster.initial = members;
     Ok(())
 }
 

@@ -4,13 +4,16 @@
 //! the other one. Flags that are given as well win. Once there is data the member ignores the token, so the same line
 //! always starts it.
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
+
+use bramble_machine::addresses;
+use bramble_store::data_dir::has_member_data;
+use bramble_store::disk::real::RealDisk;
 
 use super::error::ConfigError;
 use super::origin::{Origin, Source};
 use super::sources::{Notice, Sources};
-use super::table;
-use super::urls;
+use super::{check, own_address, table, urls};
 use crate::peer::invitation::Invitation;
 
 /// The port on which members listen for each other.
@@ -59,26 +62,50 @@ fn token(words: &mut Vec<String>) -> Option<String> {
 ///
 /// # Errors
 /// It cannot be found out by which address the others reach this machine.
-pub(super) fn complete(sources: &mut Sources, invitation: &Invitation) -> Result<(), ConfigError> {
-    let encrypted = invitation.address.starts_with("https://");
+pub(super) fn complete(
+    sources: &mut Sources,
+    invitation: &Invitation,
+    called_etcd: bool,
+) -> Result<(), ConfigError> {
+    let Invitation { address, token } = invitation;
+    let scheme = if address.starts_with("https://") { "https" } else { "http" };
     let set = |sources: &Sources, name: &str| sources.get(name).map(|given| given.text.clone());
+    let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = sources.text("name").unwrap_or(host_name);
+    let has_data = has_member_data(&RealDisk, &check::data_dir(sources, &name, called_etcd));
+    // A member that has data does not need the inviter, whose address may be gone with the old router.
+    let route = || {
+        let found = own_address::towards(address);
+        let found = found.or_else(|why| has_data.then(addresses::primary).flatten().ok_or(why));
+        found.map_err(|why| unreachable(address, scheme, &why))
+    };
     // "All addresses" is not an address that others can reach.
     let is_one = |urls: &String| !urls.contains("//0.0.0.0") && !urls.contains("//[::]");
-    let listens = set(sources, "listen-peer-urls").filter(is_one);
-    let own = match set(sources, "initial-advertise-peer-urls").or(listens) {
+    let listens = set(sources, "listen-peer-urls");
+    let own = match set(sources, "initial-advertise-peer-urls").or(listens.clone().filter(is_one)) {
         Some(own) => own,
-        None => own_url(&invitation.address, encrypted)?,
+        None => {
+            sources.peer_address_is_derived = true;
+            format!("{scheme}://{}", SocketAddr::new(route()?, PEER_PORT))
+        }
+    };
+    let has_authority = sources.get("peer-cert-file").is_none() && !token.own;
+    let needs_certificates = !own.to_ascii_lowercase().contains("http://")
+        && (has_authority || sources.get("peer-trusted-ca-file").is_some() && !token.own);
+    let listens = match listens {
+        Some(listens) => listens,
+        None => own_address::listeners(&own, needs_certificates, route)?,
     };
     if sources.get("listen-client-urls").is_none() {
         sources.notices.extend(for_clients(&own));
     }
     let mut settings = vec![
         ("initial-cluster-state", "existing".to_owned()),
-        ("listen-peer-urls", own.clone()),
+        ("listen-peer-urls", listens),
         ("initial-advertise-peer-urls", own),
-        ("name", rustix::system::uname().nodename().to_string_lossy().into_owned()),
+        ("name", name),
     ];
-    if invitation.token.own && sources.get("peer-cert-file").is_none() {
+    if token.own && sources.get("peer-cert-file").is_none() {
         settings.push(("peer-auto-tls", "true".to_owned()));
     }
     for (name, text) in settings {
@@ -109,23 +136,9 @@ fn for_clients(own: &str) -> Option<Notice> {
     })
 }
 
-fn own_url(address: &str, encrypted: bool) -> Result<String, ConfigError> {
-    let scheme = if encrypted { "https" } else { "http" };
-    match own_address_towards(address) {
-        Ok(IpAddr::V4(ip)) => Ok(format!("{scheme}://{ip}:{PEER_PORT}")),
-        Ok(IpAddr::V6(ip)) => Ok(format!("{scheme}://[{ip}]:{PEER_PORT}")),
-        Err(why) => Err(ConfigError::Contradiction(format!(
-            "cannot reach {address} ({why}): check the network, or say where the others reach this machine \
-             with --initial-advertise-peer-urls={scheme}://ADDRESS:{PEER_PORT}"
-        ))),
-    }
-}
-
-/// The address by which this machine reaches another. Nothing is sent.
-fn own_address_towards(address: &str) -> io::Result<IpAddr> {
-    let host = address.split_once("://").map_or(address, |(_, host)| host);
-    let to = host.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
-    socket.connect(to)?;
-    Ok(socket.local_addr()?.ip())
+fn unreachable(address: &str, scheme: &str, why: &io::Error) -> ConfigError {
+    ConfigError::Contradiction(format!(
+        "cannot reach {address} ({why}): check the network, or say where the others reach this machine \
+         with --initial-advertise-peer-urls={scheme}://ADDRESS:{PEER_PORT}"
+    ))
 }

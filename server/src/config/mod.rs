@@ -3,7 +3,7 @@
 //! ```text
 //! table: names and kinds ─► sources, file: text by name ─► check: a `Config`
 //! ```
-//! Nothing here opens a socket or writes a file.
+//! Nothing here writes a file, and only `own_address` looks at the network.
 mod auth;
 mod backups;
 mod check;
@@ -16,6 +16,7 @@ mod installed;
 mod invited;
 mod log;
 mod origin;
+mod own_address;
 pub mod settings;
 pub mod sources;
 pub mod table;
@@ -71,7 +72,7 @@ pub fn read(argv: &[String], env: impl Iterator<Item = (String, String)>) -> Res
     if asked.version {
         return Ok(Invocation::Print(help::version(called_etcd)));
     }
-    let sources = combined(flags, env, invitation)?;
+    let sources = combined(flags, env, invitation, called_etcd)?;
     let (config, notices) = check::settings(&sources, called_etcd)?;
     if asked.check_config {
         return Ok(Invocation::Print("the settings are right\n".to_owned()));
@@ -92,7 +93,7 @@ pub fn read_to_check(argv: &[String], env: impl Iterator<Item = (String, String)
         return None;
     }
     let called_etcd = program.rsplit('/').next() == Some("etcd");
-    Some(combined(flags, env, invitation).map_err(|error| vec![error]).and_then(|sources| {
+    Some(combined(flags, env, invitation, called_etcd).map_err(|error| vec![error]).and_then(|sources| {
         let wrong = check::wrong_values(&sources);
         match wrong.is_empty() {
             true => check::settings(&sources, called_etcd)
@@ -108,6 +109,7 @@ fn combined(
     flags: Vec<Word>,
     env: impl Iterator<Item = (String, String)>,
     invitation: Option<Invitation>,
+    called_etcd: bool,
 ) -> Result<Sources, ConfigError> {
     let variables: Vec<_> = env.collect();
     let mut sources = Sources::default();
@@ -123,7 +125,7 @@ fn combined(
         sources.lay_over(word.flag, word.text, Origin { name: word.name, source: Source::Flag });
     }
     if let Some(invitation) = invitation {
-        invited::complete(&mut sources, &invitation)?;
+        invited::complete(&mut sources, &invitation, called_etcd)?;
         sources.invitation = Some(invitation);
     }
     Ok(sources)

@@ -34,6 +34,10 @@ pub struct Config {
     pub advertise_peer: Vec<String>,
     /// The other members, and how to reach them.
     pub cluster: ClusterSettings,
+    /// Whether `join` has chosen the peer address itself. The member then follows the machine to another address.
+    pub peer_address_is_derived: bool,
+    /// Whether `cluster.initial` only says where members may be: there is data, and the list does not describe this member.
+    pub initial_cluster_is_hint: bool,
     /// Part of the cluster id, which keeps members of other clusters out.
     pub initial_cluster_token: String,
     /// Whether etcd's API is served as JSON under `/v3`.
@@ -330,6 +334,8 @@ impl Default for Config {
                 compare_every: COMPARE_EVERY,
                 ..ClusterSettings::default()
             },
+            peer_address_is_derived: false,
+            initial_cluster_is_hint: false,
             initial_cluster_token: "etcd-cluster".into(),
             gateway: true,
             status_page: true,

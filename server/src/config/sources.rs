@@ -31,6 +31,8 @@ pub struct Sources {
     pub notices: Vec<Notice>,
     /// The invitation with which this machine joins a cluster.
     pub invitation: Option<Invitation>,
+    /// See [`super::Config::peer_address_is_derived`].
+    pub(super) peer_address_is_derived: bool,
 }
 
 /// What the command line asks for besides settings.

@@ -141,7 +141,7 @@ pub const FLAGS: &[Flag] = &[
     flag(Member, "socket-reuse-address", Bool, "false", Accepted, "SO_REUSEADDR is always set"),
     flag(Cluster, "advertise-client-urls", Urls, "http://localhost:2379", Honoured, "Addresses that the cluster gives to clients. Required with --listen-client-urls."),
     flag(Cluster, "initial-advertise-peer-urls", Urls, "http://localhost:2380", Honoured, "Addresses at which the other members reach this one."),
-    flag(Cluster, "initial-cluster", List, "${name}=${initial-advertise-peer-urls}", Honoured, "All members of a new cluster, or of the cluster that this member joins. Ignored once there is data."),
+    flag(Cluster, "initial-cluster", List, "${name}=${initial-advertise-peer-urls}", Honoured, "All members of a new cluster, or of the cluster that this member joins. Once there is data, its addresses only serve as hints where to look for members."),
     flag(Cluster, "initial-cluster-state", Choice(&["new", "existing"]), "new", Honoured, "`existing`: the member joins a cluster in which `member add` has announced it. Ignored once there is data."),
     flag(Cluster, "initial-cluster-token", Text, "etcd-cluster", Honoured, "Part of the cluster id."),
     flag(Cluster, "force-new-cluster", Bool, "false", Honoured, "Continues with the existing data as the only member, after a majority was lost for ever. Use it for one start only."),

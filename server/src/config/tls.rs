@@ -203,7 +203,7 @@ impl Wanted {
 /// start together would each make an authority of their own.
 fn may_have_authority(config: &Config) -> bool {
     let others = config.cluster.initial.iter().any(|member| member.name != config.name);
-    !others || fixtures(config, CLUSTER).join(AUTHORITY).exists()
+    !others || config.initial_cluster_is_hint || fixtures(config, CLUSTER).join(AUTHORITY).exists()
 }
 
 /// The folder for certificates that the server makes, as in etcd.

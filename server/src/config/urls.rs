@@ -95,16 +95,18 @@ pub fn hosts(listen: &[ListenUrl], advertised: &[String]) -> Vec<String> {
         ListenAddr::Tcp(addr) => Some(addr.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()),
         ListenAddr::Localhost(_) | ListenAddr::Unix(_) => None,
     });
-    let told = advertised.iter().filter_map(|url| {
-        let (scheme, rest) = split(url).ok()?;
-        let (host, _) = host_and_port(url, rest).ok().filter(|_| !scheme.starts_with("unix"))?;
-        Some(host.to_owned())
-    });
+    let told = advertised.iter().filter_map(|url| Some(host_and_port_of(url)?.0.to_owned()));
     let here = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut hosts: Vec<_> = here.into_iter().chain(own).chain(told).collect();
     hosts.sort();
     hosts.dedup();
     hosts
+}
+
+/// Returns the host, without brackets, and the port of a well-formed `http` or `https` URL.
+pub(crate) fn host_and_port_of(url: &str) -> Option<(&str, u16)> {
+    let (scheme, rest) = split(url).ok()?;
+    host_and_port(url, rest).ok().filter(|_| !scheme.starts_with("unix"))
 }
 
 /// Returns a URL in the form that members compare: the scheme in lower case, no slash at the end.

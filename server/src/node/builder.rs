@@ -18,7 +18,7 @@ pub use crate::auth::jwt_keys::KeyError;
 use crate::backups::FolderError;
 use crate::cluster::beginning::BeginError;
 pub use crate::cluster::join::JoinError;
-use crate::config::{self, Config, ConfigError, Invocation, ListenAddr, ListenUrl};
+use crate::config::{self, Config, ConfigError, Invocation, ListenAddr, ListenUrl, urls};
 use crate::http::listen::ListenError;
 pub use crate::limits::descriptors::TooFewDescriptors;
 use crate::media::Kernel;
@@ -202,9 +202,9 @@ impl Builder {
         self
     }
 
-    /// Listens for other members at `ip:port`, and announces this address to them. Connections use TLS, unless an
-    /// invitation names an `http://` address: the first member of a cluster makes its certificate authority, and each
-    /// invited member gets a certificate.
+    /// Listens for other members at `ip:port` or `name:port`, and announces this address to them. Connections use TLS,
+    /// unless an invitation names an `http://` address: the first member of a cluster makes its certificate authority,
+    /// and each invited member gets a certificate. With a host name and TLS, the member listens on all addresses.
     pub fn peer_addr(mut self, addr: impl Into<String>) -> Self {
         self.peer_addr = Some(addr.into());
         self
@@ -309,7 +309,8 @@ impl Builder {
         let words = invitation.split_whitespace().skip_while(|word| ["bramble", "join"].contains(word));
         let mut line: Vec<String> = words.map(str::to_owned).collect();
         let scheme = if invitation.contains("http://") { "http" } else { "https" };
-        if !line.is_empty() {
+        let joins = !line.is_empty();
+        if joins {
             line.insert(0, "join".to_owned());
         }
         line.insert(0, "bramble".to_owned());
@@ -318,11 +319,19 @@ impl Builder {
             line.push(format!("--name={}", self.config.name));
         }
         if let Some(addr) = self.peer_addr.take() {
-            line.push(format!("--listen-peer-urls={scheme}://{addr}"));
-            line.push(format!("--initial-advertise-peer-urls={scheme}://{addr}"));
+            let url = format!("{scheme}://{addr}");
+            // `join` derives the listener itself.
+            if !joins {
+                let named = urls::host_and_port_of(&url).filter(|_| url.parse::<ListenUrl>().is_err());
+                let listen = named.map_or(url.clone(), |(_, port)| format!("{scheme}://0.0.0.0:{port}"));
+                line.push(format!("--listen-peer-urls={listen}"));
+            }
+            line.push(format!("--initial-advertise-peer-urls={url}"));
         }
         if let Invocation::Run(read, _) = config::read(&line, std::iter::empty())? {
             self.config.cluster = read.cluster;
+            self.config.peer_address_is_derived = read.peer_address_is_derived;
+            self.config.initial_cluster_is_hint = read.initial_cluster_is_hint;
             (self.config.name, self.config.advertise_peer) = (read.name, read.advertise_peer);
         }
         Ok(())

@@ -30,7 +30,7 @@ use crate::cluster::boot::{self, Since};
 use crate::cluster::join::{self, ClusterPlace};
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::cluster::{Cluster, force_new, inbox, outdated, restored, state_transfer};
-use crate::config::{Config, MetricsDetail};
+use crate::config::{Config, InitialMember, MetricsDetail};
 use crate::environment::Environment;
 use crate::failure::Failure;
 use crate::http::access::Access;
@@ -86,6 +86,8 @@ struct Ground {
     failure: Failure,
     /// Limits of the watchers' queues, if the embedder set them.
     watch: Option<HubOptions>,
+    /// See [`take_hints`].
+    hints: Vec<InitialMember>,
 }
 
 /// The member's place in the cluster, and what connects it with clients and other members.
@@ -139,6 +141,7 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let routes = Routes::new(net);
     let net: Arc<dyn PeerNet> = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
     let disk = builder.disk();
+    let hints = take_hints(&mut builder.config);
     let (place, startup) = find_place(&mut builder, &*disk, &*net, tls).await?;
     let (mut opened, data, builder) =
         open_aside(builder, place.clone(), (metrics.clone(), apply_meter)).await?;
@@ -147,7 +150,7 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let Builder { config, clock, calendar, entropy, threads, watch, .. } = builder;
     let environment = Environment { clock, calendar, entropy, threads, disk };
     let failure = Failure::new(&config.data_dir).with_log_on(config.log_partition.as_deref());
-    let ground = Ground { config: Arc::new(config), environment, metrics, failure, watch };
+    let ground = Ground { config: Arc::new(config), environment, metrics, failure, watch, hints };
     tell_certificates(&ground);
     let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks };
     let (services, overview, mut parts) = assemble(&ground, opened, data, contact).await?;
@@ -197,6 +200,25 @@ fn wire(
     let timing = wire::Timing { ping: election / 2, silence: election };
     let bytes_max = MESSAGE_BYTES_MAX + config.request_bytes_max;
     Arc::new(Wire::new(tasks, listeners, tls, timing, bytes_max))
+}
+
+/// Returns the members of `--initial-cluster`. A list that is only a hint is taken out of the settings, because no
+/// membership may be made of it.
+fn take_hints(config: &mut Config) -> Vec<InitialMember> {
+    if config.initial_cluster_is_hint {
+        std::mem::take(&mut config.cluster.initial)
+    } else {
+        config.cluster.initial.clone()
+    }
+}
+
+/// Returns the settings for a member that has begun, with the hints among the members to look for.
+fn with_hints(config: &Config, hints: &[InitialMember]) -> Arc<Config> {
+    let mut hinted = config.clone();
+    let is_new =
+        |hint: &&InitialMember| config.cluster.initial.iter().all(|known| known.peer_urls != hint.peer_urls);
+    hinted.cluster.initial.extend(hints.iter().filter(is_new).cloned());
+    Arc::new(hinted)
 }
 
 /// Finds this member's place in its cluster. Also returns the inbox that answers other members until this one runs.
@@ -420,8 +442,9 @@ async fn assemble(
     let replica = start_replica(setup, (&starts, since), data, hooks, contact, &mut parts).await?;
     let leases = Arc::new(Leases::new((lease_clock, piggyback), replica.clone(), environment.clone()));
     let known = (starts, client_urls, restored);
+    let hinted = with_hints(config, &ground.hints);
     let cluster =
-        Cluster::new((replica.clone(), leases.clone()), (config, environment), routes, choice.kind, known);
+        Cluster::new((replica.clone(), leases.clone()), (&hinted, environment), routes, choice.kind, known);
     let services = Arc::new(Services {
         replica,
         watches,

@@ -2,7 +2,7 @@
 use super::{invoke, parse, refuse, run, warned};
 
 #[test]
-fn initial_flags_are_not_looked_at_once_there_is_data() {
+fn initial_flags_are_only_hints_once_there_is_data() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = format!("--data-dir={}", dir.path().display());
     let argv = [
@@ -21,7 +21,11 @@ fn initial_flags_are_not_looked_at_once_there_is_data() {
     assert!(invoke(mismatch, &[]).is_err(), "somebody's notes are no data either");
     std::fs::write(dir.path().join("IDENTITY"), "").expect("written");
     let (_, notices) = run(&[&["bramble"], &argv[..]].concat(), &[]);
-    assert!(format!("{notices:?}").contains("there is data"), "{notices:?}");
+    assert!(format!("{notices:?}").contains("only serve as hints"), "{notices:?}");
+    assert!(!parse(&argv).initial_cluster_is_hint, "an interrupted first start may still need the list");
+    let config = parse(&[&data, "--initial-cluster=a=http://h:1", "--initial-cluster-state=existing"]);
+    assert!(config.initial_cluster_is_hint && !config.cluster.joining);
+    assert_eq!(config.cluster.initial[0].peer_urls, ["http://h:1"]);
 }
 
 #[test]
@@ -48,6 +52,15 @@ fn who_joins_is_told_how_clients_on_other_machines_reach_it() {
         "[]",
         "all are on one machine"
     );
+}
+
+#[test]
+fn who_joins_under_a_host_name_listens_on_all_addresses() {
+    let token = format!("--token=b1.{}.00000000000000000000000000000001", "ab".repeat(32));
+    let config =
+        parse(&["join", "https://10.0.0.1:2380", &token, "--initial-advertise-peer-urls=https://pi-2:2390"]);
+    assert_eq!(config.cluster.listen[0].to_string(), "https://0.0.0.0:2390");
+    assert_eq!(config.advertise_peer, ["https://pi-2:2390"]);
 }
 
 #[test]

@@ -1,0 +1,106 @@
+//! The IP addresses of this machine, and the one from which it reaches another. Nothing here sends a packet.
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+use if_addrs::IfAddr;
+
+/// Addresses that are reserved for documentation. No network has them, so only a default route leads there.
+const ELSEWHERE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// An address of a network interface, with the length of its network's prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InterfaceAddress {
+    /// The address.
+    pub ip: IpAddr,
+    /// The number of leading bits that all addresses of the network share.
+    pub prefix: u8,
+}
+
+impl InterfaceAddress {
+    /// Returns whether another address is in the same network.
+    pub fn is_neighbour(&self, other: IpAddr) -> bool {
+        let shared = match (self.ip, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        shared >= u32::from(self.prefix)
+    }
+}
+
+/// Returns the addresses that other machines can use: neither loopback nor link-local ones.
+///
+/// # Errors
+/// The process may not open a netlink socket.
+pub fn all() -> io::Result<Vec<InterfaceAddress>> {
+    let interfaces = if_addrs::get_if_addrs()?.into_iter();
+    let usable = interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
+    let address = |interface: if_addrs::Interface| match interface.addr {
+        IfAddr::V4(addr) => InterfaceAddress { ip: addr.ip.into(), prefix: addr.prefixlen },
+        IfAddr::V6(addr) => InterfaceAddress { ip: addr.ip.into(), prefix: addr.prefixlen },
+    };
+    Ok(usable.map(address).collect())
+}
+
+/// Returns [`all`] as a text for people.
+pub fn listed() -> String {
+    match all() {
+        Ok(all) if all.is_empty() => "only loopback addresses".to_owned(),
+        Ok(all) => all.iter().map(|address| address.ip.to_string()).collect::<Vec<_>>().join(", "),
+        Err(_) => "those that `ip address` shows".to_owned(),
+    }
+}
+
+/// Returns whether the kernel says that this machine does not have an address.
+pub fn is_missing(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+}
+
+/// Returns the address from which this machine reaches another.
+///
+/// # Errors
+/// There is no route.
+pub fn towards(other: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind(if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    // Connecting a datagram socket only chooses a route. Any port will do.
+    socket.connect((other, 1))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Returns this machine's main address: that of the default route, or else its only one. IPv4 comes first.
+pub fn primary() -> Option<IpAddr> {
+    let all = all().unwrap_or_default();
+    ELSEWHERE.into_iter().find_map(|elsewhere| {
+        let routed = towards(elsewhere).ok().filter(|ip| is_usable(*ip));
+        let mut of_family = all.iter().map(|own| own.ip).filter(|ip| ip.is_ipv4() == elsewhere.is_ipv4());
+        routed.or_else(|| of_family.next().filter(|_| of_family.next().is_none()))
+    })
+}
+
+/// Returns whether other machines could use an address in a URL.
+pub fn is_usable(ip: IpAddr) -> bool {
+    let needs_scope = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    !ip.is_loopback() && !ip.is_unspecified() && !needs_scope
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_share_the_prefix() {
+        let cases = [
+            ("10.0.0.5", 24, "10.0.0.200", true),
+            ("10.0.0.5", 24, "10.0.1.5", false),
+            ("10.0.0.5", 32, "10.0.0.4", false),
+            ("10.0.0.5", 8, "fd00::1", false),
+            ("fd00::5", 64, "fd00::1:2", true),
+            ("fd00::5", 64, "fd00:0:0:1::5", false),
+        ];
+        for (own, prefix, other, expected) in cases {
+            let own = InterfaceAddress { ip: own.parse().expect("an address"), prefix };
+            assert_eq!(own.is_neighbour(other.parse().expect("an address")), expected, "{own:?} {other}");
+        }
+    }
+}
