@@ -66,8 +66,19 @@ impl Networks {
     }
 
     /// Returns the file of a member's namespace.
-    pub(crate) fn file(&self, at: usize) -> PathBuf {
+    pub fn file(&self, at: usize) -> PathBuf {
         PathBuf::from(NAMES).join(&self.members[at])
+    }
+
+    /// Replaces a member's address, as DHCP does. The new one is in a network of 256.
+    pub fn readdress(&self, at: usize, new: IpAddr) {
+        ip(&["-n", &self.members[at], "-4", "addr", "flush", "dev", "eth0"]);
+        ip(&["-n", &self.members[at], "addr", "add", &format!("{new}/24"), "dev", "eth0"]);
+    }
+
+    /// Gives a member a second address, such as `fd00::1/64`.
+    pub fn add_address(&self, at: usize, address: &str) {
+        ip(&["-n", &self.members[at], "addr", "add", address, "dev", "eth0", "nodad"]);
     }
 
     /// Drops every packet from `from` to `to` from now on.

@@ -1,6 +1,7 @@
 //! Clusters as their users see them: processes that are started, killed, added, removed and wiped.
 mod addresses;
 mod alone;
+mod boards;
 mod cards;
 mod change;
 mod dns;
@@ -9,6 +10,7 @@ mod every_member;
 mod failover;
 mod invited;
 mod large_delete;
+mod moving;
 mod old_copy;
 mod peer_checks;
 mod reachability;

@@ -3,7 +3,7 @@
 //! Binding and serving are two steps: an address in use ends the start before it touches any data, and connections wait
 //! in the system's queue until the member can answer.
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
@@ -43,12 +43,16 @@ pub enum ListenError {
     },
 }
 
-fn hint(error: &io::Error) -> &'static str {
+fn hint(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "; another process listens there: stop it or choose another port",
-        io::ErrorKind::PermissionDenied => "; choose a port above 1023 or a directory that is yours",
-        io::ErrorKind::AddrNotAvailable => "; no network interface has this address",
-        _ => "",
+        io::ErrorKind::AddrInUse => "; another process listens there: stop it or choose another port".into(),
+        io::ErrorKind::PermissionDenied => "; choose a port above 1023 or a directory that is yours".into(),
+        io::ErrorKind::AddrNotAvailable => format!(
+            "; this machine does not have this address, but {}. If its address has changed, starting it with the new one in \
+             the flags is enough",
+            bramble_machine::addresses::listed()
+        ),
+        _ => String::new(),
     }
 }
 
@@ -96,6 +100,11 @@ impl Listeners {
     /// # Errors
     /// An address in use or forbidden; unreadable or mismatched TLS files.
     pub fn bind(config: &Config) -> Result<Listeners, ListenError> {
+        Listeners::bind_despite(config, &[])
+    }
+
+    /// Does the same as [`Listeners::bind`], although the machine does not have the addresses in `absent`.
+    pub(crate) fn bind_despite(config: &Config, absent: &[IpAddr]) -> Result<Listeners, ListenError> {
         let identity = config.client_tls.as_ref().map(Identity::open).transpose()?.map(Arc::new);
         let roles = [
             (Role::Client, &config.listen_client),
@@ -108,7 +117,7 @@ impl Listeners {
             if url.tls && identity.is_none() {
                 return Err(ListenError::NoCertificate { url: url.to_string() });
             }
-            let sockets = socket::open(url, config.reuse_port)
+            let sockets = socket::open(url, config.reuse_port, absent)
                 .map_err(|source| ListenError::Bind { url: url.to_string(), source })?;
             bound.extend(sockets.into_iter().map(|socket| Bound { socket, tls: url.tls, role }));
         }
@@ -213,15 +222,18 @@ pub(crate) fn check(config: &Config) -> Vec<ListenError> {
     lists.into_iter().flatten().filter_map(failed).collect()
 }
 
-/// Binds the TCP listeners for the other members. `true` stands for TLS.
+/// Binds the TCP listeners for the other members, also on the addresses in `absent`. `true` stands for TLS.
 ///
 /// # Errors
 /// An address in use or forbidden, or a unix socket.
-pub(crate) fn bind_peers(config: &Config) -> Result<Vec<(TcpListener, bool)>, ListenError> {
+pub(crate) fn bind_peers(
+    config: &Config,
+    absent: &[IpAddr],
+) -> Result<Vec<(TcpListener, bool)>, ListenError> {
     let mut bound = Vec::new();
     for url in &config.cluster.listen {
         let failed = |source| ListenError::Bind { url: url.to_string(), source };
-        for socket in socket::open(url, config.reuse_port).map_err(failed)? {
+        for socket in socket::open(url, config.reuse_port, absent).map_err(failed)? {
             match socket {
                 Socket::Tcp(listener) => bound.push((listener, url.tls)),
                 Socket::Unix(..) => {
@@ -231,4 +243,12 @@ pub(crate) fn bind_peers(config: &Config) -> Result<Vec<(TcpListener, bool)>, Li
         }
     }
     Ok(bound)
+}
+
+/// Binds one more listener for the other members.
+///
+/// # Errors
+/// An address in use or forbidden.
+pub(crate) fn bind_sibling(config: &Config, addr: SocketAddr) -> io::Result<TcpListener> {
+    socket::open_tcp(addr, config.reuse_port, &[])
 }

@@ -1,6 +1,6 @@
 //! Listening sockets, opened by their URLs.
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -30,17 +30,18 @@ impl Drop for SocketFile {
     }
 }
 
-/// Opens the sockets of a URL: `localhost` and "all addresses" have one in each family.
+/// Opens the sockets of a URL: `localhost` and "all addresses" have one in each family. An address among `absent` is bound
+/// although the machine does not have it; the socket works as soon as it does.
 ///
 /// # Errors
 /// An address in use or forbidden.
-pub(super) fn open(url: &ListenUrl, reuse_port: bool) -> io::Result<Vec<Socket>> {
+pub(super) fn open(url: &ListenUrl, reuse_port: bool, absent: &[IpAddr]) -> io::Result<Vec<Socket>> {
     match &url.addr {
         // As in Go, where `0.0.0.0` and `[::]` both stand for all addresses of both families.
         ListenAddr::Tcp(addr) if addr.ip().is_unspecified() => {
             open_both(Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED, addr.port(), reuse_port)
         }
-        ListenAddr::Tcp(addr) => Ok(vec![Socket::Tcp(open_tcp(*addr, reuse_port)?)]),
+        ListenAddr::Tcp(addr) => Ok(vec![Socket::Tcp(open_tcp(*addr, reuse_port, absent)?)]),
         // Clients that look up `localhost` try either first.
         ListenAddr::Localhost(port) => open_both(Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST, *port, reuse_port),
         ListenAddr::Unix(path) => Ok(vec![open_unix(path)?]),
@@ -49,9 +50,9 @@ pub(super) fn open(url: &ListenUrl, reuse_port: bool) -> io::Result<Vec<Socket>>
 
 /// Opens an address of each family under one port; on a machine without IPv6 only the first.
 fn open_both(v4: Ipv4Addr, v6: Ipv6Addr, port: u16, reuse_port: bool) -> io::Result<Vec<Socket>> {
-    let v4 = open_tcp((v4, port).into(), reuse_port)?;
+    let v4 = open_tcp((v4, port).into(), reuse_port, &[])?;
     let chosen = v4.local_addr()?.port();
-    match open_tcp((v6, chosen).into(), reuse_port) {
+    match open_tcp((v6, chosen).into(), reuse_port, &[]) {
         Ok(v6) => Ok(vec![Socket::Tcp(v4), Socket::Tcp(v6)]),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && port != 0 => Err(error),
         Err(_) => Ok(vec![Socket::Tcp(v4)]),
@@ -59,13 +60,17 @@ fn open_both(v4: Ipv4Addr, v6: Ipv6Addr, port: u16, reuse_port: bool) -> io::Res
 }
 
 /// Accepted connections inherit the listener's options.
-fn open_tcp(addr: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+pub(super) fn open_tcp(addr: SocketAddr, reuse_port: bool, absent: &[IpAddr]) -> io::Result<TcpListener> {
     let family = if addr.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
     if reuse_port {
         sockopt::set_socket_reuseport(&socket, true)?;
+    }
+    if absent.contains(&addr.ip()) {
+        // Linux applies this option to IPv6 sockets, too.
+        sockopt::set_ip_freebind(&socket, true)?;
     }
     if addr.is_ipv6() {
         // IPv4 clients have a listener of their own, and show their own addresses there.

@@ -11,10 +11,12 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::moving;
 use crate::client::Services;
-use crate::cluster::{corruption_check, hello, identity_exchange, reconcile};
+use crate::cluster::{Cluster, corruption_check, hello, identity_exchange, reconcile};
 use crate::failure::Failure;
 use crate::overview::{self, Overview};
+use crate::peer::wire::Wire;
 use crate::replica::ReplicaThreads;
 use crate::threads::{Thread, Threads, away};
 use crate::upkeep::device_probe::{self, FoundDevice, ProbedMember};
@@ -109,6 +111,12 @@ impl Parts {
             tasks.push(raft.spawn(auto_compaction::run(replica.clone(), setting)));
         }
         self.tasks = tasks;
+    }
+
+    /// Starts the tasks that depend on the machine's real network. Call it after [`Parts::run_tasks`].
+    pub(super) fn follow_addresses(&mut self, cluster: &Arc<Cluster>, wire: Wire) {
+        let raft = &cluster.replica.raft;
+        self.tasks.push(raft.spawn(moving::follow(cluster.clone(), wire)));
     }
 
     /// Ends everything in order and waits for it, also after a failure. The stop token must be cancelled already. The

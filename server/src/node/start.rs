@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::Node;
 use super::builder::{Builder, StartError, Storage};
 use super::devices::{device, devices, log_place};
+use super::moving::Vanished;
 use super::parts::Parts;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
@@ -119,8 +120,9 @@ fn start(builder: Builder) -> BoxFuture<'static, Result<Node, StartError>> {
 async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     // The ports are bound before the data is opened, so a second process on the same port gets that error, and not one
     // about the directory's lock.
-    let listeners = Listeners::bind(&builder.config)?;
-    let peers = bind_peers(&builder.config)?;
+    let vanished = if builder.net.is_none() { Vanished::find(&builder.config) } else { Vanished::default() };
+    let listeners = Listeners::bind_despite(&builder.config, &vanished.addresses())?;
+    let peers = bind_peers(&builder.config, &vanished.addresses())?;
     let descriptors = listeners.descriptors();
     if matches!(builder.storage, Storage::Directory) {
         descriptors.check()?;
@@ -134,9 +136,12 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     }
     let tasks = builder.threads.tasks().map_err(StartError::Thread)?;
     let tls = builder.config.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
-    let net = match &builder.net {
-        Some(net) => net.clone(),
-        None => wire(&builder.config, peers, tls.clone(), tasks.handle().clone()),
+    let (net, wire): (Arc<dyn PeerNet>, _) = match &builder.net {
+        Some(net) => (net.clone(), None),
+        None => {
+            let wire = wire(&builder.config, peers, tls.clone(), tasks.handle().clone());
+            (Arc::new(wire.clone()), Some(wire))
+        }
     };
     let routes = Routes::new(net);
     let net: Arc<dyn PeerNet> = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
@@ -154,6 +159,10 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     tell_certificates(&ground);
     let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks };
     let (services, overview, mut parts) = assemble(&ground, opened, data, contact).await?;
+    vanished.check(services.replica.raft.members().peers.len())?;
+    if let Some(wire) = wire {
+        parts.follow_addresses(&services.cluster, wire);
+    }
     tell_at_each_scrape(&services);
     match &startup {
         Some(startup) => startup.open(inbox::of(&services.cluster)),
@@ -189,17 +198,12 @@ fn tell_certificates(ground: &Ground) {
 }
 
 /// Creates the TCP network to the other members.
-fn wire(
-    config: &Config,
-    listeners: Vec<(TcpListener, bool)>,
-    tls: Option<PeerTls>,
-    tasks: Handle,
-) -> Arc<dyn PeerNet> {
+fn wire(config: &Config, listeners: Vec<(TcpListener, bool)>, tls: Option<PeerTls>, tasks: Handle) -> Wire {
     // The kind of device may be detected only later. Without `--media`, the times are those of an SSD.
     let Timing { election, .. } = config.timing(config.media.unwrap_or_default());
     let timing = wire::Timing { ping: election / 2, silence: election };
     let bytes_max = MESSAGE_BYTES_MAX + config.request_bytes_max;
-    Arc::new(Wire::new(tasks, listeners, tls, timing, bytes_max))
+    Wire::new(tasks, listeners, tls, timing, bytes_max)
 }
 
 /// Returns the members of `--initial-cluster`. A list that is only a hint is taken out of the settings, because no

@@ -1,0 +1,350 @@
+//! Follows the machine to another IP address, as after a new DHCP lease.
+//!
+//! ```text
+//!   the advertised address is gone, and no member reaches this one ─► advertises the one from which it reaches them
+//!   the configured address is back                                 ─► advertises that again
+//! ```
+//! Host names and loopback addresses never move. A listener that the operator has bound to one address may rely on that
+//! network being private, so it gets a sibling on the new address only if that exposes nothing.
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_machine::addresses;
+use bramble_store::data_dir::has_member_data;
+use bramble_store::disk::real::RealDisk;
+use tracing::{info, warn};
+
+use crate::cluster::Cluster;
+use crate::config::{Config, ListenAddr, ListenUrl, urls};
+use crate::http::listen::{self, ListenError};
+use crate::peer::wire::Wire;
+
+/// Time between two checks while there are other members.
+pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A single member has nothing to check, and is woken when it gets company.
+pub(super) const WHEN_SINGLE: Duration = Duration::from_secs(24 * 3600);
+/// Siblings stay open until the member stops, and each takes a file descriptor.
+const SIBLINGS_MAX: usize = 16;
+
+/// The listener behind an advertised URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Binding {
+    /// It listens on all addresses.
+    Wildcard,
+    /// It is bound to the advertised address, and may get a sibling.
+    Movable,
+    /// It is bound to the advertised address, and a sibling would let in another network.
+    Fixed,
+}
+
+/// What is known about one advertised URL.
+#[derive(Clone, Copy, Debug)]
+struct AddressFacts {
+    binding: Binding,
+    /// Whether the member advertises another address than the configured one.
+    has_moved: bool,
+    has_configured: bool,
+    has_advertised: bool,
+    /// Whether no other member has reached this one for some seconds.
+    is_unreached: bool,
+    /// The address from which this machine reaches the others.
+    source: Option<IpAddr>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AddressChange {
+    Stay,
+    /// Advertise the configured address again.
+    Return,
+    Advertise(IpAddr),
+    ListenAndAdvertise(IpAddr),
+    /// Only the operator can help.
+    Report,
+}
+
+fn decide(facts: AddressFacts) -> AddressChange {
+    if facts.has_moved && facts.has_configured {
+        return AddressChange::Return;
+    }
+    // An address that no interface has and at which the others arrive is that of a NAT.
+    if facts.has_advertised || !facts.is_unreached {
+        return AddressChange::Stay;
+    }
+    match (facts.binding, facts.source) {
+        (Binding::Wildcard, Some(source)) => AddressChange::Advertise(source),
+        (Binding::Movable, Some(source)) => AddressChange::ListenAndAdvertise(source),
+        (Binding::Fixed, _) | (_, None) => AddressChange::Report,
+    }
+}
+
+/// Returns the IP address and the port of a URL; `None` for a host name and for addresses that only this machine can use.
+pub(super) fn literal(url: &str) -> Option<SocketAddr> {
+    let (host, port) = urls::host_and_port_of(url)?;
+    let ip = host.parse::<IpAddr>().ok()?.to_canonical();
+    addresses::is_usable(ip).then_some(SocketAddr::new(ip, port))
+}
+
+/// Returns the listener behind an advertised address. `None`: something forwards from there to another address or port,
+/// and this machine's own addresses say nothing about that.
+fn binding(config: &Config, advertised: SocketAddr) -> Option<(Binding, &ListenUrl)> {
+    let checks_certificates =
+        config.cluster.tls.as_ref().is_some_and(|tls| tls.server.trusted_ca_file.is_some());
+    config.cluster.listen.iter().find_map(|url| {
+        let ListenAddr::Tcp(addr) = url.addr else { return None };
+        let binding = if addr.ip().is_unspecified() && addr.port() == advertised.port() {
+            Binding::Wildcard
+        } else if addr != advertised {
+            return None;
+        } else if config.peer_address_is_derived || (url.tls && checks_certificates) {
+            Binding::Movable
+        } else {
+            Binding::Fixed
+        };
+        Some((binding, url))
+    })
+}
+
+/// The peer listeners whose address the machine does not have at the start, and which [`follow`] can replace.
+#[derive(Default)]
+pub(super) struct Vanished(Vec<(IpAddr, ListenUrl)>);
+
+impl Vanished {
+    pub(super) fn find(config: &Config) -> Vanished {
+        let vanished = |addr: SocketAddr| match binding(config, addr)? {
+            (Binding::Movable, url) if addresses::is_missing(addr.ip()) => Some((addr.ip(), url.clone())),
+            _ => None,
+        };
+        let mut found: Vec<_> =
+            config.advertise_peer.iter().filter_map(|url| vanished(literal(url)?)).collect();
+        found.retain(|_| has_member_data(&RealDisk, &config.data_dir));
+        Vanished(found)
+    }
+
+    /// Returns the addresses that listeners may bind although the machine does not have them.
+    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+        self.0.iter().map(|(ip, _)| *ip).collect()
+    }
+
+    /// Lets the start go on if the cluster has several members, which is known only once the data is open.
+    ///
+    /// # Errors
+    /// The error that binding would have given.
+    pub(super) fn check(&self, members: usize) -> Result<(), ListenError> {
+        for (ip, url) in &self.0 {
+            if members < 2 {
+                let source = rustix::io::Errno::ADDRNOTAVAIL.into();
+                return Err(ListenError::Bind { url: url.to_string(), source });
+            }
+            warn!(
+                "this machine no longer has the address {ip}, but {}: the member starts and tells the others where it is. \
+                 Client listeners on {ip} cannot be reached; put the new address into the flags",
+                addresses::listed()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// An advertised URL that may move.
+struct MovingUrl {
+    /// Its position among the configured URLs.
+    at: usize,
+    configured: SocketAddr,
+    binding: Binding,
+    tls: bool,
+    advertised: IpAddr,
+    siblings: Vec<IpAddr>,
+    /// Whether the log has said that the address is gone.
+    is_reported: bool,
+}
+
+/// Keeps the advertised URLs at addresses that the machine has, for as long as the node runs.
+pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
+    let config = &cluster.config;
+    let moving = |(at, url): (usize, &String)| {
+        let configured = literal(url)?;
+        let (binding, listener) = binding(config, configured)?;
+        let (tls, advertised) = (listener.tls, configured.ip());
+        Some(MovingUrl { at, configured, binding, tls, advertised, siblings: Vec::new(), is_reported: false })
+    };
+    let mut moving: Vec<_> = config.advertise_peer.iter().enumerate().filter_map(moving).collect();
+    while !moving.is_empty() && cluster.replica.alive().is_ok() {
+        cluster.replica.raft.rest(CHECK_EVERY, WHEN_SINGLE).await;
+        let mut has_changed = false;
+        for url in &mut moving {
+            has_changed |= url.check(&cluster, &wire);
+        }
+        if has_changed {
+            cluster.contacts.set_own_urls(advertised(config, &moving));
+        }
+    }
+}
+
+fn advertised(config: &Config, moving: &[MovingUrl]) -> Vec<String> {
+    let mut urls = Vec::new();
+    for (at, configured) in config.advertise_peer.iter().enumerate() {
+        let url =
+            match (moving.iter().find(|url| url.at == at && url.has_moved()), configured.split_once("://")) {
+                (Some(url), Some((scheme, _))) => format!("{scheme}://{}", url.at_address(url.advertised)),
+                _ => configured.clone(),
+            };
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
+    urls
+}
+
+impl MovingUrl {
+    fn has_moved(&self) -> bool {
+        self.advertised != self.configured.ip()
+    }
+
+    fn at_address(&self, ip: IpAddr) -> SocketAddr {
+        SocketAddr::new(ip, self.configured.port())
+    }
+
+    /// Gathers the facts and acts on the decision. Returns whether the advertised address has changed.
+    fn check(&mut self, cluster: &Cluster, wire: &Wire) -> bool {
+        let (old, is_unreached) = (self.advertised, cluster.contacts.is_unreached());
+        let change = decide(AddressFacts {
+            binding: self.binding,
+            has_moved: self.has_moved(),
+            has_configured: !addresses::is_missing(self.configured.ip()),
+            has_advertised: !addresses::is_missing(old),
+            is_unreached,
+            source: is_unreached.then(|| source(cluster, old)).flatten(),
+        });
+        let new = match change {
+            AddressChange::Stay => Ok(old),
+            AddressChange::Return => Ok(self.configured.ip()),
+            AddressChange::Advertise(new) => Ok(new),
+            AddressChange::ListenAndAdvertise(new) => self.listen(new, &cluster.config, wire).map(|()| new),
+            AddressChange::Report => Err(String::new()),
+        };
+        match &new {
+            Ok(new) if *new == old => {}
+            Ok(new) if change == AddressChange::Return => {
+                info!("this machine has the address {new} again, and advertises it to the other members");
+            }
+            Ok(new) => warn!(
+                "this machine no longer has the address {old}: it advertises {new} to the other members instead. Its client \
+                 URLs stay as the flags give them"
+            ),
+            Err(_) if self.is_reported => {}
+            Err(why) => warn!(
+                "this machine no longer has the address {old}, but {}, and the other members cannot reach it{why}. \
+                 Starting it with the new address in the flags is enough",
+                addresses::listed()
+            ),
+        }
+        self.is_reported = new.is_err();
+        self.advertised = new.unwrap_or(old);
+        self.advertised != old
+    }
+
+    /// Opens a sibling of the listener, unless there is one. The error is a part of a log line.
+    fn listen(&mut self, ip: IpAddr, config: &Config, wire: &Wire) -> Result<(), String> {
+        let addr = self.at_address(ip);
+        if self.siblings.contains(&ip) || wire.addrs().contains(&addr) {
+            return Ok(());
+        }
+        if self.siblings.len() >= SIBLINGS_MAX {
+            return Err(format!(" (it has moved {SIBLINGS_MAX} times since its start)"));
+        }
+        let listener = listen::bind_sibling(config, addr);
+        wire.add_listener(
+            listener.map_err(|error| format!(" (cannot listen on {addr}: {error})"))?,
+            self.tls,
+        );
+        self.siblings.push(ip);
+        Ok(())
+    }
+}
+
+/// Returns the address from which this machine reaches the others; if possible, one of the same family as `old`.
+fn source(cluster: &Cluster, old: IpAddr) -> Option<IpAddr> {
+    let members = cluster.replica.raft.members();
+    let others = members.peers.iter().filter(|(id, _)| **id != cluster.replica.ids.member);
+    let others = others.flat_map(|(_, peer)| &peer.peer_urls).filter_map(|url| literal(url));
+    let sources =
+        others.filter_map(|other| addresses::towards(other.ip()).ok()).filter(|ip| addresses::is_usable(*ip));
+    // After a change of the router, no route may lead to their old addresses.
+    sources.min_by_key(|ip| ip.is_ipv4() != old.is_ipv4()).or_else(addresses::primary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AddressChange::{Advertise, ListenAndAdvertise, Report, Return, Stay};
+    use super::Binding::{Fixed, Movable, Wildcard};
+    use super::*;
+    use crate::config::{self, Invocation};
+
+    #[test]
+    fn a_member_moves_only_when_its_address_is_gone_and_nobody_reaches_it() {
+        let new = IpAddr::from([10, 0, 0, 9]);
+        let lost = AddressFacts {
+            binding: Movable,
+            has_moved: false,
+            has_configured: false,
+            has_advertised: false,
+            is_unreached: true,
+            source: Some(new),
+        };
+        let moved = AddressFacts { has_moved: true, has_advertised: true, ..lost };
+        let cases = [
+            (lost, ListenAndAdvertise(new)),
+            (AddressFacts { binding: Wildcard, ..lost }, Advertise(new)),
+            (AddressFacts { binding: Fixed, ..lost }, Report),
+            (AddressFacts { source: None, ..lost }, Report),
+            (AddressFacts { is_unreached: false, ..lost }, Stay),
+            (AddressFacts { has_configured: true, has_advertised: true, ..lost }, Stay),
+            (moved, Stay),
+            (AddressFacts { has_advertised: false, ..moved }, ListenAndAdvertise(new)),
+            (AddressFacts { has_configured: true, ..moved }, Return),
+            (AddressFacts { has_configured: true, is_unreached: false, ..moved }, Return),
+        ];
+        for (facts, expected) in cases {
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_listener_that_checks_certificates_may_get_a_sibling() {
+        let files = "--peer-cert-file=/c --peer-key-file=/k";
+        let cases = [
+            ("https://10.0.0.1:2380", "https://10.0.0.1:2380", String::new(), Some(Movable)),
+            (
+                "https://10.0.0.1:2380",
+                "https://10.0.0.1:2380",
+                format!("{files} --peer-trusted-ca-file=/a"),
+                Some(Movable),
+            ),
+            ("https://10.0.0.1:2380", "https://10.0.0.1:2380", files.to_owned(), Some(Fixed)),
+            ("https://10.0.0.1:2380", "https://10.0.0.1:2380", "--peer-auto-tls".to_owned(), Some(Fixed)),
+            (
+                "http://10.0.0.1:2380",
+                "http://10.0.0.1:2380",
+                format!("{files} --peer-trusted-ca-file=/a"),
+                Some(Fixed),
+            ),
+            ("http://0.0.0.0:2380", "http://10.0.0.1:2380", String::new(), Some(Wildcard)),
+            ("http://0.0.0.0:2380", "http://10.0.0.1:32380", String::new(), None),
+            ("https://172.17.0.2:2380", "https://10.0.0.1:2380", String::new(), None),
+            ("https://0.0.0.0:2380", "https://pi-1:2380", String::new(), None),
+            ("https://127.0.0.2:2380", "https://127.0.0.2:2380", String::new(), None),
+        ];
+        for (listen, advertise, more, expected) in cases {
+            let line = format!(
+                "bramble --listen-peer-urls={listen} --initial-advertise-peer-urls={advertise} {more}"
+            );
+            let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+            let Ok(Invocation::Run(config, _)) = config::read(&words, std::iter::empty()) else {
+                panic!("{line}")
+            };
+            let found = literal(advertise).and_then(|addr| binding(&config, addr));
+            assert_eq!(found.map(|(binding, _)| binding), expected, "{line}");
+        }
+    }
+}
