@@ -21,6 +21,7 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     if let Some(token) = sources.text("initial-cluster-token") {
         config.initial_cluster_token = token;
     }
+    config.peer_mdns = sources.get("peer-mdns").is_none() || sources.is_on("peer-mdns");
     let cluster = &mut config.cluster;
     cluster.listen = sources.listen_urls("listen-peer-urls")?.unwrap_or_default();
     cluster.forced = sources.is_on("force-new-cluster");

@@ -34,6 +34,8 @@ pub struct Config {
     pub advertise_peer: Vec<String>,
     /// The other members, and how to reach them.
     pub cluster: ClusterSettings,
+    /// Whether members that have lost each other search the local network by mDNS, if the cluster has its own authority.
+    pub peer_mdns: bool,
     /// Whether `join` has chosen the peer address itself. The member then follows the machine to another address.
     pub peer_address_is_derived: bool,
     /// Whether `cluster.initial` only says where members may be: there is data, and the list does not describe this member.
@@ -334,6 +336,7 @@ impl Default for Config {
                 compare_every: COMPARE_EVERY,
                 ..ClusterSettings::default()
             },
+            peer_mdns: true,
             peer_address_is_derived: false,
             initial_cluster_is_hint: false,
             initial_cluster_token: "etcd-cluster".into(),

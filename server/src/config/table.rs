@@ -149,6 +149,7 @@ pub const FLAGS: &[Flag] = &[
     flag(Cluster, "max-learners", Count, "1", Honoured, "How many learners may be added."),
     flag(Cluster, "voters", Count, "0", Honoured, "Intended number of voters, odd. Members added beyond it stand by as learners and become voters when one is missing. 0: every added member becomes a voter. Set the same value on all members."),
     flag(Cluster, "relieve-voter-after", Duration, "10m", Honoured, "After this time without contact, a voter loses its vote to a learner that has caught up, if there is one. 0s: never."),
+    flag(Cluster, "peer-mdns", Bool, "true", Honoured, "Bramble only. In a cluster with its own certificate authority, members that have no leader or cannot reach a member look for each other on the local network by mDNS."),
     flag(Cluster, "discovery-srv", Text, "", Refused, NO_DISCOVERY),
     flag(Cluster, "discovery-srv-name", Text, "", Refused, NO_DISCOVERY),
     flag(Cluster, "discovery-token", Text, "", Refused, NO_DISCOVERY),

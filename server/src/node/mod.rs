@@ -27,6 +27,7 @@
 mod builder;
 mod check;
 mod devices;
+mod mdns;
 mod moving;
 mod parts;
 pub mod seams;

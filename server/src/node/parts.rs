@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::moving;
+use super::{mdns, moving};
 use crate::client::Services;
 use crate::cluster::{Cluster, corruption_check, hello, identity_exchange, reconcile};
 use crate::failure::Failure;
@@ -117,6 +117,9 @@ impl Parts {
     pub(super) fn follow_addresses(&mut self, cluster: &Arc<Cluster>, wire: Wire) {
         let raft = &cluster.replica.raft;
         self.tasks.push(raft.spawn(moving::follow(cluster.clone(), wire)));
+        if mdns::is_used(&cluster.config) {
+            self.tasks.push(raft.spawn(mdns::run(cluster.clone())));
+        }
     }
 
     /// Ends everything in order and waits for it, also after a failure. The stop token must be cancelled already. The

@@ -1,0 +1,148 @@
+//! Looks for the other members on the local network by mDNS, for when all addresses have changed at once.
+//!
+//! A member announces itself and browses only while it has no leader or cannot reach a member. At other times there is no
+//! thread and no socket for it. Anyone on the network can answer, so what is found is only a hint: the certificates of the
+//! cluster's own authority and the members' identities decide.
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_machine::addresses::{self, InterfaceAddress};
+use mdns_sd::{IfKind, Receiver, ServiceDaemon, ServiceEvent, ServiceInfo};
+use tokio::time::{Instant, timeout_at};
+use tracing::{info, warn};
+
+use super::moving::{CHECK_EVERY, WHEN_SINGLE, literal};
+use crate::cluster::Cluster;
+use crate::config::Config;
+
+const SERVICE: &str = "_bramble-peer._tcp.local.";
+/// The key of the cluster id in the TXT record.
+const CLUSTER_KEY: &str = "cluster";
+/// How long a member is in trouble before it searches. A start or an election takes less.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// A search begins anew after this time. The library doubles the pause between its queries up to an hour, and has no
+/// bound on its cache.
+const RENEW: Duration = Duration::from_secs(60);
+/// Addresses that one search keeps.
+const FOUND_MAX: usize = 16;
+
+type Failed = Box<dyn std::error::Error + Send + Sync>;
+
+/// Returns whether a member with these settings uses mDNS.
+pub(super) fn is_used(config: &Config) -> bool {
+    let has_authority = config.cluster.tls.as_ref().is_some_and(|tls| tls.server.authority().is_some());
+    config.peer_mdns && has_authority && config.advertise_peer.iter().any(|url| peer_address(url).is_some())
+}
+
+fn peer_address(url: &str) -> Option<SocketAddr> {
+    literal(url).filter(|_| url.starts_with("https://"))
+}
+
+/// Searches whenever it is needed, for as long as the node runs.
+pub(super) async fn run(cluster: Arc<Cluster>) {
+    let mut troubled_since: Option<Instant> = None;
+    // The log has one line for each time of trouble, and one more if the outcome changes.
+    let mut logged = None;
+    while cluster.replica.alive().is_ok() {
+        cluster.replica.raft.rest(CHECK_EVERY, WHEN_SINGLE).await;
+        if !is_needed(&cluster) {
+            (troubled_since, logged) = (None, None);
+            continue;
+        }
+        let has_waited = troubled_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE;
+        let Some(own) = own_address(&cluster).filter(|_| has_waited) else { continue };
+        let search = MdnsSearch::begin(&cluster, own);
+        if logged.replace(search.is_ok()) != Some(search.is_ok()) {
+            match &search {
+                Ok(_) => info!(address = %own.ip(), "looking for the other members by mDNS"),
+                Err(error) => warn!(%error, "cannot look for the other members by mDNS"),
+            }
+        }
+        match search {
+            Ok(search) => search.run(&cluster, own).await,
+            Err(_) => troubled_since = None,
+        }
+    }
+}
+
+fn is_needed(cluster: &Cluster) -> bool {
+    let raft = &cluster.replica.raft;
+    cluster.contacts.is_searching() || (raft.standing().leader.is_none() && raft.members().peers.len() > 1)
+}
+
+/// Returns the first advertised address that the machine has.
+fn own_address(cluster: &Cluster) -> Option<SocketAddr> {
+    let urls = cluster.contacts.own_urls();
+    urls.iter().filter_map(|url| peer_address(url)).find(|addr| !addresses::is_missing(addr.ip()))
+}
+
+/// The library's thread, which announces and browses until this is dropped.
+struct MdnsDaemon(ServiceDaemon);
+
+impl Drop for MdnsDaemon {
+    fn drop(&mut self) {
+        // It fails if the thread has ended already.
+        let _ = self.0.shutdown();
+    }
+}
+
+struct MdnsSearch {
+    /// Dropped first: the thread blocks while this queue is full.
+    events: Receiver<ServiceEvent>,
+    _daemon: MdnsDaemon,
+    network: InterfaceAddress,
+    cluster_id: String,
+}
+
+impl MdnsSearch {
+    fn begin(cluster: &Cluster, own: SocketAddr) -> Result<MdnsSearch, Failed> {
+        let network = addresses::all()?.into_iter().find(|address| address.ip == own.ip());
+        let network = network.ok_or_else(|| format!("no network interface has the address {}", own.ip()))?;
+        let daemon = MdnsDaemon(ServiceDaemon::new()?);
+        daemon.0.disable_interface(IfKind::All)?;
+        daemon.0.enable_interface(own.ip())?;
+        let ids = cluster.replica.ids;
+        // With the address in it, the name is unique even for a cloned machine, so it needs no probing.
+        let name = format!("{:x}-{}", ids.member, own.ip().to_string().replace(['.', ':'], "-"));
+        let cluster_id = format!("{:x}", ids.cluster);
+        let text = [(CLUSTER_KEY, cluster_id.as_str())];
+        let mut service =
+            ServiceInfo::new(SERVICE, &name, &format!("{name}.local."), own.ip(), own.port(), &text[..])?;
+        service.set_requires_probe(false);
+        daemon.0.register(service)?;
+        Ok(MdnsSearch { events: daemon.0.browse(SERVICE)?, _daemon: daemon, network, cluster_id })
+    }
+
+    /// Passes on what is found, until the search is not needed, is due for renewal, or this member has moved.
+    async fn run(self, cluster: &Cluster, own: SocketAddr) {
+        let (begun, mut found) = (Instant::now(), BTreeSet::new());
+        while begun.elapsed() < RENEW && is_needed(cluster) && own_address(cluster) == Some(own) {
+            let until = Instant::now() + CHECK_EVERY;
+            while let Ok(event) = timeout_at(until, self.events.recv_async()).await {
+                let Ok(event) = event else { return };
+                let room = FOUND_MAX - found.len();
+                found.extend(self.addresses(&event).into_iter().filter(|addr| *addr != own).take(room));
+                // A flood of answers must not keep Raft's thread from its other tasks.
+                tokio::task::yield_now().await;
+                if Instant::now() >= until {
+                    break;
+                }
+            }
+            // Hints expire, so they are given again.
+            found.iter().for_each(|addr| cluster.contacts.hint(format!("https://{addr}")));
+        }
+    }
+
+    /// Returns the addresses of a member of this cluster. An answer cannot make this one connect to another network.
+    fn addresses(&self, event: &ServiceEvent) -> Vec<SocketAddr> {
+        let ServiceEvent::ServiceResolved(service) = event else { return Vec::new() };
+        if service.get_property_val_str(CLUSTER_KEY) != Some(&self.cluster_id) {
+            return Vec::new();
+        }
+        let ips =
+            service.addresses.iter().map(|ip| ip.to_ip_addr()).filter(|ip| self.network.is_neighbour(*ip));
+        ips.map(|ip| SocketAddr::new(ip, service.port)).collect()
+    }
+}
