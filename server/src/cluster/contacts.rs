@@ -4,10 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bramble_store::members::Members;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::address_book::AddressBook;
+use super::members;
 use crate::peer::Routes;
 use crate::replica::Replica;
 
@@ -33,8 +35,13 @@ pub(crate) struct Contacts {
 impl Contacts {
     pub(super) fn new(replica: &Replica, own_urls: Vec<String>, routes: Arc<Routes>) -> Contacts {
         let (own, silence) = (replica.ids.member, replica.timing.election.max(SILENCE_MIN));
+        // The newest membership in the log may have these URLs and never be committed.
+        let memberships =
+            [Some(replica.raft.members()), replica.view().ok().and_then(|view| members::agreed(&view))];
+        let is_elsewhere =
+            |members: &Members| members.peers.get(&own).is_some_and(|peer| peer.peer_urls != own_urls);
         Contacts {
-            has_moved: AtomicBool::new(replica.raft.peer(own).is_some_and(|peer| peer.peer_urls != own_urls)),
+            has_moved: AtomicBool::new(memberships.iter().flatten().any(is_elsewhere)),
             silence,
             routes,
             wake: Notify::new(),
@@ -58,6 +65,11 @@ impl Contacts {
     /// Returns the latest round trip to each member that answers.
     pub(crate) fn round_trips(&self) -> BTreeMap<u64, Duration> {
         self.book().routes().map(|(id, route)| (id, route.round_trip)).collect()
+    }
+
+    /// Returns `time` and so many round trips to the farthest member.
+    pub(super) fn plus_round_trips(&self, time: Duration, count: u32) -> Duration {
+        time + self.round_trips().into_values().max().unwrap_or_default() * count
     }
 
     /// Takes a URL at which some member may be. It is tried while a member is unreachable, for half a minute.
@@ -91,14 +103,19 @@ impl Contacts {
         self.wake.notify_one();
     }
 
-    /// Returns the URLs to which the membership should follow this member, if any. `start` is that of this process.
+    /// Returns whether the membership may have to follow this member.
+    pub(super) fn has_moved(&self) -> bool {
+        self.has_moved.load(Ordering::Relaxed)
+    }
+
+    /// Returns the URLs to which the membership should follow this member, if any. `recorded` must be from a committed
+    /// membership, and `start` is that of this process.
     pub(super) fn moved_to(&self, recorded: &[String], start: u64) -> Option<Vec<String>> {
         let urls = self.own_urls();
         if urls == recorded {
             self.has_moved.store(false, Ordering::Relaxed);
         }
-        (self.has_moved.load(Ordering::Relaxed) && self.book().is_reached_only_at(start, &urls))
-            .then_some(urls)
+        (self.has_moved() && self.book().is_reached_only_at(start, &urls)).then_some(urls)
     }
 }
 

@@ -89,7 +89,9 @@ fn names(own: &pb::Identity, other: &Address) -> bool {
 
 /// Asks another machine what it knows about the cluster.
 async fn ask(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
-    let (raft, within) = (&cluster.replica.raft, cluster.replica.timing.election);
+    // The other machine first has its leader confirm what it knows.
+    let (raft, within) =
+        (&cluster.replica.raft, cluster.contacts.plus_round_trips(cluster.replica.timing.election, 4));
     match raft.ask_at(other, 0, Ask::Identify(own), within).await.ok()? {
         Say::Identity(theirs) => Some(theirs),
         // A member of an earlier version says who belongs to the cluster, but not since which log entry.
@@ -108,9 +110,8 @@ async fn ask(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb
 async fn announce(cluster: &Cluster, other: &Address) {
     let announcement =
         Ask::Change(pb::Change { change: Some(MemberChange::Announce(reconcile::own_row(cluster))) });
-    if let Err(error) =
-        cluster.replica.raft.ask_at(other, 0, announcement, cluster.replica.timing.election * 2).await
-    {
+    let within = cluster.contacts.plus_round_trips(cluster.replica.timing.election * 2, 8);
+    if let Err(error) = cluster.replica.raft.ask_at(other, 0, announcement, within).await {
         tracing::debug!(%error, "the others could not be told of new data");
     }
 }
@@ -120,7 +121,8 @@ async fn own(cluster: &Cluster) -> pb::Identity {
     let replica = &cluster.replica;
     // Without a leader, the barrier would only wait.
     let asked = async { replica.raft.standing().leader.is_some() && replica.barrier.pass().await.is_ok() };
-    let current = timeout(replica.timing.election, asked).await.unwrap_or(false);
+    let current =
+        timeout(cluster.contacts.plus_round_trips(replica.timing.election, 3), asked).await.unwrap_or(false);
     let applied = |view: View| Some((members::agreed(&view)?, view.membership()?.0, view.revision()));
     // After a start, the applied state may be behind the log until there is a leader.
     let (known, at, revision) = match (replica.view().ok().and_then(applied), replica.raft.membership()) {

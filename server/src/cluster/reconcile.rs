@@ -52,8 +52,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         // An early copy remembers a leader, and must not pass for new data there.
         let is_reached = cluster.replica.leads() || cluster.replica.raft.has_heard_a_leader();
         let has_leader = leader.is_some() && (is_reached || !cluster.may_be_early_copy());
-        let recorded = members.peers.get(&cluster.replica.ids.member).map(|own| &own.peer_urls);
-        let moved_to = recorded.and_then(|urls| cluster.contacts.moved_to(urls, cluster.starts.now()));
+        let moved_to = moved_to(&cluster);
         if has_leader && members.peers.len() > 1 && (!is_told || moved_to.is_some()) {
             announce(&cluster, moved_to).await;
         }
@@ -61,6 +60,15 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let when_single = if led_for > 1 { LOOK_WHEN_SINGLE } else { LOOK_EVERY };
         cluster.replica.raft.rest(LOOK_EVERY, when_single).await;
     }
+}
+
+/// Returns the peer URLs to which the membership should follow this member, if any.
+fn moved_to(cluster: &Cluster) -> Option<Vec<String>> {
+    if !cluster.contacts.has_moved() {
+        return None;
+    }
+    let own = members::agreed(&cluster.replica.view().ok()?)?.peers.remove(&cluster.replica.ids.member)?;
+    cluster.contacts.moved_to(&own.peer_urls, cluster.starts.now())
 }
 
 /// Updates the peer URLs of a member that is alone. It may listen for other members for the first time.
