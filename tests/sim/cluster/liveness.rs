@@ -23,6 +23,8 @@ use crate::record::{Op, Outcome};
 
 /// The time within which each member of the majority serves.
 const SERVED: Duration = Duration::from_secs(10);
+/// The round trips that long links add: to hand over, to find where each follower's log ends, and for the request.
+const ROUND_TRIPS: u32 = 10;
 /// A client gives up a request after this time, and starts another at each interval.
 const PATIENCE: Duration = Duration::from_secs(5);
 const RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -54,13 +56,14 @@ pub async fn check(world: &mut World) {
         }
         world.net.repair(majority.clone());
         shared.invariants.note(format_args!("the links between them are repaired"));
-        let served = join_all(majority.iter().map(|who| timeout(SERVED, serves(world, *who)))).await;
+        let within = SERVED + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
+        let served = join_all(majority.iter().map(|who| timeout(within, serves(world, *who)))).await;
         match majority.iter().zip(served).find(|(_, served)| served.is_err()) {
             None => shared.invariants.hit("a majority served while other faults stayed"),
             // A change of the membership that was in progress may have made them a minority.
             Some(_) if !is_majority(world, &majority) => {}
             Some((who, _)) => shared.invariants.violated(format_args!(
-                "member {who} does not serve {SERVED:?} after the majority {majority:?} was repaired"
+                "member {who} does not serve {within:?} after the majority {majority:?} was repaired"
             )),
         }
     }
@@ -157,7 +160,8 @@ async fn serves(world: &World, who: usize) {
             }
         }
     };
-    let write = || put(shared, format!("healed{who}"));
+    // Many open writes of one key would have more orders than the checker can try.
+    let write = || put(shared, format!("served{}", shared.invariants.moment()));
     let read = || Op::Range(RangeRequest::new(KeyRange::single("k00")), Consistency::Linearizable);
     tokio::join!(biased; answered(&write), answered(&read));
 }
