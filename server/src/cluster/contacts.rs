@@ -16,6 +16,9 @@ use crate::replica::Replica;
 /// The shortest time without an answer after which a member counts as unreachable. It spans three greetings.
 const SILENCE_MIN: Duration = Duration::from_millis(2500);
 
+/// The round trip that is assumed until one is measured. A member without a membership greets nobody.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(600);
+
 /// See the module.
 pub(crate) struct Contacts {
     /// How long a member must leave greetings unanswered to count as unreachable.
@@ -69,7 +72,7 @@ impl Contacts {
 
     /// Returns `time` and so many round trips to the farthest member.
     pub(super) fn plus_round_trips(&self, time: Duration, count: u32) -> Duration {
-        time + self.round_trips().into_values().max().unwrap_or_default() * count
+        time + self.round_trips().into_values().max().unwrap_or(ROUND_TRIP_MAX) * count
     }
 
     /// Takes a URL at which some member may be. It is tried while a member is unreachable, for half a minute.

@@ -158,7 +158,7 @@ fn learn(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
     let own = Own {
         ids: replica.ids,
         starts: &cluster.starts,
-        urls: &config.advertise_peer,
+        urls: &cluster.contacts.own_urls(),
         is_at_first_address: join::founded(config).member == replica.ids.member,
         members: &members,
         at,

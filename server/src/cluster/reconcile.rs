@@ -73,7 +73,7 @@ fn moved_to(cluster: &Cluster) -> Option<Vec<String>> {
 
 /// Updates the peer URLs of a member that is alone. It may listen for other members for the first time.
 async fn readdress(cluster: &Cluster, members: &Members) {
-    let (urls, listens) = (&cluster.config.advertise_peer, !cluster.config.cluster.listen.is_empty());
+    let (urls, listens) = (&cluster.contacts.own_urls(), !cluster.config.cluster.listen.is_empty());
     let is_known = members.peers.get(&cluster.replica.ids.member).is_none_or(|own| own.peer_urls == *urls);
     if members.peers.len() == 1 && listens && !is_known {
         let own =
