@@ -237,6 +237,12 @@ impl AddressBook {
         rows().any(|row| row.peer_urls == urls) && rows().all(|row| !row.peer_urls.is_empty())
     }
 
+    /// Returns the URLs at which other members reach this one.
+    pub(super) fn reached_at(&self) -> impl Iterator<Item = &String> {
+        self.reached(self.own)
+            .flat_map(|row| if row.peer_urls.is_empty() { self.recorded(self.own) } else { &row.peer_urls })
+    }
+
     /// Returns what the other members that reach the member `id` say about it.
     fn reached(&self, id: u64) -> impl Iterator<Item = &pb::PeerRow> {
         let others = self.contacts.values().filter_map(|contact| contact.reach.as_ref());

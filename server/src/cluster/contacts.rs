@@ -90,6 +90,11 @@ impl Contacts {
         self.book().has_others() && locked(&self.greeted_at).elapsed() >= self.silence * 2
     }
 
+    /// Returns whether another member reports that it reaches this one at this URL.
+    pub(crate) fn is_reached_at(&self, url: &str) -> bool {
+        self.book().reached_at().any(|reached| reached == url)
+    }
+
     pub(super) fn note_greeting(&self) {
         *locked(&self.greeted_at) = Instant::now();
     }

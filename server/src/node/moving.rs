@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   the advertised address is gone, and no member reaches this one ─► advertises the one from which it reaches them
-//!   the configured address is back                                 ─► advertises that again
+//!   the configured address works again                              ─► advertises that again
 //! ```
 //! Host names and loopback addresses never move. A listener that the operator has bound to one address may rely on that
 //! network being private, so it gets a sibling on the new address only if that exposes nothing.
@@ -44,6 +44,7 @@ struct AddressFacts {
     binding: Binding,
     /// Whether the member advertises another address than the configured one.
     has_moved: bool,
+    /// Whether the machine has the configured address, or other members arrive there by way of a NAT.
     has_configured: bool,
     has_advertised: bool,
     /// Whether no other member has reached this one for some seconds.
@@ -211,7 +212,8 @@ impl MovingUrl {
         let change = decide(AddressFacts {
             binding: self.binding,
             has_moved: self.has_moved(),
-            has_configured: !addresses::is_missing(self.configured.ip()),
+            has_configured: !addresses::is_missing(self.configured.ip())
+                || cluster.contacts.is_reached_at(&cluster.config.advertise_peer[self.at]),
             has_advertised: !addresses::is_missing(old),
             is_unreached,
             source: is_unreached.then(|| source(cluster, old)).flatten(),
@@ -226,7 +228,7 @@ impl MovingUrl {
         match &new {
             Ok(new) if *new == old => {}
             Ok(new) if change == AddressChange::Return => {
-                info!("this machine has the address {new} again, and advertises it to the other members");
+                info!("the address {new} works again: this member advertises it to the others");
             }
             Ok(new) => warn!(
                 "this machine no longer has the address {old}: it advertises {new} to the other members instead. Its client \
