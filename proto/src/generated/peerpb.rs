@@ -673,6 +673,9 @@ pub struct Reach {
     /// The age of this information.
     #[prost(uint64, tag = "3")]
     pub age_ms: u64,
+    /// The other members that it knows. One that has been cut off may not know those that were added since.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreached: ::prost::alloc::vec::Vec<u64>,
 }
 /// The restored or imported data of a founder. Founders compare them before they begin a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5,7 +5,7 @@
 //! has been silent, and if no other member reaches another process of it: a clone must not displace its original.
 //!
 //! Nothing here reads a clock or the network; `hello` does both.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bramble_store::data_dir::start::may_follow;
@@ -57,7 +57,7 @@ struct Contact {
     /// The process that last greeted this member without being the one at the route, and when it first did.
     rival: Option<(Process, Instant)>,
     /// Whom the member reached, and when that was so.
-    reach: Option<(Vec<pb::PeerRow>, Instant)>,
+    reach: Option<(pb::Reach, Instant)>,
 }
 
 /// See the module.
@@ -205,7 +205,7 @@ impl AddressBook {
             if let Some((contact, at)) = self.contacts.get_mut(&reach.member).zip(at)
                 && contact.reach.as_ref().is_none_or(|(_, known)| *known <= at)
             {
-                contact.reach = Some((reach.reached.clone(), at));
+                contact.reach = Some((reach.clone(), at));
             }
         }
     }
@@ -246,47 +246,52 @@ impl AddressBook {
     /// Returns what the other members that reach the member `id` say about it.
     fn reached(&self, id: u64) -> impl Iterator<Item = &pb::PeerRow> {
         let others = self.contacts.values().filter_map(|contact| contact.reach.as_ref());
-        others.flat_map(|(reached, _)| reached).filter(move |row| row.id == id)
+        others.flat_map(|(reach, _)| &reach.reached).filter(move |row| row.id == id)
     }
 
     pub(super) fn has_others(&self) -> bool {
         !self.contacts.is_empty()
     }
 
-    /// Returns what to tell the member `to`: whom this member reaches, and the same for those that `to` does not reach.
-    pub(super) fn reach_for(&self, to: u64, now: Instant) -> Vec<pb::Reach> {
+    fn own_reach(&self) -> pb::Reach {
         let row = |(id, route): (u64, &Sighting)| pb::PeerRow {
             id,
             start: route.process.map_or(0, |process| process.start),
             peer_urls: if route.urls == self.recorded(id) { Vec::new() } else { route.urls.clone() },
             ..pb::PeerRow::default()
         };
-        let own = pb::Reach { member: self.own, reached: self.routes().map(row).collect(), age_ms: 0 };
+        let unreached = self.contacts.keys().copied().filter(|id| self.route(*id).is_none()).collect();
+        pb::Reach { member: self.own, reached: self.routes().map(row).collect(), age_ms: 0, unreached }
+    }
+
+    /// Returns what to tell the member `to`: whom this member reaches, and the same for those that `to` does not reach.
+    pub(super) fn reach_for(&self, to: u64, now: Instant) -> Vec<pb::Reach> {
         let theirs = self.contacts.get(&to).and_then(|contact| contact.reach.as_ref());
-        let lacks = |id: u64| id != to && theirs.is_none_or(|(rows, _)| rows.iter().all(|row| row.id != id));
-        let relayed = self.contacts.iter().filter(|(id, _)| lacks(**id)).filter_map(|(id, contact)| {
-            let (reached, at) = contact.reach.as_ref()?;
+        let lacks = |id: u64| id != to && theirs.is_none_or(|(reach, _)| reach.unreached.contains(&id));
+        let relayed = self.contacts.iter().filter(|(id, _)| lacks(**id)).filter_map(|(_, contact)| {
+            let (reach, at) = contact.reach.as_ref()?;
             // Rounded up, so that information never gets younger by being passed on.
             let age_ms = now.saturating_duration_since(*at).as_millis() as u64 + 1;
-            Some(pb::Reach { member: *id, reached: reached.clone(), age_ms })
+            Some(pb::Reach { age_ms, ..reach.clone() })
         });
-        [own].into_iter().chain(relayed).collect()
+        [self.own_reach()].into_iter().chain(relayed).collect()
     }
 
     /// Returns who can dial whom.
     pub(super) fn connectivity(&self) -> Connectivity {
-        let own = (self.own, self.routes().map(|(id, _)| id).collect::<BTreeSet<u64>>());
-        let others = self.contacts.iter().filter_map(|(id, contact)| {
-            Some((*id, contact.reach.as_ref()?.0.iter().map(|row| row.id).collect()))
-        });
-        Connectivity(others.chain([own]).collect())
+        let (own, mut dials) = (self.own_reach(), BTreeMap::new());
+        let others = self.contacts.values().filter_map(|contact| Some(&contact.reach.as_ref()?.0));
+        for reach in others.chain([&own]) {
+            dials.extend(reach.reached.iter().map(|row| ((reach.member, row.id), true)));
+            dials.extend(reach.unreached.iter().map(|id| ((reach.member, *id), false)));
+        }
+        Connectivity(dials)
     }
 
     /// Returns whether all members answer, and none reports that it misses another.
     pub(super) fn is_complete(&self) -> bool {
         self.contacts.values().all(|contact| {
-            let reaches_all =
-                contact.reach.as_ref().is_none_or(|(rows, _)| rows.len() == self.contacts.len());
+            let reaches_all = contact.reach.as_ref().is_none_or(|(reach, _)| reach.unreached.is_empty());
             contact.unanswered_since.is_none() && contact.route.is_some() && reaches_all
         })
     }
@@ -352,7 +357,7 @@ mod tests {
             book.ask_all(begun);
             book.update(members("b"), now);
             let reached = third_reaches.map(|process| row(2, process, "b")).into_iter().collect();
-            let reach = vec![pb::Reach { member: 3, reached, age_ms: 0 }];
+            let reach = vec![pb::Reach { member: 3, reached, ..pb::Reach::default() }];
             book.heard(&pb::Hello { sender: Some(row(3, ORIGINAL, "c")), reach, twin_at: vec![] }, now);
             answers(&mut book, "x", process, now);
             assert_eq!(book.address(2).urls, urls(expected), "{case}");

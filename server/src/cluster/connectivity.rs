@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The search tries every subset of the voters.
 const VOTERS_MAX: usize = 12;
 
-/// The members that answer each member. A member is missing if nobody has heard from it, or it is too old to tell.
+/// Whether the first member of a pair can dial the second. A pair is missing if nobody has heard from the first, if it runs
+/// an earlier version, or if it does not know the second yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Connectivity(pub(super) BTreeMap<u64, BTreeSet<u64>>);
+pub(super) struct Connectivity(pub(super) BTreeMap<(u64, u64), bool>);
 
 impl Connectivity {
     /// Returns whether `from` can dial `to`; `None` if that is not known.
     pub(super) fn dials(&self, from: u64, to: u64) -> Option<bool> {
-        self.0.get(&from).map(|reached| reached.contains(&to))
+        self.0.get(&(from, to)).copied()
     }
 
     /// Returns whether two members can dial each other. If only one direction is known, it stands for both.
@@ -57,9 +58,13 @@ mod tests {
 
     /// Returns members 1 to `count`, which can dial each other except from the first to the second id of a pair.
     fn without(count: u64, blocked: &[(u64, u64)]) -> (Connectivity, Vec<BTreeSet<u64>>) {
-        let reached =
-            |from| (1..=count).filter(|to| *to != from && !blocked.contains(&(from, *to))).collect();
-        (Connectivity((1..=count).map(|from| (from, reached(from))).collect()), vec![(1..=count).collect()])
+        let pairs = (1..=count)
+            .flat_map(|from| (1..=count).map(move |to| (from, to)))
+            .filter(|(from, to)| from != to);
+        (
+            Connectivity(pairs.map(|pair| (pair, !blocked.contains(&pair))).collect()),
+            vec![(1..=count).collect()],
+        )
     }
 
     #[test]
@@ -82,8 +87,15 @@ mod tests {
     #[test]
     fn members_that_tell_nothing_are_not_linked_with_each_other() {
         // 2 runs an earlier version, and 3 is down.
-        let connectivity = Connectivity([(1, [2].into())].into());
+        let connectivity = Connectivity([((1, 2), true), ((1, 3), false)].into());
         assert_eq!(connectivity.better_leader(&[[1, 2, 3].into()], 1), None);
+    }
+
+    #[test]
+    fn a_member_that_was_cut_off_is_linked_with_new_members_that_reach_it() {
+        let (mut connectivity, voters) = without(5, &[(1, 3), (2, 3), (3, 1), (3, 2)]);
+        connectivity.0.retain(|pair, _| !matches!(pair, (3, 4 | 5)));
+        assert_eq!(connectivity.better_leader(&voters, 1), Some(5));
     }
 
     /// Every graph of links among five voters, with every leader that can dial all others.

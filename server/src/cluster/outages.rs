@@ -149,7 +149,7 @@ mod tests {
             voter(4, None, Some("it has a longer log")),
             voter(5, None, None),
         ];
-        let connectivity = Connectivity([(3, [4].into()), (4, [1].into())].into());
+        let connectivity = Connectivity([((3, 1), false), ((4, 1), true)].into());
         let causes = causes((1, "http://n1"), &others, &connectivity);
         assert_eq!(causes.len(), 3, "{causes:?}");
         assert_eq!(causes[0], "n2 (http://n2): cannot be reached: connection refused");
