@@ -31,6 +31,8 @@ pub(crate) struct Contacts {
     /// Whether the membership has yet to follow this member to `own_urls`. A later `member update` does not set it: the
     /// operator is about to restart the member at those URLs.
     has_moved: AtomicBool,
+    /// The URLs that this process advertised before. The membership may follow it there only after it has left them.
+    former_urls: Mutex<Option<Vec<String>>>,
     /// When another member last greeted this one, or this one last had no others.
     greeted_at: Mutex<Instant>,
 }
@@ -45,6 +47,7 @@ impl Contacts {
             |members: &Members| members.peers.get(&own).is_some_and(|peer| peer.peer_urls != own_urls);
         Contacts {
             has_moved: AtomicBool::new(memberships.iter().flatten().any(is_elsewhere)),
+            former_urls: Mutex::default(),
             silence,
             routes,
             wake: Notify::new(),
@@ -106,14 +109,15 @@ impl Contacts {
 
     /// Advertises other peer URLs from now on. The membership follows if this member cannot be reached at its old ones.
     pub(crate) fn set_own_urls(&self, urls: Vec<String>) {
-        *locked(&self.own_urls) = urls;
+        let former = std::mem::replace(&mut *locked(&self.own_urls), urls);
+        *locked(&self.former_urls) = Some(former);
         self.has_moved.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
     /// Returns whether the membership may have to follow this member.
-    pub(super) fn has_moved(&self) -> bool {
-        self.has_moved.load(Ordering::Relaxed)
+    pub(super) fn may_have_moved(&self) -> bool {
+        self.has_moved.load(Ordering::Relaxed) || locked(&self.former_urls).is_some()
     }
 
     /// Returns the URLs to which the membership should follow this member, if any. `recorded` must be from a committed
@@ -122,8 +126,11 @@ impl Contacts {
         let urls = self.own_urls();
         if urls == recorded {
             self.has_moved.store(false, Ordering::Relaxed);
+            return None;
         }
-        (self.has_moved() && self.book().is_reached_only_at(start, &urls)).then_some(urls)
+        let is_behind =
+            self.has_moved.load(Ordering::Relaxed) || locked(&self.former_urls).as_deref() == Some(recorded);
+        (is_behind && self.book().is_reached_only_at(start, &urls)).then_some(urls)
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
 /// Returns the peer URLs to which the membership should follow this member, if any.
 fn moved_to(cluster: &Cluster) -> Option<Vec<String>> {
-    if !cluster.contacts.has_moved() {
+    if !cluster.contacts.may_have_moved() {
         return None;
     }
     let own = members::agreed(&cluster.replica.view().ok()?)?.peers.remove(&cluster.replica.ids.member)?;
