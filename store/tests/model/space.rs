@@ -62,6 +62,17 @@ impl World {
         let work = self.writer.flusher().work();
         work.flush_bytes + work.compaction_written_bytes
     }
+
+    /// Waits for RocksDB's background compactions, which lag behind the writes on a busy machine.
+    fn written_once_idle(&self) -> u64 {
+        loop {
+            let written = self.written();
+            std::thread::sleep(std::time::Duration::from_secs(3));
+            if self.written() == written {
+                return written;
+            }
+        }
+    }
 }
 
 #[test]
@@ -69,7 +80,7 @@ fn a_few_changes_in_a_large_base_do_not_rewrite_it() {
     let mut world = World::new();
     (0..25_000).for_each(|at| world.put(format!("/base/{at}"), 6_000));
     world.flush();
-    let before = world.written();
+    let before = world.written_once_idle();
     for _ in 0..20 {
         (0..1_000).for_each(|at| world.put(format!("/busy/{at}"), 500));
         for _ in 0..5 {
