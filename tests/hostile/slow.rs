@@ -23,7 +23,8 @@ const BEGINNINGS: [&[u8]; 6] = [
 #[test]
 fn slow_clients_do_not_block_others() {
     let mut test = StressTest::create(Profile::Pi);
-    test.attack("silence from many addresses", 32, async |target| {
+    // The 1,024 connections take 30 to 32 MiB, together with the writes of the other clients.
+    test.attack("silence from many addresses", 40, async |target| {
         hold(target, |n| (2 + (n % 8) as u8, b"")).await
     });
     test.attack("a byte now and then", 48, async |target| {
