@@ -21,6 +21,8 @@ use super::types::{RaftLogId, RaftVote, Types};
 /// Election timeouts after which a leader steps down once it has lost its quorum. Its heartbeats keep the members that it
 /// still reaches from voting, and the others may need their votes.
 const STEP_DOWN_AFTER: u32 = 2;
+/// The most election timeouts that a candidate waits longer after losing again and again.
+const BACKOFF_MAX: u32 = 3;
 /// No member has this id.
 const NOBODY: u64 = 0;
 
@@ -95,16 +97,24 @@ impl Timers {
     async fn follow(&self) {
         let (mut vote, mut retry_at) = (self.look(|now| now.vote), self.retry_at());
         let mut timeout = self.election + self.jitter();
+        // The terms in a row in which this member was a candidate, and when they began.
+        let (mut candidacies, mut first_at) = (0, Instant::now());
         loop {
             let (state, voted, is_alone) = self.look(|now| (now.state, now.vote, is_sole_voter(now)));
             if state == ServerState::Leader {
                 return;
             }
-            if voted != vote {
-                // An election is in progress, and needs its time.
-                (vote, retry_at, timeout) = (voted, self.next_term_at(), self.election + self.jitter());
-            }
             let contact = &self.elections.leader_contact;
+            if voted != vote {
+                if candidacies == 0 || contact.elapsed() < first_at.elapsed() {
+                    (candidacies, first_at) = (0, Instant::now());
+                }
+                let is_candidate = state == ServerState::Candidate;
+                candidacies += u32::from(is_candidate);
+                // An election is in progress, and needs its time.
+                retry_at = self.next_term_at() + self.backoff(if is_candidate { candidacies } else { 0 });
+                (vote, timeout) = (voted, self.election + self.jitter());
+            }
             let silence = if contact.was_recorded() { contact.elapsed() } else { timeout };
             let due = timeout.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
             if !due.is_zero() {
@@ -129,6 +139,12 @@ impl Timers {
             + self.elections.round_trip()
             + turn * before as u32
             + self.jitter() / 8
+    }
+
+    /// Returns how much longer a member waits that is a candidate for so many terms in a row. If its link is just too slow
+    /// to win, its requests would otherwise keep restarting the timers of those who can.
+    fn backoff(&self, candidacies: u32) -> Duration {
+        if candidacies < 2 { Duration::ZERO } else { self.election * candidacies.min(BACKOFF_MAX) }
     }
 
     /// Returns when to ask again if the voters do not agree to an election now.
