@@ -25,6 +25,11 @@ thread_local! {
     static RUNS_TASKS: Cell<Option<mpsc::Sender<()>>> = const { Cell::new(None) };
 }
 
+/// Locks a mutex, even if a thread has panicked while it held the lock.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// The code that a thread runs.
 pub type Body = Box<dyn FnOnce() + Send>;
 

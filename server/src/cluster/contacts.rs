@@ -1,7 +1,7 @@
 //! How this member reaches the others, and they it: the state that `hello` keeps up to date and the rest reads.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bramble_store::members::Members;
@@ -12,6 +12,7 @@ use super::address_book::AddressBook;
 use super::members;
 use crate::peer::Routes;
 use crate::replica::Replica;
+use crate::threads::locked;
 
 /// The shortest time without an answer after which a member counts as unreachable. It spans three greetings.
 const SILENCE_MIN: Duration = Duration::from_millis(2500);
@@ -132,8 +133,4 @@ impl Contacts {
             self.has_moved.load(Ordering::Relaxed) || locked(&self.former_urls).as_deref() == Some(recorded);
         (is_behind && self.book().is_reached_only_at(start, &urls)).then_some(urls)
     }
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }

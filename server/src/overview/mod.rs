@@ -10,7 +10,7 @@ mod problems;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bramble_store::members::Members;
@@ -25,6 +25,7 @@ use crate::metrics::SAMPLE_EVERY;
 use crate::peer::words as pb;
 use crate::raft::Standing;
 use crate::replica::View;
+use crate::threads::locked;
 use crate::version;
 use crate::wear::Prefixes;
 pub(crate) use changes::Earlier;
@@ -63,10 +64,6 @@ struct Sampled {
     silent: Option<BTreeSet<u64>>,
     /// Whether there was a leader since the start. Before, the applied membership may be an old one.
     has_had_leader: bool,
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Overview {

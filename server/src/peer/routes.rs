@@ -1,12 +1,13 @@
 //! Sends the questions for a member to the URLs at which it answers. These differ from the URLs in the membership after
 //! the member has moved, and after `member update` until it has restarted.
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use super::{Address, Answer, Answers, Inbox, PeerNet, Question, Questions, Trouble};
+use crate::threads::locked;
 
 /// A network that replaces the URLs of members.
 pub(crate) struct Routes {
@@ -26,15 +27,11 @@ impl Routes {
 
     /// Replaces all routes. A member without one is dialled at the URLs that the caller gives.
     pub(crate) fn set(&self, urls: BTreeMap<u64, Vec<String>>) {
-        *self.urls() = urls;
-    }
-
-    fn urls(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<String>>> {
-        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.urls) = urls;
     }
 
     fn other_than(&self, to: &Address) -> Option<Address> {
-        let urls = self.urls().get(&to.id).filter(|urls| **urls != to.urls)?.clone();
+        let urls = locked(&self.urls).get(&to.id).filter(|urls| **urls != to.urls)?.clone();
         Some(Address { id: to.id, urls, pin: to.pin })
     }
 }

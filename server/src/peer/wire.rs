@@ -9,7 +9,7 @@
 //! process answers no ping, but one whose disk hangs does.
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::tls::PeerTls;
 use super::{Address, Answer, Answers, Ask, Inbox, PeerNet, Question, Questions, Trouble};
+use crate::threads::locked;
 
 mod channel;
 mod connections;
@@ -203,8 +204,4 @@ impl Stream for Spoken {
             None => self.questions.poll_next_unpin(context),
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,13 +1,14 @@
 //! Records why elections begin: how long the leader had been silent, or that it handed the leadership over.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::known_commit::KnownCommit;
 use crate::peer::words as pb;
+use crate::threads::locked;
 
 /// If nobody asks for votes within this time, the leader kept the leadership that it wanted to hand over.
 const HANDOVER: Duration = Duration::from_secs(5);
@@ -74,7 +75,7 @@ impl Elections {
     }
 
     fn newest(&self) -> MutexGuard<'_, (u64, Election)> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.newest)
     }
 
     /// Records that a member, perhaps this one, asks for votes.
@@ -87,7 +88,7 @@ impl Elections {
         }
         if term == newest.0 {
             newest.1.silence = newest.1.silence.max(silence);
-            let handover = self.handover.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let handover = locked(&self.handover).take();
             if handover.is_some_and(|at| at.elapsed() > HANDOVER) {
                 newest.1.handed_over = None;
             }
@@ -96,7 +97,7 @@ impl Elections {
 
     /// Records the answer of a voter to this member's request for its vote.
     pub(super) fn answered(&self, voter: u64, took: Duration, refusal: Option<String>) {
-        *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner) = took;
+        *locked(&self.round_trip) = took;
         match refusal {
             Some(why) => self.refusals().insert(voter, why),
             None => self.refusals().remove(&voter),
@@ -104,11 +105,11 @@ impl Elections {
     }
 
     pub(super) fn round_trip(&self) -> Duration {
-        *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.round_trip)
     }
 
     pub(super) fn refusals(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.refusals)
     }
 
     /// Records that the leader of a term hands the leadership over.
@@ -119,17 +120,17 @@ impl Elections {
         }
         if term + 1 == newest.0 {
             newest.1.handed_over = Some(reason.to_owned());
-            *self.handover.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *locked(&self.handover) = Some(Instant::now());
         }
     }
 
     /// Sets the reason that this member gives when it hands the leadership over.
     pub(super) fn set_reason(&self, reason: &'static str) {
-        *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *locked(&self.reason) = reason;
     }
 
     pub(super) fn reason(&self) -> &'static str {
-        *self.reason.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.reason)
     }
 
     /// Returns why this term began, or `None` if this member did not notice.

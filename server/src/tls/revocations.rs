@@ -1,6 +1,6 @@
 //! A revocation list that follows its file, for checks after the handshake.
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant;
 
 use bramble_tls::Revoked;
@@ -9,6 +9,7 @@ use tracing::warn;
 
 use super::files::{TlsError, revoked};
 use super::{CHECK_INTERVAL, Stamp, stamp};
+use crate::threads::locked;
 
 /// The list in a file.
 pub(crate) struct RevocationList {
@@ -31,7 +32,7 @@ impl RevocationList {
 
     /// Returns whether a certificate is revoked. Reads the file again if it has changed.
     pub(crate) fn has(&self, certificate: &CertificateDer<'_>) -> bool {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = locked(&self.loaded);
         if loaded.checked.elapsed() >= CHECK_INTERVAL {
             loaded.checked = Instant::now();
             let stamp = stamp(&self.path);
