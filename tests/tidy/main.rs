@@ -73,6 +73,7 @@ fn type_names(sources: &[Source]) -> Vec<String> {
             "server/src/",
             "server/machine/src/",
             "server/tls/src/",
+            "server/witness/src/",
             "tools/src/",
             "proto/src/",
         ];

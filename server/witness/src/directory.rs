@@ -1,0 +1,143 @@
+//! The witness's data directory. The server and the commands `invite`, `list` and `forget` share it through its files.
+//!
+//! ```text
+//! LOCK             held by the server
+//! identity         the key and the certificate
+//! address          where the server listens
+//! invitation-HASH  one per invitation, named by the SHA-256 of its secret
+//! record-ID        one per cluster: see `records`
+//! ```
+use std::fs::{DirBuilder, File, TryLockError};
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use ring::rand::{SystemRandom, generate};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::files::{self, DirectoryError, failed};
+use crate::identity::KeyAndCertificate;
+use crate::token::{Secret, WitnessToken};
+
+const IDENTITY: &str = "identity";
+const ADDRESS: &str = "address";
+const INVITATION: &str = "invitation-";
+/// The types that `statfs` reports for FAT and exFAT.
+const FAT_MAGICS: [u32; 2] = [0x4d44, 0x2011_bab0];
+
+/// A data directory on which a witness has run.
+#[derive(Debug)]
+pub struct Directory {
+    pub(crate) path: PathBuf,
+    _lock: Option<File>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PendingInvitation {
+    /// Unix time.
+    expires_s: u64,
+    /// The incarnation of the cluster that has used it. That cluster may use it again, to retry.
+    used_by: Option<u64>,
+}
+
+fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+impl Directory {
+    /// Locks a directory for a server that listens at `address`. Creates the directory and the identity if necessary.
+    ///
+    /// # Errors
+    /// [`DirectoryError`].
+    pub fn lock(path: &Path, address: SocketAddr) -> Result<Directory, DirectoryError> {
+        if !path.exists() {
+            DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path))?;
+            files::sync_folder(files::parent(path))?;
+        }
+        if rustix::fs::statfs(path).is_ok_and(|found| FAT_MAGICS.contains(&(found.f_type as u32))) {
+            return Err(DirectoryError::Fat(path.to_owned()));
+        }
+        let lock = File::options().create(true).append(true).open(path.join("LOCK")).map_err(failed(path))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => DirectoryError::Locked(path.to_owned()),
+            TryLockError::Error(error) => failed(path)(error),
+        })?;
+        // An earlier process may have been killed between renaming a record and flushing the directory.
+        files::sync_folder(path)?;
+        if files::load::<KeyAndCertificate>(&path.join(IDENTITY))?.is_none() {
+            files::store(&path.join(IDENTITY), &KeyAndCertificate::generate()?)?;
+        }
+        let directory = Directory { path: path.to_owned(), _lock: Some(lock) };
+        if directory.address().ok() != Some(address) {
+            files::store(&path.join(ADDRESS), &address)?;
+        }
+        Ok(directory)
+    }
+
+    /// Opens a directory whose server may be running.
+    ///
+    /// # Errors
+    /// [`DirectoryError::Unused`] if no server has run on it.
+    pub fn open(path: &Path) -> Result<Directory, DirectoryError> {
+        let directory = Directory { path: path.to_owned(), _lock: None };
+        directory.address().map(|_| directory)
+    }
+
+    fn required<T: DeserializeOwned>(&self, name: &str) -> Result<T, DirectoryError> {
+        let loaded = files::load(&self.path.join(name))?;
+        loaded.map(|loaded| loaded.value).ok_or_else(|| DirectoryError::Unused(self.path.clone()))
+    }
+
+    pub(crate) fn identity(&self) -> Result<KeyAndCertificate, DirectoryError> {
+        self.required(IDENTITY)
+    }
+
+    /// Returns the address at which the server last listened.
+    ///
+    /// # Errors
+    /// [`DirectoryError`].
+    pub fn address(&self) -> Result<SocketAddr, DirectoryError> {
+        self.required(ADDRESS)
+    }
+
+    /// Creates an invitation for one cluster, and deletes those that have expired.
+    ///
+    /// # Errors
+    /// [`DirectoryError`].
+    pub fn invite(&self, ttl: Duration) -> Result<WitnessToken, DirectoryError> {
+        for hash in files::names_after(&self.path, INVITATION)? {
+            if self.invitation(&hash).is_none() {
+                files::remove(&self.invitation_path(&hash))?;
+            }
+        }
+        let random = generate(&SystemRandom::new());
+        let invitation =
+            Secret(random.map_err(|error| DirectoryError::Credential(error.to_string()))?.expose());
+        let pending = PendingInvitation { expires_s: now_s().saturating_add(ttl.as_secs()), used_by: None };
+        files::store(&self.invitation_path(&invitation.hashed()), &pending)?;
+        Ok(WitnessToken { pin: self.identity()?.pin()?, invitation })
+    }
+
+    /// Binds an invitation to a cluster; false if it is not valid for that cluster.
+    pub(crate) fn redeem(&self, invitation: Secret, incarnation: u64) -> Result<bool, DirectoryError> {
+        let hash = invitation.hashed();
+        match self.invitation(&hash) {
+            Some(PendingInvitation { expires_s, used_by: None }) => {
+                let used = PendingInvitation { expires_s, used_by: Some(incarnation) };
+                files::store(&self.invitation_path(&hash), &used).map(|()| true)
+            }
+            found => Ok(found.is_some_and(|found| found.used_by == Some(incarnation))),
+        }
+    }
+
+    fn invitation_path(&self, hash: &str) -> PathBuf {
+        self.path.join(format!("{INVITATION}{hash}"))
+    }
+
+    fn invitation(&self, hash: &str) -> Option<PendingInvitation> {
+        let loaded = files::load::<PendingInvitation>(&self.invitation_path(hash)).ok()??;
+        Some(loaded.value).filter(|pending| !loaded.is_copy && now_s() < pending.expires_s)
+    }
+}

@@ -1,0 +1,107 @@
+//! The witness's key and self-signed certificate, and the TLS settings of both ends. Members pin the certificate, so its
+//! names and dates are not checked: a router may boot without the date.
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme};
+use serde::{Deserialize, Serialize};
+
+use crate::files::DirectoryError;
+use crate::token::{Pin, sha256};
+
+/// The name in the certificate.
+pub(crate) const NAME: &str = "bramble-witness";
+
+/// The key and the certificate, as PEM.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct KeyAndCertificate {
+    key: String,
+    certificate: String,
+}
+
+fn unusable(error: impl std::fmt::Display) -> DirectoryError {
+    DirectoryError::Credential(error.to_string())
+}
+
+impl KeyAndCertificate {
+    pub(crate) fn generate() -> Result<KeyAndCertificate, DirectoryError> {
+        let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).map_err(unusable)?;
+        Ok(KeyAndCertificate { key: made.signing_key.serialize_pem(), certificate: made.cert.pem() })
+    }
+
+    fn certificate(&self) -> Result<CertificateDer<'static>, DirectoryError> {
+        CertificateDer::from_pem_slice(self.certificate.as_bytes()).map_err(unusable)
+    }
+
+    pub(crate) fn pin(&self) -> Result<Pin, DirectoryError> {
+        Ok(sha256(&self.certificate()?))
+    }
+
+    pub(crate) fn server_config(&self) -> Result<ServerConfig, DirectoryError> {
+        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(unusable)?;
+        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?.with_no_client_auth();
+        let mut config = builder.with_single_cert(vec![self.certificate()?], key).map_err(unusable)?;
+        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        Ok(config)
+    }
+}
+
+/// Returns the settings of a client that accepts only the pinned certificate.
+pub(crate) fn client_config(pin: Pin) -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(default_provider());
+    let verifier = Arc::new(Pinned { pin, algorithms: provider.signature_verification_algorithms });
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
+#[derive(Debug)]
+struct Pinned {
+    pin: Pin,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Pinned {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if sha256(certificate) == self.pin {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(rustls::CertificateError::ApplicationVerificationFailure.into())
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
