@@ -20,6 +20,7 @@
 //! RESTORED  the incarnation that restored data replace; with several founders, also the data and who lacked them
 //! HISTORY   the backups that were taken from this directory, which tells them from those of a copy
 //! MOUNTS    the backup directories that are on other devices, so that an unmounted disk is detected
+//! WITNESS   how far the witness's record has advanced, so that a rolled-back witness is detected
 //! member/   etcd's files, which are only read, or a restore: see [`member_folder`]
 //! ETCD      which member/ was imported
 //! from-etcd exists while the import of member/ is put in place: see `staged`
@@ -421,7 +422,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 21] = [
+    const NAMES: [&str; 22] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -441,6 +442,7 @@ fn is_ours(name: &str) -> bool {
         note::RESTORED,
         note::HISTORY,
         note::MOUNTS,
+        note::WITNESS,
         note::BOOT,
         note::ETCD,
     ];

@@ -1,7 +1,7 @@
 //! The membership of a cluster: its members and voters, and how they are encoded.
 //!
 //! The encoding is the payload of membership entries and the value of the store's membership row, so it is part of the
-//! replicated state. It begins with a format byte from 1 to 4. Counts are varints, IDs are 8 bytes big-endian, and
+//! replicated state. It begins with a format byte from 1 to 5. Counts are varints, IDs are 8 bytes big-endian, and
 //! strings have a varint length prefix. The voter sets come first (two during a joint change), then one record per
 //! member. In format 2 and later, a byte after each record indicates whether the member is joining. Format 1 is written
 //! while no member is joining.
@@ -9,7 +9,8 @@
 //! Format 3 adds the state version that all members have agreed on, right after the format byte. Members at state
 //! version 1 use the earlier formats and cannot read format 3, so format 3 is written only once all members support it.
 //! Format 4 is used from state version 3 on. It adds the cluster's incarnation (two 8-byte numbers) after the version,
-//! and the member's startup ID (8 bytes) after each record.
+//! and the member's startup ID (8 bytes) after each record. Format 5 is format 4 followed by the witness, and is written
+//! only while the cluster has one.
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -18,8 +19,10 @@ use crate::codec::STATE_VERSION;
 use crate::codec::varint::{put_u64, read_u64};
 
 mod row;
+mod witness;
 
 pub(crate) use row::{Membership, load, stage};
+pub use witness::{WITNESS_VERSION, Witness};
 
 /// Distinguishes clusters that have the same cluster and member IDs. A re-created cluster has the same IDs as its
 /// predecessor, because the IDs are derived from the command-line flags.
@@ -102,6 +105,7 @@ pub struct Peer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// The voter sets: normally one, or two during a membership change. A decision requires a majority in each set.
+    /// A voter that is not among the `peers` is the [`Witness`].
     pub voters: Vec<BTreeSet<u64>>,
     /// All members by id, learners included.
     pub peers: BTreeMap<u64, Peer>,
@@ -161,6 +165,7 @@ const FORMAT: u8 = 1;
 const FORMAT_JOINING: u8 = 2;
 const FORMAT_VERSION: u8 = 3;
 const FORMAT_INCARNATION: u8 = 4;
+const FORMAT_WITNESS: u8 = 5;
 
 /// The first state version whose memberships have an incarnation.
 const INCARNATION_SINCE: u32 = 3;
@@ -170,14 +175,23 @@ const COUNT_BYTES_MAX: usize = 5;
 
 const NEWER: &str = "the cluster's members run a newer version of Bramble: upgrade this member too";
 
-/// Encodes a membership.
+/// Encodes a membership that has no witness.
 pub fn encode(members: &Members) -> Bytes {
+    encode_with_witness(members, None)
+}
+
+/// Encodes a membership.
+pub fn encode_with_witness(members: &Members, witness: Option<&Witness>) -> Bytes {
     let version = members.version();
-    let joining = version > 1 || members.peers.values().any(|peer| peer.joining);
+    let joining = version > 1 || witness.is_some() || members.peers.values().any(|peer| peer.joining);
     let mut out = vec![if joining { FORMAT_JOINING } else { FORMAT }];
-    let incarnation = (version >= INCARNATION_SINCE).then(|| members.incarnation());
-    if version > 1 {
-        out = vec![if incarnation.is_some() { FORMAT_INCARNATION } else { FORMAT_VERSION }];
+    let incarnation = (version >= INCARNATION_SINCE || witness.is_some()).then(|| members.incarnation());
+    if version > 1 || witness.is_some() {
+        out = vec![match (witness, incarnation) {
+            (Some(_), _) => FORMAT_WITNESS,
+            (None, Some(_)) => FORMAT_INCARNATION,
+            (None, None) => FORMAT_VERSION,
+        }];
         put_len(&mut out, version as usize);
     }
     if let Some(Incarnation { id, replaces }) = incarnation {
@@ -205,24 +219,35 @@ pub fn encode(members: &Members) -> Bytes {
             out.extend_from_slice(&peer.start.to_be_bytes());
         }
     }
+    if let Some(witness) = witness {
+        witness.put(&mut out);
+    }
     out.into()
 }
 
-/// Decodes a membership produced by [`encode`].
+/// Decodes the members of a membership.
 ///
 /// # Errors
 /// A message that describes why the bytes are invalid.
 pub fn decode(bytes: &[u8]) -> Result<Members, &'static str> {
+    decode_with_witness(bytes).map(|(members, _)| members)
+}
+
+/// Decodes a membership produced by [`encode_with_witness`].
+///
+/// # Errors
+/// A message that describes why the bytes are invalid.
+pub fn decode_with_witness(bytes: &[u8]) -> Result<(Members, Option<Witness>), &'static str> {
     let mut rest = Input(bytes);
     let format = rest.take(1)?[0];
     let (joining, version) = match format {
         FORMAT => (false, 0),
         FORMAT_JOINING => (true, 0),
-        FORMAT_VERSION | FORMAT_INCARNATION => (true, rest.varint()?),
+        FORMAT_VERSION | FORMAT_INCARNATION | FORMAT_WITNESS => (true, rest.varint()?),
         _ => return Err(NEWER),
     };
     let version = u32::try_from(version).ok().filter(|version| *version <= STATE_VERSION).ok_or(NEWER)?;
-    let has_incarnation = format == FORMAT_INCARNATION;
+    let has_incarnation = format >= FORMAT_INCARNATION;
     let incarnation = if has_incarnation {
         Incarnation { id: rest.number()?, replaces: rest.number()? }
     } else {
@@ -247,7 +272,8 @@ pub fn decode(bytes: &[u8]) -> Result<Members, &'static str> {
         };
         members.peers.insert(id, peer);
     }
-    if rest.0.is_empty() { Ok(members) } else { Err("trailing bytes after the membership record") }
+    let witness = (format == FORMAT_WITNESS).then(|| Witness::read(&mut rest)).transpose()?;
+    if rest.0.is_empty() { Ok((members, witness)) } else { Err("trailing bytes after the membership record") }
 }
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
@@ -292,10 +318,14 @@ impl<'a> Input<'a> {
         if len <= self.0.len() { Ok(len) } else { Err("truncated membership record") }
     }
 
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
+        let mut bytes = [0; N];
+        bytes.copy_from_slice(self.take(N)?);
+        Ok(bytes)
+    }
+
     fn number(&mut self) -> Result<u64, &'static str> {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(self.take(8)?);
-        Ok(u64::from_be_bytes(bytes))
+        self.array().map(u64::from_be_bytes)
     }
 
     fn text(&mut self) -> Result<String, &'static str> {
@@ -379,6 +409,20 @@ mod tests {
         let expected =
             b"\x01\x01\x01\0\0\0\0\0\0\0\x05\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x07\x01a\x01\x01p\0";
         assert_eq!(bytes.as_ref(), expected);
+    }
+
+    #[test]
+    fn a_witness_follows_the_members_in_a_format_of_its_own() {
+        let mut members = sample();
+        members.peers.values_mut().for_each(|peer| peer.version = 3);
+        let witness = Witness { id: 9, address: "w:1".into(), pin: [1; 32], secret: [2; 16] };
+        let (without, with) = (encode(&members), encode_with_witness(&members, Some(&witness)));
+        assert_eq!(
+            with,
+            [&[5][..], &without[1..], b"\0\0\0\0\0\0\0\x09\x03w:1", &[1; 32], &[2; 16]].concat()
+        );
+        assert_eq!(decode_with_witness(&with), Ok((members, Some(witness))));
+        assert!((0..with.len()).all(|end| decode(&with[..end]).is_err()));
     }
 
     #[test]

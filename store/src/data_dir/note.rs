@@ -39,6 +39,9 @@ pub const HISTORY: &str = "HISTORY";
 /// The name of the metadata file that records which backup directories are on other devices.
 pub const MOUNTS: &str = "MOUNTS";
 
+/// The name of the metadata file that records the newest generation seen of the witness's record.
+pub const WITNESS: &str = "WITNESS";
+
 /// The name of the marker file that a server uses to detect that its directory was replaced. The file is never flushed.
 pub const BOOT: &str = "BOOT";
 

@@ -8,7 +8,7 @@
 use super::{Examination, RepairError, RepairSource, Repaired};
 use crate::codec::STATE_VERSION;
 use crate::command::Payload;
-use crate::members::{self, Members, Peer};
+use crate::members::{self, Members, Peer, Witness};
 use crate::types::LogId;
 
 impl Examination {
@@ -23,6 +23,14 @@ impl Examination {
     /// # Errors
     /// [`RepairError`] if the membership cannot be read.
     pub fn members(&self) -> Result<Members, RepairError> {
+        self.members_and_witness().map(|(members, _)| members)
+    }
+
+    /// Returns the newest membership known to this member, and its witness.
+    ///
+    /// # Errors
+    /// [`RepairError`] if the membership cannot be read.
+    pub fn members_and_witness(&self) -> Result<(Members, Option<Witness>), RepairError> {
         let mut newest = self.membership.clone();
         let (mut next, end) = self.findings.replay.clone().map_or((1, 0), |range| range.into_inner());
         while next <= end {
@@ -34,7 +42,8 @@ impl Examination {
                 }
             }
         }
-        let read = newest.map_or_else(|| Ok(Members::default()), |members| members::decode(&members));
+        let read = newest
+            .map_or_else(|| Ok((Members::default(), None)), |members| members::decode_with_witness(&members));
         read.map_err(|what| unfit(format!("{what}; a newer version may have written it")))
     }
 
