@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use prost_types::FileDescriptorSet;
 
-const PROTOS: [&str; 11] = [
+const PROTOS: [&str; 12] = [
     "etcd/auth.proto",
     "etcd/kv.proto",
     "etcd/rpc.proto",
@@ -19,6 +19,7 @@ const PROTOS: [&str; 11] = [
     "bramble/diagnosis.proto",
     "bramble/invitation.proto",
     "bramble/certificates.proto",
+    "bramble/witness.proto",
     "bramble/peer.proto",
 ];
 

@@ -56,6 +56,11 @@ pub enum MembersError {
     /// The reachable voters would not form a majority of the remaining voters.
     #[error("unhealthy cluster")]
     Unhealthy,
+    /// Earlier versions cannot read a membership that has a witness.
+    #[error(
+        "the cluster has a witness, which earlier versions do not support; run `bramblectl witness remove` first"
+    )]
+    HasWitness,
 }
 
 /// The reason why this member cannot serve a request now.

@@ -93,7 +93,7 @@ pub use client::{
     Alarm, Answer, Blob, Caller, Changes, Client, Consistency, ContestError, Granted, HashKv, Header,
     Identity, LeaderGuard, LeaderKey, LeaseGuard, LockGuard, Member, Myself, NewPassword, Observed, Put,
     RangeChunk, RangeEndOfStream, RangeStream, Remaining, SnapshotStream, Status, WatchCreate, WatchRequests,
-    WatchResponse, WatchResponses, WatchStream,
+    WatchResponse, WatchResponses, WatchStream, WitnessChange, WitnessChangeError,
 };
 #[doc(no_inline)]
 pub use config::Config;

@@ -28,6 +28,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("/bramblepb.Certificates/Issue", "the same"),
     ("/bramblepb.Certificates/List", "the same"),
     ("/bramblepb.Certificates/Revoke", "the same"),
+    ("/bramblepb.Witness/Add", "the same"),
+    ("/bramblepb.Witness/Remove", "the same"),
 ];
 /// The number of identities that are tested in parallel.
 const LANES: usize = 6;

@@ -57,4 +57,6 @@ pub static METHODS: &[Method] = &[
     Method { path: "/bramblepb.Certificates/Issue", service: "bramblepb.Certificates", method: "Issue", client_streaming: false, server_streaming: false },
     Method { path: "/bramblepb.Certificates/List", service: "bramblepb.Certificates", method: "List", client_streaming: false, server_streaming: false },
     Method { path: "/bramblepb.Certificates/Revoke", service: "bramblepb.Certificates", method: "Revoke", client_streaming: false, server_streaming: false },
+    Method { path: "/bramblepb.Witness/Add", service: "bramblepb.Witness", method: "Add", client_streaming: false, server_streaming: false },
+    Method { path: "/bramblepb.Witness/Remove", service: "bramblepb.Witness", method: "Remove", client_streaming: false, server_streaming: false },
 ];

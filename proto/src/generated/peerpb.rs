@@ -33,7 +33,7 @@ pub struct Question {
     pub greeting: ::core::option::Option<Greeting>,
     #[prost(
         oneof = "question::Ask",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 19, 20, 40"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 19, 20, 40, 41, 42"
     )]
     pub ask: ::core::option::Option<question::Ask>,
 }
@@ -84,13 +84,18 @@ pub mod question {
         EtcdLog(super::EtcdLog),
         #[prost(message, tag = "40")]
         ClientCertificates(super::ClientCertificates),
+        /// Asks the receiver to read the record of a witness that is about to be added.
+        #[prost(message, tag = "41")]
+        TryWitness(super::WitnessRow),
+        #[prost(message, tag = "42")]
+        Stopping(super::Stopping),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answer {
     #[prost(
         oneof = "answer::Say",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 30, 18, 19, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 30, 18, 19, 40, 41, 42"
     )]
     pub say: ::core::option::Option<answer::Say>,
 }
@@ -141,6 +146,10 @@ pub mod answer {
         EtcdLog(super::EtcdLog),
         #[prost(message, tag = "40")]
         ClientCertificates(super::ClientCertificates),
+        #[prost(message, tag = "41")]
+        TriedWitness(super::TriedWitness),
+        #[prost(message, tag = "42")]
+        Stopping(super::Stopping),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -526,7 +535,7 @@ pub struct PeerRow {
 /// Changes the membership.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Change {
-    #[prost(oneof = "change::Change", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "change::Change", tags = "1, 2, 3, 4, 5, 6")]
     pub change: ::core::option::Option<change::Change>,
 }
 /// Nested message and enum types in `Change`.
@@ -549,8 +558,34 @@ pub mod change {
         /// recorded ones when the sender is unreachable at those.
         #[prost(message, tag = "5")]
         Announce(super::PeerRow),
+        /// Adds, replaces or removes the witness.
+        #[prost(message, tag = "6")]
+        Witness(super::WitnessRow),
     }
 }
+/// The witness's record in the membership; empty = no witness.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WitnessRow {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The SHA-256 of its certificate.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub pin: ::prost::bytes::Bytes,
+    /// The cluster's credential for its record, 16 bytes.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub secret: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TriedWitness {
+    /// Why the receiver cannot read the record; empty = it can.
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
+}
+/// Tells the leader that the sender is about to stop. The leader responds once it holds the witness's promise.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Stopping {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Changed {
     #[prost(enumeration = "changed::Outcome", tag = "1")]

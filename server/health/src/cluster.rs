@@ -6,6 +6,7 @@ use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::storage::{self, FREE_BYTES_AGAIN};
 use crate::text::{device, list, size, tolerance};
+use crate::witness::WitnessViews;
 use crate::{backups, machine};
 
 /// A healthy member under load lags by fewer entries than this.
@@ -19,8 +20,10 @@ pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     if found.is_empty() {
         found.push(Finding::ok("alarms", "none"));
     }
+    let witness = WitnessViews::of(network);
     found.extend(leader(network));
-    found.extend(quorum(network));
+    found.extend(WitnessViews::voting(network).map_or_else(|| quorum(network), |witness| witness.quorum()));
+    found.extend(witness.as_ref().map(WitnessViews::reachability));
     found.extend(lags(network));
     found.extend(versions(facts));
     found.extend(elections(facts));
@@ -104,7 +107,7 @@ fn quorum(network: &Network<'_>) -> Option<Finding> {
             Severity::Warning,
             "quorum",
             "A cluster of two voters tolerates no failure: the loss of either one stops writes",
-            "Add a third member: `bramblectl member invite` prints the command.",
+            "Add a third member, for which `bramblectl member invite` prints the command, or a witness (`bramble-witness`).",
         ),
         _ => Finding::ok("quorum", value),
     })

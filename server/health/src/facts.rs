@@ -119,6 +119,32 @@ pub struct MemberReport {
     pub log_wait_s: f64,
     /// The state of the member's device, machine, certificates and backups.
     pub resources: Resources,
+    /// Set if the cluster has a witness.
+    pub witness: Option<WitnessFacts>,
+}
+
+/// What a member knows about the witness.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WitnessFacts {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// Whether the witness is a voter, which it is while exactly two members are.
+    pub is_voter: bool,
+    /// Whether the member has read the witness's record since it started.
+    pub has_answered: bool,
+    /// Set while the member's requests to the witness fail.
+    pub failure: Option<LinkFailure>,
+    /// Whether they fail because the witness has lost its record, or its record is stale.
+    pub is_lost: bool,
+    /// The member that holds the witness's promise.
+    pub holder: Option<u64>,
+    /// For how many seconds it has held it.
+    pub held_s: Option<u64>,
+    /// Whether the member is the leader, and commits writes without the other member.
+    pub is_alone: bool,
+    /// Whether the witness would refuse to elect the member, because it may lack committed writes.
+    pub is_refused: bool,
 }
 
 /// What a member knows about the leader.

@@ -16,6 +16,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod witness;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ pub use machine::throttling;
 use network::Network;
 pub use reachability::why_no_leader;
 pub use storage::{device_setting, emmc_life, flush_time, is_slow};
+use witness::WitnessViews;
 
 /// What [`assess`] concludes.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +39,8 @@ pub struct Assessment {
     /// The worst-case number of voter failures that the cluster can tolerate and still accept writes. `None` if there
     /// is no leader or the number is unknown.
     pub tolerated_failures: Option<usize>,
+    /// Whether a witness votes in addition to the members.
+    pub has_witness: bool,
     /// The status of each member, by id.
     pub members: BTreeMap<u64, MemberStatus>,
 }
@@ -122,7 +126,10 @@ impl Assessment {
 /// Evaluates the facts and returns the findings.
 pub fn assess(facts: &Facts) -> Assessment {
     let network = Network::of(facts);
-    let mut findings = reachability::check(&network);
+    // That writes have only one copy matters more than why.
+    let mut findings: Vec<_> =
+        WitnessViews::of(&network).and_then(|witness| witness.copies()).into_iter().collect();
+    findings.extend(reachability::check(&network));
     findings.extend(cluster::check(&network));
     for member in &facts.members {
         let Some(report) = &member.report else { continue };
@@ -143,6 +150,7 @@ pub fn assess(facts: &Facts) -> Assessment {
         members: members.collect(),
         leader: network.leader.map(|leader| leader.id),
         tolerated_failures: network.tolerated_failures(),
+        has_witness: WitnessViews::voting(&network).is_some(),
         findings,
     }
 }

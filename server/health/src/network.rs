@@ -1,5 +1,6 @@
 //! Combines the members' reports: liveness, connectivity, the leader, and which members can serve clients.
 use crate::facts::{Facts, Link, LinkFailure, MemberFacts};
+use crate::witness::WitnessViews;
 
 /// An unreachable member still counts as running if it was heard from within this time.
 const HEARD_WITHIN_S: f64 = 5.0;
@@ -106,6 +107,9 @@ impl<'a> Network<'a> {
     /// Returns how many voters can fail, in the worst case, while still leaving a fully connected majority.
     pub(crate) fn tolerated_failures(&self) -> Option<usize> {
         self.leader?;
+        if let Some(witness) = WitnessViews::voting(self) {
+            return Some(witness.tolerated_failures());
+        }
         let up: Vec<_> = self.facts.voters().filter(|voter| self.is_running(voter)).collect();
         if self.facts.observer.is_none() && up.len() < self.facts.voters().count() {
             return None;

@@ -3,6 +3,7 @@ use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::{Network, link};
 use crate::text::{latency, list};
+use crate::witness;
 
 /// Removing a member is recommended only if the cluster has a quorum and the member has been unreachable for this long.
 const REMOVAL_AFTER_S: u64 = 3600;
@@ -189,7 +190,7 @@ pub fn why_no_leader(facts: &Facts) -> Option<String> {
             cause(leader)?
         ));
     }
-    let causes: Vec<_> = facts.voters().filter_map(cause).collect();
+    let causes: Vec<_> = facts.voters().filter_map(cause).chain(witness::obstacle(own)).collect();
     Some(match own.seat {
         _ if !causes.is_empty() => causes.join("; "),
         Seat::Voter => "all voters can reach each other, and an election is in progress".to_owned(),

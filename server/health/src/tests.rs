@@ -232,3 +232,109 @@ fn a_member_without_a_leader_names_each_voter_with_its_own_cause() {
     );
     assert_eq!(causes[2..], ["n4 (http://n4): did not vote for this member: it has a longer log"]);
 }
+
+/// Two members and a witness. n2 is the leader.
+fn witnessed() -> Facts {
+    let mut facts = healthy(2);
+    let view = WitnessFacts {
+        address: "nas:2390".into(),
+        is_voter: true,
+        has_answered: true,
+        ..WitnessFacts::default()
+    };
+    (1..=2).for_each(|id| report(&mut facts, id).witness = Some(view.clone()));
+    facts
+}
+
+fn witness(facts: &mut Facts, id: u64) -> &mut WitnessFacts {
+    report(facts, id).witness.as_mut().expect("it has one")
+}
+
+fn cut_witness(facts: &mut Facts, id: u64) {
+    witness(facts, id).failure = Some(LinkFailure { reason: "timed out".into(), for_s: 9.0 });
+}
+
+fn alone(facts: &mut Facts) {
+    facts.observer = Some(2);
+    stop(facts, 1);
+    let view = witness(facts, 2);
+    (view.is_alone, view.holder, view.held_s) = (true, Some(2), Some(600));
+}
+
+fn leaderless(facts: &mut Facts) {
+    stop(facts, 2);
+    leader(facts, 1, None);
+}
+
+#[test]
+fn a_witness_tolerates_a_failure_only_while_either_member_could_use_it() {
+    let well = assess(&witnessed());
+    assert!(well.problems().is_empty() && well.has_witness, "{:?}", well.problems());
+    assert_eq!(well.tolerated_failures, Some(1));
+    let cases: [Case; 8] = [
+        (
+            |facts| cut_witness(facts, 1),
+            Severity::Warning,
+            "n1 cannot reach the witness at nas:2390",
+            Some(0),
+        ),
+        (|facts| witness(facts, 1).has_answered = false, Severity::Warning, "tolerates no failure", Some(0)),
+        (|facts| witness(facts, 2).holder = Some(2), Severity::Warning, "tolerates no failure", Some(0)),
+        (
+            |facts| {
+                cut_witness(facts, 1);
+                witness(facts, 1).is_lost = true;
+            },
+            Severity::Fault,
+            "bramble-witness invite",
+            Some(0),
+        ),
+        (alone, Severity::Fault, "only one copy of new writes: n2 continues without n1", Some(0)),
+        (
+            |facts| {
+                alone(facts);
+                cut_witness(facts, 2);
+            },
+            Severity::Fault,
+            "Do not restart n2",
+            Some(0),
+        ),
+        (
+            |facts| {
+                leaderless(facts);
+                let view = witness(facts, 1);
+                (view.is_refused, view.holder, view.held_s) = (true, Some(2), Some(600));
+            },
+            Severity::Outage,
+            "loses the writes that n2 acknowledged while it ran alone, which began 10 min ago",
+            None,
+        ),
+        (
+            |facts| {
+                leaderless(facts);
+                cut_witness(facts, 1);
+            },
+            Severity::Outage,
+            "n1 can use neither n2 nor the witness",
+            None,
+        ),
+    ];
+    for (fault, severity, text, tolerated) in cases {
+        let mut facts = witnessed();
+        fault(&mut facts);
+        let assessment = assess(&facts);
+        let says = |found: &&Finding| format!("{} {}", found.text, found.advice).contains(text);
+        let found = assessment.problems().into_iter().find(says).map(|found| found.severity);
+        assert_eq!(
+            (found, assessment.tolerated_failures),
+            (Some(severity), tolerated),
+            "{text}: {assessment:#?}"
+        );
+    }
+    let mut facts = witnessed();
+    alone(&mut facts);
+    assert_eq!(
+        assess(&facts).problems().first().map(|it| (it.check, it.since_s)),
+        Some(("copies", Some(600)))
+    );
+}

@@ -6,7 +6,7 @@ use bramble_store::store::{AnswerBudget, Reply};
 use bramble_store::types::AlarmKind;
 
 use super::handle::Client;
-use crate::error::{Error, NotNow, Refusal, Unknown};
+use crate::error::{Error, MembersError, NotNow, Refusal, Unknown};
 use crate::replica::answers::{Answer, Caller, Consistency, HashKv};
 use crate::replica::{UserView, View};
 use crate::version;
@@ -124,6 +124,9 @@ impl Client {
         let own = minor_version(version::ETCD_CLUSTER).ok_or(Invalid::DowngradeTarget)?;
         if !(DOWNGRADE_MIN..own).contains(&wanted) {
             return Err(Invalid::DowngradeTarget.into());
+        }
+        if self.replica().raft.witness().is_some() {
+            return Err(MembersError::HasWitness.into());
         }
         match view.downgrade() {
             Some(_) => Err(Refusal::DowngradeInProgress.into()),

@@ -2,7 +2,8 @@
 use bramble_store::auth::Need;
 
 use super::handle::Client;
-use crate::cluster::{leadership, members, membership};
+use crate::cluster::witness::{WitnessChange, WitnessChangeError};
+use crate::cluster::{leadership, members, membership, witness};
 use crate::error::{Error, MembersError, NotNow, Unknown};
 use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
@@ -90,6 +91,30 @@ impl Client {
     pub async fn promote_member(&self, caller: &Caller, id: u64) -> Result<Answer<Vec<Member>>, Error> {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
         self.changed_members(MemberChange::Promote(id)).await
+    }
+
+    /// Adds a witness to a cluster of two members, or replaces its witness. `address` and `token` are printed by
+    /// `bramble-witness invite`. The witness never appears among the [members](Client::members).
+    ///
+    /// # Errors
+    /// [`WitnessChangeError`].
+    pub async fn add_witness(
+        &self,
+        caller: &Caller,
+        address: &str,
+        token: &str,
+    ) -> Result<WitnessChange, WitnessChangeError> {
+        drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
+        witness::add(&self.services.cluster, address, token).await
+    }
+
+    /// Removes the witness, which need not be reachable.
+    ///
+    /// # Errors
+    /// [`WitnessChangeError`].
+    pub async fn remove_witness(&self, caller: &Caller) -> Result<WitnessChange, WitnessChangeError> {
+        drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
+        witness::remove(&self.services.cluster).await
     }
 
     /// Applies the change and returns the resulting member list.

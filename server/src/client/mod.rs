@@ -22,6 +22,7 @@ mod snapshots;
 mod status;
 mod users;
 
+pub use crate::cluster::witness::{WitnessChange, WitnessChangeError};
 pub use crate::replica::answers::{
     Answer, Caller, Consistency, Granted, HashKv, Header, Identity, Member, Myself, Remaining, Status,
     WatchCreate, WatchResponse,

@@ -3,6 +3,7 @@
 //! At startup and after each change, a member sends all its records to every peer until that peer acknowledges them.
 //! The response carries the peer's records. Nothing is sent while the records are in sync.
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +86,12 @@ pub(crate) async fn issue(
     let unconfirmed = exchange_with_all(cluster).await;
     let members = cluster.replica.raft.members();
     let has_record = |id: &&u64| unconfirmed.iter().all(|member| member.id != **id);
-    if members.voters.iter().any(|voters| 2 * voters.iter().filter(has_record).count() <= voters.len()) {
+    // The witness stores no records, so it does not count.
+    let lacks_majority = |voters: &BTreeSet<u64>| {
+        let members = || voters.iter().filter(|id| members.peers.contains_key(id));
+        2 * members().filter(has_record).count() <= members().count()
+    };
+    if members.voters.iter().any(lacks_majority) {
         store(cluster, pki, withdrawn).await?;
         let reasons: Vec<_> =
             unconfirmed.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();

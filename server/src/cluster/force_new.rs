@@ -8,7 +8,7 @@ use bramble_store::data_dir::start::Starts;
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
 use bramble_store::log::{Log, Recovered};
-use bramble_store::members;
+use bramble_store::members::{self, Witness};
 use bramble_store::store::Writer;
 
 use super::join;
@@ -18,6 +18,7 @@ use crate::config::Config;
 const BATCH_BYTES: u64 = 4 << 20;
 
 /// Applies the whole log, makes this member the sole member, and restarts the log after the last applied entry.
+/// Returns the old cluster's witness, which must be dismissed.
 pub(crate) fn force_new_cluster(
     config: &Config,
     own: Ids,
@@ -26,13 +27,14 @@ pub(crate) fn force_new_cluster(
     writer: &mut Writer<AnyEngine>,
     log: &mut Log,
     recovered: &mut Recovered,
-) -> Result<(), Fatal> {
-    let Some(last) = log.last() else { return Ok(()) };
+) -> Result<Option<Witness>, Fatal> {
+    let Some(last) = log.last() else { return Ok(None) };
     while writer.applied().is_none_or(|applied| applied.index < last.index) {
         let next = writer.applied().map_or(0, |applied| applied.index + 1);
         writer.apply(&log.read(next..last.index + 1, BATCH_BYTES)?)?;
     }
-    let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
+    let (known, witness) =
+        writer.membership().and_then(|row| members::decode_with_witness(&row).ok()).unwrap_or_default();
     let alone = join::sole_membership(config, own, starts, &config.advertise_client, known.recovered(random));
     writer.force_membership(members::encode(&alone))?;
     writer.prepare_flush()?;
@@ -46,5 +48,5 @@ pub(crate) fn force_new_cluster(
         entry = applied.index,
         "forced a new single-member cluster; entries that only other members have are discarded"
     );
-    Ok(())
+    Ok(witness)
 }

@@ -2,7 +2,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bramble_health::{DeviceFacts, ElectionFacts, MemberReport, Resources, Usage};
+use bramble_health::{DeviceFacts, ElectionFacts, LinkFailure, MemberReport, Resources, Usage, WitnessFacts};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -11,7 +11,7 @@ use super::state::Cluster;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{PeerRequest, PeerResponse};
-use crate::raft::Standing;
+use crate::raft::{Standing, WitnessStatus};
 use crate::version;
 
 /// The window over which leader changes are counted, and the maximum count.
@@ -95,6 +95,27 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
         timer_delay_s: replica.lateness.longest().as_secs_f64(),
         log_wait_s: log_wait.unwrap_or_default().as_secs_f64(),
         resources: own.resources.clone(),
+        witness: replica
+            .raft
+            .witness_status()
+            .map(|status| witness_facts(status, environment.calendar.now_s())),
+    }
+}
+
+fn witness_facts(status: WitnessStatus, now_s: u64) -> WitnessFacts {
+    let promise = status.record.and_then(|record| record.promise);
+    WitnessFacts {
+        address: status.witness.address,
+        is_voter: status.is_voter,
+        has_answered: status.record.is_some(),
+        is_lost: status.failure.as_ref().is_some_and(|(error, _)| error.is_lost()),
+        failure: status
+            .failure
+            .map(|(error, since)| LinkFailure { reason: error.to_string(), for_s: since.as_secs_f64() }),
+        holder: promise.map(|promise| promise.holder),
+        held_s: promise.and_then(|promise| now_s.checked_sub(promise.since_s)),
+        is_alone: status.is_alone,
+        is_refused: status.is_refused,
     }
 }
 

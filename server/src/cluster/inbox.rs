@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
+use bramble_store::members::WITNESS_VERSION;
 use bramble_store::types::LeaseId;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -14,7 +15,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use super::state::Cluster;
 use super::{
     certificates, corruption_check, health, hello, identity_exchange, join_request, membership,
-    state_transfer, versions,
+    state_transfer, versions, witness,
 };
 use crate::peer::greeting::{check, decline, declined, unheard};
 use crate::peer::{Answer, Greeting, Inbox, PeerRequest, PeerResponse, Question, Questions};
@@ -89,6 +90,13 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             Err(refusal) => decline(Reason::NotNow, refusal.to_string()),
         },
         PeerRequest::ClientCertificates(theirs) => certificates::answer(&cluster, theirs).await,
+        PeerRequest::TryWitness(new) => {
+            respond(PeerResponse::TriedWitness(witness::try_for_another(&cluster, &new).await))
+        }
+        PeerRequest::Stopping(stopping) => {
+            cluster.replica.raft.prepare_for_stop_of(greeting.from, cluster.replica.timing.election).await;
+            respond(PeerResponse::Stopping(stopping))
+        }
         PeerRequest::Directory(_) => match membership::linearizable_members(&cluster).await {
             Some(members) => respond(PeerResponse::Directory(members)),
             None => decline(Reason::NotNow, "the cluster has no leader"),
@@ -273,7 +281,8 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
 
 /// Checks that a joining member or a candidate supports the state version that the cluster writes.
 fn check_state_version(cluster: &Cluster, greeting: &Greeting) -> Result<(), pb::Declined> {
-    let cluster_version = cluster.replica.raft.members().version();
+    let raft = &cluster.replica.raft;
+    let cluster_version = raft.members().version().max(raft.witness().map_or(0, |_| WITNESS_VERSION));
     if greeting.format >= cluster_version {
         return Ok(());
     }

@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::peer::greeting::SUPPORTED_VERSION;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use bramble_store::codec::STATE_VERSION;
@@ -372,7 +373,7 @@ pub(crate) async fn request(
     within: Duration,
     net: &dyn PeerNet,
 ) -> Result<PeerResponse, PeerCallError> {
-    let greeting = Greeting { format: STATE_VERSION, ..Greeting::default() };
+    let greeting = Greeting { format: SUPPORTED_VERSION, ..Greeting::default() };
     let question = Question { greeting: Some(greeting), ask: Some(ask) };
     net.ask(to, question, within).await?.say.ok_or(PeerCallError::UnsupportedResponse)
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::address_book::Process;
 use super::state::Cluster;
-use super::{hello, ids, members, reconcile};
+use super::{hello, ids, members, reconcile, witness};
 use crate::config::urls::{as_meant, check_advertised};
 use crate::error::{Error, MembersError, Unknown};
 use crate::peer::{PeerRequest, PeerResponse};
@@ -148,19 +148,23 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
         Ok(changes) => changes,
         Err(refused) => return outcome(refused),
     };
-    for change in changes {
-        match cluster.replica.raft.change(change).await {
-            Ok(()) => {}
-            Err(ChangeError::Refused(why)) => {
-                tracing::warn!(why, "membership change refused");
-                return Outcome::Unhealthy;
-            }
-            Err(ChangeError::NotLeader | ChangeError::Busy | ChangeError::Stopped) => {
-                return Outcome::NotLeader;
-            }
+    let made = async {
+        if let MemberChange::Witness(new) = requested {
+            cluster.replica.raft.set_witness(witness::from_row(new)).await?;
         }
+        for change in changes {
+            cluster.replica.raft.change(change).await?;
+        }
+        Ok(())
+    };
+    match made.await {
+        Ok(()) => Outcome::Done,
+        Err(ChangeError::Refused(why)) => {
+            tracing::warn!(why, "membership change refused");
+            Outcome::Unhealthy
+        }
+        Err(ChangeError::NotLeader | ChangeError::Busy | ChangeError::Stopped) => Outcome::NotLeader,
     }
-    Outcome::Done
 }
 
 /// Returns whether a new connection to the announced member reaches the process that sent the announcement. Without
@@ -191,7 +195,10 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
             let new = &pb::PeerRow { learner: new.learner || is_standby, ..new.clone() };
             if strict && !new.learner {
                 check_quorum_started(members, None, 1)?;
-                check_quorum_active(members, None, &active)?;
+                // A leader that continues alone has its quorum through the witness.
+                if !cluster.replica.raft.witness_status().is_some_and(|witness| witness.is_alone) {
+                    check_quorum_active(members, None, &active)?;
+                }
             }
             vec![Change::Add(new.id, peer(new.clone()))]
         }
@@ -221,6 +228,13 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
             vec![Change::Update(new.id, Peer { peer_urls: new.peer_urls.clone(), ..found })]
         }
         MemberChange::Announce(new) => plan_announcement(new, known(&new.id)?, members.is_voter(new.id)),
+        MemberChange::Witness(new) => {
+            check_quorum_active(members, None, &active)?;
+            if witness::from_row(new).is_some() {
+                witness::check_fit(cluster, members).map_err(|_| MembersError::Unhealthy)?;
+            }
+            Vec::new()
+        }
     })
 }
 
@@ -324,7 +338,7 @@ fn outcome(refused: MembersError) -> Outcome {
         MembersError::NotInSync => Outcome::NotInSync,
         MembersError::TooManyLearners => Outcome::TooManyLearners,
         MembersError::NotEnoughStarted => Outcome::NotEnoughStarted,
-        MembersError::Unhealthy => Outcome::Unhealthy,
+        MembersError::Unhealthy | MembersError::HasWitness => Outcome::Unhealthy,
     }
 }
 

@@ -40,5 +40,6 @@ pub(crate) mod startup_inbox;
 mod state;
 pub(crate) mod state_transfer;
 mod versions;
+pub(crate) mod witness;
 
 pub(crate) use state::{Cluster, ClusterParts};

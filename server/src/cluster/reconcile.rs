@@ -40,6 +40,11 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             if members.voters.len() > 1 {
                 finish_joint_change(&cluster).await;
             }
+            if cluster.replica.raft.witness().is_some()
+                && let Err(error) = cluster.replica.raft.reseat_witness().await
+            {
+                tracing::debug!(%error, "cannot restore the witness's vote yet");
+            }
             versions::negotiate(&cluster, &members).await;
             promote(&cluster, &members).await;
             replace_unreachable_voter(&cluster, &members, CHECK_INTERVAL * led_for).await;

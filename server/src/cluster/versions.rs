@@ -34,7 +34,7 @@ pub(crate) fn supported() -> pb::Understood {
 /// Changes the cluster's state version if an upgrade or downgrade is due. Only the leader calls this.
 pub(crate) async fn negotiate(cluster: &Cluster, members: &Members) {
     let current = members.version();
-    let wanted = if cluster.replica.is_downgrading() {
+    let wanted = if cluster.replica.is_downgrading() && cluster.replica.raft.witness().is_none() {
         FIRST_VERSION
     } else if current == STATE_VERSION {
         return;

@@ -12,6 +12,7 @@ use crate::cluster::join::Placement;
 use crate::cluster::{Cluster, certificates};
 use crate::config::{Config, ListenAddr, urls};
 use crate::http::listen::ListenError;
+use crate::metrics::{Kind, Metrics};
 use crate::peer::PeerNet;
 use crate::threads::run_blocking;
 use crate::tls::pki::{CertificateRecord, Pki};
@@ -143,4 +144,19 @@ fn local_endpoint(config: &Config) -> String {
         *addr = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), addr.port());
     }
     url.to_string()
+}
+
+/// Exports the expiry times of the certificates that the member does not renew itself.
+pub(super) fn export_expiry_times(config: &Arc<Config>, metrics: &Metrics) {
+    let config = config.clone();
+    metrics.add_source(move |scrape| {
+        scrape.family(
+            Kind::Gauge,
+            "bramble_certificate_expiry_timestamp_seconds",
+            "Expiry time of the certificates in each file, in Unix time. Excludes files that the member renews \
+             itself.",
+            &["file"],
+            tls::validities(&config).into_iter().map(|valid| ([valid.file], valid.not_after_s as f64)),
+        );
+    });
 }

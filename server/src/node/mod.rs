@@ -256,9 +256,10 @@ impl Node {
     /// requests, closes streams, seals the log and releases the data directory.
     ///
     /// Unless the disk hangs, in-flight requests delay shutdown by at most 3 s, and a stuck read by a further 5 s. The
-    /// leadership transfer takes at most 2 s plus two election timeouts.
+    /// leadership transfer takes at most 2 s plus two election timeouts, or three with a witness.
     pub async fn shutdown(mut self) {
         leadership::resign(&self.services.replica, "it is shutting down").await;
+        crate::cluster::witness::announce_stop(&self.services.replica).await;
         self.services.replica.stop.cancel();
         boot::refresh(&self.services.config.data_dir);
         if let Some(parts) = self.parts.take() {

@@ -8,7 +8,7 @@ use bramble_store::disk::Disk;
 use bramble_store::engine::home::EngineHome;
 use bramble_store::engine::rocks::RocksOptions;
 use bramble_store::log::Log;
-use bramble_store::members;
+use bramble_store::members::{self, Witness};
 use bramble_store::snapshot::image::Label;
 use bramble_store::store;
 use bramble_store::watch::HubOptions;
@@ -36,7 +36,7 @@ use crate::cluster::etcd_handover::EtcdHandover;
 use crate::cluster::join::{self, Placement};
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::cluster::{
-    Cluster, ClusterParts, certificates, force_new, inbox, outdated, restored, state_transfer,
+    Cluster, ClusterParts, certificates, force_new, inbox, outdated, restored, state_transfer, witness,
 };
 use crate::config::{Config, InitialMember, MetricsDetail};
 use crate::environment::Environment;
@@ -49,7 +49,7 @@ use crate::limits::budget::{self, Budget};
 use crate::limits::memory::{Memory, engine_profile};
 use crate::limits::{descriptors, thread_limit};
 use crate::media::{Media, Timing};
-use crate::metrics::{ApplyMeter, Device, Kind, MeteredDisk, Metrics};
+use crate::metrics::{ApplyMeter, Device, MeteredDisk, Metrics};
 use crate::peer::proto as pb;
 use crate::peer::tls::PeerTls;
 use crate::peer::wire::{self, Wire};
@@ -57,7 +57,6 @@ use crate::peer::{Metered, PeerNet, Routes};
 use crate::replica::{self, Beginning, Hooks, Replica, Setup};
 use crate::threads::{Tasks, Threads, run_blocking};
 use crate::tls::pki::Pki;
-use crate::tls::validities;
 use crate::upkeep::WearObserver;
 use crate::upkeep::device_probe::{self, FoundDevice};
 use crate::upkeep::quota::Quota;
@@ -81,6 +80,8 @@ struct Opened {
     earlier: overview::Earlier,
     /// How the directory changed since the last startup. `None` = the data is in memory, or peers cannot connect.
     since: Option<SinceLastStart>,
+    /// The witness of the cluster that `--force-new-cluster` has left.
+    dismissed: Option<Witness>,
 }
 
 /// State shared by all components of a member.
@@ -159,13 +160,14 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let listeners = listeners.with_identity(client_tls::made(&builder.config, pki.as_deref())?);
     let (mut opened, data, builder) =
         open_aside(builder, place.clone(), metrics.clone(), apply_meter).await?;
+    witness::forget(&*net, opened.dismissed.take()).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, descriptors.clients);
     let bodies_bytes = opened.memory.bodies_bytes;
     let Builder { config, clock, calendar, entropy, threads, watch, .. } = builder;
     let environment = Environment { clock, calendar, entropy, threads, disk };
     let failure = Failure::new(&config.data_dir).with_log_on(config.log_partition.as_deref());
     let ground = Ground { config: Arc::new(config), environment, metrics, failure, watch, hints };
-    tell_certificates(&ground);
+    client_tls::export_expiry_times(&ground.config, &ground.metrics);
     let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks, pki };
     let (services, overview, mut parts) = assemble(&ground, opened, data, contact).await?;
     vanished.check(services.replica.raft.members().peers.len())?;
@@ -192,21 +194,6 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     parts.addrs = listeners.addrs();
     parts.served = Some(serve(&services, &overview, listeners, bodies_bytes).map_err(StartError::Thread)?);
     Ok(Node { services, parts: Some(parts) })
-}
-
-/// Exports the certificates' expiry times as metrics.
-fn tell_certificates(ground: &Ground) {
-    let config = ground.config.clone();
-    ground.metrics.add_source(move |scrape| {
-        scrape.family(
-            Kind::Gauge,
-            "bramble_certificate_expiry_timestamp_seconds",
-            "Expiry time of the certificates in each file, in Unix time. Excludes files that the member renews \
-             itself.",
-            &["file"],
-            validities(&config).into_iter().map(|valid| ([valid.file], valid.not_after_s as f64)),
-        );
-    });
 }
 
 /// Creates the peer transport.
@@ -345,8 +332,9 @@ fn open(
         (false, true) => overview::Earlier::Quiet,
         (false, false) => overview::Earlier::Sudden,
     };
+    let mut dismissed = None;
     if config.cluster.forced {
-        force_new::force_new_cluster(
+        dismissed = force_new::force_new_cluster(
             config,
             dir.ids(),
             &starts,
@@ -378,7 +366,7 @@ fn open(
     });
     let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
     let data = replica::Opened { writer, home, reader, log, apply_meter };
-    Ok((Opened { dir, starts, media, device, memory, backups, earlier, since }, data))
+    Ok((Opened { dir, starts, media, device, memory, backups, earlier, since, dismissed }, data))
 }
 
 fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) -> EngineHome {
@@ -428,7 +416,7 @@ fn client_urls(config: &Config, listeners: &Listeners) -> Vec<String> {
 /// registered before any entry is applied.
 async fn assemble(
     ground: &Ground,
-    Opened { dir, starts, media, device, memory, backups, earlier, since }: Opened,
+    Opened { dir, starts, media, device, memory, backups, earlier, since, .. }: Opened,
     data: replica::Opened,
     contact: Contact,
 ) -> Result<(Arc<Services>, Arc<overview::Overview>, Parts), StartError> {

@@ -41,6 +41,7 @@ pub(super) fn make(overview: &Overview, facts: &Facts) -> Result<Value, NotNow> 
         "member": facts.name(replica.ids.member),
         "verdict": verdict(facts, &assessment),
         "voters": facts.voters().count(),
+        "has_witness": assessment.has_witness,
         "tolerated_failures": assessment.tolerated_failures,
         "problems": assessment.problems().into_iter().map(problem).collect::<Vec<_>>(),
         "members": facts.members.iter().map(|found| member(facts, &assessment, found)).collect::<Vec<_>>(),

@@ -6,8 +6,11 @@
 //! identity, because it has lost its vote history and the entries that it acknowledged.
 use bramble_proto::peerpb::declined::Reason;
 use bramble_proto::peerpb::{Answer, Declined, Greeting, answer::Say as PeerResponse};
-use bramble_store::codec::STATE_VERSION;
 use bramble_store::data_dir::Ids;
+use bramble_store::members::WITNESS_VERSION;
+
+/// The highest state version that this member supports.
+pub(crate) const SUPPORTED_VERSION: u32 = WITNESS_VERSION;
 
 /// Returns the header for a request from this member to the member `to`. An `instance` of 0 means unknown.
 pub fn greeting(ids: Ids, to: u64, instance: u64) -> Greeting {
@@ -17,7 +20,7 @@ pub fn greeting(ids: Ids, to: u64, instance: u64) -> Greeting {
         from_instance: ids.instance,
         to,
         to_instance: instance,
-        format: STATE_VERSION,
+        format: SUPPORTED_VERSION,
         ..Greeting::default()
     }
 }

@@ -2,12 +2,14 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use bramble_store::members::Witness;
+use bramble_witness::Request;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use prometheus::IntCounter;
 use prost::Message;
 
-use super::{Address, Answer, Answers, Inbox, PeerError, PeerNet, Question, Questions};
+use super::{Address, Answer, Answers, Inbox, PeerError, PeerNet, Question, Questions, WitnessCall};
 use crate::metrics::PeerMeter;
 
 /// A network wrapper that records traffic metrics.
@@ -66,6 +68,10 @@ impl PeerNet for Metered {
             result
         }
         .boxed()
+    }
+
+    fn ask_witness(&self, witness: &Witness, request: Request, within: Duration) -> WitnessCall {
+        self.net.ask_witness(witness, request, within)
     }
 
     /// Records the latency of a stream's first response, and any failure.

@@ -24,6 +24,8 @@ pub use bramble_proto::peerpb as proto;
 pub use bramble_proto::peerpb::{
     Answer, Greeting, Question, answer::Say as PeerResponse, question::Ask as PeerRequest,
 };
+use bramble_store::members::Witness;
+use bramble_witness::{Reply, Request, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 // Released names.
@@ -74,7 +76,15 @@ pub trait PeerNet: Send + Sync + 'static {
 
     /// Sends a stream of pipelined requests, without waiting for each response before sending the next request.
     fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>>;
+
+    /// Sends a request to a witness and waits up to `within` for the response.
+    fn ask_witness(&self, _witness: &Witness, _request: Request, _within: Duration) -> WitnessCall {
+        Box::pin(std::future::ready(Err(WitnessError::Unreachable("this network has no witnesses".into()))))
+    }
 }
+
+/// The response of a witness.
+pub type WitnessCall = BoxFuture<'static, Result<Reply, WitnessError>>;
 
 type UnaryHandler = dyn Fn(Question) -> BoxFuture<'static, Answer> + Send + Sync;
 type StreamHandler = dyn Fn(Questions) -> BoxStream<'static, Answer> + Send + Sync;

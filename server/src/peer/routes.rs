@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_store::members::Witness;
+use bramble_witness::Request;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::{Address, Answer, Answers, Inbox, PeerError, PeerNet, Question, Questions};
+use super::{Address, Answer, Answers, Inbox, PeerError, PeerNet, Question, Questions, WitnessCall};
 
 /// A network that overrides the URLs of members.
 pub(crate) struct Routes {
@@ -49,6 +51,10 @@ impl PeerNet for Routes {
         within: Duration,
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
         self.net.ask(self.override_for(to).as_ref().unwrap_or(to), question, within)
+    }
+
+    fn ask_witness(&self, witness: &Witness, request: Request, within: Duration) -> WitnessCall {
+        self.net.ask_witness(witness, request, within)
     }
 
     fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bramble_store::members::Witness;
+use bramble_witness::{Link, Request, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -24,7 +26,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::tls::PeerTls;
-use super::{Address, Answer, Answers, Inbox, PeerError, PeerNet, PeerRequest, Question, Questions};
+use super::{
+    Address, Answer, Answers, Inbox, PeerError, PeerNet, PeerRequest, Question, Questions, WitnessCall,
+};
 
 mod channel;
 mod connections;
@@ -69,6 +73,7 @@ struct WireState {
     inbox: watch::Sender<Option<Inbox>>,
     incoming: Arc<IncomingConnections>,
     destinations: Arc<Destinations>,
+    witness: Arc<Link>,
     _stop: DropGuard,
 }
 
@@ -129,6 +134,7 @@ impl Wire {
             inbox: watch::Sender::new(None),
             incoming: Arc::default(),
             destinations: Arc::new(Destinations::new(settings.clone())),
+            witness: Arc::default(),
             settings,
             _stop: stop.drop_guard(),
         }))
@@ -197,6 +203,16 @@ impl PeerNet for Wire {
 
     fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {
         self.0.clone().talk(to.clone(), questions).boxed()
+    }
+
+    fn ask_witness(&self, witness: &Witness, request: Request, within: Duration) -> WitnessCall {
+        let (link, address, pin) = (self.0.witness.clone(), witness.address.clone(), witness.pin);
+        // The connection is kept, so it must belong to the network's runtime.
+        let asked =
+            self.0.settings.tasks.spawn(async move { link.ask(&address, pin, request, within).await });
+        asked
+            .map(|done| done.unwrap_or_else(|stopped| Err(WitnessError::Unreachable(stopped.to_string()))))
+            .boxed()
     }
 }
 

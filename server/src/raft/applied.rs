@@ -71,10 +71,10 @@ mod tests {
     use super::*;
     use bramble_store::members::Peer;
     use openraft::Membership;
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
 
     fn membership(index: u64) -> RaftMembership {
-        let peers = BTreeMap::from([(index, Peer::default())]);
+        let peers = types::member_nodes([(index, Peer::default())]);
         let members = Membership::new(vec![BTreeSet::from([index])], peers).expect("one voter");
         RaftMembership::new(Some(types::raft_log_id(LogId { term: 1, index })), members)
     }

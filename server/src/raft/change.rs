@@ -7,8 +7,8 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant};
 
 use super::consensus::Consensus;
-use super::types;
-use bramble_store::members::{Incarnation, Peer};
+use super::types::{self, RaftNode};
+use bramble_store::members::{Incarnation, Members, Peer, Witness};
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,47 +62,106 @@ impl Consensus {
     /// been committed.
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
         let _guard = self.changing.lock().await;
-        // A demoted voter is retained as a learner, unless the change removes it.
-        let retain = !matches!(change, Change::Remove(_));
         // Every member record stores the state version and the cluster's incarnation, so that these values survive the
         // removal of any other member.
-        let current = self.members();
+        let (current, witness) = (self.members(), self.witness());
         let record = |id, peer| {
-            BTreeMap::from([(
-                id,
-                Peer { version: current.version(), incarnation: current.incarnation(), ..peer },
-            )])
+            vec![(id, Peer { version: current.version(), incarnation: current.incarnation(), ..peer })]
         };
-        let members = match change {
-            Change::Add(id, peer) => ChangeMembers::AddNodes(record(id, peer)),
-            Change::Promote(id, peer) => ChangeMembers::Batch(vec![
-                ChangeMembers::SetNodes(record(id, peer)),
-                ChangeMembers::AddVoterIds(BTreeSet::from([id])),
-            ]),
-            Change::Update(id, peer) | Change::Renew(id, peer) => ChangeMembers::SetNodes(record(id, peer)),
-            Change::Demote(id, peer) => ChangeMembers::Batch(vec![
-                ChangeMembers::SetNodes(record(id, peer)),
-                ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-            ]),
-            Change::Relieve { from, to } => ChangeMembers::Batch(vec![
-                ChangeMembers::AddVoterIds(BTreeSet::from([to])),
-                ChangeMembers::RemoveVoters(BTreeSet::from([from])),
-            ]),
-            Change::Remove(id) if current.is_voter(id) => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-            Change::Remove(id) => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
+        let (mut promoted, mut demoted, mut removed) = (None, None, None);
+        let records = match change {
+            Change::Add(id, peer) => {
+                return self
+                    .commit_change(ChangeMembers::AddNodes(types::member_nodes(record(id, peer))), true)
+                    .await;
+            }
+            Change::Update(id, peer) | Change::Renew(id, peer) => record(id, peer),
+            Change::Promote(id, peer) => {
+                promoted = Some(id);
+                record(id, peer)
+            }
+            Change::Demote(id, peer) => {
+                demoted = Some(id);
+                record(id, peer)
+            }
+            Change::Relieve { from, to } => {
+                (demoted, promoted) = (Some(from), Some(to));
+                Vec::new()
+            }
+            Change::Remove(id) if witness.is_none() => return self.remove_node(id).await,
+            // A removal drops every node that loses its vote, and the witness may lose its vote too. So demote first.
+            Change::Remove(id) => {
+                (demoted, removed) = (Some(id), Some(id));
+                Vec::new()
+            }
             Change::Speak(version, new) => {
                 let incarnation = if current.incarnation().id == 0 { new } else { current.incarnation() };
-                let upgrade = |(id, peer)| (id, Peer { version, incarnation, ..peer });
-                ChangeMembers::SetNodes(current.peers.into_iter().map(upgrade).collect())
+                let upgrade =
+                    |(id, peer): (&u64, &Peer)| (*id, Peer { version, incarnation, ..peer.clone() });
+                current.peers.iter().map(upgrade).collect()
             }
         };
-        self.commit_change(members, retain).await
+        let mut voters = member_voters(&current);
+        voters.extend(promoted);
+        voters.retain(|id| Some(*id) != demoted);
+        let mut steps = vec![
+            ChangeMembers::SetNodes(types::member_nodes(records)),
+            ChangeMembers::AddVoterIds(promoted.into_iter().collect()),
+            ChangeMembers::RemoveVoters(demoted.into_iter().collect()),
+        ];
+        steps.extend(witness.map(|witness| witness_vote(witness.id, &voters)));
+        self.commit_change(ChangeMembers::Batch(steps), true).await?;
+        match removed {
+            Some(id) => self.remove_node(id).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces the witness, if there is one, with `new`. Repeating a change that has failed completes it.
+    pub(crate) async fn set_witness(&self, new: Option<Witness>) -> Result<(), ChangeError> {
+        let _guard = self.changing.lock().await;
+        if let Some(old) = self.witness().filter(|old| Some(old) != new.as_ref()) {
+            self.remove_node(old.id).await?;
+        }
+        match new {
+            Some(new) => self.seat_witness(new).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Gives the witness its vote again, if a removal was interrupted after it had lost it.
+    pub(crate) async fn reseat_witness(&self) -> Result<(), ChangeError> {
+        let _guard = self.changing.lock().await;
+        let members = self.members();
+        let is_unseated =
+            |witness: &Witness| members.is_voter(witness.id) != needs_witness(&member_voters(&members));
+        match self.witness().filter(is_unseated).filter(|_| members.voters.len() == 1) {
+            Some(witness) => self.seat_witness(witness).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The caller must hold `changing`.
+    async fn seat_witness(&self, witness: Witness) -> Result<(), ChangeError> {
+        let voters = witness_vote(witness.id, &member_voters(&self.members()));
+        let node = ChangeMembers::AddNodes(BTreeMap::from([(witness.id, RaftNode::Witness(witness))]));
+        self.commit_change(ChangeMembers::Batch(vec![node, voters]), true).await
+    }
+
+    /// Removes a member or the witness. The caller must hold `changing`.
+    async fn remove_node(&self, id: u64) -> Result<(), ChangeError> {
+        let remove = if self.members().is_voter(id) {
+            ChangeMembers::RemoveVoters
+        } else {
+            ChangeMembers::RemoveNodes
+        };
+        self.commit_change(remove(BTreeSet::from([id])), false).await
     }
 
     /// Proposes the change and waits until it is committed. The caller must hold `changing`.
     async fn commit_change(
         &self,
-        members: ChangeMembers<u64, Peer>,
+        members: ChangeMembers<u64, RaftNode>,
         retain: bool,
     ) -> Result<(), ChangeError> {
         match self.core().change_membership(members, retain).await {
@@ -153,7 +212,10 @@ impl Consensus {
     /// leader. Empty if this member is not the leader.
     pub fn last_heard(&self) -> Vec<(u64, Option<Duration>)> {
         let metrics = self.metrics().borrow_watched();
-        let others = metrics.heartbeat.iter().flatten().filter(|(id, _)| **id != metrics.id);
+        let is_other = |id: u64| {
+            id != metrics.id && types::peer_in(metrics.membership_config.membership(), id).is_some()
+        };
+        let others = metrics.heartbeat.iter().flatten().filter(|(id, _)| is_other(**id));
         others.map(|(id, at)| (*id, at.as_ref().map(|at| at.elapsed()))).collect()
     }
 
@@ -164,6 +226,25 @@ impl Consensus {
         let others = self.last_heard().into_iter().filter(|(_, ago)| recent(*ago)).map(|(id, _)| id);
         others.chain([self.ids().member]).collect()
     }
+}
+
+/// Returns the members among the newest set of voters.
+fn member_voters(members: &Members) -> BTreeSet<u64> {
+    members.voters.last().into_iter().flatten().copied().filter(|id| members.peers.contains_key(id)).collect()
+}
+
+/// The witness votes exactly while two members do: one member would depend on it for nothing, and three tolerate a
+/// failure without it.
+fn needs_witness(voting_members: &BTreeSet<u64>) -> bool {
+    voting_members.len() == 2
+}
+
+/// Returns the step that gives the witness its vote or takes it away. It is part of the change of the members, so that
+/// no intermediate set of voters depends on the witness.
+fn witness_vote(id: u64, voting_members: &BTreeSet<u64>) -> ChangeMembers<u64, RaftNode> {
+    let step =
+        if needs_witness(voting_members) { ChangeMembers::AddVoterIds } else { ChangeMembers::RemoveVoters };
+    step(BTreeSet::from([id]))
 }
 
 fn change_error(error: &ClientWriteError<types::TypeConfig>) -> ChangeError {

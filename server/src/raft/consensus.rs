@@ -1,6 +1,7 @@
 //! The handle to a running Raft instance: proposals, read barriers, leader status and shutdown. Outgoing requests are
 //! in `forward`, incoming ones in `inbox`, and membership changes in `change`.
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ use super::standing::{ConsensusError, Metrics, Standing};
 use super::tail::Tail;
 use super::timers::{Timers, has_quorum, leader_lease, timer_slack};
 use super::types::{self, CompletionCallback, EncodedCommand, TypeConfig};
+use super::witness::{Keeper, WitnessClient, WitnessState};
+use crate::environment::Environment;
 use crate::failure::Failure;
 use crate::metrics::LogMeter;
 use crate::peer::PeerNet;
@@ -79,8 +82,9 @@ pub struct Start {
     pub tasks: Tasks,
     /// The clock used to detect that the log is idle.
     pub clock: Arc<dyn Clock>,
-    /// Randomizes the election timeouts.
-    pub(crate) entropy: Arc<dyn Entropy>,
+    /// Randomizes the election timeouts, and stores what is known of the witness in `data_dir`.
+    pub(crate) environment: Environment,
+    pub(crate) data_dir: PathBuf,
     /// Tripped when the log fails.
     pub(crate) failure: Failure,
     /// The metrics of the log thread.
@@ -121,6 +125,7 @@ pub struct Consensus {
     pub(super) applied: Arc<AppliedState>,
     eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
+    pub(super) witness: Arc<WitnessState>,
     pub(super) log: Arc<SharedLog>,
     log_thread: Mutex<Option<Box<dyn Thread>>>,
     threads: Arc<dyn Threads>,
@@ -172,6 +177,8 @@ impl Consensus {
         let images = Arc::downgrade(&start.images);
         let metrics_cell = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());
+        let witness =
+            WitnessState::new(WitnessClient::new(net.clone(), start.environment.clone(), start.data_dir));
         let links = PeerLinks {
             ids,
             net: net.clone(),
@@ -179,6 +186,7 @@ impl Consensus {
             metrics: metrics_cell.clone(),
             elections: elections.clone(),
             heartbeat: start.heartbeat,
+            witness: witness.clone(),
         };
         let created =
             tasks.handle().spawn(async move { Raft::new(ids.member, config, links, store, machine).await });
@@ -201,6 +209,7 @@ impl Consensus {
             applied,
             eligibility,
             single,
+            witness,
             log: shared,
             log_thread: Mutex::new(Some(log_thread)),
             threads,
@@ -211,7 +220,7 @@ impl Consensus {
         };
         consensus.watch_for_fatal_error(start.failure);
         consensus.bootstrap(start.first, start.alone).await?;
-        consensus.start_timers(start.heartbeat, start.entropy);
+        consensus.start_timers(start.heartbeat, start.environment.entropy);
         Ok(consensus)
     }
 
@@ -228,7 +237,7 @@ impl Consensus {
         drop(self.spawn(closed.run_until_cancelled_owned(single.track(raft))));
         match first {
             // All initial members start with the same membership and then elect a leader.
-            Some(first) => self.raft.initialize(first.peers).await.map_err(state_error),
+            Some(first) => self.raft.initialize(types::member_nodes(first.peers)).await.map_err(state_error),
             None if self.may_vote() && self.sole_voter(self.ids.member).await? => {
                 self.raft.trigger().elect(false).await.map_err(state_error)
             }
@@ -248,6 +257,9 @@ impl Consensus {
             election: self.election,
         };
         drop(self.spawn(self.closed.clone().run_until_cancelled_owned(timers.run())));
+        let (raft, state, elections) = (self.raft.clone(), self.witness.clone(), self.elections.clone());
+        let keeper = Keeper { raft, state, elections, heartbeat, election: self.election };
+        drop(self.spawn(self.closed.clone().run_until_cancelled_owned(keeper.run())));
     }
 
     /// Sleeps between two iterations of a task that monitors other members. Normally sleeps for `pause`; while this is
@@ -472,9 +484,8 @@ impl Consensus {
     /// Returns this member's zero-based rank among all members sorted by id, and the number of members. Ranks are
     /// unique.
     pub fn seat(&self) -> (u64, u64) {
-        let metrics = self.metrics.borrow_watched();
-        let ids = || metrics.membership_config.membership().nodes().map(|(id, _)| *id);
-        (ids().filter(|id| *id < metrics.id).count() as u64, ids().count().max(1) as u64)
+        let peers = self.members().peers;
+        (peers.range(..self.ids.member).count() as u64, peers.len().max(1) as u64)
     }
 
     /// Returns the usage statistics of the log.

@@ -13,8 +13,7 @@ use bramble_store::types::LogId;
 use openraft::Membership;
 use parking_lot::Mutex;
 
-use super::types::{self, RaftMembership};
-use bramble_store::members::Peer;
+use super::types::{self, RaftMembership, RaftNode};
 
 /// Tracks the memberships in the log. See the module documentation.
 pub(super) struct Eligibility {
@@ -33,8 +32,8 @@ impl Eligibility {
         Eligibility { ids, joined, known: Mutex::default() }
     }
 
-    fn lists_this_instance(&self, membership: &Membership<u64, Peer>) -> bool {
-        membership.get_node(&self.ids.member).is_some_and(|own| match own.instance {
+    fn lists_this_instance(&self, membership: &Membership<u64, RaftNode>) -> bool {
+        types::peer_in(membership, self.ids.member).is_some_and(|own| match own.instance {
             0 => !self.joined,
             instance => instance == self.ids.instance,
         })
@@ -49,7 +48,7 @@ impl Eligibility {
     }
 
     /// Adds a membership that is appended to the log.
-    pub(super) fn appended(&self, id: LogId, membership: &Membership<u64, Peer>) {
+    pub(super) fn appended(&self, id: LogId, membership: &Membership<u64, RaftNode>) {
         self.known.lock().push((Some(id), self.lists_this_instance(membership)));
     }
 
@@ -81,14 +80,16 @@ impl Eligibility {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
+
+    use bramble_store::members::Peer;
 
     use super::*;
 
     const IDS: Ids = Ids { cluster: 1, member: 7, instance: 70 };
 
-    fn membership(instance: u64) -> Membership<u64, Peer> {
-        let peers = BTreeMap::from([(7, Peer { instance, ..Peer::default() })]);
+    fn membership(instance: u64) -> Membership<u64, RaftNode> {
+        let peers = types::member_nodes([(7, Peer { instance, ..Peer::default() })]);
         Membership::new(vec![BTreeSet::from([7])], peers).expect("one voter")
     }
 

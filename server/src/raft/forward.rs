@@ -185,6 +185,6 @@ impl Consensus {
 
     /// Returns the record of a member, from the newest membership in the log.
     pub fn peer(&self, id: u64) -> Option<Peer> {
-        self.metrics().borrow_watched().membership_config.membership().get_node(&id).cloned()
+        types::peer_in(self.metrics().borrow_watched().membership_config.membership(), id).cloned()
     }
 }

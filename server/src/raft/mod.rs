@@ -37,6 +37,7 @@ mod stored;
 mod tail;
 mod timers;
 mod types;
+mod witness;
 
 pub use change::{Change, ChangeError};
 pub use consensus::{Alone, Consensus, Start, StartError};
@@ -49,3 +50,4 @@ pub use standing::ConsensusError as Setback; // the released name
 pub use standing::{ConsensusError, Standing};
 pub use stored::{Arrived, Pace, Stored};
 pub use tail::entry_bytes;
+pub(crate) use witness::WitnessStatus;

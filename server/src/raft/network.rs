@@ -12,7 +12,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -27,7 +27,8 @@ use super::machine::SnapshotImage;
 use super::messages::{self, malformed};
 use super::revocable::revocable;
 use super::standing::Metrics;
-use super::types::{self, RaftLogId, RaftVote, TypeConfig};
+use super::types::{self, RaftLogId, RaftNode, RaftVote, TypeConfig};
+use super::witness::{WitnessLink, WitnessState};
 use crate::peer::greeting::greeting;
 use crate::peer::{Address, Answer, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question};
 use bramble_store::members::Peer;
@@ -42,6 +43,7 @@ pub(super) struct PeerLinks {
     pub(super) elections: Arc<Elections>,
     /// Time between heartbeats.
     pub(super) heartbeat: Duration,
+    pub(super) witness: Arc<WitnessState>,
 }
 
 /// openraft's connection to one member.
@@ -52,6 +54,8 @@ pub(super) struct PeerLink {
     remote: LinkTarget,
     /// The time between heartbeats, if this link carries them.
     heartbeat: Option<Duration>,
+    /// Set if the other end is the witness, which then handles all messages.
+    witness: Option<WitnessLink>,
 }
 
 /// The member at the other end of a link. openraft keeps a link for as long as the member exists, so the member's
@@ -68,20 +72,27 @@ struct LinkTarget {
 impl RaftNetworkFactory<TypeConfig> for PeerLinks {
     type Network = PeerLink;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> PeerLink {
+    async fn new_client(&mut self, target: u64, node: &RaftNode) -> PeerLink {
+        let (peer, witness) = match node.clone() {
+            RaftNode::Member(peer) => (peer, None),
+            RaftNode::Witness(witness) => {
+                (Peer::default(), Some(WitnessLink { state: self.witness.clone(), witness }))
+            }
+        };
         let (net, images, metrics) = (self.net.clone(), self.images.clone(), self.metrics.clone());
         let elections = self.elections.clone();
         PeerLink {
             net,
             images,
             elections,
-            remote: LinkTarget { metrics, ids: self.ids, id: target, peer: peer.clone() },
+            remote: LinkTarget { metrics, ids: self.ids, id: target, peer },
             heartbeat: None,
+            witness,
         }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> PeerLink {
-        PeerLink { heartbeat: Some(self.heartbeat), ..self.new_client(target, peer).await }
+    async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> PeerLink {
+        PeerLink { heartbeat: Some(self.heartbeat), ..self.new_client(target, node).await }
     }
 }
 
@@ -89,7 +100,7 @@ impl LinkTarget {
     /// Reads the member's record in the newest membership.
     fn with_peer<T>(&self, read: impl Fn(&Peer) -> T) -> T {
         let newest = self.metrics.get().and_then(|metrics| {
-            metrics.borrow_watched().membership_config.membership().get_node(&self.id).map(&read)
+            types::peer_in(metrics.borrow_watched().membership_config.membership(), self.id).map(&read)
         });
         newest.unwrap_or_else(|| read(&self.peer))
     }
@@ -195,6 +206,14 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if let Some(link) = self.witness.clone() {
+            if self.heartbeat.is_none() {
+                return async move { link.append(input).await.map(|answers| answers as BoxStream<'s, _>) }
+                    .boxed();
+            }
+            let answers = input.then(move |heartbeat| link.clone().heartbeat(heartbeat));
+            return std::future::ready(Ok(answers.boxed())).boxed();
+        }
         if let Some(interval) = self.heartbeat {
             let answers = input.then(move |append| self.send_heartbeat(append, interval, option.hard_ttl()));
             return std::future::ready(Ok(answers.boxed())).boxed();
@@ -238,6 +257,15 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        if let Some(link) = &self.witness {
+            return tokio::select! {
+                biased;
+                closed = cancel => Err(closed.into()),
+                taken = link.snapshot(&vote, snapshot.meta.last_log_id.as_ref()) => {
+                    taken.map(|()| SnapshotResponse::new(vote)).map_err(Into::into)
+                }
+            };
+        }
         let (to, greeting) = (self.remote.address(), self.remote.greeting());
         let min_last = snapshot.meta.last_log_id.as_ref().map(types::log_id);
         let target = ImageTarget { net: &*self.net, to: &to, greeting };
@@ -254,6 +282,9 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         handover: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if self.witness.is_some() {
+            return Ok(Ok(()));
+        }
         let request = PeerRequest::Handover(messages::transfer_to_proto(&handover, self.elections.reason()));
         match self.ask(request, &option).await? {
             PeerResponse::HandedOver(pb::HandedOver { refused }) if refused.is_empty() => Ok(Ok(())),
@@ -262,6 +293,11 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             }
             _ => Err(unexpected()),
         }
+    }
+
+    /// The witness's link waits for the promise before it fails, so a backoff would only delay its first answer.
+    fn backoff(&self) -> Option<Backoff> {
+        self.witness.as_ref().map(|_| Backoff::new(std::iter::repeat(Duration::from_millis(1))))
     }
 }
 
@@ -307,13 +343,16 @@ impl PeerLink {
 
     async fn request_vote(
         &self,
-        ballot: VoteRequest<TypeConfig>,
+        request: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ballot = messages::vote_request_to_proto(&ballot, is_pre_vote, self.voter_by());
+        let ballot = messages::vote_request_to_proto(&request, is_pre_vote, self.voter_by());
         self.elections.record_vote_request(&ballot);
         self.elections.commit.check(&ballot).map_err(Unreachable::from_string)?;
+        if let Some(link) = &self.witness {
+            return link.vote(&request, is_pre_vote, option.hard_ttl()).await;
+        }
         let (to, question, sent_at) =
             (self.remote.address(), self.remote.question(PeerRequest::Ballot(ballot)), Instant::now());
         let answer = self.net.ask(&to, question, option.hard_ttl()).await;

@@ -20,7 +20,7 @@ use super::consensus::Consensus;
 use super::log_thread::LogOp;
 use super::machine::StateMachine;
 use super::standing::Metrics;
-use super::types::{RaftLogId, TypeConfig};
+use super::types::{self, RaftLogId, TypeConfig};
 
 impl Consensus {
     /// Records that the engine has flushed everything up to `durable`, so that the log may purge it.
@@ -68,7 +68,10 @@ impl Consensus {
     fn min_match_index(&self, purged: u64) -> u64 {
         let images = self.images.upgrade();
         let metrics = self.metrics().borrow_watched();
-        let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id);
+        let is_other = |id: u64| {
+            id != metrics.id && types::peer_in(metrics.membership_config.membership(), id).is_some()
+        };
+        let others = metrics.replication.iter().flatten().filter(|(id, _)| is_other(**id));
         let matched = others.map(|(id, matching)| {
             let sent = images.as_ref().and_then(|images| images.sent_to(*id));
             index(matching.as_ref()).max(sent.map_or(0, |id| id.index))

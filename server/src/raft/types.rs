@@ -1,4 +1,5 @@
 //! openraft's type parameters, and conversions between its types and the store's.
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 
@@ -12,7 +13,7 @@ use openraft::type_config::alias::{LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{EntryPayload, Membership, OptionalSend, RaftTypeConfig, StoredMembership};
 use openraft_rt_tokio::TokioRuntime;
 
-use bramble_store::members::{self, Members, Peer};
+use bramble_store::members::{self, Members, Peer, Witness};
 
 /// An encoded command, opaque to Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +25,13 @@ impl fmt::Display for EncodedCommand {
     }
 }
 
+/// A participant in Raft. Outside this module, the witness is not among the members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RaftNode {
+    Member(Peer),
+    Witness(Witness),
+}
+
 /// openraft's type parameters. There is one leader per term, as in etcd, so that term and index identify an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
@@ -33,11 +41,11 @@ impl RaftTypeConfig for TypeConfig {
     // The apply thread responds to callers directly, not through openraft.
     type R = ();
     type NodeId = u64;
-    type Node = Peer;
+    type Node = RaftNode;
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<EncodedCommand, u64, Peer>;
+    type Payload = EntryPayload<EncodedCommand, u64, RaftNode>;
     type Entry = openraft::Entry<openraft::vote::leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>
@@ -110,9 +118,10 @@ pub fn entry(entry: RaftEntry) -> Entry {
     let payload = match entry.payload {
         EntryPayload::Blank => Payload::Blank,
         EntryPayload::Normal(EncodedCommand(bytes)) => Payload::Command(bytes),
-        EntryPayload::Membership(membership) => {
-            Payload::Membership(members::encode(&to_members(&membership)))
-        }
+        EntryPayload::Membership(membership) => Payload::Membership(members::encode_with_witness(
+            &to_members(&membership),
+            witness_in(&membership),
+        )),
     };
     Entry { id, payload }
 }
@@ -141,15 +150,35 @@ pub fn stored_membership(row: Option<&(LogId, Bytes)>) -> io::Result<RaftMembers
     }
 }
 
-fn raft_membership(bytes: &[u8]) -> io::Result<Membership<u64, Peer>> {
+fn raft_membership(bytes: &[u8]) -> io::Result<Membership<u64, RaftNode>> {
     let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
-    let Members { voters, peers } = members::decode(bytes).map_err(|what| invalid(what.into()))?;
-    Membership::new(voters, peers).map_err(|error| invalid(error.to_string()))
+    let (Members { voters, peers }, witness) =
+        members::decode_with_witness(bytes).map_err(|what| invalid(what.into()))?;
+    let mut nodes = member_nodes(peers);
+    nodes.extend(witness.map(|witness| (witness.id, RaftNode::Witness(witness))));
+    Membership::new(voters, nodes).map_err(|error| invalid(error.to_string()))
 }
 
-pub fn to_members(membership: &Membership<u64, Peer>) -> Members {
-    Members {
-        voters: membership.get_joint_config().clone(),
-        peers: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
+pub fn member_nodes(peers: impl IntoIterator<Item = (u64, Peer)>) -> BTreeMap<u64, RaftNode> {
+    peers.into_iter().map(|(id, peer)| (id, RaftNode::Member(peer))).collect()
+}
+
+pub fn to_members(membership: &Membership<u64, RaftNode>) -> Members {
+    let peers = membership.nodes().filter_map(|(id, _)| Some((*id, peer_in(membership, *id)?.clone())));
+    Members { voters: membership.get_joint_config().clone(), peers: peers.collect() }
+}
+
+/// Returns the record of a member; `None` for the witness.
+pub fn peer_in(membership: &Membership<u64, RaftNode>, id: u64) -> Option<&Peer> {
+    match membership.get_node(&id)? {
+        RaftNode::Member(peer) => Some(peer),
+        RaftNode::Witness(_) => None,
     }
+}
+
+pub fn witness_in(membership: &Membership<u64, RaftNode>) -> Option<&Witness> {
+    membership.nodes().find_map(|(_, node)| match node {
+        RaftNode::Member(_) => None,
+        RaftNode::Witness(witness) => Some(witness),
+    })
 }

@@ -90,6 +90,8 @@ const ACCESS: &[(&str, Access)] = &[
     ("/bramblepb.Certificates/Issue", Root),
     ("/bramblepb.Certificates/List", Root),
     ("/bramblepb.Certificates/Revoke", Root),
+    ("/bramblepb.Witness/Add", Root),
+    ("/bramblepb.Witness/Remove", Root),
     ("/grpc.health.v1.Health/Check", Open),
     ("/grpc.health.v1.Health/Watch", Open),
 ];

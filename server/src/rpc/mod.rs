@@ -31,12 +31,14 @@ mod slow_log;
 pub(crate) mod status;
 pub(crate) mod timeout;
 mod watch;
+mod witness;
 
 use axum::Router;
 use bramble_proto::bramblepb::backup_server::BackupServer;
 use bramble_proto::bramblepb::certificates_server::CertificatesServer;
 use bramble_proto::bramblepb::diagnosis_server::DiagnosisServer;
 use bramble_proto::bramblepb::invitations_server::InvitationsServer;
+use bramble_proto::bramblepb::witness_server::WitnessServer;
 use bramble_proto::etcdserverpb::auth_server::AuthServer;
 use bramble_proto::etcdserverpb::cluster_server::ClusterServer;
 use bramble_proto::etcdserverpb::lease_server::LeaseServer;
@@ -113,6 +115,7 @@ fn others(client: &Client) -> Router {
             CertificatesServer,
             certificates::CertificatesService { client: client.clone() }
         ))
+        .add_service(server!(WitnessServer, witness::WitnessService(client.clone())))
         .add_service(server!(AuthServer, auth::AuthService::new(client.clone())))
         .add_service(server!(LockServer, lock_election::Locks::new(client.clone())))
         .add_service(server!(ElectionServer, lock_election::Elections::new(client.clone())))

@@ -146,6 +146,10 @@ fn members_row(refused: MembersError) -> (Code, &'static str) {
     use Code::{FailedPrecondition, InvalidArgument, NotFound, Unavailable};
     match refused {
         MembersError::InvalidUrls => (InvalidArgument, "etcdserver: given member URLs are invalid"),
+        MembersError::HasWitness => (
+            Code::FailedPrecondition,
+            "bramble: earlier versions do not support the cluster's witness; run `bramblectl witness remove` first",
+        ),
         MembersError::Deaf => (
             FailedPrecondition,
             "no other machine can reach this member: start it with `bramble init`, or with \

@@ -67,7 +67,7 @@ pub(crate) enum CertificateError {
     NotFound(String),
     #[error(
         "no certificate was issued: a majority of the voters must record it, so that it can be revoked later ({0}). \
-         Retry when the cluster has a quorum"
+         Retry when the cluster has a quorum, not counting a witness"
     )]
     NoMajority(String),
     #[error(transparent)]

@@ -106,6 +106,7 @@ mod tests {
                     "bramblepb.Diagnosis",
                     "bramblepb.Invitations",
                     "bramblepb.Certificates",
+                    "bramblepb.Witness",
                 ]
                 .contains(&method.service);
             assert_eq!(routes(method.path), usize::from(!none_in_etcd), "{}", method.path);

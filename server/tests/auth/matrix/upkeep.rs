@@ -3,8 +3,10 @@ use bramble_proto::bramblepb::backup_client::BackupClient;
 use bramble_proto::bramblepb::certificates_client::CertificatesClient;
 use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
+use bramble_proto::bramblepb::witness_client::WitnessClient;
 use bramble_proto::bramblepb::{
-    FactsRequest, ImageRequest, InviteRequest, IssueRequest, ListRequest, RevokeRequest,
+    AddWitnessRequest, FactsRequest, ImageRequest, InviteRequest, IssueRequest, ListRequest,
+    RemoveWitnessRequest, RevokeRequest,
 };
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -100,6 +102,16 @@ impl Matrix {
             "Issue" => outcome(client.issue(with(token, IssueRequest::default())).await).map(drop),
             "List" => outcome(client.list(with(token, ListRequest {})).await).map(drop),
             "Revoke" => outcome(client.revoke(with(token, RevokeRequest::default())).await).map(drop),
+            _ => return None,
+        };
+        Some((Needs::Root, answer))
+    }
+
+    pub(super) async fn witness(&self, method: &str, token: Option<&str>) -> Option<Row> {
+        let mut client = WitnessClient::new(self.world.front.clone());
+        let answer = match method {
+            "Add" => outcome(client.add(with(token, AddWitnessRequest::default())).await).map(drop),
+            "Remove" => outcome(client.remove(with(token, RemoveWitnessRequest {})).await).map(drop),
             _ => return None,
         };
         Some((Needs::Root, answer))

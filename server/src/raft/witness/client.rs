@@ -1,0 +1,114 @@
+//! Sends requests to the witness, and remembers what it last said.
+//!
+//! Each request carries the highest generation of the record that this member has seen, and that number survives a
+//! restart. A witness that was restored from an older image is thereby detected, and stops voting.
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_store::data_dir::note;
+use bramble_store::members::Witness;
+use bramble_witness::{Action, Record, Reply, Request, Secret, WitnessError};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use crate::environment::Environment;
+use crate::peer::PeerNet;
+use crate::threads::run_blocking;
+
+pub(in crate::raft) struct WitnessClient {
+    net: Arc<dyn PeerNet>,
+    pub(super) environment: Environment,
+    data_dir: PathBuf,
+    known: Mutex<Option<KnownWitness>>,
+}
+
+struct KnownWitness {
+    id: u64,
+    /// The generation in the data directory.
+    saved: u64,
+    record: Option<Record>,
+    failure: Option<(WitnessError, Instant)>,
+}
+
+impl KnownWitness {
+    fn generation(&self) -> u64 {
+        self.record.map_or(0, |record| record.generation).max(self.saved)
+    }
+}
+
+impl WitnessClient {
+    pub(in crate::raft) fn new(
+        net: Arc<dyn PeerNet>,
+        environment: Environment,
+        data_dir: PathBuf,
+    ) -> WitnessClient {
+        WitnessClient { net, environment, data_dir, known: Mutex::default() }
+    }
+
+    fn known(&self, id: u64) -> MappedMutexGuard<'_, KnownWitness> {
+        MutexGuard::map(self.known.lock(), |known| {
+            known.take_if(|known| known.id != id);
+            known.get_or_insert_with(|| {
+                let saved = self.saved_generation(id).unwrap_or(0);
+                KnownWitness { id, saved, record: None, failure: None }
+            })
+        })
+    }
+
+    fn saved_generation(&self, id: u64) -> Option<u64> {
+        let noted = note::read(&*self.environment.disk, &self.data_dir, note::WITNESS).ok()??;
+        noted.strip_prefix(&format!("{id:016x} "))?.trim_end().parse().ok()
+    }
+
+    /// Writes the highest generation into the data directory, if it has changed.
+    pub(super) async fn save_generation(&self, id: u64) {
+        let (saved, generation) = {
+            let known = self.known(id);
+            (known.saved, known.generation())
+        };
+        if generation == saved {
+            return;
+        }
+        let (disk, dir) = (self.environment.disk.clone(), self.data_dir.clone());
+        let write = move || note::write(&*disk, &dir, note::WITNESS, &format!("{id:016x} {generation}\n"));
+        match run_blocking(&*self.environment.threads, write).await {
+            Some(Ok(())) => self.known(id).saved = generation,
+            // The next call tries again. A full disk must not end the member.
+            failed => tracing::debug!(?failed, "cannot save the generation of the witness's record"),
+        }
+    }
+
+    /// Returns the newest record, and the error of the last request with the time since requests began to fail.
+    pub(super) fn last_contact(&self, id: u64) -> (Option<Record>, Option<(WitnessError, Duration)>) {
+        let known = self.known(id);
+        (known.record, known.failure.clone().map(|(error, since)| (error, since.elapsed())))
+    }
+
+    pub(super) fn record(&self, id: u64) -> Option<Record> {
+        self.known(id).record
+    }
+
+    pub(super) async fn ask(
+        &self,
+        witness: &Witness,
+        action: Action,
+        within: Duration,
+    ) -> Result<Reply, WitnessError> {
+        let (id, asked_at) = (witness.id, Instant::now());
+        let request =
+            Request { id, secret: Secret(witness.secret), seen: self.known(id).generation(), action };
+        let response = self.net.ask_witness(witness, request, within).await;
+        let mut known = self.known(id);
+        match &response {
+            // Responses may arrive out of order.
+            Ok(reply) if known.record.is_some_and(|known| known.generation > reply.record.generation) => {}
+            Ok(reply) => (known.record, known.failure) = (Some(reply.record), None),
+            Err(error) => {
+                let since = known.failure.take().map_or(asked_at, |(_, since)| since);
+                known.failure = Some((error.clone(), since));
+            }
+        }
+        response
+    }
+}

@@ -1,0 +1,244 @@
+//! Takes and returns the witness's promise, and reads the record regularly so that a lost witness is reported early.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_store::members::Witness;
+use bramble_witness::{Action, LogPosition};
+use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::InstantOf;
+use openraft::{Raft, RaftMetrics, ServerState};
+use tokio::time::{Instant, sleep};
+
+use super::followers::{FollowerSample, Followers, PromiseNeed};
+use super::{WitnessState, position};
+use crate::raft::elections::Elections;
+use crate::raft::hedged::hedged;
+use crate::raft::machine::StateMachine;
+use crate::raft::types::{self, TypeConfig};
+
+/// The interval between two reads of the record.
+const READ_INTERVAL: Duration = Duration::from_secs(3);
+/// The timeout of a read. It is long enough to open the connection on a slow link, which later requests then use.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a promise or release, in election timeouts.
+const WRITE_ELECTIONS: u32 = 3;
+/// For this many election timeouts, a member that has announced its stop counts as missing although it answers.
+const STOPPING_ELECTIONS: u32 = 2;
+
+pub(in crate::raft) struct Keeper {
+    pub(in crate::raft) raft: Raft<TypeConfig, StateMachine>,
+    pub(in crate::raft) state: Arc<WitnessState>,
+    pub(in crate::raft) elections: Arc<Elections>,
+    pub(in crate::raft) heartbeat: Duration,
+    pub(in crate::raft) election: Duration,
+}
+
+/// A leader's dealings with the witness in one term.
+struct Tenure {
+    term: u64,
+    /// The counter of the last promise or release that was sent. A member never resumes a term after a restart.
+    counter: u64,
+    /// Whether a request for the promise was sent since the last confirmed release. It may still be on its way.
+    may_be_out: bool,
+    /// Covers all that the stand-in has acknowledged in this term.
+    acknowledged: LogPosition,
+    followers: Followers,
+    /// The time at which the last heartbeat that each follower has answered was sent.
+    answered: BTreeMap<u64, InstantOf<TypeConfig>>,
+    observed_at: Instant,
+}
+
+/// What a leader knows at one moment.
+struct LeaderView {
+    leader: u64,
+    need: PromiseNeed,
+    is_witness_a_voter: bool,
+    committed: LogPosition,
+    /// The entry of the newest membership.
+    membership: LogPosition,
+}
+
+impl Keeper {
+    /// Runs until Raft stops. Sleeps while the cluster has no witness.
+    pub(in crate::raft) async fn run(self) {
+        let mut server = self.raft.server_metrics();
+        let mut current = async |other_than: Option<&Witness>| loop {
+            let found = types::witness_in(server.borrow_and_update().membership_config.membership()).cloned();
+            if found.as_ref() != other_than {
+                return Some(found);
+            }
+            server.changed().await.ok()?;
+        };
+        let mut witness = None;
+        loop {
+            let kept = async {
+                if let Some(witness) = &witness {
+                    tokio::join!(biased; self.follow_flushes(), self.lead(witness), self.read_regularly(witness));
+                }
+                std::future::pending().await
+            };
+            let next = tokio::select! {
+                biased;
+                next = current(witness.as_ref()) => next,
+                next = kept => next,
+            };
+            self.state.stand_in.turn_off();
+            let Some(next) = next else { return };
+            witness = next;
+        }
+    }
+
+    async fn follow_flushes(&self) {
+        let mut progress = self.raft.watch_log_progress();
+        loop {
+            let last = progress.get().and_then(|point| point.last_log_id);
+            self.state.stand_in.set_flushed(position(last.as_ref()));
+            if progress.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn read_regularly(&self, witness: &Witness) {
+        loop {
+            // The client records the result.
+            let _ = self.state.client.ask(witness, Action::Read, READ_TIMEOUT).await;
+            self.state.client.save_generation(witness.id).await;
+            sleep(READ_INTERVAL).await;
+        }
+    }
+
+    async fn lead(&self, witness: &Witness) {
+        let (metrics, mut server) = (self.raft.metrics(), self.raft.server_metrics());
+        let mut tenure: Option<Tenure> = None;
+        loop {
+            let leads_in = {
+                let now = server.borrow_and_update();
+                (now.state == ServerState::Leader).then_some(now.vote.leader_id.term)
+            };
+            if tenure.take_if(|tenure| Some(tenure.term) != leads_in).is_some() {
+                self.state.stand_in.turn_off();
+            }
+            let Some(term) = leads_in else {
+                if server.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            };
+            let tenure = tenure.get_or_insert_with(|| Tenure::new(term, self.election));
+            let view = self.observe(witness, tenure, &metrics.borrow_watched());
+            let has_failed = match view {
+                Some(view) => !self.act(witness, tenure, &view).await,
+                None => false,
+            };
+            sleep(if has_failed { self.election / 2 } else { self.heartbeat }).await;
+        }
+    }
+
+    /// Returns `None` if the metrics are of another term.
+    fn observe(
+        &self,
+        witness: &Witness,
+        tenure: &mut Tenure,
+        now: &RaftMetrics<TypeConfig>,
+    ) -> Option<LeaderView> {
+        let (replication, heartbeats) = now
+            .replication
+            .as_ref()
+            .zip(now.heartbeat.as_ref())
+            .filter(|_| now.current_term == tenure.term)?;
+        // A pause of this process says nothing about the followers.
+        let step =
+            std::mem::replace(&mut tenure.observed_at, Instant::now()).elapsed().min(self.heartbeat * 2);
+        let grace = self.heartbeat * 2 + self.elections.round_trip() * 2;
+        let length = now.last_log_index.map_or(0, |index| index + 1);
+        for (id, matching) in replication.iter().filter(|(id, _)| ![now.id, witness.id].contains(id)) {
+            let sent_at = heartbeats.get(id).copied().flatten().map(|at| at.into_inner());
+            let has_answered = sent_at.is_some_and(|at| tenure.answered.insert(*id, at) != Some(at));
+            let sample = FollowerSample { has_answered, matched: matching.map_or(0, |id| id.index + 1) };
+            tenure.followers.observe(*id, sample, length, step, grace);
+        }
+        let stopping =
+            self.state.stopping.lock().filter(|(_, at)| at.elapsed() < self.election * STOPPING_ELECTIONS);
+        let voters = now.membership_config.membership().get_joint_config();
+        Some(LeaderView {
+            leader: now.id,
+            need: tenure.followers.need(now.id, voters, stopping.map(|(member, _)| member)),
+            is_witness_a_voter: voters.iter().any(|set| set.contains(&witness.id)),
+            committed: position(now.local_committed.as_ref()),
+            membership: position(now.membership_config.log_id().as_ref()),
+        })
+    }
+
+    /// Sends the request that is due, if any. Returns false if it fails.
+    async fn act(&self, witness: &Witness, tenure: &mut Tenure, view: &LeaderView) -> bool {
+        let stand_in = &self.state.stand_in;
+        // A floor must be of this term, to cover all that earlier leaders have committed.
+        match view.need {
+            PromiseNeed::Take if view.is_witness_a_voter && stand_in.flushed().term == tenure.term => {
+                stand_in.is_on(witness.id, tenure.term) || self.take(witness, tenure, view).await
+            }
+            PromiseNeed::Release if view.committed.term == tenure.term => {
+                // The floor follows the membership, which records each start of a member. So the witness does not elect
+                // a copy of a disk from before its last start, nor a member that has been removed.
+                let is_due = self.state.client.record(witness.id).is_some_and(|record| {
+                    record.promise.is_some()
+                        || record.floor < view.membership && view.membership <= view.committed
+                });
+                !(is_due || tenure.may_be_out) || self.release(witness, tenure, view).await
+            }
+            _ => true,
+        }
+    }
+
+    async fn take(&self, witness: &Witness, tenure: &mut Tenure, view: &LeaderView) -> bool {
+        (tenure.counter, tenure.may_be_out) = (tenure.counter + 1, true);
+        let Tenure { term, counter, .. } = *tenure;
+        let (floor, now_s) = (self.state.stand_in.flushed(), self.state.client.environment.calendar.now_s());
+        let granted =
+            self.write(witness, Action::Promise { term, leader: view.leader, counter, floor, now_s }).await;
+        if granted {
+            self.state.stand_in.turn_on(witness.id, term);
+            tracing::warn!(term, "continuing without the other member: new writes have only one copy");
+            // Renews the leader lease, which writes are waiting for.
+            let _ = self.raft.trigger().heartbeat().await;
+        }
+        granted
+    }
+
+    async fn release(&self, witness: &Witness, tenure: &mut Tenure, view: &LeaderView) -> bool {
+        if let Some(acknowledged) = self.state.stand_in.turn_off() {
+            tenure.acknowledged = acknowledged;
+            tracing::info!(
+                term = tenure.term,
+                "returning the witness's promise, which writes no longer need"
+            );
+        }
+        tenure.counter += 1;
+        let (term, counter, floor) = (tenure.term, tenure.counter, tenure.acknowledged.max(view.committed));
+        let granted =
+            self.write(witness, Action::Release { term, leader: view.leader, counter, floor }).await;
+        tenure.may_be_out &= !granted;
+        granted
+    }
+
+    async fn write(&self, witness: &Witness, action: Action) -> bool {
+        let ask = || self.state.client.ask(witness, action, self.election * WRITE_ELECTIONS);
+        hedged(self.election / 2, ask).await.is_ok_and(|reply| reply.granted)
+    }
+}
+
+impl Tenure {
+    fn new(term: u64, election: Duration) -> Tenure {
+        Tenure {
+            term,
+            counter: 0,
+            may_be_out: false,
+            acknowledged: LogPosition::default(),
+            followers: Followers::new(election),
+            answered: BTreeMap::new(),
+            observed_at: Instant::now(),
+        }
+    }
+}
