@@ -43,7 +43,12 @@ impl ClusterRecord {
         self.members.peers.iter().filter(|(id, _)| **id != self.own).map(|(id, peer)| (name(*id, peer), peer))
     }
 
-    /// Returns whether the other voters form a quorum without this member.
+    /// Returns whether a witness is among the voters.
+    pub fn has_voting_witness(&self) -> bool {
+        self.members.voters.iter().flatten().any(|id| !self.members.peers.contains_key(id))
+    }
+
+    /// Returns whether the other voters, a witness included, form a quorum without this member.
     pub fn others_are_a_majority(&self) -> bool {
         let is_majority = |voters: &std::collections::BTreeSet<u64>| {
             2 * voters.iter().filter(|id| **id != self.own).count() > voters.len()

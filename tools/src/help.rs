@@ -12,7 +12,7 @@ const WIDTH: usize = 100;
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Health", &["status", "doctor", "endpoint", "alarm"]),
     ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect"]),
-    ("Cluster", &["member", "move-leader", "compaction", "defrag", "downgrade"]),
+    ("Cluster", &["member", "witness", "move-leader", "compaction", "defrag", "downgrade"]),
     ("Backups", &["snapshot", "backup", "keys", "cat", "history", "export"]),
     ("Migration", &["migrate", "import", "make-mirror"]),
     ("Repair of a stopped member", &["check", "repair", "recover", "log"]),

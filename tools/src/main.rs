@@ -14,7 +14,7 @@ use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
 use bramble_tools::fixtures::Fixtures;
 use bramble_tools::owner::Owner;
 use bramble_tools::report::{CommandResult, Failure, Output, done};
-use bramble_tools::{cert, local_member};
+use bramble_tools::{cert, local_member, witness};
 use bramble_tools::{command_line, doctor, help, import, log, migrate, recover, repair, snapshot, status};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -84,6 +84,9 @@ enum Command {
     /// Client certificates: issue, list, revoke
     #[command(subcommand)]
     Cert(cert::CertVerb),
+    /// The third vote of a cluster of two members: add, remove
+    #[command(subcommand)]
+    Witness(witness::WitnessVerb),
     /// Moves the k3s or MicroK8s on this machine to Bramble, or back; rolls back on any failure
     Migrate(migrate::Migrate),
     /// Backups of the whole state: save, restore, status, verify, diff
@@ -191,7 +194,9 @@ async fn parse_and_run() -> ExitCode {
 /// Returns whether a command connects to `--endpoints`.
 fn connects(command: &Command) -> bool {
     match command {
-        Command::Doctor(_) | Command::Status | Command::Cert(_) | Command::Etcd(_) => true,
+        Command::Doctor(_) | Command::Status | Command::Cert(_) | Command::Witness(_) | Command::Etcd(_) => {
+            true
+        }
         Command::Snapshot(snapshot::Verb::Save(_)) => true,
         Command::Snapshot(verb @ snapshot::Verb::Restore(_)) => verb.data_dir().is_none(),
         _ => false,
@@ -253,6 +258,7 @@ async fn run_bramble(
         }
         Command::Migrate(migrate) => migrate.run(output).await,
         Command::Cert(verb) => verb.run(connection).await,
+        Command::Witness(verb) => verb.run(connection).await,
         Command::Snapshot(verb) => Fixtures::keep_during(verb.data_dir(), verb.run(connection)).await,
         Command::Backup(verb) => verb.run().await,
         Command::Image(command) => command.run(output).await,

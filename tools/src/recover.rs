@@ -10,6 +10,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::cluster_record::ClusterRecord;
+use crate::former_witness;
 use crate::report::{self, CommandResult, Failure, done};
 
 /// Arguments of `bramblectl recover`.
@@ -27,6 +28,9 @@ pub struct Recover {
     /// Does not ask for confirmation
     #[arg(long, requires = "single")]
     yes: bool,
+    /// Leaves the cluster's witness alone, for a drill on a copy; otherwise --single deletes its record
+    #[arg(long, requires = "single")]
+    keep_witness: bool,
 }
 
 /// The member's state, and what was done.
@@ -38,6 +42,8 @@ struct RecoveryReport {
     /// The location of the old files, and the revision from which the member resumes. Set after conversion to a
     /// single-member cluster.
     alone: Option<(PathBuf, Option<i64>)>,
+    /// What the cluster's witness says, or what became of it.
+    witness: Option<String>,
 }
 
 impl Recover {
@@ -53,14 +59,25 @@ impl Recover {
     pub fn run(self) -> CommandResult {
         let examination = Examination::with_log_on(&self.data_dir, self.log_partition.as_deref())?;
         let (cluster, newest) = (ClusterRecord::of(&examination, &self.data_dir)?, examination.newest());
-        let Recover { data_dir, log_partition, single, yes } = self;
-        let mut report = RecoveryReport { data_dir, log_partition, cluster, newest, alone: None };
+        let Recover { data_dir, log_partition, single, yes, keep_witness } = self;
+        let witness = examination.members_and_witness()?.1;
+        let voting = witness.as_ref().filter(|witness| cluster.members.is_voter(witness.id));
+        let loss = voting.map(|witness| former_witness::describe_loss(witness, &cluster, newest));
+        let mut report =
+            RecoveryReport { data_dir, log_partition, cluster, newest, alone: None, witness: loss };
         if single {
             if !yes {
+                report.witness.iter().for_each(|loss| eprintln!("{loss}"));
+                if witness.is_some() && !keep_witness {
+                    eprintln!(
+                        "The witness will no longer vote for the old cluster. For a drill, add --keep-witness."
+                    );
+                }
                 confirm(&report.cluster.name(), &report.data_dir)?;
             }
             let done = examination.go_on_alone()?;
             report.alone = Some((done.kept_at, done.revision));
+            report.witness = witness.as_ref().filter(|_| !keep_witness).map(former_witness::dismiss);
         }
         done(report)
     }
@@ -179,6 +196,7 @@ impl report::Report for RecoveryReport {
                 self.after(kept_at, &mut out);
             }
         }
+        self.witness.iter().for_each(|text| line(&mut out, text));
         out
     }
 
@@ -195,6 +213,7 @@ impl report::Report for RecoveryReport {
             "member": format!("{:x}", self.cluster.own),
             "members": members,
             "newest": self.newest.map(|id| json!({ "term": id.term, "index": id.index })),
+            "witness": self.witness,
             "alone": self.alone.is_some(),
             "kept_at": self.alone.as_ref().map(|(kept_at, _)| kept_at),
             "revision": self.alone.as_ref().and_then(|(_, revision)| *revision),

@@ -7,7 +7,7 @@ use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairErr
 use serde_json::{Value, json};
 
 use crate::cluster_record::ClusterRecord;
-use crate::report;
+use crate::{former_witness, report};
 
 /// The exit code if there is damage that was not repaired.
 pub const DAMAGED: u8 = 3;
@@ -69,7 +69,9 @@ pub fn run(
             cluster,
         });
     }
+    let witness = examination.members_and_witness().ok().and_then(|(_, witness)| witness);
     let repaired = examination.repair()?;
+    witness.iter().for_each(|witness| eprintln!("{}", former_witness::dismiss(witness)));
     Ok(RepairReport::Repaired { data_dir, findings, repaired, cluster })
 }
 
@@ -164,6 +166,16 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
     let dir = data_dir.display();
     let others = cluster.map(names_of_others).unwrap_or_default().join(", ");
     if let Some(cluster) = cluster.filter(|_| !others.is_empty()) {
+        if cluster.has_voting_witness() {
+            line(
+                out,
+                "This cluster has a witness, so this member may have the only copy of the latest writes. If `bramblectl",
+            );
+            line(
+                out,
+                "status` on the other member says that it must wait for this one, repair this member and recover it.",
+            );
+        }
         if cluster.others_are_a_majority() {
             line(
                 out,

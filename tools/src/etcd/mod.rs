@@ -46,6 +46,8 @@ pub enum Verb {
     /// The input has comparisons, then operations for success and for failure
     Txn(txn::Txn),
     /// Prints changes of keys as they happen
+    // Without this alias, `w` would be ambiguous with `witness`.
+    #[command(alias = "w")]
     Watch(watch::Watch),
     /// Compacts the history of all keys before a revision
     Compaction(kv::Compaction),

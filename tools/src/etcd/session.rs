@@ -8,6 +8,7 @@ use bramble_proto::bramblepb::backup_client::BackupClient;
 use bramble_proto::bramblepb::certificates_client::CertificatesClient;
 use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
+use bramble_proto::bramblepb::witness_client::WitnessClient;
 use bramble_proto::etcdserverpb::AuthenticateRequest;
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -177,6 +178,11 @@ impl Session {
     /// Returns the client for the service that manages client certificates.
     pub fn certificates(&self) -> CertificatesClient<Channel> {
         CertificatesClient::new(self.channel.clone())
+    }
+
+    /// Returns the client that adds and removes the witness.
+    pub fn witness(&self) -> WitnessClient<Channel> {
+        WitnessClient::new(self.channel.clone())
     }
 
     /// Returns the client for locks.
