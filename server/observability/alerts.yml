@@ -24,11 +24,29 @@ groups:
         expr: |
           sum without (instance) (up{job=~".*(bramble|etcd).*"} == bool 1)
             < (count without (instance) (up{job=~".*(bramble|etcd).*"}) + 1) / 2
+          # One of two members has a quorum together with a witness.
+          unless on (job) bramble_health_findings{check="copies"}
         for: 3m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has lost quorum and cannot accept writes."
           description: Only {{ $value }} members of {{ $labels.job }} are up. Bring the other members back up first.
+
+      - alert: BrambleOneCopy
+        expr: max without (instance, check, severity) (bramble_health_findings{check="copies"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has had only one copy of new writes for more than 5 minutes."
+          description: One member continues with the witness. If it fails, writes stop, and if its disk is lost, so are they. Bring the other member back.
+
+      - alert: BrambleWitnessUnusable
+        expr: max without (instance, check, severity) (bramble_health_findings{check="witness"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} cannot use its witness."
+          description: The loss of one member can stop writes. bramblectl doctor shows the cause.
 
       - alert: BrambleNoLeader
         expr: etcd_server_has_leader{job=~".*(bramble|etcd).*"} == 0

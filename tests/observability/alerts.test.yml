@@ -54,6 +54,32 @@ tests:
               summary: etcd has lost quorum and cannot accept writes.
               description: Only 1 members of etcd are up. Bring the other members back up first.
 
+  - name: one of two continues with a witness, which then becomes unreachable
+    interval: 1m
+    input_series:
+      - {series: 'up{job="bramble", instance="a"}', values: '1x60'}
+      - {series: 'up{job="bramble", instance="b"}', values: '1x9 0x50'}
+      - {series: 'bramble_health_findings{job="bramble", instance="a", check="copies", severity="fault"}', values: '_x10 1x50'}
+      - {series: 'bramble_health_findings{job="bramble", instance="a", check="witness", severity="warning"}', values: '_x20 1x40'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: BrambleOneCopy}
+      - {eval_time: 16m, alertname: BrambleQuorumLost}
+      - eval_time: 16m
+        alertname: BrambleOneCopy
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble}
+            exp_annotations:
+              summary: bramble has had only one copy of new writes for more than 5 minutes.
+              description: One member continues with the witness. If it fails, writes stop, and if its disk is lost, so are they. Bring the other member back.
+      - {eval_time: 34m, alertname: BrambleWitnessUnusable}
+      - eval_time: 36m
+        alertname: BrambleWitnessUnusable
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble}
+            exp_annotations:
+              summary: bramble cannot use its witness.
+              description: The loss of one member can stop writes. bramblectl doctor shows the cause.
+
   - name: a member without a leader
     interval: 1m
     input_series:
