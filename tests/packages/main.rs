@@ -62,7 +62,9 @@ fn processor() -> &'static str {
 fn package(packages: &Path, end: &str) -> Option<String> {
     let names =
         fs::read_dir(packages).expect("the folder of the packages").flatten().map(|file| file.file_name());
-    names.map(|name| name.to_string_lossy().into_owned()).find(|name| name.ends_with(end))
+    names
+        .map(|name| name.to_string_lossy().into_owned())
+        .find(|name| name.ends_with(end) && !name.starts_with("bramble-witness"))
 }
 
 #[test]
