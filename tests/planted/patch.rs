@@ -62,7 +62,7 @@ impl Patch {
 
     /// Whether only random clusters of the simulation can find it.
     pub fn needs_random_clusters(&self) -> bool {
-        self.env.iter().any(|(name, _)| name == "BRAMBLE_SIM_CLUSTERS")
+        self.env.iter().any(|(name, _)| name == "BRAMBLE_SIM_CLUSTERS" || name == "BRAMBLE_SIM_WITNESS")
     }
 
     /// Checks that it applies to the tree at `root`.

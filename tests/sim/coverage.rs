@@ -101,6 +101,28 @@ pub const IN_CLUSTERS: &[&str] = &[
     "a majority served while other faults stayed",
 ];
 
+/// The events that two members and a witness have to cover.
+pub const WITH_WITNESS: &[&str] = &[
+    "witness added",
+    "witness replaced",
+    "witness removed",
+    "witness turned off or on",
+    "witness lost its records",
+    "witness voted",
+    "witness refused a vote during a promise",
+    "witness gave its promise",
+    "witness got its promise back",
+    "witness refused a late promise or release",
+    "second fault as a member returned",
+    "one member served with the witness",
+    "a member waited for the one that wrote alone",
+    "a majority served while other faults stayed",
+    "disk replaced by an empty one",
+    "old copy of a disk put back",
+    "power cut at every machine",
+    "member added",
+];
+
 /// The events that a few long worlds have to cover.
 pub const IN_LONG: &[&str] = &["power cut at every machine"];
 
@@ -114,7 +136,10 @@ pub struct Coverage(BTreeMap<&'static str, u64>);
 impl Coverage {
     /// Counts an event.
     pub fn hit(&mut self, what: &'static str) {
-        assert!(ALL.contains(&what) || IN_CLUSTERS.contains(&what), "{what:?} is not in the list");
+        assert!(
+            [ALL, IN_CLUSTERS, WITH_WITNESS].iter().any(|list| list.contains(&what)),
+            "{what:?} is not in the list"
+        );
         *self.0.entry(what).or_default() += 1;
     }
 

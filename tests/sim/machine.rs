@@ -263,9 +263,17 @@ fn open_log(disk: SimDisk, options: &LogOptions) -> Result<(Log, bramble_store::
 /// # Errors
 /// The error that would end the member.
 pub fn revision_after_a_cut(medium: &Medium, options: &LogOptions) -> Result<i64, Fatal> {
+    Ok(after_a_cut(medium, options)?.1.view().revision())
+}
+
+/// Returns the state that a member would have after a power cut now, with its whole log applied.
+///
+/// # Errors
+/// The error that would end the member.
+pub fn after_a_cut(medium: &Medium, options: &LogOptions) -> Result<(Writer<Mem>, Reader<Mem>), Fatal> {
     let survivor = medium.survivor.lock().expect("one thread runs at a time").clone();
     let engine = survivor.unwrap_or_else(|| medium.engine.survivor());
-    Ok(replay(engine, medium.sim.survivor(), options)?.1.view().revision())
+    replay(engine, medium.sim.survivor(), options)
 }
 
 /// Applies the whole log of a disk to an engine.

@@ -12,7 +12,8 @@
 //! ```
 //! For clusters: `BRAMBLE_SIM_CLUSTERS=1000` and `BRAMBLE_SIM_SEED=c42`. For clusters with about five times
 //! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. For clusters in which cards stall and nothing else goes wrong:
-//! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour.
+//! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour. For two members
+//! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`.
 mod check;
 mod clients;
 mod cluster;
@@ -64,9 +65,11 @@ pub enum Kind {
     Minutes,
     /// The same for an hour.
     Hour,
+    /// Two members and a witness, with faults.
+    Witness,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42` or `h42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42` or `w42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -82,16 +85,19 @@ impl Kind {
             Kind::Long => "l",
             Kind::Minutes => "m",
             Kind::Hour => "h",
+            Kind::Witness => "w",
         }
     }
 }
 
 impl WorldId {
     fn read(text: &str) -> Option<WorldId> {
-        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Minutes, Kind::Hour].into_iter().find_map(|kind| {
-            let seed = text.strip_prefix(kind.letter())?.parse().ok()?;
-            Some(WorldId { kind, seed })
-        })
+        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Minutes, Kind::Hour, Kind::Witness]
+            .into_iter()
+            .find_map(|kind| {
+                let seed = text.strip_prefix(kind.letter())?.parse().ok()?;
+                Some(WorldId { kind, seed })
+            })
     }
 }
 
@@ -119,7 +125,8 @@ fn main() {
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
-            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "HOURS"].map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
+            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "HOURS"]
+                .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
         ),
     }
 }
@@ -138,6 +145,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
     match kind {
         Kind::Member => runtime.block_on(world::live(seed, verbose)),
         Kind::Cluster => runtime.block_on(cluster::live(seed, None, verbose)),
+        Kind::Witness => runtime.block_on(cluster::live_with_witness(seed, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
         Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
         Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),

@@ -10,11 +10,13 @@ use bramble_tests::rng::Rng;
 use crate::coverage;
 use crate::{Kind, TRACE, WORLD, WorldId};
 
-/// The default numbers of seeds: for one member, for clusters, for long worlds, and for minutes with stalls.
+/// The default numbers of seeds: for one member, for clusters, for long worlds, for minutes with stalls, and with a
+/// witness.
 const SEEDS: u64 = 10;
 const CLUSTERS: u64 = 40;
 const LONG: u64 = 2;
 const MINUTES: u64 = 10;
+const WITNESSED: u64 = 30;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
@@ -36,11 +38,11 @@ pub fn one(which: WorldId) {
     assert!(status.success(), "seed {which} fails");
 }
 
-/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, and for hours. Runs
+/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, with a witness, and for hours. Runs
 /// all kinds but the last if none is named.
-pub fn many(asked: [Option<u64>; 5]) {
-    let [seeds, clusters, long, minutes, hours] = match asked {
-        [None, None, None, None, None] => [SEEDS, CLUSTERS, LONG, MINUTES, 0],
+pub fn many(asked: [Option<u64>; 6]) {
+    let [seeds, clusters, long, minutes, witnessed, hours] = match asked {
+        [None, None, None, None, None, None] => [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, 0],
         asked => asked.map(Option::unwrap_or_default),
     };
     let kinds = [
@@ -48,6 +50,7 @@ pub fn many(asked: [Option<u64>; 5]) {
         (Kind::Cluster, clusters, coverage::IN_CLUSTERS),
         (Kind::Long, long, coverage::IN_LONG),
         (Kind::Minutes, minutes, coverage::IN_STALLS),
+        (Kind::Witness, witnessed, coverage::WITH_WITNESS),
         (Kind::Hour, hours, coverage::IN_STALLS),
     ];
     for (kind, seeds, required) in kinds {

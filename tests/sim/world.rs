@@ -8,6 +8,7 @@ use std::time::Duration;
 use bramble_server::node::client::Client;
 use bramble_store::disk::sim::{Fault as DiskFault, Rng};
 use bramble_store::log::LogOptions;
+use bramble_store::types::LogId;
 use bramble_tests::history::Time;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clients::{Shared, SimClient, ask};
 use crate::faults::{Fault, FaultPlan};
 use crate::invariants::Invariants;
-use crate::machine::{Life, Machine, READY, revision_after_a_cut};
+use crate::machine::{Life, Machine, READY, after_a_cut, revision_after_a_cut};
 use crate::medium::Medium;
 use crate::record::{Op, Recorder};
 use crate::watchers::Watcher;
@@ -90,6 +91,12 @@ impl Registry {
 
     pub fn remove(&self, who: usize) {
         self.open.lock().expect("one thread runs at a time").remove(&who);
+    }
+
+    /// Returns the last entry that a machine would have after a power cut now.
+    pub fn last_entry_on_disk(&self, who: usize) -> Option<LogId> {
+        let (medium, log) = self.media.lock().expect("one thread runs at a time").get(&who)?.clone();
+        after_a_cut(&medium, &log).ok()?.0.applied()
     }
 
     /// Checks an acknowledged write: a majority must have it on their disks at this instant.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bramble_store::disk::sim::Rng;
 
 use super::net::Conditions;
+use super::witnessed::WitnessFault;
 use crate::faults::{Fault, some_left};
 
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +35,8 @@ pub enum ClusterFault {
     Recover,
     /// All machines fail, and the founders begin again with an image.
     Restore,
+    /// A fault that involves the witness.
+    Witness(WitnessFault),
     /// Nothing happens.
     Quiet,
 }
@@ -74,6 +77,11 @@ pub struct FaultPlan {
     recovers: bool,
     restores: bool,
     full: bool,
+    /// Whether the cluster begins with two members and a witness.
+    pub witness: bool,
+    witness_fails: bool,
+    witness_changes: bool,
+    relapses: bool,
     pub slow_watchers: bool,
     pub wrong_clocks: bool,
     pub sync_ms: u64,
@@ -129,6 +137,25 @@ impl FaultPlan {
                 break_permille: if breaks { 1 + rng.below(20) } else { 0 },
                 distance_ms: 0,
             },
+            ..FaultPlan::default()
+        }
+    }
+
+    /// Two members and a witness. Faults that change the members are rarer, so that most of a world has that shape.
+    pub fn draw_with_witness(rng: &mut Rng) -> FaultPlan {
+        let plan = FaultPlan::draw(rng);
+        FaultPlan {
+            members: 2,
+            faults: 3 + rng.below(9),
+            witness: true,
+            witness_fails: rng.chance(50),
+            // Without a witness, two members do not survive the loss of a disk.
+            witness_changes: !plan.wipes && !plan.copies,
+            relapses: rng.chance(60),
+            adds: plan.adds && rng.chance(40),
+            recovers: plan.recovers && rng.chance(40),
+            restores: plan.restores && rng.chance(40),
+            ..plan
         }
     }
 
@@ -170,6 +197,13 @@ impl FaultPlan {
             (outside > 0, ClusterFault::Add),
             (outside > 0, ClusterFault::Add),
             (outside > 0, ClusterFault::Add),
+            (self.witness_fails, ClusterFault::Witness(WitnessFault::Power)),
+            (self.witness_changes, ClusterFault::Witness(WitnessFault::Lose)),
+            (self.witness_changes, ClusterFault::Witness(WitnessFault::Add)),
+            (self.witness_changes, ClusterFault::Witness(WitnessFault::Remove)),
+            (self.relapses, ClusterFault::Witness(WitnessFault::Relapse(who))),
+            (self.relapses, ClusterFault::Witness(WitnessFault::Relapse(who))),
+            (self.relapses, ClusterFault::Witness(WitnessFault::Relapse(who))),
             (true, ClusterFault::Quiet),
         ];
         let on: Vec<_> = kinds.into_iter().filter_map(|(on, fault)| on.then_some(fault)).collect();

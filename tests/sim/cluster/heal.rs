@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::net::Conditions;
 use super::supervisor::Order;
+use super::witnessed;
 use super::world::World;
 use crate::clients::{Shared, ask};
 use crate::record::{Op, Outcome};
@@ -36,6 +37,9 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     let Conditions { delay_ms, distance_ms, .. } = world.plan.conditions;
     world.net.set_conditions(Conditions { delay_ms, distance_ms, ..Conditions::default() });
     world.order_all(Order::Calm);
+    if world.plan.witness {
+        witnessed::end_faults(world);
+    }
     shared.invariants.set_preempt_percent(0);
     shared.invariants.leader_elected();
     shared.registry.end_faults();
@@ -53,6 +57,9 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     until(&shared.invariants, "changes of voters are finished", ALIKE, settled).await;
     let members = only_members(world).await;
     follows_moves(world, &members).await;
+    if world.plan.witness {
+        witnessed::heal(world).await;
+    }
     watchers_know(world, &members, watchers).await;
     shared.registry.stop_clients();
     while let Some(ended) = clients.join_next().await {
@@ -146,6 +153,10 @@ async fn only_members(world: &World) -> BTreeSet<usize> {
 
 /// Checks that the membership has the address of each member.
 async fn follows_moves(world: &World, members: &BTreeSet<usize>) {
+    // A single member records its address only if it has a peer listener, which the simulated network replaces.
+    if members.len() == 1 {
+        return;
+    }
     let has_followed = |known: &Members| {
         let recorded = |who: usize| known.peers.values().filter(move |peer| peer.name == format!("m{who}"));
         members.iter().all(|who| recorded(*who).all(|peer| peer.peer_urls == [world.net.url(*who)]))

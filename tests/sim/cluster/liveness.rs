@@ -40,15 +40,7 @@ const PROBER: usize = 100;
 pub async fn check(world: &mut World) {
     let (shared, begun) = (world.shared.clone(), Instant::now());
     let Some(majority) = choose(world) else { return };
-    shared.invariants.note(format_args!("the machines {majority:?} are repaired"));
-    majority.iter().for_each(|who| world.order(*who, Order::Calm));
-    sleep(if world.plan.stalls { STALL_MAX } else { SETTLES }).await;
-    let all_run = async {
-        while !majority.iter().all(|who| shared.registry.clients().contains_key(who)) {
-            sleep(RETRY_EVERY).await;
-        }
-    };
-    if timeout(STARTS, all_run).await.is_ok() {
+    if calm(world, &majority).await {
         if world.network.firewalls {
             let machines = world.orders.len();
             let target = leader(world).unwrap_or(0);
@@ -68,6 +60,25 @@ pub async fn check(world: &mut World) {
         }
     }
     shared.recorder.history().leaderless_s += begun.elapsed().as_secs();
+}
+
+/// Ends the faults of these machines, and returns whether they all run.
+pub async fn calm(world: &World, machines: &BTreeSet<usize>) -> bool {
+    world.shared.invariants.note(format_args!("the machines {machines:?} are repaired"));
+    machines.iter().for_each(|who| world.order(*who, Order::Calm));
+    sleep(if world.plan.stalls { STALL_MAX } else { SETTLES }).await;
+    let all_run = async {
+        while !machines.iter().all(|who| world.shared.registry.clients().contains_key(who)) {
+            sleep(RETRY_EVERY).await;
+        }
+    };
+    timeout(STARTS, all_run).await.is_ok()
+}
+
+/// Returns the machine of a voter; `None` for the witness.
+fn machine_of(world: &World, members: &Members, id: u64) -> Option<usize> {
+    let peer = members.peers.get(&id)?;
+    world.net.machine_of(&peer.name, &peer.peer_urls)
 }
 
 fn leader(world: &World) -> Option<usize> {
@@ -112,7 +123,7 @@ fn memberships(world: &World) -> Vec<Members> {
 }
 
 fn has_vote(world: &World, members: &Members, who: usize) -> bool {
-    let machine = |id: &u64| world.net.machine_of(&members.peers[id].name, &members.peers[id].peer_urls);
+    let machine = |id: &u64| machine_of(world, members, *id);
     members.voters.iter().all(|set| set.iter().any(|id| machine(id) == Some(who)))
 }
 
@@ -120,7 +131,7 @@ fn has_vote(world: &World, members: &Members, who: usize) -> bool {
 fn voter_sets(world: &World) -> Vec<Vec<usize>> {
     let of = |members: Members| {
         let future: BTreeSet<u64> = members.peers.keys().copied().filter(|id| members.votes(*id)).collect();
-        let machine = |id: &u64| world.net.machine_of(&members.peers[id].name, &members.peers[id].peer_urls);
+        let machine = |id: &u64| machine_of(world, &members, *id);
         let machines = |set: &BTreeSet<u64>| set.iter().map(|id| machine(id).unwrap_or(usize::MAX)).collect();
         members.voters.iter().chain([&future]).map(machines).collect::<Vec<Vec<usize>>>()
     };
@@ -134,7 +145,7 @@ fn is_majority(world: &World, machines: &BTreeSet<usize>) -> bool {
 }
 
 /// Returns once this member has answered a write and a linearizable read.
-async fn serves(world: &World, who: usize) {
+pub async fn serves(world: &World, who: usize) {
     let shared = &world.shared;
     let answered = async |op: &dyn Fn() -> Op| {
         let mut attempts = FuturesUnordered::new();

@@ -20,7 +20,9 @@ pub mod setup;
 mod stalls;
 mod streams;
 mod supervisor;
+mod witness;
+mod witnessed;
 mod world;
 
 pub use stalls::live as live_with_stalls;
-pub use world::live;
+pub use world::{live, live_with_witness};

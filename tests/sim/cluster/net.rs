@@ -7,8 +7,11 @@ use std::time::Duration;
 use bramble_proto::peerpb::declined::Reason;
 use bramble_server::peer::{
     Address, Answer, Answers, Inbox, PeerError, PeerNet, PeerRequest, PeerResponse, Question, Questions,
+    WitnessCall,
 };
 use bramble_store::disk::sim::Rng;
+use bramble_store::members::Witness;
+use bramble_witness::{Request, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::time::{sleep, timeout};
@@ -16,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::addresses::Addresses;
 use super::raft_invariants::RaftInvariants;
 use super::streams;
+use super::witness::{self, SimWitness};
 use crate::invariants::Invariants;
 
 /// How the network treats messages.
@@ -51,6 +55,7 @@ pub enum Direction {
 pub struct Net {
     state: Mutex<State>,
     pub raft: RaftInvariants,
+    pub witness: SimWitness,
     pub invariants: Arc<Invariants>,
 }
 
@@ -90,7 +95,12 @@ impl Net {
             repaired: BTreeSet::new(),
             addresses: Addresses::default(),
         };
-        Arc::new(Net { state: Mutex::new(state), raft: RaftInvariants::default(), invariants })
+        Arc::new(Net {
+            state: Mutex::new(state),
+            raft: RaftInvariants::default(),
+            witness: SimWitness::new(seed),
+            invariants,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -222,7 +232,7 @@ impl Net {
         state.rng.below(1000) < among && !state.is_repaired(from.at, to)
     }
 
-    async fn carry(&self, from: End, to: usize, direction: Direction) -> bool {
+    pub async fn carry(&self, from: End, to: usize, direction: Direction) -> bool {
         if self.happens((from, to), |conditions| conditions.loss_percent * 10) {
             self.invariants.hit("message lost");
             return false;
@@ -282,7 +292,7 @@ fn comes_twice(question: &Question) -> bool {
 /// The network as one run of a member sees it.
 pub struct Plug {
     net: Arc<Net>,
-    end: End,
+    pub end: End,
 }
 
 impl PeerNet for Plug {
@@ -311,6 +321,11 @@ impl PeerNet for Plug {
             result
         }
         .boxed()
+    }
+
+    fn ask_witness(&self, _: &Witness, request: Request, within: Duration) -> WitnessCall {
+        let asked = timeout(within, witness::exchange(self.net.clone(), self.end, request));
+        asked.map(|done| done.unwrap_or_else(|_| Err(WitnessError::Unreachable("no answer".into())))).boxed()
     }
 
     fn talk(&self, to: &Address, mut questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {

@@ -9,6 +9,8 @@ use bramble_server::peer::{PeerRequest, Question};
 
 use bramble_store::members::{self, Members};
 
+use bramble_witness::LogPosition;
+
 use crate::invariants::Invariants;
 
 #[derive(Default)]
@@ -45,6 +47,14 @@ impl RaftInvariants {
         let committed = seen.committed.keys().next_back().copied().unwrap_or(0);
         let first = seen.memberships.range(..=committed).next_back().map_or(0, |(index, _)| *index);
         seen.memberships.range(first..).map(|(_, (_, members))| members.clone()).collect()
+    }
+
+    /// Whether this position is not before the newest membership.
+    pub fn is_covered_by(&self, floor: LogPosition) -> bool {
+        let seen = self.0.lock().expect("one thread runs at a time");
+        seen.memberships
+            .last_key_value()
+            .is_none_or(|(&index, &(term, _))| floor >= LogPosition { term, index })
     }
 
     /// Forgets everything: a cluster that was restored or recovered uses terms and indexes again.

@@ -339,9 +339,14 @@ impl Supervisor {
             *alone && members.peers.len() > 1 || members.peers.values().any(started_later)
         };
         let memberships = self.shared.invariants.memberships();
-        // Of two members, only the founder gets a copy back.
-        let is_enough = memberships.len() > 2 || *alone && !left_behind;
-        is_enough && (*left_behind || memberships.iter().all(knows))
+        // A witness knows a start once its floor covers the membership. Without a witness, only the founder of two members
+        // gets a copy back.
+        let floors: Vec<_> = net.witness.machine().records.values().map(|record| record.floor).collect();
+        let is_enough =
+            memberships.len() > 2 || *alone && !left_behind || !floors.is_empty() && memberships.len() == 2;
+        is_enough
+            && floors.into_iter().all(|floor| net.raft.is_covered_by(floor))
+            && (*left_behind || memberships.iter().all(knows))
     }
 
     fn died(&mut self, why: &str) -> Ended {
@@ -422,6 +427,9 @@ impl Supervisor {
     }
 
     async fn end(&mut self, life: Life, ended: Ended) {
+        if let (Ended::Wiped | Ended::PutBack, Some(setup)) = (ended, &self.machine.setup) {
+            setup.net.witness.machine().silence(setup.number);
+        }
         match ended {
             Ended::Cut | Ended::Halted => self.machine.end(life, true).await,
             Ended::Killed => self.machine.end(life, false).await,

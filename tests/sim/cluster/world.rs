@@ -18,7 +18,8 @@ use super::net::Net;
 use super::network_faults::{self, NetworkFaults};
 use super::setup::Setup;
 use super::supervisor::{Order, Supervisor};
-use super::{disaster, heal, liveness};
+use super::witness::WITNESS;
+use super::{disaster, heal, liveness, witnessed};
 use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::invariants::Invariants;
@@ -59,6 +60,19 @@ pub async fn live(seed: u64, faults: Option<u64>, verbose: bool) {
     let mut rng = Rng::new(seed ^ 0xc1);
     let mut plan = FaultPlan::draw(&mut rng);
     plan.faults = faults.unwrap_or(plan.faults);
+    run(seed, plan, rng, FAULT_TIME * faults.unwrap_or(0) as u32, verbose).await;
+}
+
+/// Like [`live`], for two members and a witness.
+pub async fn live_with_witness(seed: u64, verbose: bool) {
+    let mut rng = Rng::new(seed ^ 0x3e55);
+    let plan = FaultPlan::draw_with_witness(&mut rng);
+    let longer = FAULT_TIME * plan.faults as u32;
+    run(seed, plan, rng, longer, verbose).await;
+}
+
+/// `longer` is the time by which the faults may exceed those of a usual world.
+async fn run(seed: u64, mut plan: FaultPlan, rng: Rng, longer: Duration, verbose: bool) {
     let (network, distance_ms) = NetworkFaults::draw(seed);
     plan.conditions.distance_ms = distance_ms;
     let mut world = World::begin(seed, verbose, plan, rng);
@@ -66,12 +80,16 @@ pub async fn live(seed: u64, faults: Option<u64>, verbose: bool) {
     if distance_ms > 0 {
         world.shared.invariants.hit("long round trips");
     }
-    let longer = FAULT_TIME * faults.unwrap_or(0) as u32;
     world.shared.invariants.takes_longer(longer);
     world.shared.recorder.history().leaderless_s = longer.as_secs();
+    if world.plan.witness {
+        witnessed::begin(&mut world).await;
+    }
     let (clients, watchers) = spawn_clients(&world.shared, &mut world.rng, seed, world.plan.slow_watchers);
     world.chaos().await;
-    liveness::check(&mut world).await;
+    if !(world.plan.witness && world.rng.chance(70) && witnessed::check_liveness(&mut world).await) {
+        liveness::check(&mut world).await;
+    }
     heal::heal(&mut world, clients, watchers).await;
     check_history(&world.shared, &[(0, NEVER)]);
     world.shared.invariants.report();
@@ -147,11 +165,18 @@ impl World {
         sleep(Duration::from_millis(self.rng.below(5000))).await;
         // People copy a card before they add members. Chance alone rarely does that and then puts this copy back.
         let copies_first = self.plan.copies && self.plan.members == 1 && self.seed.is_multiple_of(2);
+        // The same holds for a copy from before a restart in a world with a witness.
+        let copied = (self.plan.copies && self.plan.witness).then(|| self.rng.below(2) as usize);
         for number in 0..self.plan.faults {
             let fault = match self.plan.fault(self.orders.len(), self.outside.len(), &mut self.rng) {
                 _ if copies_first && number == 0 => ClusterFault::Copy(0),
                 ClusterFault::Copy(_) | ClusterFault::Back(_) if copies_first => ClusterFault::Back(0),
-                fault => fault,
+                fault => match (copied, number, fault) {
+                    (Some(who), 0, _) => ClusterFault::Copy(who),
+                    (Some(who), 1, _) => ClusterFault::One(who, Fault::Kill),
+                    (Some(who), _, ClusterFault::Copy(_) | ClusterFault::Back(_)) => ClusterFault::Back(who),
+                    _ => fault,
+                },
             };
             self.shared.invariants.note(format_args!("next: {fault:?}"));
             self.inject(fault).await;
@@ -170,13 +195,20 @@ impl World {
             }
             ClusterFault::Partition(shape) => {
                 invariants.hit(shape.name());
-                let (ways, flapping) = shape.ways(self.orders.len(), &mut self.rng);
-                self.net.cut(ways, flapping);
+                let members = self.orders.len();
+                let (ways, flapping) = shape.ways(members + usize::from(self.plan.witness), &mut self.rng);
+                let machine = |at| if at == members { WITNESS } else { at };
+                self.net
+                    .cut(ways.into_iter().map(|(from, to)| (machine(from), machine(to))).collect(), flapping);
             }
             ClusterFault::Mend => self.net.mend(),
             // A world loses one disk only: a second loss before the first member has its data again would
             // lose acknowledged writes.
-            ClusterFault::Wipe(who) if !self.wiped && self.orders.len() > 2 && self.all_know(who).await => {
+            ClusterFault::Wipe(who)
+                if !self.wiped
+                    && (self.orders.len() > 2 || self.plan.witness)
+                    && self.may_lose_disk(who).await =>
+            {
                 self.wiped = true;
                 self.suspect.insert(who);
                 self.shared.registry.quorum.store(0, Ordering::SeqCst);
@@ -185,19 +217,29 @@ impl World {
             }
             ClusterFault::Copy(who) => self.order(who, Order::Copy { alone: self.orders.len() == 1 }),
             // The copy lacks later writes, so it counts as a lost disk.
-            ClusterFault::Back(who) if !self.wiped && self.all_know(who).await => self.put_back(who).await,
+            ClusterFault::Back(who) if !self.wiped && self.may_lose_disk(who).await => {
+                self.put_back(who).await
+            }
             ClusterFault::Lead(who) => self.lead(who).await,
             ClusterFault::Recover => disaster::recover(self).await,
             ClusterFault::Restore => disaster::restore(self).await,
             ClusterFault::Add => self.add().await,
             ClusterFault::Remove(who) => self.remove(who).await,
+            ClusterFault::Witness(fault) => witnessed::inject(self, fault).await,
             ClusterFault::Wipe(_) | ClusterFault::Back(_) | ClusterFault::Quiet => {}
         }
     }
 
-    /// Puts the copy of a disk back. The other one of two members has no majority then, so the operator recovers it.
+    async fn may_lose_disk(&self, who: usize) -> bool {
+        self.all_know(who).await
+            && (!self.plan.witness || self.orders.len() > 2 || witnessed::may_lose_disk(self, who))
+    }
+
+    /// Puts the copy of a disk back. Without a witness, the other one of two members has no majority then, so the
+    /// operator recovers it.
     async fn put_back(&mut self, who: usize) {
-        let (invariants, is_pair) = (self.shared.invariants.clone(), self.orders.len() == 2);
+        let (invariants, is_pair) =
+            (self.shared.invariants.clone(), self.orders.len() == 2 && !self.plan.witness);
         // Until then it cannot lift an alarm either, which counts as one more volume without space.
         let alarm = self.orders.len();
         invariants.set_enough_space(alarm, !is_pair || invariants.shortages().is_empty());
