@@ -54,7 +54,11 @@ impl Cluster {
     /// Like [`Cluster::start`], with a network namespace for each member. Moves this thread to the network
     /// from which it reaches them.
     pub fn start_in_networks(setup: &Setup, size: usize) -> Cluster {
-        let networks = Networks::create(size);
+        Cluster::start_in_first_networks(setup, size, Networks::create(size))
+    }
+
+    /// Like [`Cluster::start_in_networks`], in the first `size` of these namespaces.
+    pub fn start_in_first_networks(setup: &Setup, size: usize, networks: Networks) -> Cluster {
         networks.enter();
         Cluster::start_speaking("http", Some(networks), setup, &vec![None; size])
     }

@@ -27,3 +27,4 @@ pub mod stalls;
 pub mod times;
 pub mod tools;
 pub mod wire;
+pub mod witness;

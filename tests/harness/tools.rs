@@ -58,7 +58,16 @@ pub fn bramblectl() -> PathBuf {
 fn build() -> PathBuf {
     let mut cargo = Command::new(cargo());
     cargo.args(["build", "--release", "--quiet", "--workspace"]);
-    cargo.args(["--bin", "bramble", "--bin", "bramblectl", "--example", "embedded"]);
+    cargo.args([
+        "--bin",
+        "bramble",
+        "--bin",
+        "bramblectl",
+        "--bin",
+        "bramble-witness",
+        "--example",
+        "embedded",
+    ]);
     let status = outside_of_tests(&mut cargo).current_dir(workspace()).status().expect("cargo runs");
     assert!(status.success(), "the server under test does not build");
     let target = profile_folder().parent().expect("a profile lies in the target directory").to_owned();

@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use bramble_tests::cluster::Cluster;
 use bramble_tests::history::{Op, Outcome, Property, Put, Request};
+use bramble_tests::networks::Networks;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
+use bramble_tests::witness::{Witness, until_protected};
 
 use crate::killed::{CLIENTS, check_history, record_history};
 use crate::run::Run;
@@ -69,6 +71,56 @@ async fn disturb(mut cluster: Cluster, run: &Run, seed: u64) -> Cluster {
     cluster
 }
 
+/// The directions between a leader (0), its follower (1) and their witness (2). A partition is a subset, as bits.
+const DIRECTIONS: [(usize, usize); 6] = [(0, 1), (0, 2), (1, 2), (1, 0), (2, 0), (2, 1)];
+/// The number of partitions in one history.
+const PARTITIONS_PER_HISTORY: usize = 7;
+
+/// Cuts every subset of the three links. With `BRAMBLE_PARTITIONS=all`, also every subset of their six directions.
+#[test]
+fn histories_of_two_members_and_a_witness_are_linearizable() {
+    if !tools::require_namespaces() {
+        return;
+    }
+    let is_all = std::env::var("BRAMBLE_PARTITIONS").is_ok_and(|which| which == "all");
+    let partitions: Vec<u32> = (1..64).filter(|bits| is_all || bits >> 3 == bits & 7).collect();
+    for (partitions, seed) in partitions.chunks(PARTITIONS_PER_HISTORY).zip(Rng::first_seed()..) {
+        let (setup, partitions) = (Setup::bramble(), partitions.to_vec());
+        let apart = std::thread::spawn(move || {
+            let cluster = Cluster::start_in_first_networks(&setup, 2, Networks::create(3));
+            let (urls, witness) = (cluster.all_endpoints(), Witness::start_in(cluster.networks(), 2));
+            witness.add_to(&urls[0]);
+            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+            runtime.expect("a runtime").block_on(async {
+                let history =
+                    record_history(urls, seed, async |run, _| split(cluster, run, &partitions).await).await;
+                check_history(&history, 0, Some(Property::CompactedWatch));
+            });
+        });
+        apart.join().unwrap_or_else(|panic| resume_unwind(panic));
+    }
+}
+
+/// Lets each partition last for longer than an election. A member must take writes unless no two machines are linked.
+async fn split(cluster: Cluster, run: &Run, partitions: &[u32]) -> Cluster {
+    let mut round = Writes { run, urls: cluster.all_endpoints(), puts: 0 };
+    for bits in partitions {
+        let leads = cluster.leader().await;
+        let lost: Vec<_> = (0..6).filter(|at| bits >> at & 1 == 1).map(|at| DIRECTIONS[at]).collect();
+        let (what, machine) = (format!("{lost:?} are lost"), [leads, 1 - leads, 2]);
+        lost.iter().for_each(|(from, to)| cluster.networks().drop_packets(machine[*from], machine[*to]));
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        if (bits | bits >> 3) & 7 != 7 {
+            round.one_goes_on(&what).await;
+        }
+        cluster.networks().heal();
+        round.is_whole(&what).await;
+        let url = round.urls[0].clone();
+        tokio::task::spawn_blocking(move || until_protected(&url)).await.expect("no panic");
+    }
+    cluster
+}
+
 /// The writes of this function, which are part of the history.
 struct Writes<'a> {
     run: &'a Run,
@@ -84,6 +136,25 @@ impl Writes<'_> {
         self.led();
     }
 
+    /// Waits until one of two members accepts a write.
+    async fn one_goes_on(&mut self, what: &str) {
+        let begun = Instant::now();
+        loop {
+            self.puts += 1;
+            let outcomes = tokio::join!(self.put(0), self.put(1));
+            if matches!(outcomes, (Outcome::Answered(_), _) | (_, Outcome::Answered(_))) {
+                return self.led();
+            }
+            assert!(begun.elapsed() < WRITTEN_WITHIN, "{what}: no member takes a write");
+        }
+    }
+
+    async fn put(&self, at: usize) -> Outcome {
+        let (key, value) = (format!("y{at}"), format!("{}-{}-{at}", CLIENTS + 1, self.puts));
+        let put = Put { key: key.into(), value: value.into(), lease: 0, prev_kv: false };
+        self.run.ask(&Wire::connect_later(&self.urls[at]), CLIENTS + 1, Request::Op(Op::Put(put))).await
+    }
+
     async fn is_whole(&mut self, what: &str) {
         let begun = Instant::now();
         for at in 0..self.urls.len() {
@@ -94,12 +165,10 @@ impl Writes<'_> {
     }
 
     async fn written(&mut self, what: &str, at: usize) -> Duration {
-        let (begun, wire) = (Instant::now(), Wire::connect_later(&self.urls[at]));
+        let begun = Instant::now();
         loop {
             self.puts += 1;
-            let (key, value) = (format!("y{at}"), format!("{}-{}", CLIENTS + 1, self.puts));
-            let put = Put { key: key.into(), value: value.into(), lease: 0, prev_kv: false };
-            let outcome = self.run.ask(&wire, CLIENTS + 1, Request::Op(Op::Put(put))).await;
+            let outcome = self.put(at).await;
             if matches!(outcome, Outcome::Answered(_)) {
                 return begun.elapsed();
             }

@@ -10,6 +10,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
+use bramble_tests::witness::{Witness, until_protected};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -167,4 +168,42 @@ fn a_control_plane_rolls_out_while_its_leader_is_killed() {
     if Rng::number("BRAMBLE_KILLS").is_some() {
         rolls_out_while_leaders_die(1);
     }
+}
+
+/// Kills the leader and the follower in turn, each in the middle of a rolling update and of a series of writes.
+#[test]
+fn a_control_plane_on_two_members_and_a_witness_loses_no_write() {
+    let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
+    let setup = Setup::bramble().arg("--watch-progress-notify-interval=5s");
+    let (mut cluster, runtime) =
+        (Cluster::start(&setup, 2), tokio::runtime::Runtime::new().expect("a runtime"));
+    let (urls, witness) = (cluster.all_endpoints(), Witness::start());
+    witness.add_to(&urls[0]);
+    let mut plane = ControlPlane::start(&program, &urls.join(","), "");
+    plane.until("the namespace exists", |plane| plane.call("/api/v1/namespaces/default", &[]));
+    let mut acknowledged = Vec::new();
+    for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(2) as usize {
+        let (dies, pods) = ((runtime.block_on(cluster.leader()) + round) % 2, 2 + round % 3);
+        plane.deploy(pods);
+        for number in 0..10 {
+            if number == 5 {
+                cluster.kill(dies);
+            }
+            let name = format!("map-{round}-{number}");
+            let path = format!("/api/v1/namespaces/default/configmaps/{name}");
+            let map = plane.apply(
+                &path,
+                &json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name } }),
+            );
+            acknowledged.push((path, map["metadata"]["uid"].clone()));
+        }
+        plane.rolled_out(pods);
+        cluster.restart(dies);
+        cluster.wait_all();
+        until_protected(&urls[dies]);
+    }
+    for (path, uid) in &acknowledged {
+        assert_eq!(plane.until(path, |plane| plane.call(path, &[]))["metadata"]["uid"], *uid, "{path}");
+    }
+    println!("all {} acknowledged objects exist", acknowledged.len());
 }

@@ -25,6 +25,7 @@ mod secure;
 mod transport;
 mod upgrade;
 mod waiting;
+mod witness;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;

@@ -1,0 +1,149 @@
+//! A real `bramble-witness` process, and the commands with which an operator adds it and looks at the cluster.
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::networks::Networks;
+use crate::process::free_port;
+use crate::tools;
+
+/// How long a busy machine may take to reach a state.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A witness. It keeps its address and its directory while it is stopped. Dropping it kills the process.
+pub struct Witness {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// The file of its network namespace, if it has one.
+    net: Option<PathBuf>,
+    folder: tempfile::TempDir,
+    child: Option<Child>,
+}
+
+impl Witness {
+    /// Starts a witness on loopback.
+    pub fn start() -> Witness {
+        Witness::start_at((Ipv4Addr::LOCALHOST, free_port()).into(), None)
+    }
+
+    /// Starts a witness in the namespace with this number.
+    pub fn start_in(networks: &Networks, at: usize) -> Witness {
+        Witness::start_at((networks.host(at), free_port()).into(), Some(networks.file(at)))
+    }
+
+    fn start_at(address: SocketAddr, net: Option<PathBuf>) -> Witness {
+        let mut witness =
+            Witness { address, net, folder: tempfile::tempdir().expect("a directory"), child: None };
+        witness.restart();
+        witness
+    }
+
+    fn program() -> PathBuf {
+        tools::bramble().with_file_name("bramble-witness")
+    }
+
+    /// Returns its data directory.
+    pub fn dir(&self) -> PathBuf {
+        self.folder.path().join("data")
+    }
+
+    /// Returns its process id.
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("it runs").id()
+    }
+
+    /// Starts it again, and waits until it listens.
+    pub fn restart(&mut self) {
+        self.kill();
+        let mut command =
+            Command::new(if self.net.is_some() { Path::new("nsenter") } else { Path::new("env") });
+        command.args(self.net.iter().map(|net| format!("--net={}", net.display())));
+        command
+            .arg(Witness::program())
+            .arg("--data-dir")
+            .arg(self.dir())
+            .arg(format!("--listen={}", self.address));
+        let log = self.folder.path().join("log");
+        let output = std::fs::File::create(&log).expect("a log file");
+        self.child = Some(command.stdin(Stdio::null()).stderr(output).spawn().expect("it starts"));
+        until("the witness listens", || match std::fs::read_to_string(&log).unwrap_or_default() {
+            text if text.contains("listening at") => Ok(()),
+            text => Err(text),
+        });
+    }
+
+    /// Ends it with SIGKILL.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+
+    /// Runs one of its commands, and returns the output.
+    pub fn run(&self, words: &[&str]) -> String {
+        let output = Command::new(Witness::program()).args(words).arg("--data-dir").arg(self.dir()).output();
+        let output = output.expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Returns the arguments of the `bramblectl` command that `invite` prints.
+    pub fn invite(&self) -> String {
+        self.run(&["invite"]).trim().strip_prefix("bramblectl ").expect("a command").to_owned()
+    }
+
+    /// Adds it to the cluster of this member, and waits until either member may fail.
+    pub fn add_to(&self, url: &str) {
+        let command = self.invite();
+        until("the witness is added", || bramblectl(url, &command));
+        until_protected(url);
+    }
+}
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// Runs `bramblectl`, and returns its output, or everything that it has printed if it fails.
+pub fn bramblectl(url: &str, line: &str) -> Result<String, String> {
+    let output = Command::new(tools::bramblectl()).args(["--endpoints", url]).args(line.split(' ')).output();
+    let output = output.expect("it runs");
+    let [text, errors] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    if output.status.success() { Ok(text) } else { Err(text + &errors) }
+}
+
+/// Repeats `once` until it succeeds. Panics with its last error after a minute.
+pub fn until<T>(what: &str, mut once: impl FnMut() -> Result<T, String>) -> T {
+    let begun = Instant::now();
+    loop {
+        match once() {
+            Ok(done) => return done,
+            Err(last) => assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}: {last}"),
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Waits until `bramblectl status` says that the cluster tolerates the failure of a member.
+pub fn until_protected(url: &str) {
+    until("the cluster tolerates a failure", || {
+        let text = bramblectl(url, "status -o json")?;
+        let told: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
+        told.to_string().contains(r#""tolerated_failures":1"#).then_some(()).ok_or(text)
+    });
+}
+
+/// Waits until `bramblectl status` prints this text, and returns all that it prints.
+pub fn until_status_says(url: &str, wanted: &str) -> String {
+    until(wanted, || {
+        let text = bramblectl(url, "status").unwrap_or_else(|text| text);
+        if text.contains(wanted) { Ok(text) } else { Err(text) }
+    })
+}

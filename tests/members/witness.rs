@@ -1,0 +1,319 @@
+//! Two members and a witness, with the commands of the manual.
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
+use bramble_tests::rng::Rng;
+use bramble_tests::times::promised;
+use bramble_tests::tools;
+use bramble_tests::wire::Wire;
+use bramble_tests::witness::{Witness, bramblectl, until, until_protected, until_status_says};
+
+use super::failover::{has_all, write};
+use super::{agree, eventually, put};
+
+fn pair() -> (Cluster, Vec<String>, Witness) {
+    let (cluster, witness) = (Cluster::start(&Setup::bramble().arg("--media=ssd"), 2), Witness::start());
+    let urls = cluster.all_endpoints();
+    witness.add_to(&urls[0]);
+    (cluster, urls, witness)
+}
+
+/// Waits until a member takes a write, and returns how long that took.
+async fn writes(url: &str, key: &str) -> Duration {
+    let (wire, begun) = (Wire::connect_later(url), Instant::now());
+    let once = async || {
+        tokio::time::timeout(Duration::from_millis(250), wire.kv().put(put(key, "v"))).await.ok()?.ok()
+    };
+    eventually("a write", once).await;
+    begun.elapsed()
+}
+
+fn has(url: &str, key: &str) -> bool {
+    until("a read", || bramblectl(url, &format!("get {key}"))).contains(key)
+}
+
+fn page(url: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("it listens");
+    write!(stream, "GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").expect("sent");
+    std::io::read_to_string(stream).expect("an answer")
+}
+
+fn record(witness: &Witness) -> PathBuf {
+    let id = witness.run(&["list"]).lines().nth(1).expect("a record")[..16].to_owned();
+    witness.dir().join(format!("record-{id}"))
+}
+
+/// `BRAMBLE_KILLS` sets the number of kills.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn either_member_can_fail_and_no_write_is_lost() {
+    let (mut cluster, urls, _witness) = pair();
+    assert_eq!(bramblectl(&urls[0], "member list").map(|list| list.lines().count()), Ok(2));
+    let end = Arc::new(AtomicBool::new(false));
+    let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
+    for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(2) as usize {
+        let (role, dies) = (["leader", "follower"][round % 2], (cluster.leader().await + round) % 2);
+        let stays = &urls[1 - dies];
+        cluster.kill(dies);
+        let took = writes(stays, &format!("alone{round}")).await;
+        println!("the {role} is killed: writes resume after {took:?}");
+        assert!(took < promised(Duration::from_secs(5)), "{took:?}");
+        if round == 0 {
+            until_status_says(stays, "only one copy of new writes");
+            assert!(page(stays, "/status.json").contains("only one copy"));
+            assert!(bramblectl(stays, "doctor --time=1s").is_err_and(|text| text.contains("only one copy")));
+            let finding = r#"bramble_health_findings{check="copies",severity="fault"} 1"#;
+            until(finding, || {
+                Some(()).filter(|()| page(stays, "/metrics").contains(finding)).ok_or_else(String::new)
+            });
+        }
+        cluster.restart(dies);
+        cluster.wait_all();
+        until_protected(stays);
+        assert!(has(&urls[dies], &format!("alone{round}")));
+    }
+    end.store(true, Relaxed);
+    let acknowledged = writer.await.expect("no panic");
+    assert!(!acknowledged.is_empty());
+    agree(&urls).await;
+    has_all(&urls[0], &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_waits_for_the_one_that_wrote_alone_until_it_is_recovered() {
+    let (mut cluster, urls, witness) = pair();
+    let recover = format!("recover --data-dir {}", cluster.dir(1).display());
+    for is_lost in [false, true] {
+        let key = format!("alone-{is_lost}");
+        cluster.kill(1);
+        writes(&urls[0], &key).await;
+        cluster.kill(0);
+        cluster.restart(1);
+        assert!(
+            until_status_says(&urls[1], "n2 must wait for n1")
+                .contains("loses the writes that n1 acknowledged")
+        );
+        assert!(bramblectl(&urls[1], "put k v --command-timeout=2s").is_err());
+        if is_lost {
+            cluster.kill(1);
+            let told = bramblectl(&urls[1], &recover).expect("a report");
+            assert!(told.contains("n1 began to write alone"), "{told}");
+            bramblectl(&urls[1], &format!("{recover} --single --yes")).expect("recovered");
+            assert_eq!(witness.run(&["list"]).lines().count(), 1, "it could still elect n1");
+            cluster.restart(1);
+        } else {
+            cluster.restart(0);
+            until_protected(&urls[1]);
+        }
+        assert_eq!(has(&urls[1], &key), !is_lost);
+    }
+}
+
+/// Otherwise the witness could elect the other member, and there would be two clusters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_cluster_and_a_restore_delete_the_record() {
+    for is_restore in [false, true] {
+        let (mut cluster, urls, witness) = pair();
+        let (dir, image) = (cluster.dir(1), witness.dir().with_file_name("image"));
+        bramblectl(&urls[1], &format!("snapshot save {}", image.display())).expect("saved");
+        until("it has met the witness", || {
+            Some(()).filter(|()| dir.join("WITNESS").exists()).ok_or_else(String::new)
+        });
+        cluster.kill(0);
+        cluster.kill(1);
+        if is_restore {
+            let restore = format!("snapshot restore {} --data-dir {}", image.display(), dir.display());
+            bramblectl(&urls[1], &restore).expect("restored");
+        } else {
+            cluster.force_new(1);
+            cluster.wait_all();
+        }
+        assert_eq!(witness.run(&["list"]).lines().count(), 1, "restore: {is_restore}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_witness_that_was_lost_or_rolled_back_votes_only_after_both_members_add_it_again() {
+    let (mut cluster, urls, mut witness) = pair();
+    // A link keeps the inode and the creation time, as a snapshot of the whole disk does.
+    let (record, snapshot) = (record(&witness), witness.dir().join("snapshot"));
+    fs::hard_link(&record, &snapshot).expect("a link");
+    cluster.kill(1);
+    writes(&urls[0], "alone").await;
+    let generation = |text: &str| text.split("\"generation\":").nth(1)?.split(',').next().map(str::to_owned);
+    until("n1 has saved the generation", || {
+        let newest = generation(&fs::read_to_string(&record).expect("a record")).expect("a generation");
+        let saved = fs::read_to_string(cluster.dir(0).join("WITNESS")).unwrap_or_default();
+        saved.contains(&format!(" {newest}\n")).then_some(()).ok_or(saved)
+    });
+    cluster.kill(0);
+    witness.kill();
+    fs::rename(&snapshot, &record).expect("rolled back");
+    witness.restart();
+    cluster.restart(0);
+    until_status_says(&urls[0], "is a copy, which may be stale");
+    assert!(bramblectl(&urls[0], &witness.invite()).is_err(), "one member cannot admit it");
+
+    cluster.restart(1);
+    witness.add_to(&urls[0]);
+    witness.kill();
+    until_status_says(&urls[1], "cannot reach the witness");
+    writes(&urls[1], "without-it").await;
+    fs::remove_dir_all(witness.dir()).expect("its disk is lost");
+    witness.restart();
+    until_status_says(&urls[1], "its data directory was lost");
+    witness.add_to(&urls[1]);
+    cluster.kill(0);
+    assert!(has(&urls[1], "alone") && has(&urls[1], "without-it"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_is_replaced_and_the_cluster_grows_and_shrinks() {
+    let (mut cluster, urls, witness) = pair();
+    writes(&urls[0], "first").await;
+    cluster.kill(1);
+    cluster.wipe(1);
+    writes(&urls[0], "alone").await;
+    let refused = bramblectl(&urls[0], "witness remove").expect_err("it is needed");
+    assert!(refused.contains("all members must be running"), "{refused}");
+    cluster.restart(1);
+    cluster.wait_all();
+    until_protected(&urls[1]);
+    assert!(bramblectl(&urls[0], "downgrade enable 3.6").is_err_and(|text| text.contains("witness remove")));
+
+    // A member that runs alone can add another.
+    cluster.kill(1);
+    until_status_says(&urls[0], "only one copy");
+    let (third, peer_url) = cluster.add_member_slot();
+    until("a third member", || bramblectl(&urls[0], &format!("member add n3 --peer-urls={peer_url}")));
+    cluster.join(third);
+    cluster.wait_all();
+    cluster.restart(1);
+    cluster.wait_all();
+    let doctor = || bramblectl(&urls[0], "doctor -o json --time=1s").unwrap_or_else(|text| text);
+    until("the witness is idle", || {
+        Some(()).filter(|()| doctor().contains("votes only while")).ok_or_else(doctor)
+    });
+    assert!(bramblectl(&urls[0], &witness.invite()).is_err_and(|text| text.contains("this cluster has 3")));
+
+    // With two members, it votes again.
+    cluster.kill(third);
+    until("a removal", || bramblectl(&urls[0], "member remove n3"));
+    until_protected(&urls[1]);
+    cluster.kill(0);
+    assert!(has(&urls[1], "first") && has(&urls[1], "alone"));
+    cluster.restart(0);
+    until_protected(&urls[1]);
+    assert!(
+        until("it is removed", || bramblectl(&urls[1], "witness remove")).starts_with("Removed the witness")
+    );
+    assert_eq!(witness.run(&["list"]).lines().count(), 1);
+    until_status_says(&urls[1], "two voters tolerates no failure");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
+    let Some(released) = tools::bramble_released() else { return };
+    let (mut cluster, witness) = (Cluster::start(&Setup::bramble_at(&released), 2), Witness::start());
+    let (urls, add) = (cluster.all_endpoints(), witness.invite());
+    let refuses = |line: &str, wanted: &str| {
+        until(wanted, || match bramblectl(&urls[0], line) {
+            Err(text) if text.contains(wanted) => Ok(()),
+            other => Err(format!("{:?}", other.expect_err("it is refused"))),
+        });
+    };
+    refuses(&add, "does not support a witness: it is etcd, or an earlier version");
+    cluster.set_setup(&Setup::bramble());
+    let restart = async |cluster: &mut Cluster, at: usize| {
+        assert!(cluster.server(at).terminate(Duration::from_secs(60)).is_some());
+        cluster.restart(at);
+        cluster.wait_all();
+    };
+    restart(&mut cluster, 0).await;
+    refuses(&add, "n2 runs a version of Bramble that does not support a witness");
+    restart(&mut cluster, 1).await;
+    refuses(&add[..add.len() - 1], "copy the whole token");
+    refuses(&add.replace(&witness.address.to_string(), "127.0.0.1:1"), "check the address");
+    refuses("witness remove", "has no witness");
+    until("the same token still works", || bramblectl(&urls[0], &add));
+    assert_eq!(witness.run(&["list"]).lines().count(), 2, "a failed attempt has left a record");
+    for at in [0, 1] {
+        until_protected(&urls[at]);
+        assert!(cluster.server(at).terminate(Duration::from_secs(60)).is_some());
+        let took = writes(&urls[1 - at], "during").await;
+        println!("n{} is stopped: the next write takes {took:?}", at + 1);
+        assert!(took < promised(Duration::from_millis(500)), "the stop was not announced: {took:?}");
+        cluster.restart(at);
+        cluster.wait_all();
+    }
+}
+
+/// Forwards connections to `to`, and records what is sent there.
+fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+    let (listener, sent) =
+        (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::<Mutex<Vec<u8>>>::default());
+    let (address, recorded) = (listener.local_addr().expect("bound"), sent.clone());
+    std::thread::spawn(move || {
+        for mut near in listener.incoming().flatten() {
+            let Ok(mut far) = TcpStream::connect(to) else { continue };
+            let (mut from_far, mut to_near) =
+                (far.try_clone().expect("a socket"), near.try_clone().expect("a socket"));
+            std::thread::spawn(move || std::io::copy(&mut from_far, &mut to_near));
+            let (recorded, mut buffer) = (recorded.clone(), [0; 4096]);
+            std::thread::spawn(move || {
+                while let Ok(count @ 1..) = near.read(&mut buffer) {
+                    recorded.lock().expect("no panic").extend(&buffer[..count]);
+                    far.write_all(&buffer[..count]).ok();
+                }
+            });
+        }
+    });
+    (address, sent)
+}
+
+/// The traffic is encrypted, so its volume is the evidence: the members write far more than they send to the witness.
+/// `BRAMBLE_WITNESS_SECONDS` sets the duration.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() {
+    let (cluster, witness) = (Cluster::start(&super::patient(), 2), Witness::start());
+    let (url, (address, sent)) = (&cluster.all_endpoints()[0], tap(witness.address));
+    let add = witness.invite().replace(&witness.address.to_string(), &address.to_string());
+    until("the witness is added", || bramblectl(url, &add));
+    until_protected(url);
+    let floor = || fs::read_to_string(record(&witness)).expect("a record");
+    until("its floor covers the membership", || {
+        Some(()).filter(|()| !floor().contains(r#""generation":0"#)).ok_or_else(floor)
+    });
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let on_disk = || {
+        let io = fs::read_to_string(format!("/proc/{}/io", witness.pid())).unwrap_or_default();
+        let written = io.lines().find(|line| line.starts_with("write_bytes")).map(str::to_owned);
+        let files = fs::read_dir(witness.dir()).expect("its directory").flatten().map(|entry| {
+            let file = entry.metadata().expect("a file");
+            (entry.file_name(), file.ino(), file.ctime(), file.ctime_nsec(), file.atime(), file.atime_nsec())
+        });
+        (written, files.collect::<Vec<_>>())
+    };
+    let (before, sent_before, begun) = (on_disk(), sent.lock().expect("no panic").len(), Instant::now());
+    let (mut kv, value, mut puts) = (Wire::connect(url).await.kv(), "secret".repeat(200), 0);
+    while begun.elapsed().as_secs() < Rng::number("BRAMBLE_WITNESS_SECONDS").unwrap_or(8) {
+        kv.put(put(&format!("secret{}", puts % 100), &value)).await.expect("a write");
+        puts += 1;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let (sent, seconds) =
+        (sent.lock().expect("no panic")[sent_before..].to_vec(), begun.elapsed().as_secs() as usize);
+    println!("{seconds} s, {puts} puts of {} bytes: {} bytes sent to the witness", value.len(), sent.len());
+    assert_eq!(on_disk(), before);
+    // Each member reads the record every three seconds, with a request of less than 200 bytes.
+    assert!((1..2 * 200 * (seconds / 3 + 2)).contains(&sent.len()) && sent.len() < puts * value.len() / 4);
+    assert!(!sent.windows(6).any(|bytes| bytes == b"secret"));
+}
