@@ -1,4 +1,4 @@
-//! The threads that serve connections: one per CPU, each with a runtime of its own.
+//! The threads that serve connections: one per CPU except for one, each with a runtime of its own.
 //!
 //! ```text
 //!   accept ─ socket ─► the worker with fewest connections ─ its requests, their tasks and timers stay there
@@ -33,14 +33,16 @@ struct Worker {
 }
 
 impl Workers {
-    /// Starts one worker per CPU.
+    /// Starts one worker per CPU, but leaves one CPU to Raft's thread and the clients on this machine. On two CPUs, a
+    /// second worker makes reads slower and writes no faster: see `bench/results/profile.md`.
     ///
     /// # Errors
     /// Fails if a thread cannot be spawned.
     pub(super) fn start() -> io::Result<Workers> {
         let ended = CancellationToken::new();
         let processors = thread::available_parallelism().map_or(1, usize::from);
-        let workers = (0..processors).map(|_| Worker::start(ended.clone())).collect::<io::Result<_>>()?;
+        let workers =
+            (0..(processors - 1).max(1)).map(|_| Worker::start(ended.clone())).collect::<io::Result<_>>()?;
         Ok(Workers { workers, _until: ended.drop_guard() })
     }
 
