@@ -126,9 +126,8 @@ impl Assessment {
 /// Evaluates the facts and returns the findings.
 pub fn assess(facts: &Facts) -> Assessment {
     let network = Network::of(facts);
-    // That writes have only one copy matters more than why.
     let mut findings: Vec<_> =
-        WitnessViews::of(&network).and_then(|witness| witness.copies()).into_iter().collect();
+        WitnessViews::of(&network).and_then(|witness| witness.headline()).into_iter().collect();
     findings.extend(reachability::check(&network));
     findings.extend(cluster::check(&network));
     for member in &facts.members {

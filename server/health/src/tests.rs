@@ -324,7 +324,12 @@ fn a_witness_tolerates_a_failure_only_while_either_member_could_use_it() {
         fault(&mut facts);
         let assessment = assess(&facts);
         let says = |found: &&Finding| format!("{} {}", found.text, found.advice).contains(text);
-        let found = assessment.problems().into_iter().find(says).map(|found| found.severity);
+        let found = assessment
+            .problems()
+            .into_iter()
+            .take(if severity == Severity::Warning { 2 } else { 1 })
+            .find(says)
+            .map(|found| found.severity);
         assert_eq!(
             (found, assessment.tolerated_failures),
             (Some(severity), tolerated),

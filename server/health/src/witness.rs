@@ -46,22 +46,33 @@ impl<'a> WitnessViews<'a> {
         )
     }
 
-    /// Replaces the check of the quorum.
+    /// Replaces the check of the quorum while there is a leader.
     pub(crate) fn quorum(&self) -> Option<Finding> {
+        self.network.leader?;
+        let tolerated = self.tolerated_failures();
+        let value = format!(
+            "{} of 2 members serve, with a witness; the cluster {}",
+            self.serving(),
+            tolerance(tolerated)
+        );
+        let advice = "Do not restart a working member until this check passes again.";
+        Some(if tolerated == 0 {
+            Finding::new(Severity::Warning, "quorum", value, advice)
+        } else {
+            Finding::ok("quorum", value)
+        })
+    }
+
+    /// Returns the finding that matters more than its cause: writes have one copy, or a member cannot continue alone.
+    pub(crate) fn headline(&self) -> Option<Finding> {
         if self.network.leader.is_some() {
-            let tolerated = self.tolerated_failures();
-            let value = format!(
-                "{} of 2 members serve, with a witness; the cluster {}",
-                self.serving(),
-                tolerance(tolerated)
-            );
-            let advice = "Do not restart a working member until this check passes again.";
-            return Some(if tolerated == 0 {
-                Finding::new(Severity::Warning, "quorum", value, advice)
-            } else {
-                Finding::ok("quorum", value)
-            });
+            self.copies()
+        } else {
+            self.no_quorum().filter(|_| self.newest.is_voter)
         }
+    }
+
+    fn no_quorum(&self) -> Option<Finding> {
         let (member, view) = self.views.first()?;
         let missing = self.network.facts.voters().find(|voter| !self.network.is_running(voter))?;
         let (name, other) = (&member.name, &missing.name);
@@ -91,7 +102,7 @@ impl<'a> WitnessViews<'a> {
     }
 
     /// Reports that new writes are on one disk only.
-    pub(crate) fn copies(&self) -> Option<Finding> {
+    fn copies(&self) -> Option<Finding> {
         let (leader, facts) = (self.network.leader?, self.network.facts);
         let name = &leader.name;
         if facts.voters().count() == 1 {
