@@ -74,16 +74,20 @@ async fn disturb(mut cluster: Cluster, run: &Run, seed: u64) -> Cluster {
 /// The directions between a leader (0), its follower (1) and their witness (2). A partition is a subset, as bits.
 const DIRECTIONS: [(usize, usize); 6] = [(0, 1), (0, 2), (1, 2), (1, 0), (2, 0), (2, 1)];
 /// The number of partitions in one history.
-const PARTITIONS_PER_HISTORY: usize = 7;
+const PARTITIONS_PER_HISTORY: usize = 8;
 
-/// Cuts every subset of the three links. With `BRAMBLE_PARTITIONS=all`, also every subset of their six directions.
+/// The leader can send, but receives nothing.
+const DEAF_LEADER: u32 = 0b011_000;
+
+/// Cuts every subset of the three links, and makes the leader deaf. With `BRAMBLE_PARTITIONS=all`, also every subset of their six directions.
 #[test]
 fn histories_of_two_members_and_a_witness_are_linearizable() {
     if !tools::require_namespaces() {
         return;
     }
     let is_all = std::env::var("BRAMBLE_PARTITIONS").is_ok_and(|which| which == "all");
-    let partitions: Vec<u32> = (1..64).filter(|bits| is_all || bits >> 3 == bits & 7).collect();
+    let partitions: Vec<u32> =
+        (1..64).filter(|bits| is_all || bits >> 3 == bits & 7 || *bits == DEAF_LEADER).collect();
     for (partitions, seed) in partitions.chunks(PARTITIONS_PER_HISTORY).zip(Rng::first_seed()..) {
         let (setup, partitions) = (Setup::bramble(), partitions.to_vec());
         let apart = std::thread::spawn(move || {

@@ -19,9 +19,9 @@ use crate::faults::Fault;
 use crate::world::until;
 
 /// The time within which a member serves after the other one is gone, and the round trips that long links add: for the
-/// pre-vote, the vote and the promise, and until a new leader stops waiting for its follower.
+/// pre-vote, the vote, a read and the promise, and until a new leader stops waiting for its follower.
 const RESUMES: Duration = Duration::from_secs(5);
-const ROUND_TRIPS: u32 = 6;
+const ROUND_TRIPS: u32 = 7;
 /// The time within which a witness is added. It takes a dozen messages, and a lost one is not sent again.
 const ADDED: Duration = Duration::from_secs(300);
 /// The time within which the witness is idle after the last fault.

@@ -21,8 +21,8 @@ use crate::raft::types::{self, TypeConfig};
 const READ_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout of a read. It is long enough to open the connection on a slow link, which later requests then use.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a promise or release, in election timeouts.
-const WRITE_ELECTIONS: u32 = 3;
+/// The timeout of a leader's request, in election timeouts.
+const REQUEST_ELECTIONS: u32 = 3;
 /// For this many election timeouts, a member that has announced its stop counts as missing although it answers.
 const STOPPING_ELECTIONS: u32 = 2;
 
@@ -193,11 +193,16 @@ impl Keeper {
     }
 
     async fn take(&self, witness: &Witness, tenure: &mut Tenure, view: &LeaderView) -> bool {
+        // A leader that can send but not receive must not get the promise: it could not use it, and the witness would
+        // refuse the other member.
+        if !self.send(witness, Action::Read).await {
+            return false;
+        }
         (tenure.counter, tenure.may_be_out) = (tenure.counter + 1, true);
         let Tenure { term, counter, .. } = *tenure;
         let (floor, now_s) = (self.state.stand_in.flushed(), self.state.client.environment.calendar.now_s());
         let granted =
-            self.write(witness, Action::Promise { term, leader: view.leader, counter, floor, now_s }).await;
+            self.send(witness, Action::Promise { term, leader: view.leader, counter, floor, now_s }).await;
         if granted {
             self.state.stand_in.turn_on(witness.id, term);
             tracing::warn!(term, "continuing without the other member: new writes have only one copy");
@@ -217,14 +222,14 @@ impl Keeper {
         }
         tenure.counter += 1;
         let (term, counter, floor) = (tenure.term, tenure.counter, tenure.acknowledged.max(view.committed));
-        let granted =
-            self.write(witness, Action::Release { term, leader: view.leader, counter, floor }).await;
+        let granted = self.send(witness, Action::Release { term, leader: view.leader, counter, floor }).await;
         tenure.may_be_out &= !granted;
         granted
     }
 
-    async fn write(&self, witness: &Witness, action: Action) -> bool {
-        let ask = || self.state.client.ask(witness, action, self.election * WRITE_ELECTIONS);
+    /// Returns whether the action was granted.
+    async fn send(&self, witness: &Witness, action: Action) -> bool {
+        let ask = || self.state.client.ask(witness, action, self.election * REQUEST_ELECTIONS);
         hedged(self.election / 2, ask).await.is_ok_and(|reply| reply.granted)
     }
 }
