@@ -251,6 +251,7 @@ impl Consensus {
             elections: self.elections.clone(),
             eligibility: self.eligibility.clone(),
             single: self.single.clone(),
+            witness: self.witness.clone(),
             entropy,
             heartbeat,
             slack: self.tasks.coalesce_timers(timer_slack(heartbeat)),

@@ -18,6 +18,7 @@ use super::eligibility::Eligibility;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
 use super::types::{RaftLogId, RaftVote, TypeConfig};
+use super::witness::WitnessState;
 
 /// Number of election timeouts without a quorum after which a leader steps down. If it remained leader, its heartbeats
 /// would stop the followers that it can still reach from voting, and the other members may need those votes to elect a
@@ -57,6 +58,7 @@ pub(super) struct Timers {
     pub(super) elections: Arc<Elections>,
     pub(super) eligibility: Arc<Eligibility>,
     pub(super) single: Arc<SingleMember>,
+    pub(super) witness: Arc<WitnessState>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) heartbeat: Duration,
     /// How late a timer may fire.
@@ -86,7 +88,7 @@ impl Timers {
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))
         {
             without_quorum = if has_quorum { Duration::ZERO } else { without_quorum + self.heartbeat };
-            if without_quorum >= self.election * STEP_DOWN_AFTER {
+            if without_quorum >= self.election * STEP_DOWN_AFTER + self.witness.time_for_promise() {
                 self.step_down().await;
             }
             let _ = self.raft.trigger().heartbeat().await;

@@ -29,6 +29,8 @@ struct KnownWitness {
     saved: u64,
     record: Option<Record>,
     failure: Option<(WitnessError, Instant)>,
+    /// The time that the last answered request took.
+    round_trip: Duration,
 }
 
 impl KnownWitness {
@@ -51,7 +53,7 @@ impl WitnessClient {
             known.take_if(|known| known.id != id);
             known.get_or_insert_with(|| {
                 let saved = self.saved_generation(id).unwrap_or(0);
-                KnownWitness { id, saved, record: None, failure: None }
+                KnownWitness { id, saved, record: None, failure: None, round_trip: Duration::ZERO }
             })
         })
     }
@@ -85,6 +87,11 @@ impl WitnessClient {
         (known.record, known.failure.clone().map(|(error, since)| (error, since.elapsed())))
     }
 
+    /// Returns zero if no witness has answered.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.known.lock().as_ref().map_or(Duration::ZERO, |known| known.round_trip)
+    }
+
     pub(super) fn record(&self, id: u64) -> Option<Record> {
         self.known(id).record
     }
@@ -103,7 +110,10 @@ impl WitnessClient {
         match &response {
             // Responses may arrive out of order.
             Ok(reply) if known.record.is_some_and(|known| known.generation > reply.record.generation) => {}
-            Ok(reply) => (known.record, known.failure) = (Some(reply.record), None),
+            Ok(reply) => {
+                (known.record, known.failure) = (Some(reply.record), None);
+                known.round_trip = asked_at.elapsed();
+            }
             Err(error) => {
                 let since = known.failure.take().map_or(asked_at, |(_, since)| since);
                 known.failure = Some((error.clone(), since));

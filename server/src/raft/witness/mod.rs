@@ -42,6 +42,11 @@ impl WitnessState {
     pub(super) fn new(client: WitnessClient) -> Arc<WitnessState> {
         Arc::new(WitnessState { client, stand_in: StandIn::default(), stopping: Mutex::default() })
     }
+
+    /// Returns the time that a leader needs to read the record and take the promise; zero without a witness.
+    pub(super) fn time_for_promise(&self) -> Duration {
+        self.client.round_trip() * 2
+    }
 }
 
 /// What this member knows about its cluster's witness.
