@@ -103,6 +103,20 @@ async fn await_key(sides: &[Side; 2], key: &Bytes) -> Result<(), String> {
 
 /// A downgrade is enabled, enabled again, cancelled, and cancelled again.
 pub async fn downgrade(setups: &[Setup; 2]) -> Result<(), String> {
+    // Soon after a downgrade is enabled, etcd lowers its cluster version and then refuses the same target. The script
+    // must finish before that, which it may not on a busy machine.
+    let too_late =
+        r#"etcd:    Err(Refused { code: InvalidArgument, text: "etcdserver: invalid downgrade target"#;
+    for _ in 0..4 {
+        match downgrade_once(setups).await {
+            Err(difference) if difference.contains(too_late) => {}
+            result => return result,
+        }
+    }
+    downgrade_once(setups).await
+}
+
+async fn downgrade_once(setups: &[Setup; 2]) -> Result<(), String> {
     let mut session = session(setups).await;
     let ask = |action| Request::Downgrade(pb::DowngradeRequest { action, version: ONE_BELOW.to_string() });
     let (validate, enable, cancel) = (0, 1, 2);
