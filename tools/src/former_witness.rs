@@ -9,18 +9,21 @@ use bramble_store::data_dir::note;
 use bramble_store::members::Witness;
 use bramble_store::repair::Examination;
 use bramble_store::types::LogId;
-use bramble_witness::{Action, Denial, Link, LogPosition, Record, Request, Secret, WitnessError};
+use bramble_witness::{
+    Denial, LogPosition, Request, Secret, WitnessAction, WitnessDialer, WitnessError, WitnessRecord,
+};
 
 use crate::cluster_record::ClusterRecord;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a request from a thread of its own, because the caller may or may not be inside a runtime.
-fn ask(witness: &Witness, action: Action) -> Result<Record, WitnessError> {
+fn ask(witness: &Witness, action: WitnessAction) -> Result<WitnessRecord, WitnessError> {
     let request = Request { id: witness.id, secret: Secret(witness.secret), seen: 0, action };
     let asked = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let reply = runtime.block_on(Link::default().ask(&witness.address, witness.pin, request, TIMEOUT));
+        let reply =
+            runtime.block_on(WitnessDialer::default().ask(&witness.address, witness.pin, request, TIMEOUT));
         // A name lookup that hangs must not delay the command.
         runtime.shutdown_background();
         Ok(reply?.record)
@@ -36,7 +39,7 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
     let is_quorum = |voters: &BTreeSet<u64>| {
         2 * [cluster.own, witness.id].iter().filter(|id| voters.contains(id)).count() > voters.len()
     };
-    let record = match ask(witness, Action::Read) {
+    let record = match ask(witness, WitnessAction::Read) {
         Ok(record) if record.accepts(cluster.own, last) && cluster.members.voters.iter().all(is_quorum) => {
             return format!(
                 "The witness at {address} would elect {name}, so no recovery is needed: start {name}."
@@ -89,7 +92,7 @@ pub(crate) fn of(data_dir: &Path) -> Option<Witness> {
 /// Deletes the witness's record, and describes the result.
 pub(crate) fn dismiss(witness: &Witness) -> String {
     let next = "Add a witness again once the cluster has two members.";
-    match ask(witness, Action::Forget) {
+    match ask(witness, WitnessAction::Forget) {
         Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => {
             format!("The witness no longer votes for the old cluster. {next}")
         }

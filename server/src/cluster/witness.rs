@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bramble_store::members::{Members, Witness};
 use bramble_witness::{
-    Action, BadAddress, BadToken, Denial, Reply, Request, Secret, WitnessError, WitnessToken, parse_address,
+    BadAddress, BadToken, Denial, Reply, Request, Secret, WitnessAction, WitnessError, WitnessToken,
+    parse_address,
 };
 use futures_util::future::join_all;
 
@@ -108,8 +109,11 @@ pub(crate) async fn add(
     let random = || cluster.environment.entropy.next_u64();
     let secret = (u128::from(random()) << 64 | u128::from(random())).to_be_bytes();
     let witness = Witness { id: random().max(1), address, pin: token.pin, secret };
-    let admit =
-        Action::Admit { invitation: token.invitation, cluster: cluster.replica.ids.cluster, incarnation };
+    let admit = WitnessAction::Admit {
+        invitation: token.invitation,
+        cluster: cluster.replica.ids.cluster,
+        incarnation,
+    };
     if let Err(error) = ask(net(cluster), &witness, admit, WITNESS_TIMEOUT).await {
         let (member, reason) = (cluster.config.name.clone(), with_remedy(&error));
         return Err(WitnessChangeError::Unusable { member, address: witness.address, reason });
@@ -179,7 +183,7 @@ async fn check_members(
 /// Handles another member's request to read the record of a witness that is about to be added.
 pub(super) async fn try_for_another(cluster: &Cluster, new: &pb::WitnessRow) -> pb::TriedWitness {
     let Some(witness) = from_row(new) else { return pb::TriedWitness::default() };
-    let read = ask(net(cluster), &witness, Action::Read, WITNESS_TIMEOUT).await;
+    let read = ask(net(cluster), &witness, WitnessAction::Read, WITNESS_TIMEOUT).await;
     pb::TriedWitness { error: read.err().as_ref().map(with_remedy).unwrap_or_default() }
 }
 
@@ -196,7 +200,7 @@ pub(crate) async fn announce_stop(replica: &Replica) {
 /// older one. Returns its address.
 pub(crate) async fn forget(net: &dyn PeerNet, unused: Option<Witness>) -> Option<String> {
     let unused = unused?;
-    match ask(net, &unused, Action::Forget, FORGET_TIMEOUT).await {
+    match ask(net, &unused, WitnessAction::Forget, FORGET_TIMEOUT).await {
         Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => {}
         Err(error) => tracing::warn!(
             %error,
@@ -211,7 +215,7 @@ pub(crate) async fn forget(net: &dyn PeerNet, unused: Option<Witness>) -> Option
 async fn ask(
     net: &dyn PeerNet,
     witness: &Witness,
-    action: Action,
+    action: WitnessAction,
     within: Duration,
 ) -> Result<Reply, WitnessError> {
     let request = Request { id: witness.id, secret: Secret(witness.secret), seen: 0, action };

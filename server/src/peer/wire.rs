@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bramble_store::members::Witness;
-use bramble_witness::{Link, Request, WitnessError};
+use bramble_witness::{Request, WitnessDialer, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -73,7 +73,7 @@ struct WireState {
     inbox: watch::Sender<Option<Inbox>>,
     incoming: Arc<IncomingConnections>,
     destinations: Arc<Destinations>,
-    witness: Arc<Link>,
+    witness: Arc<WitnessDialer>,
     _stop: DropGuard,
 }
 

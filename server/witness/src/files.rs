@@ -2,7 +2,7 @@
 //!
 //! A file's content names the inode and the creation time of the file into which it was written. `cp`, `rsync`, `tar`
 //! and backup programs preserve neither, whether they create a file or overwrite a newer one. Images and snapshots of a
-//! whole file system preserve both; only [`Record::generation`](crate::Record::generation) detects those.
+//! whole file system preserve both; only [`WitnessRecord::generation`](crate::WitnessRecord::generation) detects those.
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};

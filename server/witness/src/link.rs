@@ -54,7 +54,7 @@ impl From<io::Error> for WitnessError {
 
 /// Sends requests to a witness. It keeps one connection open, so that a vote takes one round trip.
 #[derive(Default)]
-pub struct Link(Mutex<Option<LastContact>>);
+pub struct WitnessDialer(Mutex<Option<LastContact>>);
 
 struct LastContact {
     address: String,
@@ -64,7 +64,7 @@ struct LastContact {
     idle: Option<TlsStream<TcpStream>>,
 }
 
-impl Link {
+impl WitnessDialer {
     /// Sends a request to the witness with this address (`HOST:PORT`) and certificate. May send it twice.
     ///
     /// # Errors

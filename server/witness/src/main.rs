@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_witness::{
-    Directory, DirectoryError, Listed, PORT, Record, parse_address, parse_address_or, serve,
+    Directory, DirectoryError, Listed, PORT, WitnessRecord, parse_address, parse_address_or, serve,
 };
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -33,11 +33,11 @@ struct CommandLine {
     #[arg(long, env = "BRAMBLE_WITNESS_LISTEN", default_value_t = format!("0.0.0.0:{PORT}"))]
     listen: String,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<WitnessCommand>,
 }
 
 #[derive(Subcommand)]
-enum Command {
+enum WitnessCommand {
     /// Prints the command that adds this witness to one cluster; it is valid for an hour
     Invite {
         /// The address at which the members reach this machine; default: where the witness listens
@@ -53,15 +53,15 @@ enum Command {
     },
 }
 
-type Outcome = Result<(), Box<dyn Error>>;
+type MainResult = Result<(), Box<dyn Error>>;
 
 fn main() -> ExitCode {
     let CommandLine { data_dir, listen, command } = CommandLine::parse();
     let outcome = match command {
         None => run(&data_dir, &listen),
-        Some(Command::Invite { address }) => invite(&data_dir, address.as_deref()),
-        Some(Command::List) => list(&data_dir),
-        Some(Command::Forget { record }) => forget(&data_dir, &record),
+        Some(WitnessCommand::Invite { address }) => invite(&data_dir, address.as_deref()),
+        Some(WitnessCommand::List) => list(&data_dir),
+        Some(WitnessCommand::Forget { record }) => forget(&data_dir, &record),
     };
     outcome.map_or_else(
         |error| {
@@ -77,7 +77,7 @@ fn log(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-fn run(data_dir: &Path, listen: &str) -> Outcome {
+fn run(data_dir: &Path, listen: &str) -> MainResult {
     let is_port = listen.trim_start_matches(':').parse::<u16>().is_ok() && !listen.starts_with("::");
     let listen =
         if is_port { format!("0.0.0.0:{}", listen.trim_start_matches(':')) } else { parse_address(listen)? };
@@ -120,7 +120,7 @@ fn open(data_dir: &Path) -> Result<Directory, DirectoryError> {
     Directory::open(data_dir)
 }
 
-fn invite(data_dir: &Path, address: Option<&str>) -> Outcome {
+fn invite(data_dir: &Path, address: Option<&str>) -> MainResult {
     let directory = open(data_dir)?;
     let address = match (address, directory.address()?) {
         (Some(address), listen) => parse_address_or(address, listen.port())?,
@@ -144,12 +144,12 @@ fn default_route_ip() -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-fn list(data_dir: &Path) -> Outcome {
+fn list(data_dir: &Path) -> MainResult {
     let mut text = format!("{:16}  {:16}  STATE\n", "RECORD", "CLUSTER");
     for Listed { id, cluster, record } in open(data_dir)?.list()? {
         let state = match record {
-            Ok(Record { promise: None, .. }) => "idle".to_owned(),
-            Ok(Record { promise: Some(promise), .. }) => {
+            Ok(WitnessRecord { promise: None, .. }) => "idle".to_owned(),
+            Ok(WitnessRecord { promise: Some(promise), .. }) => {
                 format!("member {:x} holds the promise", promise.holder)
             }
             Err(denial) => format!("not used: {denial}"),
@@ -162,7 +162,7 @@ fn list(data_dir: &Path) -> Outcome {
     }
 }
 
-fn forget(data_dir: &Path, record: &str) -> Outcome {
+fn forget(data_dir: &Path, record: &str) -> MainResult {
     let (directory, id) = (open(data_dir)?, u64::from_str_radix(record.trim(), 16).ok());
     let listed = directory.list()?.into_iter().find(|listed| Some(listed.id) == id);
     let listed = listed

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::record::{LogPosition, Record};
+use crate::record::{LogPosition, WitnessRecord};
 use crate::token::Secret;
 
 /// The longest message. The longest that this version sends has about 400 bytes.
@@ -20,17 +20,17 @@ pub struct Request {
     pub id: u64,
     /// The cluster's credential for that record.
     pub secret: Secret,
-    /// The highest [`Record::generation`] that the member has seen.
+    /// The highest [`WitnessRecord::generation`] that the member has seen.
     pub seen: u64,
     /// What to do.
-    pub action: Action,
+    pub action: WitnessAction,
 }
 
 /// What a member asks of the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the fields are described with their variants")]
-pub enum Action {
+pub enum WitnessAction {
     /// Creates the record for the cluster with this id and incarnation.
     Admit { invitation: Secret, cluster: u64, incarnation: u64 },
     /// Returns the record.
@@ -51,7 +51,7 @@ pub struct Reply {
     /// Whether the action is in effect. A repeated request gets the same answer.
     pub granted: bool,
     /// The record after the action. It is durable.
-    pub record: Record,
+    pub record: WitnessRecord,
 }
 
 /// Why the witness does not serve a request.

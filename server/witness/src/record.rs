@@ -12,7 +12,7 @@
 //! No rule depends on a clock.
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::{Action, Denial, Reply};
+use crate::protocol::{Denial, Reply, WitnessAction};
 
 /// A Raft log id. Positions are ordered by term first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct Promise {
 
 /// The witness's state for one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct WitnessRecord {
     /// The number of changes so far. A member that has seen a higher one proves that the record was rolled back.
     pub generation: u64,
     /// The highest term in which the witness has voted, promised or released.
@@ -53,7 +53,7 @@ pub struct Record {
     pub is_stale: bool,
 }
 
-impl Record {
+impl WitnessRecord {
     /// Returns whether a candidate whose log ends at `last` has every entry that was committed with the witness's help.
     pub fn accepts(&self, candidate: u64, last: LogPosition) -> bool {
         let is_excluded = |promise: Promise| promise.holder != candidate && last.term <= promise.term;
@@ -62,23 +62,23 @@ impl Record {
 
     /// Returns the record after a request, and the response. A changed record must be durable before the response is
     /// sent. `seen` is the highest generation that the sender knows.
-    pub fn after(self, seen: u64, action: Action) -> (Record, Result<Reply, Denial>) {
+    pub fn after(self, seen: u64, action: WitnessAction) -> (WitnessRecord, Result<Reply, Denial>) {
         if self.is_stale || seen > self.generation {
-            return (Record { is_stale: true, ..self }, Err(Denial::Stale));
+            return (WitnessRecord { is_stale: true, ..self }, Err(Denial::Stale));
         }
         let changed = self.changed_by(action);
         let record = match changed {
-            Some(new) if new != self => Record { generation: self.generation + 1, ..new },
+            Some(new) if new != self => WitnessRecord { generation: self.generation + 1, ..new },
             _ => self,
         };
         (record, Ok(Reply { granted: changed.is_some(), record }))
     }
 
     /// Returns `None` if the action is refused.
-    fn changed_by(self, action: Action) -> Option<Record> {
+    fn changed_by(self, action: WitnessAction) -> Option<WitnessRecord> {
         match action {
-            Action::Admit { .. } | Action::Read | Action::Forget => Some(self),
-            Action::Vote { term, candidate, last, is_pre_vote } => {
+            WitnessAction::Admit { .. } | WitnessAction::Read | WitnessAction::Forget => Some(self),
+            WitnessAction::Vote { term, candidate, last, is_pre_vote } => {
                 let is_free = term > self.term || term == self.term && candidate == self.voted_for;
                 if !is_free || !self.accepts(candidate, last) {
                     None
@@ -86,28 +86,28 @@ impl Record {
                     Some(self)
                 } else {
                     // The promise stays, because the holder may fail again before it takes a new one.
-                    Some(Record { term, voted_for: candidate, counter: 0, ..self })
+                    Some(WitnessRecord { term, voted_for: candidate, counter: 0, ..self })
                 }
             }
-            Action::Promise { term, leader, counter, floor, now_s } => {
+            WitnessAction::Promise { term, leader, counter, floor, now_s } => {
                 let held = self.promise.filter(|promise| promise.holder == leader);
                 let since_s = held.map_or(now_s, |promise| promise.since_s);
                 let promise = Some(Promise { term, holder: leader, since_s });
                 // The floor refuses the holder itself, should it return with a copy of its disk from before the promise.
                 let floor = self.floor.max(floor);
-                Some(Record { promise, floor, ..self.ordered_after(term, leader, counter)? })
+                Some(WitnessRecord { promise, floor, ..self.ordered_after(term, leader, counter)? })
             }
-            Action::Release { term, leader, counter, floor } => {
+            WitnessAction::Release { term, leader, counter, floor } => {
                 let floor = self.floor.max(floor);
-                Some(Record { promise: None, floor, ..self.ordered_after(term, leader, counter)? })
+                Some(WitnessRecord { promise: None, floor, ..self.ordered_after(term, leader, counter)? })
             }
         }
     }
 
     /// Advances the term and the counter; `None` if a later request has already done so.
-    fn ordered_after(self, term: u64, leader: u64, counter: u64) -> Option<Record> {
+    fn ordered_after(self, term: u64, leader: u64, counter: u64) -> Option<WitnessRecord> {
         let is_newest = (term, counter) >= (self.term, self.counter);
-        is_newest.then_some(Record { term, voted_for: leader, counter, ..self })
+        is_newest.then_some(WitnessRecord { term, voted_for: leader, counter, ..self })
     }
 }
 
@@ -122,21 +122,21 @@ mod tests {
         LogPosition { term, index }
     }
 
-    fn vote(term: u64, candidate: u64, last: LogPosition) -> Action {
-        Action::Vote { term, candidate, last, is_pre_vote: false }
+    fn vote(term: u64, candidate: u64, last: LogPosition) -> WitnessAction {
+        WitnessAction::Vote { term, candidate, last, is_pre_vote: false }
     }
 
-    fn promise(term: u64, leader: u64, counter: u64) -> Action {
-        Action::Promise { term, leader, counter, floor: at(term, 10), now_s: 100 * term }
+    fn promise(term: u64, leader: u64, counter: u64) -> WitnessAction {
+        WitnessAction::Promise { term, leader, counter, floor: at(term, 10), now_s: 100 * term }
     }
 
-    fn release(term: u64, leader: u64, counter: u64) -> Action {
-        Action::Release { term, leader, counter, floor: at(term, 20) }
+    fn release(term: u64, leader: u64, counter: u64) -> WitnessAction {
+        WitnessAction::Release { term, leader, counter, floor: at(term, 20) }
     }
 
     /// Returns the record after the actions, and whether the last one was granted.
-    fn run(actions: &[Action]) -> (Record, bool) {
-        actions.iter().fold((Record::default(), true), |(record, _), action| {
+    fn run(actions: &[WitnessAction]) -> (WitnessRecord, bool) {
+        actions.iter().fold((WitnessRecord::default(), true), |(record, _), action| {
             let (record, reply) = record.after(0, *action);
             (record, reply.expect("the record is usable").granted)
         })
@@ -167,15 +167,15 @@ mod tests {
 
     #[test]
     fn reads_pre_votes_and_repetitions_write_nothing() {
-        let pre_vote = Action::Vote { term: 3, candidate: A, last: at(2, 10), is_pre_vote: true };
+        let pre_vote = WitnessAction::Vote { term: 3, candidate: A, last: at(2, 10), is_pre_vote: true };
         let once = run(&[promise(2, A, 1)]);
         assert_eq!(once.0.generation, 1);
-        assert_eq!(run(&[promise(2, A, 1), promise(2, A, 1), Action::Read, pre_vote]), once);
+        assert_eq!(run(&[promise(2, A, 1), promise(2, A, 1), WitnessAction::Read, pre_vote]), once);
     }
 
     #[test]
     fn a_holder_that_restarts_has_been_alone_since_its_first_promise() {
-        let since_s = |actions: &[Action]| run(actions).0.promise.map(|promise| promise.since_s);
+        let since_s = |actions: &[WitnessAction]| run(actions).0.promise.map(|promise| promise.since_s);
         assert_eq!(since_s(&[promise(2, A, 1), promise(3, A, 1)]), Some(200));
         assert_eq!(since_s(&[promise(2, A, 1), promise(3, B, 1)]), Some(300));
     }
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_record_that_was_rolled_back_is_never_used_again() {
         let (copy, _) = run(&[vote(2, A, at(1, 5))]);
-        let (found, reply) = copy.after(copy.generation + 1, Action::Read);
+        let (found, reply) = copy.after(copy.generation + 1, WitnessAction::Read);
         assert_eq!(reply, Err(Denial::Stale));
         assert_eq!(found.after(0, vote(3, B, at(2, 5))).1, Err(Denial::Stale));
     }

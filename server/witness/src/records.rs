@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::Directory;
 use crate::files::{self, DirectoryError};
-use crate::protocol::{Action, Denial, Reply, Request};
-use crate::record::Record;
+use crate::protocol::{Denial, Reply, Request, WitnessAction};
+use crate::record::WitnessRecord;
 
 const RECORD: &str = "record-";
 /// The maximum number of records.
@@ -18,7 +18,7 @@ struct RecordFile {
     cluster: u64,
     /// The SHA-256 of the cluster's secret.
     secret: String,
-    record: Record,
+    record: WitnessRecord,
 }
 
 /// A record, as `bramble-witness list` shows it.
@@ -29,7 +29,7 @@ pub struct Listed {
     /// The id of the cluster; 0 if the record is damaged.
     pub cluster: u64,
     /// The record, or why it is not used.
-    pub record: Result<Record, Denial>,
+    pub record: Result<WitnessRecord, Denial>,
 }
 
 impl Directory {
@@ -53,21 +53,21 @@ impl Directory {
         let file = match (self.read(request.id), request.action) {
             (Ok(file), _) if file.secret == secret => file,
             (Ok(_), _) => return Ok(Err(Denial::NoRecord)),
-            (Err(Denial::NoRecord), Action::Admit { invitation, cluster, incarnation }) => {
+            (Err(Denial::NoRecord), WitnessAction::Admit { invitation, cluster, incarnation }) => {
                 if files::names_after(&self.path, RECORD)?.len() >= RECORDS_MAX {
                     return Ok(Err(Denial::Full));
                 }
                 if !self.redeem(invitation, incarnation)? {
                     return Ok(Err(Denial::Invitation));
                 }
-                let file = RecordFile { cluster, secret, record: Record::default() };
+                let file = RecordFile { cluster, secret, record: WitnessRecord::default() };
                 files::store(&path, &file)?;
                 file
             }
             (Err(denial), _) => return Ok(Err(denial)),
         };
         let (record, reply) = file.record.after(request.seen, request.action);
-        if request.action == Action::Forget {
+        if request.action == WitnessAction::Forget {
             files::remove(&path)?;
             return Ok(Ok(Reply { granted: true, record }));
         }

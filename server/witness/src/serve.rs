@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::directory::Directory;
 use crate::files::DirectoryError;
-use crate::protocol::{self, Action, Denial, Reply, Request};
+use crate::protocol::{self, Denial, Reply, Request, WitnessAction};
 use crate::records::RECORDS_MAX;
 
 /// The time for the TLS handshake, and for the first request after it.
@@ -111,7 +111,7 @@ impl Server {
 
     /// Returns `None` after a failed write: the record that is read then may not be durable.
     fn execute(&self, request: Request) -> Option<Result<Result<Reply, Denial>, DirectoryError>> {
-        let _admitting = matches!(request.action, Action::Admit { .. }).then(|| self.admitting.lock());
+        let _admitting = matches!(request.action, WitnessAction::Admit { .. }).then(|| self.admitting.lock());
         let _record = self.locks[(request.id % LOCKS as u64) as usize].lock();
         if self.has_failed.load(Ordering::SeqCst) {
             return None;
@@ -126,13 +126,19 @@ impl Server {
 }
 
 /// Describes a granted action, unless it only reads.
-fn event(action: Action) -> Option<String> {
+fn event(action: WitnessAction) -> Option<String> {
     Some(match action {
-        Action::Read | Action::Vote { is_pre_vote: true, .. } => return None,
-        Action::Admit { cluster, .. } => format!("created for cluster {cluster:x}"),
-        Action::Vote { term, candidate, .. } => format!("voted for member {candidate:x} in term {term}"),
-        Action::Promise { term, leader, .. } => format!("member {leader:x} holds the promise in term {term}"),
-        Action::Release { floor, .. } => format!("no promise is out; the floor is entry {}", floor.index),
-        Action::Forget => "deleted".to_owned(),
+        WitnessAction::Read | WitnessAction::Vote { is_pre_vote: true, .. } => return None,
+        WitnessAction::Admit { cluster, .. } => format!("created for cluster {cluster:x}"),
+        WitnessAction::Vote { term, candidate, .. } => {
+            format!("voted for member {candidate:x} in term {term}")
+        }
+        WitnessAction::Promise { term, leader, .. } => {
+            format!("member {leader:x} holds the promise in term {term}")
+        }
+        WitnessAction::Release { floor, .. } => {
+            format!("no promise is out; the floor is entry {}", floor.index)
+        }
+        WitnessAction::Forget => "deleted".to_owned(),
     })
 }

@@ -9,16 +9,25 @@ use tokio::task::JoinHandle;
 use super::*;
 
 const SECRET: Secret = Secret([7; 16]);
-const PROMISE: Action =
-    Action::Promise { term: 2, leader: 1, counter: 1, floor: LogPosition { term: 2, index: 9 }, now_s: 5 };
-const RIVAL: Action =
-    Action::Vote { term: 3, candidate: 2, last: LogPosition { term: 2, index: 9 }, is_pre_vote: false };
+const PROMISE: WitnessAction = WitnessAction::Promise {
+    term: 2,
+    leader: 1,
+    counter: 1,
+    floor: LogPosition { term: 2, index: 9 },
+    now_s: 5,
+};
+const RIVAL: WitnessAction = WitnessAction::Vote {
+    term: 3,
+    candidate: 2,
+    last: LogPosition { term: 2, index: 9 },
+    is_pre_vote: false,
+};
 
 struct Running {
     dir: tempfile::TempDir,
     address: String,
     token: WitnessToken,
-    link: Link,
+    link: WitnessDialer,
     server: JoinHandle<DirectoryError>,
 }
 
@@ -36,7 +45,7 @@ impl Running {
         let (address, server) = start(dir.path(), "127.0.0.1:0").await;
         let token =
             Directory::open(dir.path()).and_then(|it| it.invite(Duration::from_secs(60))).expect("a token");
-        let running = Running { dir, address, token, link: Link::default(), server };
+        let running = Running { dir, address, token, link: WitnessDialer::default(), server };
         assert_eq!(running.admit(1, running.token, 10).await, Ok(true));
         running
     }
@@ -45,12 +54,12 @@ impl Running {
         Ok(self.link.ask(&self.address, self.token.pin, request, Duration::from_secs(20)).await?.granted)
     }
 
-    async fn ask(&self, action: Action) -> Result<bool, WitnessError> {
+    async fn ask(&self, action: WitnessAction) -> Result<bool, WitnessError> {
         self.send(Request { id: 1, secret: SECRET, seen: 0, action }).await
     }
 
     async fn admit(&self, id: u64, token: WitnessToken, incarnation: u64) -> Result<bool, WitnessError> {
-        let action = Action::Admit { invitation: token.invitation, cluster: 3, incarnation };
+        let action = WitnessAction::Admit { invitation: token.invitation, cluster: 3, incarnation };
         self.send(Request { id, secret: SECRET, seen: 0, action }).await
     }
 
@@ -85,12 +94,12 @@ async fn a_token_admits_one_cluster_and_a_record_needs_its_secret() {
     let expired =
         Directory::open(witness.dir.path()).and_then(|it| it.invite(Duration::ZERO)).expect("a token");
     assert_eq!(witness.admit(3, expired, 11).await, Err(Denial::Invitation.into()));
-    let forged = Request { id: 1, secret: Secret([8; 16]), seen: 99, action: Action::Forget };
+    let forged = Request { id: 1, secret: Secret([8; 16]), seen: 99, action: WitnessAction::Forget };
     assert_eq!(witness.send(forged).await, Err(Denial::NoRecord.into()));
     let other = witness.link.ask(&witness.address, [0; 32], forged, Duration::from_secs(20)).await;
     assert_eq!(other, Err(WitnessError::OtherCertificate));
-    assert_eq!(witness.ask(Action::Read).await, Ok(true));
-    assert_eq!(witness.ask(Action::Forget).await, Ok(true));
+    assert_eq!(witness.ask(WitnessAction::Read).await, Ok(true));
+    assert_eq!(witness.ask(WitnessAction::Forget).await, Ok(true));
     assert_eq!(witness.ask(RIVAL).await, Err(Denial::NoRecord.into()));
 }
 
@@ -119,7 +128,7 @@ async fn a_record_that_was_copied_back_or_damaged_does_not_vote() {
 #[tokio::test]
 async fn a_rollback_that_one_member_notices_stops_votes_for_the_other() {
     let mut witness = Running::new().await;
-    let later = Request { id: 1, secret: SECRET, seen: 1, action: Action::Read };
+    let later = Request { id: 1, secret: SECRET, seen: 1, action: WitnessAction::Read };
     assert_eq!(witness.send(later).await, Err(Denial::Stale.into()));
     witness.restart().await;
     assert_eq!(witness.ask(RIVAL).await, Err(Denial::Stale.into()));
@@ -140,7 +149,7 @@ async fn silent_connections_are_closed_to_make_room() {
     for _ in 0..200 {
         silent.push(TcpStream::connect(&witness.address).await.expect("a connection"));
     }
-    witness.link = Link::default();
+    witness.link = WitnessDialer::default();
     assert_eq!(witness.ask(PROMISE).await, Ok(true));
     let closed = tokio::time::timeout(Duration::from_secs(5), silent[0].readable()).await;
     assert!(closed.is_ok(), "the oldest connection is still open");
@@ -152,5 +161,5 @@ fn the_formats_are_pinned() {
     let expected = r#"{"id":1,"secret":[7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7],"seen":4,"action":{"promise":{"term":2,"leader":1,"counter":1,"floor":{"term":2,"index":9},"now_s":5}}}"#;
     assert_eq!(request.expect("JSON"), expected);
     let expected = r#"{"Ok":{"granted":true,"record":{"generation":1,"term":2,"voted_for":1,"counter":1,"floor":{"term":2,"index":9},"promise":{"term":2,"holder":1,"since_s":5},"is_stale":false}}}"#;
-    assert_eq!(serde_json::to_string(&Record::default().after(0, PROMISE).1).expect("JSON"), expected);
+    assert_eq!(serde_json::to_string(&WitnessRecord::default().after(0, PROMISE).1).expect("JSON"), expected);
 }

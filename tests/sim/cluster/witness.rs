@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bramble_store::disk::sim::Rng;
-use bramble_witness::{Action, Denial, Record, Reply, Request, WitnessError};
+use bramble_witness::{Denial, Reply, Request, WitnessAction, WitnessError, WitnessRecord};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -25,7 +25,7 @@ pub struct WitnessMachine {
     rng: Rng,
     /// Set while it runs.
     pub end: Option<End>,
-    pub records: BTreeMap<u64, Record>,
+    pub records: BTreeMap<u64, WitnessRecord>,
     /// The longest time that a flush takes, in milliseconds.
     pub sync_ms: u64,
     /// The percentage of writes after which an earlier request arrives again.
@@ -100,14 +100,14 @@ fn execute(net: &Net, from: End, request: Request) -> Option<(Result<Reply, Deni
     if machine.silenced.contains(&from.life) {
         return None;
     }
-    if let Action::Admit { .. } = request.action {
+    if let WitnessAction::Admit { .. } = request.action {
         machine.records.entry(request.id).or_default();
     }
     let Some(before) = machine.records.remove(&request.id) else {
         return Some((Err(Denial::NoRecord), false));
     };
     let (record, response) = before.after(request.seen, request.action);
-    if request.action != Action::Forget {
+    if request.action != WitnessAction::Forget {
         machine.records.insert(request.id, record);
     }
     drop(machine);
@@ -115,13 +115,15 @@ fn execute(net: &Net, from: End, request: Request) -> Option<(Result<Reply, Deni
         net.invariants.violated(format_args!("m{} takes the witness's record for a stale copy", from.at));
     }
     let event = match (request.action, response.is_ok_and(|reply| reply.granted)) {
-        (Action::Vote { is_pre_vote: false, .. }, true) => "witness voted",
-        (Action::Vote { .. }, false) if record.promise.is_some() => "witness refused a vote during a promise",
-        (Action::Promise { .. }, true) => "witness gave its promise",
-        (Action::Promise { .. } | Action::Release { .. }, false) => {
+        (WitnessAction::Vote { is_pre_vote: false, .. }, true) => "witness voted",
+        (WitnessAction::Vote { .. }, false) if record.promise.is_some() => {
+            "witness refused a vote during a promise"
+        }
+        (WitnessAction::Promise { .. }, true) => "witness gave its promise",
+        (WitnessAction::Promise { .. } | WitnessAction::Release { .. }, false) => {
             "witness refused a late promise or release"
         }
-        (Action::Release { .. }, true) if before.promise.is_some() => {
+        (WitnessAction::Release { .. }, true) if before.promise.is_some() => {
             net.witness.released.notify_waiters();
             "witness got its promise back"
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bramble_server::WitnessChangeError;
 use bramble_server::node::client::Caller;
 use bramble_store::members::Members;
-use bramble_witness::{LogPosition, Record, Secret, WitnessToken};
+use bramble_witness::{LogPosition, Secret, WitnessRecord, WitnessToken};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heal::put;
@@ -210,7 +210,7 @@ fn voting_witness(world: &World) -> Option<u64> {
     all.iter().map(witness).reduce(|one, other| one.filter(|_| one == other))?
 }
 
-fn record(world: &World) -> Option<Record> {
+fn record(world: &World) -> Option<WitnessRecord> {
     world.net.witness.machine().records.get(&voting_witness(world)?).copied()
 }
 

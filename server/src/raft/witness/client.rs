@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bramble_store::data_dir::note;
 use bramble_store::members::Witness;
-use bramble_witness::{Action, Record, Reply, Request, Secret, WitnessError};
+use bramble_witness::{Reply, Request, Secret, WitnessAction, WitnessError, WitnessRecord};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ struct KnownWitness {
     id: u64,
     /// The generation in the data directory.
     saved: u64,
-    record: Option<Record>,
+    record: Option<WitnessRecord>,
     failure: Option<(WitnessError, Instant)>,
     /// The time that the last answered request took.
     round_trip: Duration,
@@ -82,7 +82,7 @@ impl WitnessClient {
     }
 
     /// Returns the newest record, and the error of the last request with the time since requests began to fail.
-    pub(super) fn last_contact(&self, id: u64) -> (Option<Record>, Option<(WitnessError, Duration)>) {
+    pub(super) fn last_contact(&self, id: u64) -> (Option<WitnessRecord>, Option<(WitnessError, Duration)>) {
         let known = self.known(id);
         (known.record, known.failure.clone().map(|(error, since)| (error, since.elapsed())))
     }
@@ -92,14 +92,14 @@ impl WitnessClient {
         self.known.lock().as_ref().map_or(Duration::ZERO, |known| known.round_trip)
     }
 
-    pub(super) fn record(&self, id: u64) -> Option<Record> {
+    pub(super) fn record(&self, id: u64) -> Option<WitnessRecord> {
         self.known(id).record
     }
 
     pub(super) async fn ask(
         &self,
         witness: &Witness,
-        action: Action,
+        action: WitnessAction,
         within: Duration,
     ) -> Result<Reply, WitnessError> {
         let (id, asked_at) = (witness.id, Instant::now());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_store::members::Witness;
-use bramble_witness::{Action, LogPosition};
+use bramble_witness::{LogPosition, WitnessAction};
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::alias::InstantOf;
 use openraft::{Raft, RaftMetrics, ServerState};
@@ -103,7 +103,7 @@ impl Keeper {
     async fn read_regularly(&self, witness: &Witness) {
         loop {
             // The client records the result.
-            let _ = self.state.client.ask(witness, Action::Read, READ_TIMEOUT).await;
+            let _ = self.state.client.ask(witness, WitnessAction::Read, READ_TIMEOUT).await;
             self.state.client.save_generation(witness.id).await;
             sleep(READ_INTERVAL).await;
         }
@@ -195,14 +195,15 @@ impl Keeper {
     async fn take(&self, witness: &Witness, tenure: &mut Tenure, view: &LeaderView) -> bool {
         // A leader that can send but not receive must not get the promise: it could not use it, and the witness would
         // refuse the other member.
-        if !self.send(witness, Action::Read).await {
+        if !self.send(witness, WitnessAction::Read).await {
             return false;
         }
         (tenure.counter, tenure.may_be_out) = (tenure.counter + 1, true);
         let Tenure { term, counter, .. } = *tenure;
         let (floor, now_s) = (self.state.stand_in.flushed(), self.state.client.environment.calendar.now_s());
-        let granted =
-            self.send(witness, Action::Promise { term, leader: view.leader, counter, floor, now_s }).await;
+        let granted = self
+            .send(witness, WitnessAction::Promise { term, leader: view.leader, counter, floor, now_s })
+            .await;
         if granted {
             self.state.stand_in.turn_on(witness.id, term);
             tracing::warn!(term, "continuing without the other member: new writes have only one copy");
@@ -222,13 +223,14 @@ impl Keeper {
         }
         tenure.counter += 1;
         let (term, counter, floor) = (tenure.term, tenure.counter, tenure.acknowledged.max(view.committed));
-        let granted = self.send(witness, Action::Release { term, leader: view.leader, counter, floor }).await;
+        let granted =
+            self.send(witness, WitnessAction::Release { term, leader: view.leader, counter, floor }).await;
         tenure.may_be_out &= !granted;
         granted
     }
 
     /// Returns whether the action was granted.
-    async fn send(&self, witness: &Witness, action: Action) -> bool {
+    async fn send(&self, witness: &Witness, action: WitnessAction) -> bool {
         let ask = || self.state.client.ask(witness, action, self.election * REQUEST_ELECTIONS);
         hedged(self.election / 2, ask).await.is_ok_and(|reply| reply.granted)
     }

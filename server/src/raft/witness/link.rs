@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bramble_store::members::Witness;
 use bramble_store::types::LogId;
-use bramble_witness::{Action, LogPosition, Record, Reply};
+use bramble_witness::{LogPosition, Reply, WitnessAction, WitnessRecord};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
@@ -37,7 +37,7 @@ fn raft_log_id(LogPosition { term, index }: LogPosition) -> RaftLogId {
     types::raft_log_id(LogId { term, index })
 }
 
-fn vote_of(record: &Record) -> RaftVote {
+fn vote_of(record: &WitnessRecord) -> RaftVote {
     RaftVote::new(record.term, record.voted_for)
 }
 
@@ -49,7 +49,7 @@ impl WitnessLink {
         within: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let (vote, last) = (types::vote(&ballot.vote), position(ballot.last_log_id.as_ref()));
-        let action = Action::Vote { term: vote.term, candidate: vote.node, last, is_pre_vote };
+        let action = WitnessAction::Vote { term: vote.term, candidate: vote.node, last, is_pre_vote };
         let asked = self.state.client.ask(&self.witness, action, within).await;
         let Reply { granted, record } = asked.map_err(|error| Unreachable::from_string(error.to_string()))?;
         Ok(VoteResponse::new(vote_of(&record), None, granted))

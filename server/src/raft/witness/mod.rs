@@ -1,5 +1,5 @@
-//! A witness, as openraft sees it: an ordinary third voter that is usually unreachable. `bramble_witness::Record` has
-//! the safety argument.
+//! A witness, as openraft sees it: an ordinary third voter that is usually unreachable.
+//! `bramble_witness::WitnessRecord` has the safety argument.
 //!
 //! ```text
 //!   openraft ─ votes ──────────────► client ══ TLS ══► the witness
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_store::members::Witness;
-use bramble_witness::{LogPosition, Record, WitnessError};
+use bramble_witness::{LogPosition, WitnessError, WitnessRecord};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -54,7 +54,7 @@ pub(crate) struct WitnessStatus {
     pub(crate) witness: Witness,
     pub(crate) is_voter: bool,
     /// The newest record that this process has seen.
-    pub(crate) record: Option<Record>,
+    pub(crate) record: Option<WitnessRecord>,
     /// Why the last request failed, and for how long requests have been failing.
     pub(crate) failure: Option<(WitnessError, Duration)>,
     /// Whether this member commits entries without the other member.
