@@ -82,11 +82,13 @@ const MUST_FIND: &[(&str, &str)] = &[
 
 /// The number of alerts in `alerts.yml`: etcd's fifteen, the wear of the device, the log's ring, and three for
 /// backups.
-const ALERTS: usize = 20;
+const ALERTS: usize = 22;
 
 /// Alerts whose expression finds nothing on a single member, without a visible block device, or without
 /// scheduled backups. `alerts.test.yml` tests them.
 const MAY_FIND_NOTHING: &[&str] = &[
+    "BrambleOneCopy",
+    "BrambleWitnessUnusable",
     "BrambleSlowPeers",
     "BrambleCardWear",
     "BrambleBackupFails",
