@@ -53,7 +53,12 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
         }
     }
     // A single member has nobody to tell that the change is finished, and serves only after it is.
-    let settled = || members.len() == 1 || world.net.raft.is_settled();
+    // The end of a change is in no message either if the only follower gets it with a snapshot.
+    let is_applied = || {
+        world.net.raft.memberships().len() == 1
+            && shared.invariants.memberships().iter().all(|it| it.voters.len() == 1)
+    };
+    let settled = || members.len() == 1 || world.net.raft.is_settled() || world.plan.witness && is_applied();
     until(&shared.invariants, "changes of voters are finished", ALIKE, settled).await;
     let members = only_members(world).await;
     follows_moves(world, &members).await;
