@@ -271,7 +271,8 @@ pub fn revision_after_a_cut(medium: &Medium, options: &LogOptions) -> Result<i64
 /// # Errors
 /// The error that would end the member.
 pub fn after_a_cut(medium: &Medium, options: &LogOptions) -> Result<(Writer<Mem>, Reader<Mem>), Fatal> {
-    let survivor = medium.survivor.lock().expect("one thread runs at a time").clone();
+    // A clone would share its content with the engine of the next run, which must not get uncommitted entries.
+    let survivor = medium.survivor.lock().expect("one thread runs at a time").as_ref().map(Mem::survivor);
     let engine = survivor.unwrap_or_else(|| medium.engine.survivor());
     replay(engine, medium.sim.survivor(), options)
 }
