@@ -20,7 +20,7 @@ async fn recorded(url: &str) -> Option<BTreeSet<String>> {
 }
 
 /// Restarts these members with new peer URLs, and waits until all serve and the membership has followed.
-async fn moves(these: &[usize]) {
+async fn moves(these: &[usize]) -> Cluster {
     let mut cluster = Cluster::start(&Setup::bramble(), 3);
     let urls = cluster.all_endpoints();
     Wire::connect(&urls[0]).await.kv().put(put("before", "the move")).await.expect("a put");
@@ -36,6 +36,7 @@ async fn moves(these: &[usize]) {
         eventually("the membership follows", async || recorded(url).await.filter(|now| *now == expected))
             .await;
     }
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,6 +47,25 @@ async fn a_member_that_starts_at_another_address_rejoins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_have_all_moved_find_each_other_by_their_flags() {
     moves(&[0, 1, 2]).await;
+}
+
+/// Its flags give other ids than the cluster was created with, and nobody is there to tell it the right ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moved_member_on_an_empty_disk_rejoins_although_it_started_alone() {
+    let mut cluster = moves(&[2]).await;
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.wipe(2);
+    cluster.restart(2);
+    let identity = cluster.dir(2).join("IDENTITY");
+    eventually("it has derived its ids", async || identity.exists().then_some(())).await;
+    (0..2).for_each(|at| cluster.restart(at));
+    let member = cluster.server(2);
+    assert!(member.wait_exit(Duration::from_secs(60)).is_some(), "it runs on: {}", member.log());
+    assert!(member.log().contains("Restart the member"), "{}", member.log());
+    cluster.restart(2);
+    let url = &cluster.all_endpoints()[2];
+    serves(url).await;
+    assert_eq!(here(url, "before").await.as_deref(), Some(&b"the move"[..]));
 }
 
 /// The clone has the newest start that the cluster knows, so only its running original shows that it is a copy.

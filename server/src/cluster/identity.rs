@@ -27,6 +27,8 @@ pub(crate) struct LocalIdentity<'a> {
     /// Whether the member started with a log that ends just after bootstrap, before any entry recorded the member's
     /// instance.
     pub(crate) may_be_early_copy: bool,
+    /// Whether the member has neither restored data nor any entry from a leader.
+    pub(crate) is_blank: bool,
 }
 
 /// The result of comparing the local member's data with a peer's view of the cluster.
@@ -93,9 +95,16 @@ enum Listing {
 ///    a sole voter must stop.
 /// 6. If a member founded a single-member cluster, but another cluster with the same ids lists a member at that
 ///    address, the member must have lost its data.
+/// 7. A member without data that reached no peer at its start has derived its ids from its flags. They are wrong if an
+///    address has changed since the cluster was created, so the cluster's ids for this address take precedence.
 pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> Verdict {
     let (Some(members), Some(at)) = (&theirs.members, theirs.at) else { return Verdict::Same };
     let at = Some(LogId { term: at.term, index: at.index });
+    let has_other_ids = |row: &pb::PeerRow| (members.cluster, row.id) != (own.ids.cluster, own.ids.member);
+    let has_derived_ids = own.is_blank && own.is_at_first_address;
+    if has_derived_ids && theirs.current && by_url(own.urls, members).is_some_and(has_other_ids) {
+        return Verdict::Outdated;
+    }
     let (lineage, (record, row)) = (lineage(own, theirs, members), record(own, members));
     let is_at_own_url = row.is_some_and(|row| is_at(row, own.urls));
     let superseded = if is_at_own_url { Verdict::Outdated } else { Verdict::Duplicate };
@@ -276,6 +285,7 @@ mod tests {
             at: (!members.peers.is_empty()).then_some(LogId { term: 2, index: 20 }),
             has_leader: false,
             may_be_early_copy: false,
+            is_blank: false,
         };
         change(&mut own);
         check_identity(&own, theirs)
@@ -414,6 +424,23 @@ mod tests {
     }
 
     #[test]
+    fn a_member_without_data_takes_the_ids_that_the_cluster_has_for_its_address() {
+        let (own, cluster) =
+            (members(FIRST, &[(7, 0), (8, 0)]), peer_identity(FIRST, 30, &[(7, 69), (8, 80)]));
+        let blank = |machine, theirs: &pb::Identity| {
+            judged_at(machine, &own, theirs, |own| (own.is_blank, own.is_at_first_address) = (true, true))
+        };
+        assert_eq!(blank(7, &cluster), Verdict::Unregistered, "its ids are right");
+        assert_eq!(blank(8, &cluster), Verdict::Outdated, "two members have swapped addresses");
+        let moved = with_other_ids(cluster);
+        assert_eq!(blank(7, &moved), Verdict::Outdated);
+        assert_eq!(blank(9, &moved), Verdict::ForeignCluster, "nobody is expected at this address");
+        assert_eq!(judged(&own, &moved), Verdict::ForeignCluster, "it has data");
+        let unconfirmed = pb::Identity { current: false, ..moved };
+        assert_eq!(blank(7, &unconfirmed), Verdict::ForeignCluster);
+    }
+
+    #[test]
     fn the_only_voter_is_outdated_if_it_lacks_a_committed_membership() {
         let alone = members(FIRST, &[(7, 70)]);
         let leaderless = |index, revision| pb::Identity {
@@ -470,6 +497,7 @@ mod tests {
                 at: None,
                 has_leader: false,
                 may_be_early_copy: false,
+                is_blank: false,
             };
             check_identity(&own, &theirs)
         };

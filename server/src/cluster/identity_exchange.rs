@@ -166,6 +166,7 @@ fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict
         at,
         has_leader: replica.raft.standing().leader.is_some(),
         may_be_early_copy: cluster.may_be_early_copy(),
+        is_blank: cluster.is_blank(),
     };
     let verdict = check_identity(&own, theirs);
     let Some(why) = explain(verdict, config, who) else { return verdict };
@@ -257,6 +258,7 @@ pub(crate) fn sole_voter_check(
                 at,
                 has_leader: false,
                 may_be_early_copy: false,
+                is_blank: false,
             };
             let verdict = check_identity(&own, &theirs);
             if verdict == Verdict::Outdated {

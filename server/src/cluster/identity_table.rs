@@ -129,6 +129,7 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
         at,
         has_leader: state == "leader",
         may_be_early_copy: data == "early",
+        is_blank: false,
     };
     check_identity(&own, &theirs)
 }

@@ -112,6 +112,12 @@ impl Cluster {
         self.started_unrecorded && is_unrecorded_founder(&self.replica)
     }
 
+    /// Returns whether this member has neither restored data nor any entry after the bootstrap membership.
+    pub(super) fn is_blank(&self) -> bool {
+        let is_empty = || self.replica.view().is_ok_and(|view| view.revision() <= 1);
+        self.restored.is_none() && self.replica.raft.last_index() == 0 && is_empty()
+    }
+
     /// Returns the etcd members that must receive the data before clients are served: see [`EtcdHandover::awaited`].
     pub(crate) fn awaited_from_etcd(&self) -> Option<Vec<String>> {
         self.handover.awaited(|| self.replica.raft.members())

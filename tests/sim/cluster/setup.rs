@@ -37,6 +37,12 @@ impl Setup {
         config.cluster.forced = self.forced;
         config.cluster.compare_every = COMPARE_EVERY;
     }
+
+    /// Whether the flags give other ids than they did at first.
+    pub fn has_moved(&self) -> bool {
+        let has_moved = |number: &usize| self.net.url(*number) != format!("http://m{number}:2380");
+        has_moved(&self.number) || self.initial.iter().any(has_moved)
+    }
 }
 
 fn name(number: usize) -> String {

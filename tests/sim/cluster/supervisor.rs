@@ -10,6 +10,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::left_behind::{self, LeftBehind};
+use super::setup::Setup;
 use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::machine::{Life, Machine, last_start};
@@ -95,6 +96,8 @@ pub struct Supervisor {
     copy: Option<DiskCopy>,
     /// Whether the member may find that its data are outdated.
     put_back: bool,
+    /// Whether its disk was replaced by an empty one, on which it may derive wrong ids.
+    wiped: bool,
     behind: Option<LeftBehind>,
     /// The number of machines at the last restore or recovery.
     machines: usize,
@@ -122,6 +125,7 @@ impl Supervisor {
             retires: false,
             copy: None,
             put_back: false,
+            wiped: false,
             behind: None,
             machines: 0,
             is_calm: false,
@@ -240,7 +244,7 @@ impl Supervisor {
             (Order::End, _) => return None,
             (Order::Calm, _) => drop(self.calm()),
             (Order::Retire, _) => self.retires = true,
-            (Order::Wipe, _) => self.machine.wipe(),
+            (Order::Wipe, _) => self.wipe(),
             (Order::On | Order::Off, Some(behind)) => behind.on = matches!(order, Order::On),
             (Order::Return, Some(behind)) if self.rng.chance(60) => {
                 (behind.on, behind.awaited) = (true, true)
@@ -270,6 +274,11 @@ impl Supervisor {
             invariants.violated(format_args!("member {} does not start: {error}", machine.number()));
         }
         self.pause = Duration::from_millis(500);
+    }
+
+    fn wipe(&mut self) {
+        self.machine.wipe();
+        self.wiped = true;
     }
 
     fn doom(&mut self) {
@@ -362,7 +371,8 @@ impl Supervisor {
             invariants.hit("removed member ended");
             return Ended::Removed;
         }
-        if self.put_back && why.contains(OUTDATED) {
+        let may_have_wrong_ids = self.wiped && self.machine.setup.as_ref().is_some_and(Setup::has_moved);
+        if (self.put_back || may_have_wrong_ids) && why.contains(OUTDATED) {
             return Ended::Killed;
         }
         let doomed = self.doomed.is_some_and(|until| Instant::now() < until);
@@ -455,7 +465,7 @@ impl Supervisor {
             }
             Ended::Wiped => {
                 self.machine.end(life, true).await;
-                self.machine.wipe();
+                self.wipe();
                 self.shared.invariants.hit("disk replaced by an empty one");
             }
         }

@@ -288,11 +288,9 @@ impl World {
     }
 
     /// Lets a founder whose flags name nobody else get back into its cluster. If no other member can reach it then, it
-    /// cannot know of them, and goes on alone. One of two members at a changed address must also reach the other, or it
-    /// derives a wrong id from its flags: see the guarantees in the manual.
+    /// cannot know of them, and goes on alone.
     async fn wait_for_founder(&mut self, who: usize) {
-        let has_moved = self.orders.len() == 2 && self.net.url(who) != format!("http://m{who}:2380");
-        if (self.plan.members > 1 || who > 0) && !(self.plan.witness && has_moved) {
+        if self.plan.members > 1 || who > 0 {
             return;
         }
         self.net.mend();
