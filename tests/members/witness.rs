@@ -3,7 +3,8 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -138,6 +139,49 @@ async fn a_forced_cluster_and_a_restore_delete_the_record() {
         }
         assert_eq!(witness.run(&["list"]).lines().count(), 1, "restore: {is_restore}");
     }
+}
+
+/// Flips a bit in the log entry that holds `text`.
+fn damage_log(dir: &Path, text: &str) {
+    for segment in fs::read_dir(dir.join("log")).expect("a log").flatten() {
+        let mut bytes = fs::read(segment.path()).expect("a segment");
+        if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
+            bytes[at] ^= 4;
+            return fs::write(segment.path(), bytes).expect("a segment");
+        }
+    }
+    panic!("{text} is not in the log");
+}
+
+/// Damage before the witness's entry also takes its address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
+    let (mut cluster, witness) = (Cluster::start(&Setup::bramble().arg("--media=ssd"), 2), Witness::start());
+    let (urls, dir) = (cluster.all_endpoints(), cluster.dir(1));
+    writes(&urls[1], "Before#It").await;
+    witness.add_to(&urls[0]);
+    until("it has met the witness", || dir.join("WITNESS").exists().then_some(()).ok_or_else(String::new));
+    for key in ["After#It", "later", "last"] {
+        writes(&urls[1], key).await;
+    }
+    cluster.kill(1);
+    cluster.kill(0);
+    let on_a_copy = |name: &str, damaged: Option<&str>, command: &[&str]| {
+        let copy = dir.with_file_name(name);
+        assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+        damaged.iter().for_each(|text| damage_log(&copy, text));
+        let run = Command::new(tools::bramblectl()).args(command).arg("--data-dir").arg(&copy).output();
+        let run = run.expect("bramblectl runs");
+        let told = String::from_utf8_lossy(&run.stderr).into_owned();
+        assert!(run.status.success(), "{told}");
+        (told, witness.run(&["list"]).lines().count() - 1)
+    };
+    assert_eq!(on_a_copy("drill", None, &["recover", "--single", "--yes", "--keep-witness"]).1, 1);
+    let (told, records) = on_a_copy("early", Some("Before#It"), &["repair", "--accept-loss"]);
+    let id = &witness.run(&["list"]).lines().nth(1).expect("a record")[..16].to_owned();
+    assert!(records == 1 && told.contains(&format!("`bramble-witness forget {id}`")), "{told}");
+    let (told, records) = on_a_copy("late", Some("After#It"), &["repair", "--accept-loss"]);
+    assert!(records == 0 && told.contains("no longer votes") && !told.contains("forget"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bramble_health::text::duration;
 use bramble_store::data_dir::note;
+use bramble_store::disk::real::RealDisk;
 use bramble_store::members::Witness;
 use bramble_store::repair::Examination;
 use bramble_store::types::LogId;
@@ -80,13 +81,45 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
     }
 }
 
-/// Returns the witness of the member in `data_dir`, if its membership can be read. Only a directory whose member has
-/// ever had a witness is examined, which takes long.
-pub(crate) fn of(data_dir: &Path) -> Option<Witness> {
-    data_dir
-        .join(note::WITNESS)
-        .exists()
-        .then(|| Examination::of(data_dir).ok()?.members_and_witness().ok()?.1)?
+/// What a data directory says about its witness before it is repaired or replaced.
+#[derive(Default)]
+pub(crate) struct FormerWitness {
+    witness: Option<Witness>,
+    /// The id of the record that the member last used, if damage may hide the membership that names its witness.
+    hidden_record: Option<String>,
+}
+
+impl FormerWitness {
+    /// Examines `data_dir` only if its member has ever had a witness, because that takes long.
+    pub(crate) fn of(data_dir: &Path) -> FormerWitness {
+        if !data_dir.join(note::WITNESS).exists() {
+            return FormerWitness::default();
+        }
+        FormerWitness::examined(data_dir, Examination::of(data_dir).ok().as_ref())
+    }
+
+    /// `examination` is `None` if the directory cannot be read.
+    pub(crate) fn examined(data_dir: &Path, examination: Option<&Examination>) -> FormerWitness {
+        let found = examination.and_then(|examination| examination.members_and_witness().ok());
+        let is_whole = found.is_some() && examination.is_some_and(|it| it.findings().damages.is_empty());
+        let witness = found.and_then(|(_, witness)| witness);
+        let noted = note::read(&RealDisk, data_dir, note::WITNESS).ok().flatten().unwrap_or_default();
+        let is_found =
+            |id: &str| witness.as_ref().is_some_and(|witness| format!("{:016x}", witness.id) == id);
+        let hidden_record = noted.split_whitespace().next().filter(|id| !is_whole && !is_found(id));
+        FormerWitness { hidden_record: hidden_record.map(str::to_owned), witness }
+    }
+
+    /// Deletes the witness's record, or says how to, on standard error.
+    pub(crate) fn dismiss(&self) {
+        self.witness.iter().for_each(|witness| eprintln!("{}", dismiss(witness)));
+        if let Some(id) = &self.hidden_record {
+            eprintln!(
+                "This member has had a witness, whose address cannot be read from its data. If the cluster still has \
+                 it, it could elect a member of the old cluster, so run `bramble-witness forget {id}` there."
+            );
+        }
+    }
 }
 
 /// Deletes the witness's record, and describes the result.

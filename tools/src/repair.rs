@@ -7,7 +7,8 @@ use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairErr
 use serde_json::{Value, json};
 
 use crate::cluster_record::ClusterRecord;
-use crate::{former_witness, report};
+use crate::former_witness::FormerWitness;
+use crate::report;
 
 /// The exit code if there is damage that was not repaired.
 pub const DAMAGED: u8 = 3;
@@ -69,9 +70,9 @@ pub fn run(
             cluster,
         });
     }
-    let witness = examination.members_and_witness().ok().and_then(|(_, witness)| witness);
+    let witness = FormerWitness::examined(&data_dir, Some(&examination));
     let repaired = examination.repair()?;
-    witness.iter().for_each(|witness| eprintln!("{}", former_witness::dismiss(witness)));
+    witness.dismiss();
     Ok(RepairReport::Repaired { data_dir, findings, repaired, cluster })
 }
 

@@ -17,7 +17,7 @@ use crate::client::Connection;
 use crate::command_line::USAGE_ERROR;
 use crate::etcd::session::Session;
 use crate::etcdutl_flags::{EtcdutlFlags, stands_in_for_etcd};
-use crate::former_witness;
+use crate::former_witness::FormerWitness;
 use crate::import::{self, RAISE};
 use crate::interruption::{Interruption, ReadMonitor, length};
 use crate::report::{CommandResult, Failure, Report, done};
@@ -143,9 +143,9 @@ impl Restore {
         let restore = move |reading: &ReadMonitor| {
             let image = open_image_as(&file, |file| reading.of(file))?;
             let history = replaced.map(|replaced| InheritedHistory::of(&dir, &image, &replaced));
-            let witness = if options.if_empty { None } else { former_witness::of(&dir) };
+            let witness = if options.if_empty { FormerWitness::default() } else { FormerWitness::of(&dir) };
             let restored = restore_image(&image, &file, &into, options)?;
-            witness.iter().for_each(|witness| eprintln!("{}", former_witness::dismiss(witness)));
+            witness.dismiss();
             if let (Restored::Made(..), Some(history)) = (&restored, history) {
                 history.write(&dir);
             }
