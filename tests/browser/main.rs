@@ -9,6 +9,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
+use bramble_tests::witness::Witness;
 use driver::Browser;
 
 /// WebDriver's names of keys.
@@ -107,6 +108,21 @@ async fn three_members_of_which_one_is_down() {
     }
     cluster.wait_all();
     browser.until(&["All is well."]);
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_members_and_a_witness() {
+    let Some(browser) = Browser::start() else { return };
+    let (mut cluster, witness) = (Cluster::start(&patient(), 2), Witness::start());
+    let url = cluster.all_endpoints()[0].clone();
+    witness.add_to(&url);
+    browser.open(&url);
+    browser.until(&["All is well.", "witness", "tolerates 1 failure"]);
+    browser.look("witness");
+    cluster.kill(1);
+    browser.until(&["only one copy of new writes", " since ", "tolerates no failure"]);
+    browser.look("one-copy");
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
