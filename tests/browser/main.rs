@@ -121,7 +121,12 @@ async fn two_members_and_a_witness() {
     browser.until(&["All is well.", "witness", "tolerates 1 failure"]);
     browser.look("witness");
     cluster.kill(1);
-    browser.until(&["only one copy of new writes", " since ", "tolerates no failure"]);
+    browser.until(&[
+        "only one copy of new writes",
+        " since ",
+        "1 of 2 members serve",
+        "tolerates no failure",
+    ]);
     browser.look("one-copy");
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
