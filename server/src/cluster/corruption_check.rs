@@ -92,12 +92,13 @@ async fn handle_hashes(
     hashes: &[(u64, pb::Hashed)],
     is_voter: impl Fn(u64) -> bool,
 ) {
+    // The hashes may include none from a voter: a leader that is removing itself no longer votes.
+    if hashes.windows(2).all(|pair| pair[0].1.hash == pair[1].1.hash) {
+        return tracing::debug!(revision, members = hashes.len(), "members have the same history");
+    }
     let mut voters: BTreeMap<u32, usize> = BTreeMap::new();
     for (_, hashed) in hashes.iter().filter(|(id, _)| is_voter(*id)) {
         *voters.entry(hashed.hash).or_default() += 1;
-    }
-    if voters.len() < 2 && hashes.iter().all(|(_, hashed)| voters.contains_key(&hashed.hash)) {
-        return tracing::debug!(revision, members = hashes.len(), "members have the same history");
     }
     let all = cluster.replica.raft.members().peers.keys().filter(|id| is_voter(**id)).count();
     let Some((majority_hash, _)) = voters.iter().find(|(_, count)| **count > all / 2) else {
