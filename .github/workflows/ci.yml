@@ -6,7 +6,7 @@ on:
     tags: ["v*"]
   pull_request:
   schedule:
-    - cron: "17 3 * * 1" # new advisories appear without a commit
+    - cron: "17 3 * * 1" # weekly: the release check, and new advisories
 
 permissions:
   contents: read
@@ -18,7 +18,7 @@ concurrency:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
     # The gate installs Debian's packages. Its tests mount file systems and create network namespaces.
     container: &debian
       image: rust:1.95-bookworm
@@ -32,7 +32,8 @@ jobs:
           fetch-depth: 0 # the upgrade tests build earlier releases
       - &trust
         run: git config --global --add safe.directory '*'
-      - uses: actions/setup-go@v5
+      - &go
+        uses: actions/setup-go@v5
         with:
           go-version: "1.26"
           cache: false
@@ -42,8 +43,22 @@ jobs:
           path: |
             /var/cache/bramble/rocksdb-*
             /var/cache/bramble/tools
+            ~/.cache/go-build
           key: gate-${{ hashFiles('.ci/**', 'store/bindgen/**', 'tests/**/go.mod') }}
+          restore-keys: gate-
       - run: .ci/run
+
+  release:
+    if: github.event_name == 'schedule' || startsWith(github.ref, 'refs/tags/')
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container: *debian
+    steps:
+      - *checkout
+      - *trust
+      - *go
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/release
 
   packages:
     if: github.event_name != 'schedule'

@@ -27,11 +27,6 @@ pub const ETCDUTL_OLD_VERSION: &str = "3.5.21";
 /// The version of kine, which keeps the data of k3s; `.ci/tools` builds it.
 pub const KINE_VERSION: &str = "0.17.8";
 
-/// The commit whose server the upgrade tests start with; `.ci/older` builds it.
-pub const OLDER_COMMIT: &str = "96860a6";
-/// The commit of the last release; `.ci/older` builds it, too.
-pub const RELEASED_COMMIT: &str = "13507b2";
-
 /// The remedy for a test that needs mounts, devices, cgroups or namespaces.
 pub const PRIVILEGED: &str = "run the tests as root, on the host or in a privileged container";
 
@@ -95,24 +90,52 @@ pub fn profile_folder() -> PathBuf {
     test.parent().and_then(Path::parent).expect("tests lie in <target>/release/deps").to_owned()
 }
 
-/// Returns the server of an earlier version.
-pub fn bramble_older() -> Option<PathBuf> {
-    program_of("bramble", OLDER_COMMIT)
+/// Returns whether `.ci/release` runs the tests, and skips the test if not. For tests that compile other copies of
+/// Bramble or are too slow for the gate.
+pub fn require_release_check() -> bool {
+    let is_release_check = std::env::var("BRAMBLE_RELEASE").is_ok_and(|value| value == "1");
+    if !is_release_check {
+        skip("BRAMBLE_RELEASE is not set", ".ci/release, or set BRAMBLE_RELEASE=1");
+    }
+    is_release_check
 }
 
-/// Returns the server of the last release, like [`bramble_older`].
-pub fn bramble_released() -> Option<PathBuf> {
-    program_of("bramble", RELEASED_COMMIT)
+/// An earlier release of Bramble. `.ci/older` builds its programs; the gate has only the last one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    commit: &'static str,
 }
 
-/// Returns the `bramblectl` of the last release, like [`bramble_older`].
-pub fn bramblectl_released() -> Option<PathBuf> {
-    program_of("bramblectl", RELEASED_COMMIT)
-}
+impl Release {
+    /// The release with state version 2.
+    pub const FIRST: Release = Release { commit: "96860a6" };
+    /// The release that added state version 3 and repository format 1.
+    pub const SECOND: Release = Release { commit: "13507b2" };
+    /// The most recent release, which added `bramble init`, the witness and repository format 2.
+    pub const LAST: Release = Release { commit: "4ee9946" };
 
-fn program_of(name: &str, commit: &str) -> Option<PathBuf> {
-    let path = cache().join("tools").join(format!("{name}-{commit}"));
-    existing(path, "bash .ci/older (needs a clone with the full git history)")
+    /// Returns its server.
+    pub fn server(self) -> Option<PathBuf> {
+        self.program("bramble")
+    }
+
+    /// Returns its `bramblectl`.
+    pub fn bramblectl(self) -> Option<PathBuf> {
+        self.program("bramblectl")
+    }
+
+    /// Returns its `bramble-witness`.
+    pub fn witness(self) -> Option<PathBuf> {
+        self.program("bramble-witness")
+    }
+
+    fn program(self, name: &str) -> Option<PathBuf> {
+        if self != Release::LAST && !require_release_check() {
+            return None;
+        }
+        let path = cache().join(format!("tools/release-{}/{name}", self.commit));
+        existing(path, &format!("bash .ci/older {} (needs a clone with the full git history)", self.commit))
+    }
 }
 
 /// Returns etcd, the reference server.
@@ -228,11 +251,14 @@ pub fn python() -> Option<PathBuf> {
 
 /// Returns the test program that uses the crate `etcd-client` (`tests/clients/rust`).
 pub fn rust_client() -> Option<PathBuf> {
-    cached("rustclient")
+    if require_release_check() { cached("rustclient") } else { None }
 }
 
 /// Returns Java and the folder of the test program that uses jetcd (`tests/clients/java`).
 pub fn java_client() -> Option<(PathBuf, PathBuf)> {
+    if !require_release_check() {
+        return None;
+    }
     let folder = cached("javaclient")?;
     Some((installed("java", "default-jdk-headless")?, folder))
 }

@@ -277,7 +277,7 @@ fn a_prune_that_fails_is_reported_beside_the_saved_backup() {
 
 #[test]
 fn the_next_save_repairs_what_the_last_release_has_left() {
-    let Some(released) = tools::bramblectl_released() else { return };
+    let Some(released) = tools::Release::SECOND.bramblectl() else { return };
     let site = Site::new();
     let (encrypted, identity) =
         (format!("--encrypt-to {EXAMPLE_RECIPIENT}"), format!("--identity {}", example_key().display()));

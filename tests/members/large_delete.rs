@@ -135,7 +135,7 @@ async fn a_delete_returns_more_records_than_fit_into_memory() {
 /// The released version applies the entry as one batch. Each version also opens the files that the other has left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_released_version_reaches_the_same_state() {
-    let Some(released) = tools::bramble_released() else { return };
+    let Some(released) = tools::Release::SECOND.server() else { return };
     let versions = [Setup::bramble_at(&released), Setup::bramble().arg("--memory-max=80MiB")];
     let mut cluster = Cluster::start(&versions[0], 3);
     let urls = cluster.all_endpoints();

@@ -20,7 +20,7 @@ use super::{agree, eventually, here, put, status, votes_again};
 /// so that the versions send each other whole snapshots. The leader is upgraded last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_upgraded_while_clients_write() {
-    let Some(older) = tools::bramble_older() else { return };
+    let Some(older) = tools::Release::FIRST.server() else { return };
     let (older, newer) = (Setup::bramble_at(&older), Setup::bramble());
     let mut cluster = Cluster::start(&older, 3);
     let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
@@ -68,7 +68,7 @@ async fn members_are_upgraded_while_clients_write() {
 /// The last release writes the same state version, so its members come back without a downgrade.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_of_the_last_release_are_upgraded_and_go_back() {
-    let Some(released) = tools::bramble_released() else { return };
+    let Some(released) = tools::Release::SECOND.server() else { return };
     let (released, newer) = (Setup::bramble_at(&released), Setup::bramble());
     let mut cluster = Cluster::start(&released, 3);
     let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
@@ -93,7 +93,7 @@ async fn members_of_the_last_release_are_upgraded_and_go_back() {
 /// request, as in etcd, they write what it can read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_version_takes_over_after_a_downgrade() {
-    let Some(older) = tools::bramble_older() else { return };
+    let Some(older) = tools::Release::FIRST.server() else { return };
     let (older, newer) = (Setup::bramble_at(&older), Setup::bramble());
     let mut cluster = Cluster::start(&newer, 3);
     let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));

@@ -265,7 +265,7 @@ async fn a_disk_is_replaced_and_the_cluster_grows_and_shrinks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
-    let Some(released) = tools::bramble_released() else { return };
+    let Some(released) = tools::Release::SECOND.server() else { return };
     let (mut cluster, witness) = (Cluster::start(&Setup::bramble_at(&released), 2), Witness::start());
     let (urls, add) = (cluster.all_endpoints(), witness.invite());
     let refuses = |line: &str, wanted: &str| {

@@ -124,7 +124,7 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
 /// The earlier version had no package. This one is made of today's, with the earlier server and a lower version.
 #[test]
 fn an_upgrade_keeps_what_the_earlier_server_has_stored() {
-    let Some(((debian, packages), older)) = prepared().zip(tools::bramble_older()) else { return };
+    let Some(((debian, packages), older)) = prepared().zip(tools::Release::FIRST.server()) else { return };
     if !debian.ends_with("debian-trixie") {
         return tools::skip("the earlier server needs a newer C library", "unset BRAMBLE_DEBIAN");
     }

@@ -36,6 +36,9 @@ fn every_patch_applies_to_the_product_of_today() {
 
 #[test]
 fn planted_bugs_are_found() {
+    if !tools::require_release_check() {
+        return;
+    }
     let Some(git) = tools::git() else { return };
     let chosen = chosen(Patch::all());
     let mut missed = Vec::new();

@@ -111,7 +111,9 @@ async fn properties(
 
 #[tokio::test]
 async fn the_last_release_loses_a_backup_in_these_runs() {
-    let (Some(program), Some(faketime)) = (tools::bramblectl_released(), tools::faketime()) else { return };
+    let (Some(program), Some(faketime)) = (tools::Release::SECOND.bramblectl(), tools::faketime()) else {
+        return;
+    };
     let released = Released { program, faketime };
     for seed in 1..=10 {
         let mut world = World::new(seed, Duration::from_millis(5));
