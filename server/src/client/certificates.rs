@@ -2,8 +2,8 @@
 use std::time::Duration;
 
 use super::handle::Client;
-use crate::cluster::certificates;
-pub(crate) use crate::cluster::certificates::{Issued, SharedRecords, Unconfirmed};
+use crate::cluster::membership::certificates;
+pub(crate) use crate::cluster::membership::certificates::{Issued, SharedRecords, Unconfirmed};
 use crate::replica::answers::{Caller, Identity};
 use crate::tls::pki::CertificateError;
 

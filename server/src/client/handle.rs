@@ -108,7 +108,7 @@ impl Client {
 
     /// Returns whether this member is still joining, in which case it refuses clients until it becomes a voter.
     pub(crate) fn is_joining(&self) -> bool {
-        crate::cluster::reconcile::is_joining(&self.services.cluster)
+        crate::cluster::membership::reconcile::is_joining(&self.services.cluster)
     }
 
     /// Returns whether auth is enabled, as far as this member knows.

@@ -2,8 +2,11 @@
 use bramble_store::auth::Need;
 
 use super::handle::Client;
-use crate::cluster::witness::{WitnessChange, WitnessChangeError};
-use crate::cluster::{leadership, members, membership, witness};
+use crate::cluster::membership::witness::WitnessChange;
+use crate::cluster::membership::witness_rules::WitnessChangeError;
+use crate::cluster::membership::{changes, witness};
+use crate::cluster::reachability::leadership;
+use crate::cluster::state::members;
 use crate::error::{Error, MembersError, NotNow, Unknown};
 use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
@@ -36,7 +39,7 @@ impl Client {
         learner: bool,
     ) -> Result<Answer<(Member, Vec<Member>)>, Error> {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
-        let id = membership::add(&self.services.cluster, peer_urls, learner).await?;
+        let id = changes::add(&self.services.cluster, peer_urls, learner).await?;
         let all = self.members_after_a_change().await?;
         let new = all.body.iter().find(|member| member.id == id).cloned().ok_or(MembersError::NotFound)?;
         Ok(Answer { header: all.header, body: (new, all.body) })
@@ -60,7 +63,7 @@ impl Client {
         let mut all = self.members(&Caller::member(), Consistency::Linearizable).await?;
         // Transfers leadership first, so that the remaining members need not elect a leader.
         leadership::resign(self.replica(), "it is being removed").await;
-        membership::change(&self.services.cluster, MemberChange::Remove(self.replica().ids.member)).await?;
+        changes::change(&self.services.cluster, MemberChange::Remove(self.replica().ids.member)).await?;
         all.body.retain(|member| member.id != self.replica().ids.member);
         Ok(all)
     }
@@ -78,7 +81,7 @@ impl Client {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
         // etcd reports an unknown member as not found, even if the URLs are also invalid.
         if self.replica().raft.members().peers.contains_key(&id) {
-            membership::check_urls(&peer_urls)?;
+            changes::check_urls(&peer_urls)?;
         }
         let row = pb::PeerRow { id, peer_urls, ..pb::PeerRow::default() };
         self.changed_members(MemberChange::Readdress(row)).await
@@ -119,7 +122,7 @@ impl Client {
 
     /// Applies the change and returns the resulting member list.
     async fn changed_members(&self, change: MemberChange) -> Result<Answer<Vec<Member>>, Error> {
-        membership::change(&self.services.cluster, change).await?;
+        changes::change(&self.services.cluster, change).await?;
         self.members_after_a_change().await
     }
 

@@ -22,7 +22,8 @@ mod snapshots;
 mod status;
 mod users;
 
-pub use crate::cluster::witness::{WitnessChange, WitnessChangeError};
+pub use crate::cluster::membership::witness::WitnessChange;
+pub use crate::cluster::membership::witness_rules::WitnessChangeError;
 pub use crate::replica::answers::{
     Answer, Caller, Consistency, Granted, HashKv, Header, Identity, Member, Myself, Remaining, Status,
     WatchCreate, WatchResponse,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use bramble_store::types::{AlarmKind, Detail, KeyRange, RangeRequest};
 
 use super::services::Services;
-use crate::cluster::members;
+use crate::cluster::state::members;
 use crate::limits::budget::{self, KINDS, Usage};
 use crate::limits::memory::resident_max;
 use crate::metrics::{Kind, Scrape};

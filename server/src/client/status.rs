@@ -6,7 +6,7 @@ use bramble_store::types::AlarmKind;
 
 use super::handle::Client;
 use super::services::Services;
-use crate::cluster::members;
+use crate::cluster::state::members;
 use crate::error::{Error, NotNow};
 use crate::replica::answers::{Answer, Caller, Status};
 use crate::replica::{UserView, View};

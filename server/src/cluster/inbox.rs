@@ -12,11 +12,11 @@ use bramble_store::types::LeaseId;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
+use super::identity::exchange;
+use super::membership::{certificates, changes, join_request, versions, witness};
+use super::reachability::{health, hello};
 use super::state::Cluster;
-use super::{
-    certificates, corruption_check, health, hello, identity_exchange, join_request, membership,
-    state_transfer, versions, witness,
-};
+use super::transfer::{corruption_check, state_transfer};
 use crate::peer::greeting::{check, decline, declined, unheard};
 use crate::peer::{Answer, Greeting, Inbox, PeerRequest, PeerResponse, Question, Questions};
 use crate::raft::ConsensusError;
@@ -68,10 +68,10 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             cluster.leases.remaining_for_another(LeaseId(remaining.lease)).await,
         )),
         PeerRequest::Change(change) => {
-            respond(PeerResponse::Changed(membership::handle_change(&cluster, change).await))
+            respond(PeerResponse::Changed(changes::handle_change(&cluster, change).await))
         }
         PeerRequest::Identify(theirs) => {
-            respond(PeerResponse::Identity(identity_exchange::answer(&cluster, theirs).await))
+            respond(PeerResponse::Identity(exchange::answer(&cluster, theirs).await))
         }
         PeerRequest::EtcdLog(_) => decline(Reason::NotNow, "the member already belongs to a cluster"),
         PeerRequest::Understands(_) => respond(PeerResponse::Understands(versions::supported())),
@@ -97,7 +97,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             cluster.replica.raft.prepare_for_stop_of(greeting.from, cluster.replica.timing.election).await;
             respond(PeerResponse::Stopping(stopping))
         }
-        PeerRequest::Directory(_) => match membership::linearizable_members(&cluster).await {
+        PeerRequest::Directory(_) => match changes::linearizable_members(&cluster).await {
             Some(members) => respond(PeerResponse::Directory(members)),
             None => decline(Reason::NotNow, "the cluster has no leader"),
         },
@@ -268,7 +268,7 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
     let is_left_behind =
         incarnation.replaces == greeting.incarnation || !knows(greeting.from, greeting.from_instance);
     // Until the founders of a restored cluster have committed an incarnation, each new leader may have a different one.
-    let applied = || cluster.replica.view().ok().and_then(|view| super::members::committed(&view));
+    let applied = || cluster.replica.view().ok().and_then(|view| super::state::rows::committed(&view));
     if !incarnation.is_original()
         && is_left_behind
         && applied().is_some_and(|it| it.incarnation() == incarnation)

@@ -8,8 +8,9 @@ use rustls_pki_types::ServerName;
 use tracing::warn;
 
 use super::builder::{Builder, JoinError, StartError};
-use crate::cluster::join::Placement;
-use crate::cluster::{Cluster, certificates};
+use crate::cluster::Cluster;
+use crate::cluster::membership::certificates;
+use crate::cluster::origin::placement::Placement;
 use crate::config::{Config, ListenAddr, urls};
 use crate::http::listen::ListenError;
 use crate::metrics::{Kind, Metrics};

@@ -7,7 +7,7 @@ use bramble_store::snapshot::etcd_wal::{Adopted, adopt};
 
 use super::builder::{Builder, StartError, Storage};
 use super::start::panicked;
-use crate::cluster::etcd_cluster::EtcdCluster;
+use crate::cluster::origin::etcd_cluster::EtcdCluster;
 use crate::threads::run_blocking;
 
 /// Returns the etcd cluster from which the store in `dir` was imported, during this or an earlier startup.

@@ -49,7 +49,9 @@ pub use crate::{client, error};
 pub use builder::{Builder, KeyError, StartError, TooFewDescriptors};
 
 use crate::client::{Caller, Services};
-use crate::cluster::{boot, leadership, reconcile};
+use crate::cluster::identity::boot;
+use crate::cluster::membership::reconcile;
+use crate::cluster::reachability::leadership;
 use crate::config::Config;
 use crate::media::Choice;
 use budget::{Kind, Usage};
@@ -259,7 +261,7 @@ impl Node {
     /// leadership transfer takes at most 2 s plus two election timeouts, or three with a witness.
     pub async fn shutdown(mut self) {
         leadership::resign(&self.services.replica, "it is shutting down").await;
-        crate::cluster::witness::announce_stop(&self.services.replica).await;
+        crate::cluster::membership::witness::announce_stop(&self.services.replica).await;
         self.services.replica.stop.cancel();
         boot::refresh(&self.services.config.data_dir);
         if let Some(parts) = self.parts.take() {

@@ -14,7 +14,11 @@ use tokio::time::timeout;
 use super::{client_tls, mdns, moving};
 use crate::backups;
 use crate::client::Services;
-use crate::cluster::{Cluster, certificates, corruption_check, hello, identity_exchange, reconcile};
+use crate::cluster::Cluster;
+use crate::cluster::identity::exchange;
+use crate::cluster::membership::{certificates, reconcile};
+use crate::cluster::reachability::hello;
+use crate::cluster::transfer::corruption_check;
 use crate::failure::Failure;
 use crate::overview::{self, Overview};
 use crate::peer::wire::Wire;
@@ -80,7 +84,7 @@ impl Parts {
         let mut tasks = vec![
             raft.spawn(leases.clone().expire()),
             raft.spawn(reconcile::run(cluster.clone())),
-            raft.spawn(identity_exchange::run(cluster.clone())),
+            raft.spawn(exchange::run(cluster.clone())),
             raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),
             raft.spawn(quota::keep(replica.clone(), quota.clone())),

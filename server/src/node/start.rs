@@ -29,15 +29,19 @@ use crate::auth::tokens::Tokens;
 use crate::backups::{BackupChecks, Backups, RemoteBackups, Timelines, check};
 use crate::client::health::Diagnosis;
 use crate::client::{Client, OpenSnapshots, Services, tell_at_each_scrape};
-use crate::cluster::boot::{self, SinceLastStart};
-use crate::cluster::bootstrap::{InitialMembership, StartingMember};
-use crate::cluster::etcd_cluster::EtcdCluster;
-use crate::cluster::etcd_handover::EtcdHandover;
-use crate::cluster::join::{self, Placement};
+use crate::cluster::bootstrap::force_new;
+use crate::cluster::bootstrap::join;
+use crate::cluster::bootstrap::starting_member::{InitialMembership, StartingMember};
+use crate::cluster::identity::boot::{self, SinceLastStart};
+use crate::cluster::identity::outdated;
+use crate::cluster::membership::{certificates, witness};
+use crate::cluster::origin::etcd_cluster::EtcdCluster;
+use crate::cluster::origin::etcd_handover::EtcdHandover;
+use crate::cluster::origin::placement::Placement;
+use crate::cluster::origin::restored;
 use crate::cluster::startup_inbox::StartupInbox;
-use crate::cluster::{
-    Cluster, ClusterParts, certificates, force_new, inbox, outdated, restored, state_transfer, witness,
-};
+use crate::cluster::transfer::state_transfer;
+use crate::cluster::{Cluster, ClusterParts, inbox};
 use crate::config::{Config, InitialMember, MetricsDetail};
 use crate::environment::Environment;
 use crate::failure::Failure;

@@ -21,7 +21,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::client::Services;
 use crate::client::health::{Names, Sensors, alarms};
-use crate::cluster::members;
+use crate::cluster::state::rows;
 use crate::error::NotNow;
 use crate::metrics::SAMPLE_EVERY;
 use crate::upkeep::device_probe::DeviceSettings;
@@ -130,7 +130,7 @@ impl Overview {
             }
         }
         let Ok(view) = replica.view() else { return };
-        let members = members::committed(&view).unwrap_or_default();
+        let members = rows::committed(&view).unwrap_or_default();
         let names = Names::of(&members, (replica.ids.member, &config.name));
         let mut sampled = self.sampled.lock();
         let before = sampled.as_ref().and_then(|before| before.silent.as_ref());

@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout};
 
 use super::handle::Client;
 use super::services::Services;
-use crate::cluster::{health, members};
+use crate::cluster::reachability::health;
+use crate::cluster::state::rows;
 use crate::error::{Error, NotNow};
 use crate::replica::View;
 pub(crate) use names::Names;
@@ -94,7 +95,7 @@ impl Services {
         let (own, view) = (replica.ids.member, replica.view().ok());
         // Until a leader commits the first entry, the membership exists only in the log. The membership has no name for
         // a member that has never started, so that name is taken from the flags.
-        let mut agreed = view.as_ref().and_then(members::committed).unwrap_or_else(|| replica.raft.members());
+        let mut agreed = view.as_ref().and_then(rows::committed).unwrap_or_else(|| replica.raft.members());
         for peer in agreed.peers.values_mut().filter(|peer| peer.name.is_empty()) {
             if let Some(listed) = config.others().find(|other| other.peer_urls == peer.peer_urls) {
                 peer.name.clone_from(&listed.name);

@@ -1,0 +1,332 @@
+//! Membership changes. The leader runs etcd's checks in etcd's order, and then proposes the change to Raft.
+//!
+//! A new voter is added as a learner and promoted once it has caught up. So a cluster that grows from one member to two
+//! never loses quorum while the new member has not started yet.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::peer::proto as pb;
+use crate::peer::proto::change::Change as MemberChange;
+use crate::peer::proto::changed::Outcome;
+use tokio::time::{Instant, sleep};
+
+use super::witness_rules;
+use crate::cluster::origin::ids;
+use crate::cluster::reachability::hello;
+use crate::cluster::state::Cluster;
+use crate::cluster::state::address_book::Process;
+use crate::cluster::state::members;
+use crate::cluster::state::rows::{self, peer, row};
+use crate::config::urls::{as_meant, check_advertised};
+use crate::error::{Error, MembersError, Unknown};
+use crate::peer::{PeerRequest, PeerResponse};
+use crate::raft::{Change, ChangeError};
+use bramble_store::data_dir::start;
+use bramble_store::members::{Members, Peer};
+
+/// Pause before retrying a change while another change is in progress or there is no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The fraction of the leader's log that a learner must have to be promoted, as in etcd.
+const IN_SYNC_RATIO: f64 = 0.9;
+
+type CheckResult = Result<(), MembersError>;
+
+/// Performs a membership change, or forwards it to the leader.
+///
+/// # Errors
+/// [`MembersError`] if the change is refused; `NotNow` if this member is not running; [`Unknown::TimedOut`] or
+/// [`Unknown::Stopped`] if the change may have been applied.
+pub(crate) async fn change(cluster: &Cluster, requested: MemberChange) -> Result<(), Error> {
+    cluster.replica.alive()?;
+    let deadline = cluster.replica.deadline();
+    while Instant::now() < deadline {
+        // An earlier attempt may have applied the change, so report the outcome as unknown.
+        cluster.replica.alive().map_err(|_| Unknown::Stopped)?;
+        let outcome = if cluster.replica.leads() {
+            change_as_leader(cluster, &requested).await
+        } else {
+            let within = deadline.saturating_duration_since(Instant::now());
+            let ask = PeerRequest::Change(pb::Change { change: Some(requested.clone()) });
+            match cluster.replica.ask_leader(ask, within).await {
+                Some(PeerResponse::Changed(changed)) => changed.outcome(),
+                _ => Outcome::NotLeader,
+            }
+        };
+        match outcome {
+            Outcome::Done => return Ok(()),
+            Outcome::NotLeader => sleep(RETRY_PAUSE).await,
+            refused => return Err(error(refused).into()),
+        }
+    }
+    Err(Unknown::TimedOut.into())
+}
+
+/// Handles a membership change request from a peer.
+pub(crate) async fn handle_change(cluster: &Cluster, change: pb::Change) -> pb::Changed {
+    let outcome = match change.change {
+        Some(requested) if cluster.replica.leads() => change_as_leader(cluster, &requested).await,
+        // The sender has lost its data and therefore rejects the leader's messages. Forward the change on its behalf.
+        Some(requested @ MemberChange::Announce(_)) if cluster.replica.raft.standing().leader.is_some() => {
+            match Box::pin(self::change(cluster, requested)).await {
+                Ok(()) => Outcome::Done,
+                Err(Error::Members(refused)) => outcome(refused),
+                Err(_) => Outcome::NotLeader,
+            }
+        }
+        _ => Outcome::NotLeader,
+    };
+    pb::Changed { outcome: outcome.into() }
+}
+
+/// Returns the committed membership, confirmed by the leader; `None` if there is no leader. An uncommitted removal must
+/// not be reported, because it may never commit, and a member stops when it learns that it was removed.
+pub(crate) async fn linearizable_members(cluster: &Cluster) -> Option<pb::Members> {
+    cluster.replica.barrier.pass().await.ok()?;
+    let members = rows::committed(&cluster.replica.view().ok()?)?;
+    let rows = members.peers.iter().map(|(id, peer)| row(*id, peer, &members)).collect();
+    Some(pb::Members { cluster: cluster.replica.ids.cluster, members: rows, ..pb::Members::default() })
+}
+
+/// Adds a member with the given `peer_urls`, and returns its id.
+pub(crate) async fn add(cluster: &Cluster, peer_urls: Vec<String>, learner: bool) -> Result<u64, Error> {
+    check_urls(&peer_urls)?;
+    let peer_urls: Vec<String> = peer_urls.iter().map(|url| as_meant(url)).collect();
+    if cluster.config.cluster.listen.is_empty() {
+        tracing::warn!(
+            "this member has no peer listener, so the new member cannot reach it; restart it with \
+             --listen-peer-urls"
+        );
+    }
+    let token = &cluster.config.initial_cluster_token;
+    let id = ids::added_member_id(&peer_urls, token, cluster.environment.calendar.now_s());
+    let row = pb::PeerRow { id, peer_urls, learner, ..pb::PeerRow::default() };
+    change(cluster, MemberChange::Add(row)).await?;
+    Ok(id)
+}
+
+/// Checks that members could reach each other at these URLs.
+pub(crate) fn check_urls(urls: &[String]) -> Result<(), MembersError> {
+    if !urls.is_empty() && urls.iter().all(|url| check_advertised(url).is_ok()) {
+        Ok(())
+    } else {
+        Err(MembersError::InvalidUrls)
+    }
+}
+
+async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcome {
+    if let MemberChange::Announce(new) = requested
+        && !is_reachable_process(cluster, new).await
+    {
+        return Outcome::NotLeader;
+    }
+    let members = cluster.replica.raft.members();
+    let changes = match plan(cluster, &members, requested) {
+        Ok(changes) => changes,
+        Err(refused) => return outcome(refused),
+    };
+    let made = async {
+        if let MemberChange::Witness(new) = requested {
+            cluster.replica.raft.set_witness(witness_rules::from_row(new)).await?;
+        }
+        for change in changes {
+            cluster.replica.raft.change(change).await?;
+        }
+        Ok(())
+    };
+    match made.await {
+        Ok(()) => Outcome::Done,
+        Err(ChangeError::Refused(why)) => {
+            tracing::warn!(why, "membership change refused");
+            Outcome::Unhealthy
+        }
+        Err(ChangeError::NotLeader | ChangeError::Busy | ChangeError::Stopped) => Outcome::NotLeader,
+    }
+}
+
+/// Returns whether a new connection to the announced member reaches the process that sent the announcement. Without
+/// this check, a clone could displace the original.
+async fn is_reachable_process(cluster: &Cluster, new: &pb::PeerRow) -> bool {
+    let announced = Process::of(new);
+    if new.id == cluster.replica.ids.member {
+        return announced == Process::of(&members::own_row(cluster));
+    }
+    // `plan` rejects changes to a member that does not exist.
+    if cluster.replica.raft.peer(new.id).is_none() {
+        return true;
+    }
+    let to = cluster.contacts.book().address(new.id);
+    let route = hello::probe_member(cluster, to).await;
+    route.is_some_and(|route| route.process.is_none_or(|reached| reached == announced))
+}
+
+/// Checks a request, and returns the changes that Raft must make for it.
+fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Result<Vec<Change>, MembersError> {
+    let known = |id: &u64| members.peers.get(id).cloned().ok_or(MembersError::NotFound);
+    let active = active_members(cluster);
+    let strict = cluster.config.cluster.strict;
+    Ok(match requested {
+        MemberChange::Add(new) => {
+            check_add(members, new, cluster.config.cluster.learners_max)?;
+            let is_standby = cluster.config.cluster.voters > 0 && !lacks_voters(cluster, members);
+            let new = &pb::PeerRow { learner: new.learner || is_standby, ..new.clone() };
+            if strict && !new.learner {
+                check_quorum_started(members, None, 1)?;
+                // A leader that continues alone has its quorum through the witness.
+                if !cluster.replica.raft.witness_status().is_some_and(|witness| witness.is_alone) {
+                    check_quorum_active(members, None, &active)?;
+                }
+            }
+            vec![Change::Add(new.id, peer(new.clone()))]
+        }
+        MemberChange::Remove(id) => {
+            known(id)?;
+            if strict && members.votes(*id) {
+                check_quorum_started(members, Some(*id), 0)?;
+                if active.contains(id) {
+                    check_quorum_active(members, Some(*id), &active)?;
+                }
+            }
+            vec![Change::Remove(*id)]
+        }
+        MemberChange::Promote(id) => {
+            let found = known(id)?;
+            if members.votes(*id) {
+                return Err(MembersError::NotALearner);
+            }
+            if !in_sync(cluster, *id) {
+                return Err(MembersError::NotInSync);
+            }
+            vec![Change::Promote(*id, found)]
+        }
+        MemberChange::Readdress(new) => {
+            let found = known(&new.id)?;
+            check_urls_unused(members, new)?;
+            vec![Change::Update(new.id, Peer { peer_urls: new.peer_urls.clone(), ..found })]
+        }
+        MemberChange::Announce(new) => plan_announcement(new, known(&new.id)?, members.is_voter(new.id)),
+        MemberChange::Witness(new) => {
+            check_quorum_active(members, None, &active)?;
+            if witness_rules::from_row(new).is_some() {
+                witness_rules::check_fit(cluster, members).map_err(|_| MembersError::Unhealthy)?;
+            }
+            Vec::new()
+        }
+    })
+}
+
+/// Returns the membership changes required when a member announces its identity. A member with a new instance has lost
+/// its votes and the entries that it acknowledged, so it is demoted until it has caught up. The member stays in the
+/// membership throughout, so a new leader can resume from any step.
+fn plan_announcement(new: &pb::PeerRow, found: Peer, votes: bool) -> Vec<Change> {
+    let (name, client_urls) = (new.name.clone(), new.client_urls.clone());
+    // Another member may still be recorded at the new URLs: members that have swapped addresses are updated one at a
+    // time.
+    let peer_urls = if new.peer_urls.is_empty() { &found.peer_urls } else { &new.peer_urls }.clone();
+    let updated =
+        Peer { instance: new.instance, name, peer_urls, client_urls, start: new.start, ..found.clone() };
+    if found.instance == new.instance && !start::may_follow(new.start, found.start) {
+        tracing::warn!(
+            member = format!("{:x}", new.id),
+            "a member's data directory was restored from an old copy; ignoring its announcement"
+        );
+        return Vec::new();
+    }
+    if found.instance == 0 || found.instance == new.instance {
+        return if updated == found { Vec::new() } else { vec![Change::Update(new.id, updated)] };
+    }
+    tracing::warn!(member = format!("{:x}", new.id), "a member lost its data and is rejoining");
+    let joining = votes || found.joining;
+    let renewed = Change::Renew(new.id, Peer { joining, ..updated });
+    // Demote the old instance first, so that the new instance is never mistaken for the one that voted.
+    let demoted = votes.then_some(Change::Demote(new.id, Peer { joining, ..found }));
+    demoted.into_iter().chain([renewed]).collect()
+}
+
+fn check_add(members: &Members, new: &pb::PeerRow, learners_max: usize) -> CheckResult {
+    if members.peers.contains_key(&new.id) {
+        return Err(MembersError::IdExists);
+    }
+    check_urls_unused(members, new)?;
+    let learners = members.peers.keys().filter(|id| !members.votes(**id)).count();
+    if new.learner && learners >= learners_max { Err(MembersError::TooManyLearners) } else { Ok(()) }
+}
+
+fn check_urls_unused(members: &Members, new: &pb::PeerRow) -> CheckResult {
+    let mut others = members.peers.iter().filter(|(id, _)| **id != new.id);
+    if others.any(|(_, peer)| peer.peer_urls.iter().any(|url| new.peer_urls.contains(url))) {
+        Err(MembersError::UrlsExist)
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that a majority of the voters has started at least once. The member `without` is not counted, and `new`
+/// unstarted voters are added to the total.
+fn check_quorum_started(members: &Members, without: Option<u64>, new: usize) -> CheckResult {
+    let voters: BTreeMap<_, _> =
+        members.peers.iter().filter(|(id, _)| members.votes(**id) && Some(**id) != without).collect();
+    let started = voters.values().filter(|peer| !peer.name.is_empty()).count();
+    let all = voters.len() + new;
+    // One started member is enough to add a second member. Otherwise a single-member cluster could never grow.
+    if started > all / 2 || (started == 1 && all == 2 && new == 1) {
+        Ok(())
+    } else {
+        Err(MembersError::NotEnoughStarted)
+    }
+}
+
+/// Checks that the leader is in contact with a majority of the voters, excluding `without`.
+fn check_quorum_active(members: &Members, without: Option<u64>, active: &BTreeSet<u64>) -> CheckResult {
+    let left: Vec<_> =
+        members.peers.keys().filter(|id| members.votes(**id) && Some(**id) != without).collect();
+    if left.iter().filter(|id| active.contains(id)).count() > left.len() / 2 {
+        Ok(())
+    } else {
+        Err(MembersError::Unhealthy)
+    }
+}
+
+/// Returns whether the cluster has fewer voters than `--voters` specifies.
+pub(crate) fn lacks_voters(cluster: &Cluster, members: &Members) -> bool {
+    members.peers.keys().filter(|id| members.votes(**id)).count() < cluster.config.cluster.voters
+}
+
+/// Returns the members that the leader has heard from in the last two election timeouts, itself included.
+pub(crate) fn active_members(cluster: &Cluster) -> BTreeSet<u64> {
+    cluster.replica.raft.heard_of(2 * cluster.replica.timing.election.as_millis() as u64)
+}
+
+/// Returns whether a learner has enough of the leader's log to be promoted.
+pub(crate) fn in_sync(cluster: &Cluster, id: u64) -> bool {
+    cluster
+        .replica
+        .raft
+        .progress(id)
+        .is_some_and(|(matched, all)| matched as f64 >= all as f64 * IN_SYNC_RATIO)
+}
+
+fn outcome(refused: MembersError) -> Outcome {
+    match refused {
+        MembersError::NotFound | MembersError::InvalidUrls | MembersError::Deaf => Outcome::NotFound,
+        MembersError::IdExists => Outcome::IdExists,
+        MembersError::UrlsExist => Outcome::UrlsExist,
+        MembersError::NotALearner => Outcome::NotALearner,
+        MembersError::NotInSync => Outcome::NotInSync,
+        MembersError::TooManyLearners => Outcome::TooManyLearners,
+        MembersError::NotEnoughStarted => Outcome::NotEnoughStarted,
+        MembersError::Unhealthy | MembersError::HasWitness => Outcome::Unhealthy,
+    }
+}
+
+fn error(refused: Outcome) -> MembersError {
+    match refused {
+        Outcome::IdExists => MembersError::IdExists,
+        Outcome::UrlsExist => MembersError::UrlsExist,
+        Outcome::NotALearner => MembersError::NotALearner,
+        Outcome::NotInSync => MembersError::NotInSync,
+        Outcome::TooManyLearners => MembersError::TooManyLearners,
+        Outcome::NotEnoughStarted => MembersError::NotEnoughStarted,
+        Outcome::Unhealthy => MembersError::Unhealthy,
+        Outcome::NotFound | Outcome::Done | Outcome::NotLeader => MembersError::NotFound,
+    }
+}

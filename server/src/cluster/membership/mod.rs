@@ -1,0 +1,8 @@
+//! Changes to who belongs to the cluster: members, the witness, the state version and client certificates.
+pub(crate) mod certificates;
+pub(crate) mod changes;
+pub(crate) mod join_request;
+pub(crate) mod reconcile;
+pub(crate) mod versions;
+pub(crate) mod witness;
+pub(crate) mod witness_rules;

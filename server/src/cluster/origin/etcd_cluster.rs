@@ -1,0 +1,242 @@
+//! The etcd cluster that the imported data came from. The new cluster inherits its ids and members.
+//!
+//! The ids and members cannot be derived from the flags: etcd ignores `--initial-cluster` once it has data, and under
+//! kubeadm the first node's flag lists only that node.
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use bramble_store::data_dir::member_folder::RestoredCluster;
+use bramble_store::data_dir::{DataDirError, note};
+use bramble_store::disk::Disk;
+use bramble_store::members::{Members, Peer};
+use bramble_store::snapshot::etcd_wal::{MemberChange, Outline};
+use bramble_store::types::LogId;
+use serde_json::Value;
+
+use super::ids;
+
+/// The etcd cluster as recorded in one member's files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EtcdCluster {
+    pub(crate) cluster: u64,
+    pub(crate) member: u64,
+    /// The last entry of etcd's log, which the imported data includes.
+    pub(crate) last: LogId,
+    /// A revision that etcd is known to have committed. The data may contain later revisions.
+    pub(crate) committed_revision: i64,
+    /// Whether the data is a restored snapshot on which etcd never ran.
+    pub(crate) is_restored: bool,
+    /// The member that this member voted for, or 0 if it has not voted: see [`crate::cluster::bootstrap::etcd_election`].
+    pub(crate) vote: u64,
+    pub(crate) peers: BTreeMap<u64, EtcdPeer>,
+}
+
+/// A member of etcd's cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EtcdPeer {
+    pub(crate) urls: Vec<String>,
+    pub(crate) is_learner: bool,
+}
+
+/// Why a member record in etcd's files is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EtcdMemberError {
+    #[error("member {id:x}: {error}")]
+    Json { id: u64, error: serde_json::Error },
+    #[error("member {id:x} has no peer URL")]
+    NoPeerUrl { id: u64 },
+}
+
+impl EtcdCluster {
+    /// Builds the cluster description from the summary that the store extracted from etcd's files. `revision` is the
+    /// last imported revision.
+    ///
+    /// # Errors
+    /// [`EtcdMemberError`]: a member record is invalid.
+    pub(crate) fn of(outline: &Outline, revision: i64) -> Result<EtcdCluster, EtcdMemberError> {
+        let &Outline { cluster, member, last, committed, is_restored, .. } = outline;
+        // Each entry creates at most one revision.
+        let committed_revision = revision.saturating_sub_unsigned(last.index.saturating_sub(committed));
+        let peers = peers_after(&outline.changes)?;
+        Ok(EtcdCluster { cluster, member, last, committed_revision, is_restored, vote: 0, peers })
+    }
+
+    /// Returns the cluster description that etcdutl would have written when restoring a snapshot for these members.
+    fn restored(RestoredCluster { token, peer_urls }: &RestoredCluster) -> EtcdCluster {
+        let members: Vec<u64> = peer_urls.iter().map(|urls| ids::member_id(urls, token)).collect();
+        let peers = peer_urls.iter().map(|urls| EtcdPeer { urls: urls.clone(), is_learner: false });
+        EtcdCluster {
+            cluster: ids::cluster_id(&members),
+            member: members[0],
+            last: LogId { term: 1, index: members.len() as u64 },
+            committed_revision: 0,
+            is_restored: true,
+            vote: 0,
+            peers: members.into_iter().zip(peers).collect(),
+        }
+    }
+
+    /// Returns whether the cluster has other members, or has removed this member.
+    pub(crate) fn has_others(&self) -> bool {
+        !self.peers.keys().eq([&self.member])
+    }
+
+    /// Returns the ids of the voters.
+    pub(crate) fn voters(&self) -> BTreeSet<u64> {
+        self.peers.iter().filter(|(_, peer)| !peer.is_learner).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the initial membership, in which this member, the election winner, is the only voter. The other voters
+    /// are promoted once they have received its data.
+    pub(crate) fn first_members(&self) -> Members {
+        let peer = |(id, peer): (&u64, &EtcdPeer)| {
+            let joining = *id != self.member && !peer.is_learner;
+            (*id, Peer { peer_urls: peer.urls.clone(), joining, ..Peer::default() })
+        };
+        Members { voters: vec![[self.member].into()], peers: self.peers.iter().map(peer).collect() }
+    }
+
+    /// Serializes this description as lines of the RESTORED file.
+    pub(crate) fn lines(&self) -> String {
+        let EtcdCluster {
+            cluster,
+            member,
+            last: LogId { term, index },
+            committed_revision,
+            is_restored,
+            vote,
+            ..
+        } = self;
+        let own =
+            format!("log {cluster:x} {member:x} {term} {index} {committed_revision} {is_restored} {vote:x}");
+        let peer = |(id, peer): (&u64, &EtcdPeer)| {
+            format!("peer {id:x} {} {}", peer.is_learner, peer.urls.join(","))
+        };
+        [own].into_iter().chain(self.peers.iter().map(peer)).map(|line| note::etcd_line(&line)).collect()
+    }
+
+    /// Reads the description from the RESTORED file; `None` if the data was not imported at startup.
+    ///
+    /// # Errors
+    /// [`DataDirError`]: the file is damaged.
+    pub(crate) fn noted(disk: &dyn Disk, dir: &Path) -> Result<Option<EtcdCluster>, DataDirError> {
+        let lines = note::etcd_lines(disk, dir)?;
+        if let Some(restored) = RestoredCluster::parse(&lines) {
+            return Ok(Some(EtcdCluster::restored(&restored)));
+        }
+        let damaged = || DataDirError::Damaged {
+            path: dir.join(note::RESTORED),
+            what: "invalid description of the etcd cluster".to_owned(),
+        };
+        lines.split_first().map(|(own, peers)| parse(own, peers).ok_or_else(damaged)).transpose()
+    }
+
+    /// Durably rewrites the RESTORED file.
+    ///
+    /// # Errors
+    /// [`DataDirError`]: a disk I/O error occurred.
+    pub(crate) fn save(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+        let mut body = self.lines();
+        body.extend(note::replaced_incarnation(disk, dir).map(note::replaces_line));
+        note::write(disk, dir, note::RESTORED, &body)
+    }
+}
+
+fn parse(own: &str, peers: &[String]) -> Option<EtcdCluster> {
+    let id = |hex| u64::from_str_radix(hex, 16).ok();
+    let ["log", cluster, member, term, index, committed_revision, is_restored, vote] =
+        own.split(' ').collect::<Vec<_>>()[..]
+    else {
+        return None;
+    };
+    let mut found = BTreeMap::new();
+    for line in peers {
+        let ["peer", peer, is_learner, urls] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let urls = urls.split(',').map(str::to_owned).collect();
+        found.insert(id(peer)?, EtcdPeer { urls, is_learner: is_learner.parse().ok()? });
+    }
+    Some(EtcdCluster {
+        cluster: id(cluster)?,
+        member: id(member)?,
+        last: LogId { term: term.parse().ok()?, index: index.parse().ok()? },
+        committed_revision: committed_revision.parse().ok()?,
+        is_restored: is_restored.parse().ok()?,
+        vote: id(vote)?,
+        peers: found,
+    })
+}
+
+/// Replays the membership changes. Like etcd, skips changes that are invalid for the membership at that point.
+fn peers_after(changes: &[MemberChange]) -> Result<BTreeMap<u64, EtcdPeer>, EtcdMemberError> {
+    let mut peers = BTreeMap::<u64, EtcdPeer>::new();
+    for change in changes {
+        let (id, json, adds) = match change {
+            MemberChange::Add(id, json) => (*id, json, true),
+            MemberChange::Update(id, json) => (*id, json, false),
+            MemberChange::Remove(id) => {
+                peers.remove(id);
+                continue;
+            }
+        };
+        let record: Value =
+            serde_json::from_slice(json).map_err(|error| EtcdMemberError::Json { id, error })?;
+        let urls = record["peerURLs"].as_array().into_iter().flatten();
+        let urls: Vec<String> = urls.filter_map(Value::as_str).map(str::to_owned).collect();
+        let promotes = record["isPromote"] == true;
+        if urls.is_empty() && !promotes {
+            return Err(EtcdMemberError::NoPeerUrl { id });
+        }
+        match peers.get_mut(&id) {
+            Some(peer) if promotes => peer.is_learner = false,
+            Some(peer) if !adds => peer.urls = urls,
+            None if adds && !promotes => {
+                peers.insert(id, EtcdPeer { urls, is_learner: record["isLearner"] == true });
+            }
+            _ => {}
+        }
+    }
+    Ok(peers)
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_store::disk::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn membership_changes_are_replayed_and_persisted() {
+        let changes = [
+            MemberChange::Add(1, br#"{"id":1,"peerURLs":["http://a"],"name":"a"}"#.into()),
+            MemberChange::Add(2, br#"{"id":2,"peerURLs":["http://b"],"isLearner":true}"#.into()),
+            MemberChange::Add(3, br#"{"id":3,"peerURLs":["http://c"]}"#.into()),
+            MemberChange::Add(4, br#"{"id":4,"peerURLs":["http://d"],"isLearner":true}"#.into()),
+            MemberChange::Add(2, br#"{"id":2,"peerURLs":null,"isPromote":true}"#.into()),
+            MemberChange::Update(1, br#"{"id":1,"peerURLs":["http://e","http://f"]}"#.into()),
+            MemberChange::Remove(3),
+        ];
+        let peers = peers_after(&changes).expect("readable");
+        let found: Vec<_> =
+            peers.iter().map(|(id, peer)| (*id, peer.urls.join(" "), peer.is_learner)).collect();
+        let expected = [(1, "http://e http://f", false), (2, "http://b", false), (4, "http://d", true)];
+        assert_eq!(found, expected.map(|(id, urls, is_learner)| (id, urls.to_owned(), is_learner)));
+
+        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        disk.create_dir(dir).expect("a directory");
+        assert_eq!(EtcdCluster::noted(&disk, dir).expect("no note"), None);
+        let last = LogId { term: 12, index: 34 };
+        let etcd = EtcdCluster {
+            cluster: 0xab,
+            member: 1,
+            last,
+            committed_revision: 5,
+            is_restored: true,
+            vote: 0xcd,
+            peers,
+        };
+        etcd.save(&disk, dir).expect("written");
+        assert_eq!(EtcdCluster::noted(&disk, dir).expect("whole"), Some(etcd));
+    }
+}

@@ -1,0 +1,157 @@
+//! Members report their health to each other, so that any member can describe the whole cluster.
+use std::time::Duration;
+
+use bramble_health::{DeviceFacts, ElectionFacts, LinkFailure, MemberReport, Resources, Usage, WitnessFacts};
+use tokio::time::Instant;
+
+use crate::cluster::call::PeerCallError;
+use crate::cluster::state::Cluster;
+use crate::peer::proto as pb;
+use crate::peer::proto::declined::Reason;
+use crate::peer::{PeerRequest, PeerResponse};
+use crate::raft::{Standing, WitnessStatus};
+use crate::version;
+
+/// The window over which leader changes are counted.
+const LEADER_CHANGES_WINDOW: Duration = Duration::from_secs(3600);
+
+/// Returns this member's report, which requires neither disk access nor a leader.
+pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
+    let (replica, environment) = (&cluster.replica, &cluster.environment);
+    let Standing { term, leader, .. } = replica.raft.standing();
+    let mut refusals = replica.raft.refusals();
+    let mut links = cluster.contacts.book().links(Instant::now());
+    links.iter_mut().for_each(|link| link.vote_refusal = refusals.remove(&link.to));
+    let log_wait =
+        replica.raft.log_counts().waits_since.map(|since| environment.clock.now().saturating_sub(since));
+    let own = cluster.health.lock();
+    MemberReport {
+        version: version::BRAMBLE.to_owned(),
+        election: Some(ElectionFacts {
+            term,
+            leader,
+            leaderless_s: own
+                .leaderless_since
+                .filter(|_| leader.is_none())
+                .map(|since| since.elapsed().as_secs()),
+            leaders_last_hour: own
+                .leaders
+                .iter()
+                .filter(|(_, at)| at.elapsed() < LEADER_CHANGES_WINDOW)
+                .count(),
+        }),
+        applied: applied(cluster),
+        links,
+        stranded_at: cluster.contacts.stranded_at(),
+        read_error: cluster
+            .awaited_from_etcd()
+            .map(|_| "a majority of etcd's members must copy the data first".to_owned()),
+        clock_s: Some(environment.calendar.now_s()),
+        election_timeout_s: replica.timing.election.as_secs_f64(),
+        timer_delay_s: replica.lateness.longest().as_secs_f64(),
+        log_wait_s: log_wait.unwrap_or_default().as_secs_f64(),
+        resources: own.resources.clone(),
+        witness: replica
+            .raft
+            .witness_status()
+            .map(|status| witness_facts(status, environment.calendar.now_s())),
+    }
+}
+
+fn witness_facts(status: WitnessStatus, now_s: u64) -> WitnessFacts {
+    let promise = status.record.and_then(|record| record.promise);
+    WitnessFacts {
+        address: status.witness.address,
+        is_voter: status.is_voter,
+        has_answered: status.record.is_some(),
+        is_lost: status.failure.as_ref().is_some_and(|(error, _)| error.is_lost()),
+        failure: status
+            .failure
+            .map(|(error, since)| LinkFailure { reason: error.to_string(), for_s: since.as_secs_f64() }),
+        holder: promise.map(|promise| promise.holder),
+        held_s: promise.and_then(|promise| now_s.checked_sub(promise.since_s)),
+        is_alone: status.is_alone,
+        is_refused: status.is_refused,
+    }
+}
+
+fn applied(cluster: &Cluster) -> u64 {
+    cluster.replica.position.borrow().map_or(0, |at| at.index)
+}
+
+/// Handles a request for this member's report.
+pub(crate) async fn answer(cluster: &Cluster) -> pb::Report {
+    cluster.measuring.refresh().await;
+    pb::Report { json: serde_json::to_vec(&own_report(cluster)).unwrap_or_default().into() }
+}
+
+/// Returns the part of the report that earlier versions request.
+pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
+    let contact = |(member, ago): (u64, Option<Duration>)| {
+        Some(pb::Contact { member, ago_ms: u64::try_from(ago?.as_millis()).unwrap_or(u64::MAX) })
+    };
+    let Resources { device, data, free_bytes, .. } = cluster.health.lock().resources.clone();
+    pb::Condition {
+        version: version::BRAMBLE.to_owned(),
+        media: device.media,
+        applied: applied(cluster),
+        flushes: device.flushes,
+        flush_p99_us: (device.flush_p99_s * 1e6) as u64,
+        data_bytes: data.used,
+        quota_bytes: data.limit,
+        free_bytes: free_bytes.unwrap_or(u64::MAX),
+        life_left_days: device.life_left_days,
+        contacts: cluster.replica.raft.last_heard().into_iter().filter_map(contact).collect(),
+    }
+}
+
+/// Requests another member's health report.
+pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<MemberReport, PeerCallError> {
+    // The `hello` module keeps probing the unreachable member, so waiting for another timeout here would only delay the
+    // response.
+    if let Some((.., why)) =
+        cluster.contacts.book().unreachable(Instant::now()).find(|(unreachable, ..)| *unreachable == id)
+    {
+        return Err(PeerCallError::KnownUnreachable(why.to_owned()));
+    }
+    let ask = async |ask| cluster.replica.raft.ask(id, ask, cluster.contacts.unreachable_after).await;
+    let answer = match ask(PeerRequest::Report(pb::GetReport {})).await? {
+        PeerResponse::Declined(declined) if declined.reason() == Reason::Unknown => {
+            ask(PeerRequest::Condition(pb::GetCondition {})).await?
+        }
+        answer => answer,
+    };
+    match answer {
+        PeerResponse::Report(report) => Ok(serde_json::from_slice(&report.json).unwrap_or_default()),
+        PeerResponse::Condition(condition) => Ok(report_of(condition)),
+        PeerResponse::Declined(declined)
+            if matches!(declined.reason(), Reason::OtherCluster | Reason::OtherMember) =>
+        {
+            Err(PeerCallError::Declined(declined.text))
+        }
+        _ => Ok(MemberReport::default()),
+    }
+}
+
+/// Converts a response from an earlier version into a report.
+fn report_of(condition: pb::Condition) -> MemberReport {
+    let resources = Resources {
+        device: DeviceFacts {
+            media: condition.media,
+            flushes: condition.flushes,
+            flush_p99_s: condition.flush_p99_us as f64 / 1e6,
+            life_left_days: condition.life_left_days,
+            ..DeviceFacts::default()
+        },
+        data: Usage { used: condition.data_bytes, limit: condition.quota_bytes },
+        free_bytes: Some(condition.free_bytes)
+            .filter(|free| *free < u64::MAX && !condition.version.is_empty()),
+        ..Resources::default()
+    };
+    MemberReport {
+        version: condition.version,
+        applied: condition.applied,
+        resources,
+        ..MemberReport::default()
+    }
+}

@@ -1,0 +1,196 @@
+//! Each member sends a hello message to every peer once a second. Raft messages only exercise the links to the leader;
+//! hellos show the connectivity between all pairs, and reveal members whose address has changed.
+//!
+//! ```text
+//!   hellos ────► address_book ─┬─► routes: where this member dials the others
+//!                              ├─► connectivity: whether to transfer leadership
+//!                              └─► health: what this member reports
+//! ```
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep_until};
+
+use super::leadership;
+use crate::cluster::call::PeerCallError;
+use crate::cluster::identity::exchange;
+use crate::cluster::state::Cluster;
+use crate::cluster::state::address_book::{ProbeResult, Process};
+use crate::cluster::state::members;
+use crate::peer::greeting::{check, greeting, unheard};
+use crate::peer::proto as pb;
+use crate::peer::proto::declined::Reason;
+use crate::peer::{Address, Answer, Greeting, PeerNet, PeerRequest, PeerResponse, Question};
+
+/// Interval between two rounds of hellos.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between hellos while some member cannot reach another.
+const PARTITIONED_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between hello rounds in a single-member cluster.
+const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(600);
+/// The shortest time between two rounds.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// How long another voter must be better connected before leadership is transferred. Members notice at different times
+/// that a peer has stopped or started, and that skew must not cause an election.
+const TRANSFER_DELAY: Duration = Duration::from_secs(2);
+
+/// Sends hellos to all peers until the node stops.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let (cluster, contacts) = (&*cluster, &cluster.contacts);
+    // A round does not wait for the responses of the previous one. Each of these futures has a timeout.
+    let mut pending: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
+    let mut better_since = None;
+    while cluster.replica.alive().is_ok() {
+        let (members, now) = (cluster.replica.raft.members(), Instant::now());
+        contacts.change(|book| book.update(members.clone(), now));
+        if members.peers.len() < 2 {
+            pending.clear();
+            cluster.replica.raft.sleep_between_rounds(INTERVAL_MIN, SINGLE_MEMBER_INTERVAL).await;
+            contacts.record_hello();
+            continue;
+        }
+        let (current, alternatives, connectivity) = {
+            let mut book = contacts.book();
+            configured_urls(cluster).for_each(|urls| book.hint(urls, now));
+            (book.start_round(now), book.alternatives(now), book.connectivity())
+        };
+        pending.extend(current.into_iter().map(|to| probe_member(cluster, to).map(drop).boxed()));
+        let explore = |to| async move { drop(probe(cluster, contacts.routes.direct(), &to).await) }.boxed();
+        pending.extend(alternatives.into_iter().map(explore));
+        // Followers run this timer too, so that a follower that has just become leader can transfer leadership again
+        // without another delay.
+        let better = connectivity.better_leader(&members.voters, cluster.replica.ids.member);
+        better_since = better.map(|_| better_since.unwrap_or(now));
+        if let Some(better) = better
+            && better_since.is_some_and(|since| now >= since + TRANSFER_DELAY)
+            && cluster.replica.leads()
+        {
+            better_since = None;
+            pending.push(leadership::transfer_to_better_connected(&cluster.replica, better).boxed());
+        }
+        let answers = async {
+            while pending.next().await.is_some() {}
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = answers => {}
+            () = wait_for_next_round(cluster, now) => {}
+        }
+    }
+}
+
+/// Sleeps until the next round is due. `round_start` is the start of the current round.
+async fn wait_for_next_round(cluster: &Cluster, round_start: Instant) {
+    let regular = async {
+        sleep_until(round_start + PARTITIONED_INTERVAL).await;
+        if cluster.contacts.book().is_fully_connected() {
+            sleep_until(round_start + INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = regular => {}
+        () = cluster.contacts.wake.notified() => sleep_until(round_start + INTERVAL_MIN).await,
+    }
+}
+
+/// Returns the addresses in `--initial-cluster` and `join`, which serve as hints once a member has data.
+fn configured_urls(cluster: &Cluster) -> impl Iterator<Item = &[String]> {
+    let settings = &cluster.config.cluster;
+    let invited = settings.invitation.iter().map(|invitation| std::slice::from_ref(&invitation.address));
+    let listed = settings.initial.iter().map(|member| &member.peer_urls[..]);
+    listed.chain(invited).filter(|urls| **urls != cluster.config.advertise_peer)
+}
+
+/// Sends a hello to a member's current address, and returns its route if it responds.
+pub(crate) async fn probe_member(cluster: &Cluster, to: Address) -> Option<ProbeResult> {
+    match probe(cluster, &**cluster.replica.raft.net(), &to).await {
+        Ok(()) => cluster.contacts.book().route(to.id).cloned(),
+        Err(error) => {
+            cluster.contacts.book().record_failure(to.id, error.to_string());
+            None
+        }
+    }
+}
+
+/// Sends a hello to an address, and records the response in the address book.
+async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(), PeerCallError> {
+    let (contacts, asked_at) = (&cluster.contacts, Instant::now());
+    let ask = async |ask| {
+        let question = Question { greeting: Some(greeting(cluster.replica.ids, to.id, 0)), ask: Some(ask) };
+        let answer = net.ask(to, question, contacts.unreachable_after).await;
+        answer.map(|answer| answer.say)
+    };
+    let response = match ask(PeerRequest::Hello(build_hello(cluster, to.id))).await? {
+        // An earlier version of Bramble rejects a hello before it checks the recipient id. Retry with a request that
+        // this earlier version supports, so that the id is checked.
+        Some(PeerResponse::Declined(declined)) if declined.reason() == Reason::Unknown && to.id != 0 => {
+            ask(PeerRequest::Understands(pb::Understands {})).await?
+        }
+        response => response,
+    };
+    let hello = match response {
+        Some(PeerResponse::Hello(hello)) => hello,
+        Some(PeerResponse::Declined(declined))
+            if matches!(declined.reason(), Reason::NotNow | Reason::OtherCluster | Reason::OtherMember) =>
+        {
+            return Err(PeerCallError::Declined(declined.text));
+        }
+        _ => pb::Hello::default(),
+    };
+    let (id, process) = hello.sender.as_ref().map_or((to.id, None), |row| (row.id, Some(Process::of(row))));
+    let now = Instant::now();
+    contacts.change(|book| {
+        book.record_response(
+            id,
+            ProbeResult { urls: to.urls.clone(), process, asked_at, round_trip: now - asked_at },
+            now,
+        );
+        book.record_reports(&hello, now);
+    });
+    // The process whose start id is in the membership is the original, regardless of its address.
+    let recorded = || cluster.replica.raft.peer(cluster.replica.ids.member);
+    if !hello.twin_at.is_empty() && recorded().is_none_or(|own| own.start != cluster.starts.now()) {
+        let who = format!("{}, which reaches it at {},", to.urls.join(","), hello.twin_at.join(","));
+        exchange::stop_as_clone(cluster, &who);
+    }
+    Ok(())
+}
+
+fn build_hello(cluster: &Cluster, to: u64) -> pb::Hello {
+    let pb::PeerRow { id, instance, start, .. } = members::own_row(cluster);
+    let peer_urls = cluster.contacts.own_urls();
+    pb::Hello {
+        sender: Some(pb::PeerRow { id, instance, start, peer_urls, ..pb::PeerRow::default() }),
+        reach: cluster.contacts.book().reach_for(to, Instant::now()),
+        twin_at: Vec::new(),
+        stranded_at: cluster.contacts.stranded_at().unwrap_or_default(),
+    }
+}
+
+/// Handles a hello. Even a hello addressed to another member reveals the sender's address, which helps when members
+/// have swapped addresses.
+pub(crate) fn answer(cluster: &Cluster, greeting: &Greeting, hello: &pb::Hello) -> Answer {
+    let (contacts, ids, now) = (&cluster.contacts, cluster.replica.ids, Instant::now());
+    let mut twin_at = None;
+    if let Some(sender) = hello.sender.as_ref().filter(|_| greeting.cluster == ids.cluster) {
+        let mut book = contacts.book();
+        book.record_reports(hello, now);
+        twin_at = book.original_of(sender, now);
+        if book.is_first_hello(sender) {
+            contacts.wake.notify_one();
+        }
+    }
+    if let Err(declined) = check(ids, greeting) {
+        return unheard(declined);
+    }
+    if greeting.to == ids.member {
+        contacts.record_hello();
+    }
+    let hello = pb::Hello { twin_at: twin_at.unwrap_or_default(), ..build_hello(cluster, greeting.from) };
+    Answer { say: Some(PeerResponse::Hello(hello)) }
+}

@@ -1,0 +1,56 @@
+//! Transfers leadership to another member, at an operator's request or before the leader stops.
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::error::{Error, NotNow};
+use crate::replica::Replica;
+
+/// If this member is the leader, transfers leadership to the most up-to-date active voter, so that the cluster need not
+/// wait for an election timeout. `reason` appears in the logs.
+pub(crate) async fn resign(replica: &Replica, reason: &'static str) {
+    if !replica.leads() || replica.failure.tripped() {
+        return;
+    }
+    let members = replica.raft.members();
+    let active = replica.raft.heard_of(2 * replica.timing.election.as_millis() as u64);
+    let candidates = members.peers.keys().filter(|id| members.is_voter(**id) && **id != replica.ids.member);
+    let successor = candidates.filter(|id| active.contains(id)).max_by_key(|id| replica.raft.progress(**id));
+    if let Some(successor) = successor
+        && let Err(error) = transfer(replica, *successor, reason).await
+    {
+        tracing::warn!(%error, "the leadership transfer failed; the voters will elect a leader");
+    }
+}
+
+/// Transfers leadership to a better-connected voter, so that more members can serve clients: see `connectivity`.
+pub(crate) async fn transfer_to_better_connected(replica: &Replica, target: u64) {
+    let member = format!("{target:x}");
+    tracing::warn!(
+        member,
+        "some voters and this leader cannot connect to each other: transferring leadership"
+    );
+    if let Err(error) = transfer(replica, target, "its connections to some voters were failing").await {
+        tracing::warn!(%error, member, "the leadership transfer failed; the voters will elect a leader");
+    }
+}
+
+/// Transfers leadership to the voter `target`, and waits until it is the leader.
+pub(crate) async fn transfer(replica: &Replica, target: u64, reason: &'static str) -> Result<(), Error> {
+    // As in etcd, allow one election timeout for the election, plus 1 s for the messages.
+    let time_limit = replica.timing.election + Duration::from_secs(1);
+    // During joint consensus, the next leader also needs a majority of the old voters. This member may be one of them
+    // and may be stopping permanently, so it completes the membership change first.
+    let _ = timeout(time_limit, replica.raft.finish_change()).await;
+    replica.raft.hand_over(target, reason).await;
+    let deadline = Instant::now() + time_limit;
+    let mut seen = replica.raft.standing();
+    while seen.leader != Some(target) {
+        match timeout_at(deadline, replica.raft.standing_change(seen)).await {
+            Ok(Some(now)) => seen = now,
+            Ok(None) => return Err(NotNow::Stopped.into()),
+            Err(_) => return Err(NotNow::TransferTimedOut.into()),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,4 @@
+//! Which members reach each other, how healthy they are, and which of them should lead.
+pub(crate) mod health;
+pub(crate) mod hello;
+pub(crate) mod leadership;

@@ -1,0 +1,129 @@
+//! The state shared by the `cluster` modules.
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bramble_store::data_dir::start::Starts;
+use parking_lot::Mutex;
+
+use super::contacts::Contacts;
+use super::incoming_image::IncomingImage;
+use super::invitations::Invitations;
+use super::own_health::{Measuring, OwnHealth};
+use crate::cluster::origin::etcd_handover::EtcdHandover;
+use crate::config::{Config, urls};
+use crate::environment::Environment;
+use crate::lease::Leases;
+use crate::media::Media;
+use crate::peer::Routes;
+use crate::peer::proto as pb;
+use crate::replica::Replica;
+use crate::tls::pki::Pki;
+
+/// This member's state and services, as the `cluster` modules use them.
+pub(crate) struct Cluster {
+    pub(crate) replica: Arc<Replica>,
+    /// Handles lease requests from peers while this member is the leader.
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) environment: Environment,
+    /// The kind of storage device that this member is tuned for.
+    pub(crate) media: Media,
+    /// The start ids recorded in the data directory. Peers use them to detect a stale copy of the directory.
+    pub(crate) starts: Starts,
+    /// The summary of the restored data from which the cluster was bootstrapped.
+    pub(crate) restored: Option<pb::Restored>,
+    handover: EtcdHandover,
+    /// The client URLs advertised at startup, with the ports that the system assigned.
+    client_urls: Vec<String>,
+    /// The CA for client certificates, if the cluster has one.
+    pub(crate) pki: Option<Arc<Pki>>,
+    pub(crate) invitations: Invitations,
+    /// Reachability between this member and its peers.
+    pub(crate) contacts: Contacts,
+    /// The partial file of an interrupted snapshot transfer. Locked while a snapshot is being received.
+    pub(crate) incoming: Arc<tokio::sync::Mutex<Option<IncomingImage>>>,
+    /// See [`Cluster::may_be_early_copy`].
+    started_unrecorded: bool,
+    /// Whether this member has logged that another cluster uses the same addresses.
+    pub(crate) logged_foreign_cluster: AtomicBool,
+    /// Whether this member has learnt that its data is stale.
+    pub(crate) is_outdated: AtomicBool,
+    /// Whether an earlier version of Bramble can open this member's data: see `versions`.
+    pub(crate) is_downgrade_ready: AtomicBool,
+    pub(crate) health: Mutex<OwnHealth>,
+    pub(crate) measuring: Measuring,
+}
+
+/// The inputs of [`Cluster::new`]. See the fields of [`Cluster`].
+pub(crate) struct ClusterParts {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) environment: Environment,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) media: Media,
+    pub(crate) pki: Option<Arc<Pki>>,
+    pub(crate) starts: Starts,
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) restored: Option<pb::Restored>,
+    pub(crate) handover: EtcdHandover,
+}
+
+impl Cluster {
+    pub(crate) fn new(parts: ClusterParts) -> Cluster {
+        let ClusterParts { replica, config, restored, .. } = parts;
+        Cluster {
+            contacts: Contacts::new(&replica, config.advertise_peer.clone(), parts.routes),
+            started_unrecorded: restored.is_none()
+                && replica.raft.last_index() > 0
+                && is_unrecorded_founder(&replica),
+            replica,
+            leases: parts.leases,
+            config,
+            environment: parts.environment,
+            media: parts.media,
+            starts: parts.starts,
+            restored,
+            handover: parts.handover,
+            client_urls: parts.client_urls,
+            pki: parts.pki,
+            invitations: Invitations::default(),
+            incoming: Arc::default(),
+            logged_foreign_cluster: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
+            is_downgrade_ready: AtomicBool::new(false),
+            health: Mutex::default(),
+            measuring: Measuring::default(),
+        }
+    }
+
+    /// Returns the advertised client URLs. If the member issues its own server certificate, the client URLs are updated
+    /// whenever the address in the peer URL changes.
+    pub(crate) fn advertised_client_urls(&self) -> Vec<String> {
+        let (configured, current) = (&self.config.advertise_peer, self.contacts.own_urls());
+        let moved = configured.first().zip(current.first()).filter(|_| self.pki.is_some());
+        let follow = |url: &String| moved.and_then(|(from, to)| urls::moved_like(url, from, to));
+        self.client_urls.iter().map(|url| follow(url).unwrap_or_else(|| url.clone())).collect()
+    }
+
+    /// Returns whether this founding member started with a log that ends just after bootstrap, before any entry
+    /// recorded the member's instance. If the peers have recorded a different instance, that log may predate a restore.
+    pub(crate) fn may_be_early_copy(&self) -> bool {
+        self.started_unrecorded && is_unrecorded_founder(&self.replica)
+    }
+
+    /// Returns whether this member has neither restored data nor any entry after the bootstrap membership.
+    pub(crate) fn is_blank(&self) -> bool {
+        let is_empty = || self.replica.view().is_ok_and(|view| view.revision() <= 1);
+        self.restored.is_none() && self.replica.raft.last_index() == 0 && is_empty()
+    }
+
+    /// Returns the etcd members that must receive the data before clients are served: see [`EtcdHandover::awaited`].
+    pub(crate) fn awaited_from_etcd(&self) -> Option<Vec<String>> {
+        self.handover.awaited(|| self.replica.raft.members())
+    }
+}
+
+fn is_unrecorded_founder(replica: &Replica) -> bool {
+    replica.raft.may_vote() && replica.raft.peer(replica.ids.member).is_some_and(|own| own.instance == 0)
+}

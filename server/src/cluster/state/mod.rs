@@ -1,0 +1,12 @@
+//! The state that the other folders of `cluster` share.
+pub(crate) mod address_book;
+mod cluster;
+pub(crate) mod connectivity;
+pub(crate) mod contacts;
+pub(crate) mod incoming_image;
+pub(crate) mod invitations;
+pub(crate) mod members;
+pub(crate) mod own_health;
+pub(crate) mod rows;
+
+pub(crate) use cluster::{Cluster, ClusterParts};

@@ -1,0 +1,3 @@
+//! Sends the whole state to other members, and compares it with theirs.
+pub(crate) mod corruption_check;
+pub(crate) mod state_transfer;
