@@ -73,10 +73,13 @@ impl Access {
         let host = hostname(asked_host(request.uri(), request.headers()));
         if !encrypted && !self.hosts.has(host) {
             warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
-            return Err(Box::new(super::text(StatusCode::MISDIRECTED_REQUEST, misdirected(host))));
+            return Err(Box::new(super::plain_text::text(
+                StatusCode::MISDIRECTED_REQUEST,
+                misdirected(host),
+            )));
         }
         if self.relies_on_a_name(request) {
-            return Err(Box::new(super::text(StatusCode::BAD_REQUEST, NAME_IGNORED)));
+            return Err(Box::new(super::plain_text::text(StatusCode::BAD_REQUEST, NAME_IGNORED)));
         }
         let cors = Cors(self.origin(request.headers()));
         if request.method() != Method::OPTIONS {

@@ -21,7 +21,7 @@ pub use crate::cluster::bootstrap::join_error::JoinError;
 use crate::cluster::bootstrap::starting_member::BootstrapError;
 use crate::config::invitation::without_client_tls;
 use crate::config::{self, Config, ConfigError, Invocation, ListenAddr, ListenUrl, urls};
-use crate::http::listen::ListenError;
+use crate::http::listener::listen::ListenError;
 pub use crate::limits::descriptors::TooFewDescriptors;
 use crate::media::Kernel;
 use crate::peer::PeerNet;

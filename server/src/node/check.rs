@@ -12,7 +12,7 @@ use super::seams::{Calendar, SystemCalendar, SystemClock};
 use crate::auth::tokens::Tokens;
 use crate::backups;
 use crate::config::Config;
-use crate::http::listen;
+use crate::http::listener::listen;
 use crate::limits::descriptors::Descriptors;
 use crate::peer::tls::PeerTls;
 use crate::tls::pki::Pki;

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::cluster::membership::certificates;
 use crate::cluster::origin::placement::Placement;
 use crate::config::{Config, ListenAddr, urls};
-use crate::http::listen::ListenError;
+use crate::http::listener::listen::ListenError;
 use crate::metrics::{Kind, Metrics};
 use crate::peer::PeerNet;
 use crate::threads::run_blocking;

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use crate::cluster::Cluster;
 use crate::config::{Config, ListenAddr, ListenUrl, urls};
-use crate::http::listen::{self, ListenError};
+use crate::http::listener::listen::{self, ListenError};
 use crate::peer::wire::Wire;
 
 /// Interval between checks in a multi-member cluster.

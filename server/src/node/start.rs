@@ -46,7 +46,7 @@ use crate::config::{Config, InitialMember, MetricsDetail};
 use crate::environment::Environment;
 use crate::failure::Failure;
 use crate::http::access::Access;
-use crate::http::listen::{Apps, Listeners, PeerSockets, bind_peers};
+use crate::http::listener::listen::{Apps, Listeners, PeerSockets, bind_peers};
 use crate::lease::{self, Leases};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{self, Budget};
@@ -582,8 +582,8 @@ fn serve(
     }
     let mut metrics = http::health::probes(client.clone()).merge(scrapes);
     if config.status_page {
-        http = http.merge(http::status_page::routes(overview, Some(&client)));
-        metrics = metrics.merge(http::status_page::routes(overview, None));
+        http = http.merge(http::routes::status_page::routes(overview, Some(&client)));
+        metrics = metrics.merge(http::routes::status_page::routes(overview, None));
     }
     let apps = Apps { rpc, http, metrics, access, budget: services.budget.clone() };
     listeners.serve(apps, services.replica.stop.clone())

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::access::Access;
-use super::connection_limits::ConnectionLimits;
 use super::serve::{self, App, ConnectionContext, Limits, Listener};
 use super::socket::{self, Socket, SocketFile};
 use super::unavailable;
 use super::workers::Workers;
 use crate::config::{Config, ListenAddr, ListenUrl, Profile};
+use crate::http::access::Access;
+use crate::http::connection_limits::ConnectionLimits;
 use crate::limits::budget::{Budget, Kind};
 use crate::limits::descriptors::{self, Descriptors};
 use crate::limits::memory::Memory;
@@ -230,7 +230,7 @@ impl Listeners {
     }
 
     /// Serves until `stop` is cancelled, then lets in-flight requests finish, and closes the remaining streams
-    /// (watches) after [`GRACE`](super::connection_limits::GRACE). Must be called inside a tokio runtime; await the
+    /// (watches) after [`GRACE`](crate::http::connection_limits::GRACE). Must be called inside a tokio runtime; await the
     /// handle after `stop`.
     ///
     /// # Errors

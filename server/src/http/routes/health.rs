@@ -15,9 +15,9 @@ use bramble_store::types::{Detail, KeyRange, RangeRequest};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tracing::warn;
 
-use super::text;
 use crate::client::{Caller, Client, Consistency};
 use crate::error::{Error, NotNow};
+use crate::http::plain_text::text;
 use crate::rpc::status;
 use crate::version;
 

@@ -22,5 +22,5 @@ fn answer(request: &Request, reason: &str) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, "application/json")], body)
             .into_response();
     }
-    super::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+    crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }

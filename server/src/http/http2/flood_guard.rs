@@ -43,7 +43,7 @@ const SLOWED_DOWN_MAX: Duration = Duration::from_secs(10);
 
 /// The ping and frame rate limits of one connection.
 #[derive(Debug)]
-pub(super) struct FloodGuard {
+pub(crate) struct FloodGuard {
     pings: Pings,
     pace: FrameRate,
     too_many_pings: bool,
@@ -51,7 +51,7 @@ pub(super) struct FloodGuard {
 
 impl FloodGuard {
     /// `ping_interval_min` is the minimum ping interval for a client with open streams; zero = gRPC's default.
-    pub(super) fn new(ping_interval_min: Duration) -> FloodGuard {
+    pub(crate) fn new(ping_interval_min: Duration) -> FloodGuard {
         FloodGuard { pings: Pings::new(ping_interval_min), pace: FrameRate::default(), too_many_pings: false }
     }
 

@@ -35,16 +35,16 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 use tracing::{debug, warn};
 
-use super::access::Access;
-use super::client_stream::ClientStream;
-use super::connection_limits::{Connection, ConnectionLimits, GRACE, OpenConnection, SilentConnection};
-use super::flood_guard::FloodGuard;
-use super::gateway;
-use super::response_permit::PermitBody;
 use super::socket::Socket;
 use super::workers::Workers;
 use super::write_coalescing::coalescing;
 use crate::error::NotNow;
+use crate::http::access::Access;
+use crate::http::connection_limits::{Connection, ConnectionLimits, GRACE, OpenConnection, SilentConnection};
+use crate::http::gateway;
+use crate::http::http2::client_stream::ClientStream;
+use crate::http::http2::flood_guard::FloodGuard;
+use crate::http::response_permit::PermitBody;
 use crate::rpc::{Call, Front, Remote, status};
 use crate::tls::{Identity, PeerName};
 
@@ -169,7 +169,8 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Returns a router without routes, which responds with the same 404 as Go's server.
 pub(super) fn not_found() -> Router {
-    Router::new().fallback(|| async { super::text(StatusCode::NOT_FOUND, "404 page not found\n") })
+    Router::new()
+        .fallback(|| async { crate::http::plain_text::text(StatusCode::NOT_FOUND, "404 page not found\n") })
 }
 
 /// The state that all connections share.
@@ -454,7 +455,7 @@ where
         async move {
             let response = match request.uri().path().split('/').nth(1) {
                 Some("health" | "livez" | "readyz") => http.answer_http(request).await,
-                _ => super::text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n"),
+                _ => crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n"),
             };
             Ok::<_, std::convert::Infallible>(response)
         }

@@ -1,9 +1,9 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-use super::super::connection_limits::ConnectionLimits;
 use super::super::frames::{ACK, DATA, PING, RST_STREAM};
 use super::*;
 use crate::config::Profile;
+use crate::http::connection_limits::ConnectionLimits;
 use crate::limits::budget::Budget;
 use crate::limits::memory::Memory;
 

@@ -8,7 +8,7 @@ use axum::routing::any;
 use http::{HeaderValue, StatusCode, header};
 use tokio::sync::Semaphore;
 
-use super::text;
+use crate::http::plain_text::text;
 use crate::metrics::{Kind, Metrics, Scrape};
 
 /// The content type that Prometheus expects.

@@ -23,9 +23,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::authority::AuthorityFilter;
-use super::connection_limits::SilentConnection;
 use super::flood_guard::FloodGuard;
 use super::frames::{FramePart, FrameReader, HEADERS, PREFACE, goaway};
+use crate::http::connection_limits::SilentConnection;
 use crate::limits::budget::Share;
 
 /// The HTTP/2 error code for a client that generates excessive load.
@@ -39,7 +39,7 @@ const READ_WHILE_BLOCKED_MAX: usize = 64 << 10;
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// A client connection with a first-byte timeout, flood guard, authority filter and backpressure.
-pub(super) struct ClientStream<S> {
+pub(crate) struct ClientStream<S> {
     stream: S,
     share: Arc<Share>,
     /// `Some` until the first bytes have arrived.
@@ -106,7 +106,7 @@ enum End {
 impl<S> ClientStream<S> {
     /// Wraps a connection whose first bytes must arrive within `timeout`. Until they arrive, the connection counts as
     /// `silent`.
-    pub(super) fn new(
+    pub(crate) fn new(
         stream: S,
         guard: FloodGuard,
         share: Arc<Share>,

@@ -15,10 +15,10 @@ use base64::engine::general_purpose::STANDARD;
 use bramble_store::auth::Need;
 use http::{HeaderName, HeaderValue, header};
 
-use super::gateway::error;
 use super::health::get_only;
 use crate::client::{Caller, Client};
 use crate::error::Error;
+use crate::http::gateway::error;
 use crate::overview::Overview;
 use crate::rpc::{Call, Remote, status};
 use crate::tls::PeerName;

@@ -1,0 +1,7 @@
+//! Binds the listen addresses, accepts connections and serves them.
+pub mod listen;
+mod serve;
+mod socket;
+mod unavailable;
+mod workers;
+mod write_coalescing;
