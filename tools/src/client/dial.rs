@@ -18,9 +18,9 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
+use super::any_certificate::AnyCertificate;
 use super::cause::{Cause, Validity};
 use super::preface::{self, FirstBytes, Greeted, Socket};
-use crate::any_certificate::AnyCertificate;
 
 /// Where a member listens.
 #[derive(Clone)]

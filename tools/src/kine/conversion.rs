@@ -23,9 +23,9 @@ use rusqlite::Row;
 
 use super::open::{OpenDatabase, unreadable};
 use super::{COMPACTION, COMPACTION_OF_KUBERNETES, TTL_MAX_S};
-use crate::interruption::ReadMonitor;
-use crate::report::{Failure, printable};
-use crate::scratch_file::ScratchFile;
+use crate::cli::interruption::ReadMonitor;
+use crate::cli::report::{Failure, printable};
+use crate::files::scratch_file::ScratchFile;
 
 /// Buffered pages are written out when they reach this many bytes.
 const READY_BYTES: usize = 1 << 20;

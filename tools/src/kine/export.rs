@@ -7,14 +7,14 @@ use std::path::Path;
 
 use bramble_store::codec::decode_lease;
 use bramble_store::disk;
+use bramble_store::repair::LEAP;
 use bramble_store::snapshot::Source;
 use bramble_store::snapshot::image::{Image, ImageError, ImageFileError, Item, Table, Totals};
 use bramble_store::types::KeyRange;
 
 use super::new_database::NewDatabase;
-use crate::atomic_file::AtomicFile;
-use crate::import::RAISE;
-use crate::report::Failure;
+use crate::cli::report::Failure;
+use crate::files::atomic_file::AtomicFile;
 
 /// Creates the file, unless a database already exists at that path.
 ///
@@ -62,7 +62,7 @@ pub fn export<S: Source>(image: &Image<S>, from: &Path, target: &AtomicFile) -> 
         let ttl_s = leases.get(&kv.lease).copied().unwrap_or(0);
         database.add(&kv, ttl_s).map_err(failed)?;
     }
-    let raised = database.newest().checked_add(RAISE);
+    let raised = database.newest().checked_add(LEAP);
     let raised = raised.ok_or_else(|| Failure::new("cannot bump the image's revision: it would overflow"))?;
     database.finish(raised, raised).map_err(failed)
 }

@@ -13,11 +13,11 @@ use tonic::{Code, Status};
 
 use super::COMPACTION;
 use super::new_database::NewDatabase;
+use crate::cli::progress::Progress;
+use crate::cli::report::Failure;
+use crate::client::download::SILENCE_MAX;
 use crate::client::{Connection, reason};
-use crate::download::SILENCE_MAX;
-use crate::progress::Progress;
-use crate::report::Failure;
-use crate::scratch_file::ScratchFile;
+use crate::files::scratch_file::ScratchFile;
 
 /// Keys per request.
 const PAGE: i64 = 250;

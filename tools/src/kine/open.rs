@@ -19,8 +19,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
 
-use crate::interruption::length;
-use crate::report::Failure;
+use crate::cli::interruption::length;
+use crate::cli::report::Failure;
 
 /// The magic bytes at the start of every SQLite database.
 const MAGIC: &[u8; 16] = b"SQLite format 3\0";

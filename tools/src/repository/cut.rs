@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::manifest::Secrets;
 use super::piece::{IdKey, PieceId};
 use super::{CONCURRENCY, Recipients, SavedCluster};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// An image that is received as a stream of buffers.
 pub struct StreamedImage {

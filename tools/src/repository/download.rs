@@ -17,10 +17,10 @@ use super::folder::{Listing, Requirement};
 use super::manifest::Manifest;
 use super::piece::{IdKey, PieceId, unpack};
 use super::{Backup, BackupList, CONCURRENCY, Choice, ClusterFolder, Identities, Storage, passphrase, url};
-use crate::atomic_file::AtomicFile;
-use crate::interruption::result_of;
-use crate::progress::Progress;
-use crate::report::Failure;
+use crate::cli::interruption::result_of;
+use crate::cli::progress::Progress;
+use crate::cli::report::Failure;
+use crate::files::atomic_file::AtomicFile;
 
 /// Where an image comes from: a file, or a backup at a URL.
 #[derive(Clone, Debug, Args)]

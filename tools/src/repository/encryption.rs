@@ -8,7 +8,7 @@ use age::secrecy::SecretString;
 use age::{Callbacks, Decryptor, Encryptor, IdentityFile};
 
 use super::passphrase;
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The `--encrypt-to` value that selects a passphrase instead of a public key.
 const PASSPHRASE: &str = "passphrase";

@@ -12,7 +12,7 @@ use super::manifest::{Manifest, ManifestError};
 use super::piece::{Checksum, IdKey, PieceFile, PieceId, unpack};
 use super::storage::PART;
 use super::{CONCURRENCY, SavedCluster, Storage, Verification};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 const PIECES: &str = "pieces/";
 const MARKS: &str = "marks/";

@@ -3,7 +3,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::folder::Requirement;
 use super::{Backup, CONCURRENCY, ClusterFolder, Storage, passphrase};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// Information about an intact backup that is available without restoring it.
 #[derive(Clone, Copy, Debug)]

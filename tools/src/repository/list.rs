@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::backup_url::BackupUrl;
 use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 const SUFFIX: &str = ".json";
 /// The clock skew tolerated before a backup counts as dated in the future, in seconds.

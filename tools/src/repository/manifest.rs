@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::piece::{IdKey, PieceId};
 use super::{Identities, Recipients, hex};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The format version used for new manifests. Format 1 does not record the size and checksum of chunks.
 const FORMAT: u32 = 2;

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::path::Path;
 
 use super::ClusterFolder;
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 fn unsupported() -> Failure {
     Failure::new(super::without_remote("encrypted backups"))

@@ -5,7 +5,7 @@ use age::secrecy::{ExposeSecret, SecretString};
 use bytes::Bytes;
 
 use super::{ClusterFolder, Identities, Recipients};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The environment variable that holds the passphrase for backups or for a private key.
 pub(super) const VARIABLE: &str = "BRAMBLE_BACKUP_PASSPHRASE";

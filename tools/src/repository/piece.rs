@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::backend::Entry;
 use super::{Identities, Recipients};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The zstd level. Chunks are compressed once and stored for a long time.
 const LEVEL: i32 = 3;

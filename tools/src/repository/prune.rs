@@ -8,7 +8,7 @@ use super::backup_url::BackupUrl;
 use super::folder::{Listing, Requirement};
 use super::manifest::ManifestError;
 use super::{Backup, BackupList, ClusterFolder, Storage, Verification, folder_suffix, lineage};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The default grace period between marking a chunk for deletion and deleting it. Saves are safe without this delay. It
 /// allows a running restore of a removed backup to finish, and protects format 1 writers, which ignore deletion

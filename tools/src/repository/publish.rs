@@ -8,7 +8,7 @@ use super::backend::{BackendError, BackendErrorKind};
 use super::folder::Listing;
 use super::manifest::{Descent, Manifest};
 use super::{Backup, ClusterFolder};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The maximum number of earlier timelines that a manifest records.
 const TIMELINES_MAX: usize = 4096;

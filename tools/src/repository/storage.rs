@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::backend::{self, Backend, BackendError, BackendErrorKind, Entry};
 use super::backup_url::BackupUrl;
 use super::piece::md5;
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 /// The suffix of files that are not verified yet.
 pub(super) const PART: &str = ".part";

@@ -8,7 +8,7 @@ use super::folder::{Decoded, Listing};
 use super::manifest::ManifestError;
 use super::piece::{PieceFile, PieceId};
 use super::{Backup, CONCURRENCY, ClusterFolder, GRACE, PruneOptions, PruneReport};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 impl ClusterFolder {
     /// Like [`ClusterFolder::prune`], but removes no backups. Used after a failed save to free space when the storage

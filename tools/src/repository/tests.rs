@@ -14,7 +14,7 @@ use bramble_store::types::{LeaseId, LogId, PutRequest};
 use tempfile::TempDir;
 
 use super::*;
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 const CLUSTER: SavedCluster = SavedCluster { id: 7, incarnation: 70 };
 

@@ -15,9 +15,9 @@ use super::manifest::Manifest;
 use super::piece::{Checksum, PieceId, pack};
 use super::publish::descent;
 use super::{CONCURRENCY, ClusterFolder, Recipients, SavedCluster, Storage, passphrase};
-use crate::interruption::result_of;
-use crate::progress::Progress;
-use crate::report::Failure;
+use crate::cli::interruption::result_of;
+use crate::cli::progress::Progress;
+use crate::cli::report::Failure;
 
 /// The maximum number of chunks queued in memory.
 const QUEUED_PIECES: usize = 8;

@@ -9,7 +9,7 @@ use super::local::LocalFolder;
 use super::{Backend, BackendError, STALL_TIMEOUT};
 #[cfg(feature = "remote")]
 use super::{objects, sftp::Sftp, variable, web, webdav::WebDav};
-use crate::report::Failure;
+use crate::cli::report::Failure;
 
 const KINDS: &str = "s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH, webdavs://HOST/PATH, sftp://HOST/PATH, \
                      file:///PATH";

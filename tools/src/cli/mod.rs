@@ -1,0 +1,13 @@
+//! What all commands share: values of flags, output, progress and interruption.
+// Declared first, so that its macros shadow the `std` macros in all other modules.
+#[macro_use]
+pub mod output;
+
+pub(crate) mod boolean;
+pub mod bytes;
+pub(crate) mod duration;
+pub(crate) mod format;
+pub mod interruption;
+pub mod jsonl;
+pub mod progress;
+pub mod report;

@@ -1,0 +1,73 @@
+//! Shows the progress of long-running work on standard error: a progress bar on a terminal, otherwise a line every few
+//! seconds.
+use std::io::{IsTerminal, Write, stderr};
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::bytes::human;
+
+/// The interval between progress lines when standard error is not a terminal.
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// The progress of an operation, in bytes.
+#[derive(Debug)]
+pub struct Progress {
+    what: String,
+    bar: Option<ProgressBar>,
+    done: u64,
+    said: Instant,
+}
+
+impl Progress {
+    /// Starts a progress display for work of unknown size.
+    pub fn without_length(what: impl Into<String>) -> Progress {
+        Progress::styled(what, ProgressBar::new_spinner(), "{spinner} {msg} {bytes} {bytes_per_sec}")
+    }
+
+    /// Starts a progress display for a known total number of bytes.
+    pub fn with_length(what: impl Into<String>, bytes: u64) -> Progress {
+        Progress::styled(
+            what,
+            ProgressBar::new(bytes),
+            "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta}",
+        )
+    }
+
+    fn styled(what: impl Into<String>, bar: ProgressBar, style: &str) -> Progress {
+        let what = what.into();
+        let bar = stderr().is_terminal().then(|| {
+            bar.set_style(ProgressStyle::with_template(style).expect("the progress bar template is valid"));
+            bar.with_message(what.clone())
+        });
+        Progress { what, bar, done: 0, said: Instant::now() }
+    }
+
+    /// Adds to the number of bytes processed.
+    pub fn add(&mut self, bytes: u64) {
+        self.done += bytes;
+        match &self.bar {
+            Some(bar) => bar.inc(bytes),
+            None if self.said.elapsed() >= PAUSE => {
+                self.said = Instant::now();
+                // A closed terminal must not abort the work.
+                let _ = writeln!(stderr(), "{}: {}", self.what, human(self.done));
+            }
+            None => {}
+        }
+    }
+
+    /// Sets the number of bytes processed so far.
+    pub fn set(&mut self, bytes: u64) {
+        self.add(bytes.saturating_sub(self.done));
+    }
+}
+
+/// Removes the progress bar, so that the next output begins on a clean line.
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! Connects to members: endpoints, TLS and timeouts, with etcdctl's flags.
+pub(crate) mod any_certificate;
+mod cause;
+mod dial;
+pub mod download;
+pub(crate) mod failure;
+pub mod local_member;
+pub(crate) mod page;
+mod preface;
+pub(crate) mod session;
+pub(crate) mod survey;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_tls::{Authorities, Servers, Unfit};
+use http::Uri;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::ServerName;
+use rustls::sign::CertifiedKey;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::cli::boolean::parse_bool;
+use crate::cli::duration;
+use crate::client::any_certificate::AnyCertificate;
+pub(crate) use cause::Cause;
+pub use cause::reason;
+use dial::{Dialer, MemberAddress, Tls};
+
+/// The minimum interval between keepalive pings: servers close connections that ping more often.
+const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
+
+/// How to connect to members, and as which user. The flags and environment variables are the same as in etcdctl.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct Connection {
+    /// Comma-separated client URLs
+    ///
+    /// Without a scheme: https if a certificate is given, else http
+    #[arg(
+        long,
+        global = true,
+        env = "ETCDCTL_ENDPOINTS",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:2379",
+        value_parser = trimmed
+    )]
+    pub endpoints: Vec<String>,
+    /// CA that signed the members' certificates (PEM)
+    ///
+    /// Default: the system's CAs
+    #[arg(long, global = true, env = "ETCDCTL_CACERT")]
+    pub cacert: Option<PathBuf>,
+    /// Client certificate (PEM); needs --key
+    #[arg(long, global = true, env = "ETCDCTL_CERT", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// Key of the client certificate (PEM); needs --cert
+    #[arg(long, global = true, env = "ETCDCTL_KEY", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// No TLS for endpoints without a scheme
+    ///
+    /// With =false, such endpoints use TLS
+    #[arg(
+        long,
+        global = true,
+        env = "ETCDCTL_INSECURE_TRANSPORT",
+        default_value_t = true,
+        value_name = "BOOL",
+        hide_possible_values = true,
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        action = clap::ArgAction::Set,
+        value_parser = parse_bool
+    )]
+    pub insecure_transport: bool,
+    /// Accepts any server certificate: for tests only
+    #[arg(long, global = true, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
+    pub insecure_skip_tls_verify: bool,
+    /// User to log in as: USER or USER:PASSWORD
+    ///
+    /// Without a password, bramblectl prompts for it
+    #[arg(long, global = true, env = "ETCDCTL_USER", hide_env_values = true)]
+    pub user: Option<Secret>,
+    /// Password of the user; --user is then the name alone
+    #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    pub password: Option<Secret>,
+    /// Timeout for the TCP connection
+    #[arg(long, global = true, env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s", value_name = "TIME", value_parser = duration::parse)]
+    pub dial_timeout: Duration,
+    /// Timeout for connecting, and for a request
+    #[arg(long, global = true, env = "ETCDCTL_COMMAND_TIMEOUT", default_value = "5s", value_name = "TIME", value_parser = duration::parse)]
+    pub command_timeout: Duration,
+    /// Idle time before a keepalive ping
+    ///
+    /// Values below 10s count as 10s
+    #[arg(long, global = true, env = "ETCDCTL_KEEPALIVE_TIME", default_value = "2s", value_name = "TIME", value_parser = duration::parse)]
+    pub keepalive_time: Duration,
+    /// Timeout for a keepalive ping
+    #[arg(long, global = true, env = "ETCDCTL_KEEPALIVE_TIMEOUT", default_value = "6s", value_name = "TIME", value_parser = duration::parse)]
+    pub keepalive_timeout: Duration,
+}
+
+impl Default for Connection {
+    fn default() -> Connection {
+        Connection {
+            endpoints: vec!["127.0.0.1:2379".into()],
+            cacert: None,
+            cert: None,
+            key: None,
+            insecure_transport: true,
+            insecure_skip_tls_verify: false,
+            user: None,
+            password: None,
+            dial_timeout: Duration::from_secs(2),
+            command_timeout: Duration::from_secs(5),
+            keepalive_time: Duration::from_secs(2),
+            keepalive_timeout: Duration::from_secs(6),
+        }
+    }
+}
+
+/// A string that `Debug` redacts.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(pub String);
+
+impl From<String> for Secret {
+    fn from(text: String) -> Secret {
+        Secret(text)
+    }
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(not shown)")
+    }
+}
+
+/// Trims white space from an endpoint, and converts its scheme to lower case.
+fn trimmed(endpoint: &str) -> Result<String, std::convert::Infallible> {
+    Ok(match endpoint.trim().split_once("://") {
+        Some((scheme, address)) => format!("{}://{address}", scheme.to_lowercase()),
+        None => endpoint.trim().into(),
+    })
+}
+
+/// Why a connection to a member failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// A certificate or key cannot be read.
+    #[error("cannot read {path}: {source}")]
+    File {
+        /** The file. */
+        path: PathBuf,
+        /** The error of the operating system. */
+        source: std::io::Error,
+    },
+    /// The endpoint is not a valid address.
+    #[error("{endpoint} is not a valid endpoint; use HOST:PORT, http://HOST:PORT or https://HOST:PORT")]
+    Endpoint {
+        /** The endpoint as given. */
+        endpoint: String,
+    },
+    /// The certificates cannot be used.
+    #[error("invalid TLS configuration for {endpoint}: {source}")]
+    Tls {
+        /** The endpoint. */
+        endpoint: String,
+        /** The TLS error. */
+        source: tonic::transport::Error,
+    },
+    /// No member responded at the endpoint, or the client or the server rejected the connection.
+    #[error("cannot connect to {endpoint}: {reason}")]
+    Connect {
+        /** The endpoint. */
+        endpoint: String,
+        /** The cause, and what to do. */
+        reason: String,
+    },
+}
+
+impl Connection {
+    /// Connects to one endpoint, and waits until the member responds. The command timeout applies to each request on
+    /// the connection.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub async fn connect(&self, endpoint: &str) -> Result<Channel, ConnectError> {
+        let dialer = self.dialer(endpoint)?;
+        connected(&Dialer { http2: dialer.http2.timeout(self.command_timeout), ..dialer }, endpoint).await
+    }
+
+    /// Like [`Connection::connect`], but requests on the connection have no timeout. Used for watches.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub async fn dial(&self, endpoint: &str) -> Result<Channel, ConnectError> {
+        connected(&self.dialer(endpoint)?, endpoint).await
+    }
+
+    /// Validates the endpoint, and loads the certificates needed to connect to it.
+    pub(crate) fn dialer(&self, endpoint: &str) -> Result<Dialer, ConnectError> {
+        let url = self.url(endpoint);
+        let invalid = || ConnectError::Endpoint { endpoint: endpoint.into() };
+        // The dialer handles TLS itself, so tonic must not see the `https` scheme.
+        let mut http2 = Endpoint::from_static("http://localhost")
+            .http2_keep_alive_interval(self.keepalive_time.max(KEEPALIVE_MIN))
+            .keep_alive_timeout(self.keepalive_timeout);
+        let mut tls = None;
+        let address = match url.strip_prefix("unix://") {
+            Some(path) => MemberAddress::Unix(path.into()),
+            None => {
+                let uri: Uri = url.parse().map_err(|_| invalid())?;
+                if url.starts_with("https://") {
+                    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+                    let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid())?;
+                    tls = Some(Tls::new(name, self.verifier(endpoint)?, self.identity()?));
+                }
+                http2 = http2.origin(uri.clone());
+                MemberAddress::Tcp(uri)
+            }
+        };
+        let within = self.dial_timeout.max(self.command_timeout);
+        Ok(Dialer { address, tls, http2, socket_within: self.dial_timeout, within })
+    }
+
+    fn verifier(&self, endpoint: &str) -> Result<Arc<dyn ServerCertVerifier>, ConnectError> {
+        if self.insecure_skip_tls_verify {
+            return Ok(AnyCertificate::verifier());
+        }
+        Ok(Arc::new(self.trusted(endpoint)?))
+    }
+
+    fn url(&self, endpoint: &str) -> String {
+        let named = self.cacert.is_some() || self.cert.is_some() || !self.insecure_transport;
+        match (endpoint.contains("://"), named) {
+            (true, _) => endpoint.into(),
+            (false, true) => format!("https://{endpoint}"),
+            (false, false) => format!("http://{endpoint}"),
+        }
+    }
+
+    fn identity(&self) -> Result<Option<CertifiedKey>, ConnectError> {
+        let (Some(cert), Some(key)) = (&self.cert, &self.key) else { return Ok(None) };
+        let chain = bramble_tls::certificates(&read(cert)?).map_err(|why| unfit(cert, why))?;
+        let secret = bramble_tls::private_key(&read(key)?).map_err(|why| unfit(key, why))?;
+        let identity = bramble_tls::certified(chain, &secret).map_err(|error| match error {
+            Unfit::Certificate(why) => unfit(cert, why),
+            Unfit::Key(why) => unfit(key, why),
+            Unfit::Mismatch => {
+                unfit(key, format!("the key does not match the certificate {}", cert.display()))
+            }
+        })?;
+        Ok(Some(identity))
+    }
+
+    /// Trusts the CA given by `--cacert`, or the system's CAs by default.
+    fn trusted(&self, endpoint: &str) -> Result<Servers, ConnectError> {
+        let refused = |reason| ConnectError::Connect { endpoint: endpoint.into(), reason };
+        let authorities = match &self.cacert {
+            Some(path) => Authorities::of_pem(&read(path)?).map_err(|why| unfit(path, why))?,
+            None => Authorities::of_system().map_err(refused)?,
+        };
+        Servers::new(authorities, Arc::new(bramble_tls::provider())).map_err(refused)
+    }
+}
+
+fn unfit(path: &Path, why: String) -> ConnectError {
+    ConnectError::File { path: path.to_owned(), source: std::io::Error::other(why) }
+}
+
+async fn connected(dialer: &Dialer, endpoint: &str) -> Result<Channel, ConnectError> {
+    let failed =
+        |cause: Cause| ConnectError::Connect { endpoint: endpoint.into(), reason: cause.to_string() };
+    dialer.channel(Instant::now() + dialer.within).await.map_err(failed)
+}
+
+/// Waits for a response or for the next message of a stream, with a timeout of `silence`.
+///
+/// # Errors
+/// Returns the member's error, or a description of the connection failure.
+pub(crate) async fn answered<T>(
+    silence: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(silence, call).await {
+        Ok(answer) => answer.map_err(|status| Status::new(status.code(), reason(&status))),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "the member has sent nothing for {}; check its log",
+            humantime::format_duration(silence)
+        ))),
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, ConnectError> {
+    std::fs::read(path).map_err(|source| ConnectError::File { path: path.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(clap::Parser)]
+    struct Line {
+        #[command(flatten)]
+        connection: Connection,
+    }
+
+    #[test]
+    fn the_scheme_follows_the_ca() {
+        let plain = Line::parse_from(["x", "--endpoints", "a:1,https://b:2"]).connection;
+        assert_eq!(
+            plain.endpoints.iter().map(|e| plain.url(e)).collect::<Vec<_>>(),
+            ["http://a:1", "https://b:2"]
+        );
+        let tls = Line::parse_from(["x", "--endpoints", "a:1", "--cacert", "ca.pem"]).connection;
+        assert_eq!(tls.url("a:1"), "https://a:1");
+    }
+
+    #[test]
+    fn endpoints_as_people_write_them() {
+        let line = Line::parse_from(["x", "--endpoints", " HTTPS://a:1 , b:2"]).connection;
+        assert_eq!(line.endpoints, ["https://a:1", "b:2"]);
+    }
+
+    #[test]
+    fn a_password_is_never_shown() {
+        let line = Line::parse_from(["x", "--user", "root:secret", "--password=hidden"]).connection;
+        assert_eq!(line.user, Some(Secret("root:secret".into())));
+        let shown = format!("{line:?}");
+        assert!(!shown.contains("secret") && !shown.contains("hidden"), "{shown}");
+    }
+
+    #[test]
+    fn what_flags_say_by_default_is_the_default() {
+        assert_eq!(Line::parse_from(["x"]).connection, Connection::default());
+    }
+
+    #[test]
+    fn a_certificate_needs_its_key() {
+        assert!(Line::try_parse_from(["x", "--cert", "c.pem"]).is_err());
+    }
+}

@@ -1,0 +1,279 @@
+//! An authenticated connection to one member.
+use std::collections::VecDeque;
+use std::future::Future;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bramble_proto::bramblepb::backup_client::BackupClient;
+use bramble_proto::bramblepb::certificates_client::CertificatesClient;
+use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
+use bramble_proto::bramblepb::invitations_client::InvitationsClient;
+use bramble_proto::bramblepb::witness_client::WitnessClient;
+use bramble_proto::etcdserverpb::AuthenticateRequest;
+use bramble_proto::etcdserverpb::auth_client::AuthClient;
+use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
+use bramble_proto::etcdserverpb::kv_client::KvClient;
+use bramble_proto::etcdserverpb::lease_client::LeaseClient;
+use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use bramble_proto::etcdserverpb::watch_client::WatchClient;
+use bramble_proto::v3electionpb::election_client::ElectionClient;
+use bramble_proto::v3lockpb::lock_client::LockClient;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::download::SILENCE_MAX;
+use super::failure::{CallFailure, RequestError};
+use crate::client::{Cause, ConnectError, Connection, Secret, answered};
+
+/// How long to wait for an endpoint to respond before trying the next one in parallel.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// The pause before an endpoint is tried again.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The error that the server returns for a login while authentication is disabled.
+const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+
+/// A connection to a member, with the user's token and the timeout for requests.
+#[derive(Clone, Debug)]
+pub struct Session {
+    endpoint: String,
+    channel: Channel,
+    token: Option<MetadataValue<Ascii>>,
+    timeout: Duration,
+}
+
+impl Session {
+    /// Connects to the first endpoint that can be reached, and logs in if a user is given.
+    ///
+    /// # Errors
+    /// An endpoint, a certificate or the password is invalid, or no endpoint is reachable; the message gives the cause
+    /// for each endpoint.
+    pub async fn open(connection: &Connection, endpoints: &[String]) -> Result<Session, CallFailure> {
+        let user = credentials(connection)?;
+        let (endpoint, channel) = reach(connection, endpoints, user.is_some()).await?;
+        Session { endpoint, channel, token: None, timeout: connection.command_timeout }.with_user(user).await
+    }
+
+    /// Uses an existing connection, and logs in if a user is given.
+    ///
+    /// # Errors
+    /// The password prompt fails, or the member rejects the login.
+    pub async fn over(
+        channel: Channel,
+        endpoint: &str,
+        connection: &Connection,
+    ) -> Result<Session, CallFailure> {
+        let user = credentials(connection)?;
+        let timeout = connection.command_timeout;
+        Session { endpoint: endpoint.to_owned(), channel, token: None, timeout }.with_user(user).await
+    }
+
+    async fn with_user(mut self, user: Option<(String, String)>) -> Result<Session, CallFailure> {
+        if let Some((name, password)) = user {
+            let refused = |error| CallFailure::new(CallFailure::CONNECTION, error);
+            self.token = self.log_in(name, password).await.map_err(refused)?;
+        }
+        Ok(self)
+    }
+
+    async fn log_in(
+        &self,
+        name: String,
+        password: String,
+    ) -> Result<Option<MetadataValue<Ascii>>, RequestError> {
+        let request = Request::new(AuthenticateRequest { name, password });
+        match self.with_deadline(self.auth().authenticate(request)).await {
+            Ok(answer) => {
+                let broken = |_| {
+                    RequestError::from(Status::internal(
+                        "the server returned an auth token that is not valid ASCII",
+                    ))
+                };
+                MetadataValue::from_str(&answer.token).map(Some).map_err(broken)
+            }
+            Err(error) if error.has_text(AUTH_IS_OFF) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the endpoint of the member.
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
+    }
+
+    /// Wraps a message in a request with the user's token.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
+    /// Waits for a response, up to the command timeout.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn with_deadline<T>(
+        &self,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, RequestError> {
+        match timeout(self.timeout, call).await {
+            Err(_) => Err(RequestError::Deadline),
+            Ok(answer) => Ok(answer?.into_inner()),
+        }
+    }
+
+    /// Waits for one step of a long transfer: a page, a batch of writes, or the next message of a stream.
+    ///
+    /// # Errors
+    /// Returns the member's error, or a description of the connection failure.
+    pub async fn step<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        answered(SILENCE_MAX.max(self.timeout), call).await
+    }
+
+    /// Returns the KV client, with no limit on the response size.
+    pub fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns the client for leases.
+    pub fn lease(&self) -> LeaseClient<Channel> {
+        LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns the client for watches.
+    pub fn watch(&self) -> WatchClient<Channel> {
+        WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns the client for cluster membership.
+    pub fn cluster(&self) -> ClusterClient<Channel> {
+        ClusterClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for maintenance.
+    pub fn maintenance(&self) -> MaintenanceClient<Channel> {
+        MaintenanceClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for backup images, with no limit on the message size.
+    pub fn backup(&self) -> BackupClient<Channel> {
+        BackupClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns the client for invitations to new members.
+    pub fn invitations(&self) -> InvitationsClient<Channel> {
+        InvitationsClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for cluster diagnostics.
+    pub fn diagnosis(&self) -> DiagnosisClient<Channel> {
+        DiagnosisClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for the service that manages client certificates.
+    pub fn certificates(&self) -> CertificatesClient<Channel> {
+        CertificatesClient::new(self.channel.clone())
+    }
+
+    /// Returns the client that adds and removes the witness.
+    pub fn witness(&self) -> WitnessClient<Channel> {
+        WitnessClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for locks.
+    pub fn locks(&self) -> LockClient<Channel> {
+        LockClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for elections.
+    pub fn elections(&self) -> ElectionClient<Channel> {
+        ElectionClient::new(self.channel.clone())
+    }
+
+    /// Returns the client for users and roles.
+    pub fn auth(&self) -> AuthClient<Channel> {
+        AuthClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+}
+
+/// Returns the first endpoint that responds within the command timeout. Retries transient failures.
+async fn reach(
+    connection: &Connection,
+    endpoints: &[String],
+    has_user: bool,
+) -> Result<(String, Channel), CallFailure> {
+    // As in etcdctl, connecting with a user name has a shorter timeout and fails with a different exit code.
+    let (code, retries_for) = if has_user {
+        (CallFailure::CONNECTION, connection.dial_timeout)
+    } else {
+        (CallFailure::ERROR, connection.command_timeout)
+    };
+    let begun = Instant::now();
+    let deadline = begun + connection.command_timeout.max(retries_for);
+    let head_start = HEAD_START.min(connection.command_timeout / (endpoints.len() as u32 + 1));
+    let mut causes: Vec<Option<Cause>> = endpoints.iter().map(|_| None).collect();
+    let (mut untried, mut attempts) = (VecDeque::from_iter(0..endpoints.len()), FuturesUnordered::new());
+    let attempt = |at: usize, pause: Duration| async move {
+        let dialer = connection.dialer(&endpoints[at])?;
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+        Ok::<_, ConnectError>((at, dialer.channel(deadline).await))
+    };
+    loop {
+        attempts.extend(untried.pop_front().map(|at| attempt(at, Duration::ZERO)));
+        let ended = tokio::select! {
+            ended = attempts.next() => ended,
+            () = sleep(head_start), if !untried.is_empty() => continue,
+        };
+        let (at, cause) = match ended {
+            Some(Ok((at, Ok(channel)))) => return Ok((endpoints[at].clone(), channel)),
+            Some(Ok((at, Err(cause)))) => (at, cause),
+            Some(Err(error @ ConnectError::Connect { .. })) => return Err(CallFailure::new(code, error)),
+            Some(Err(error)) => return Err(CallFailure::arguments(error)),
+            None => return Err(CallFailure::new(code, unreached(endpoints, causes))),
+        };
+        if cause.is_transient() && begun.elapsed() + PAUSE < retries_for {
+            attempts.push(attempt(at, PAUSE));
+        }
+        // The last attempt may have timed out before it could reveal the real cause.
+        if causes[at].is_none() || !cause.is_timeout() {
+            causes[at] = Some(cause);
+        }
+    }
+}
+
+/// Joins the connection errors into one line. After a timeout, the line begins with etcdctl's message, because scripts
+/// match on it.
+fn unreached(endpoints: &[String], causes: Vec<Option<Cause>>) -> String {
+    let has_waited = causes.iter().flatten().any(Cause::is_transient);
+    let lines = endpoints.iter().zip(causes).filter_map(|(endpoint, cause)| {
+        Some(ConnectError::Connect { endpoint: endpoint.clone(), reason: cause?.to_string() }.to_string())
+    });
+    let text = lines.collect::<Vec<_>>().join("; ");
+    if has_waited { format!("{}: {text}", RequestError::Deadline) } else { text }
+}
+
+/// Returns the user's name and password, if both are set; prompts for a password that is not given.
+pub(crate) fn credentials(connection: &Connection) -> Result<Option<(String, String)>, CallFailure> {
+    let Some(Secret(user)) = connection.user.as_ref().filter(|user| !user.0.is_empty()) else {
+        return Ok(None);
+    };
+    let given = connection.password.as_ref().filter(|password| !password.0.is_empty());
+    let (name, password) = match (given, user.split_once(':')) {
+        (Some(Secret(password)), _) => (user.clone(), password.clone()),
+        (None, Some((name, password))) => (name.into(), password.into()),
+        (None, None) => {
+            let refused =
+                |error| CallFailure::new(CallFailure::ERROR, format!("cannot ask for the password: {error}"));
+            (user.clone(), rpassword::prompt_password("Password: ").map_err(refused)?)
+        }
+    };
+    // As with etcdctl, an empty name or password means no login.
+    Ok((!name.is_empty() && !password.is_empty()).then_some((name, password)))
+}

@@ -1,0 +1,76 @@
+//! `bramblectl doctor`: checks this machine and its cluster, and recommends fixes.
+//!
+//! ```text
+//!   machine: needs no member ─────────────────────┐
+//!   survey ─► bramble_health::assess ─► cluster ──┴► facts ─► text or JSON, exit code
+//! ```
+//! The command changes nothing. To benchmark the device, it writes an unlinked 1 MiB temporary file.
+mod cluster;
+mod fact;
+mod flush_time;
+mod machine;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bramble_store::data_dir::has_member_data;
+use bramble_store::disk::real::RealDisk;
+use clap::Args;
+
+use crate::cli::duration;
+use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Connection;
+use crate::client::survey::{survey, with_password};
+pub use fact::{Checkup, Fact, Verdict};
+use machine::Place;
+
+/// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
+const BACKUP_AGE_S: fact::Thresholds = fact::Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
+/// The data directory of the systemd service.
+const SERVICE_DIR: &str = "/var/lib/bramble";
+/// The default data directory of a member that was started by hand.
+const DEFAULT_DIR: &str = "default.bramble";
+
+/// Arguments of `doctor`.
+#[derive(Debug, Args)]
+pub struct Doctor {
+    /// Data directory of this machine, which need not exist yet [default: default.bramble here, or /var/lib/bramble]
+    #[arg(long, env = "ETCD_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+    /// Directory with the backups of this machine
+    #[arg(long, env = "ETCD_BACKUP_DIR")]
+    backup_dir: Option<PathBuf>,
+    /// How long to benchmark this machine's storage device; 0 skips the benchmark and writes nothing
+    #[arg(long, default_value = "3s", value_parser = duration::parse)]
+    time: Duration,
+    /// Whether to skip the checks of the local member's cluster.
+    #[arg(skip)]
+    pub is_machine_only: bool,
+}
+
+impl Doctor {
+    /// Checks the cluster if endpoints were given; otherwise checks this machine and the local member's cluster.
+    ///
+    /// # Errors
+    /// The password prompt failed, or the machine check panicked.
+    pub async fn run(self, connection: &Connection, has_endpoints: bool) -> CommandResult {
+        let connection = &with_password(connection)?;
+        if has_endpoints {
+            return done(Checkup { facts: cluster::check(&survey(connection).await, connection) });
+        }
+        let data_dir = self.data_dir.unwrap_or_else(|| {
+            let here = Path::new(DEFAULT_DIR);
+            if !here.exists() && Path::new(SERVICE_DIR).exists() { SERVICE_DIR.into() } else { here.into() }
+        });
+        let survey = if self.is_machine_only { None } else { Some(survey(connection).await) };
+        // A refused connection is expected on a machine that has no member yet.
+        let is_unused = |why: &String| why.contains("refused") && !has_member_data(&RealDisk, &data_dir);
+        let survey = survey.filter(|survey| !survey.failures.iter().any(is_unused));
+        let has_member = survey.as_ref().is_some_and(|survey| survey.facts.is_some());
+        let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member };
+        let checked = tokio::task::spawn_blocking(move || machine::check(&place)).await;
+        let mut facts = checked.map_err(|error| Failure::new(error.to_string()))?;
+        facts.extend(survey.iter().flat_map(|survey| cluster::check(survey, connection)));
+        done(Checkup { facts })
+    }
+}

@@ -1,0 +1,223 @@
+//! `member`: list, add, update, remove, promote; and `invite` and `leave`, which etcdctl does not have.
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bramble_proto::bramblepb::{InviteRequest, InviteResponse};
+use bramble_proto::etcdserverpb::{
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    StatusRequest,
+};
+use serde_json::json;
+
+use super::arguments::text;
+use super::member_name::resolve;
+use super::print::Answer;
+use super::{CallFailure, Ctl};
+use crate::client::session::Session;
+
+/// Manages members.
+#[derive(Debug, clap::Args)]
+pub struct MemberArguments {
+    #[command(subcommand)]
+    command: MemberCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum MemberCommand {
+    /// Lists all members
+    List,
+    /// Adds a member, and prints the settings to start it with
+    Add {
+        /// The new member's name
+        #[arg(value_name = "NAME")]
+        words: Vec<OsString>,
+        /// Peer URLs of the new member, separated by commas
+        #[arg(long, default_value = "", hide_default_value = true)]
+        peer_urls: String,
+        /// Adds the member as a learner, which has no vote until it is promoted
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Prints the command with which a new machine joins the cluster; only Bramble supports this
+    Invite {
+        /// How long the command is valid; it works once
+        #[arg(long, default_value = "1h", value_parser = humantime::parse_duration)]
+        ttl: Duration,
+    },
+    /// Removes the member that --endpoints names from the cluster; its server then stops
+    // `command_line` disables abbreviations of this command, since it removes the member without confirmation.
+    Leave,
+    /// Changes the peer URLs of a member
+    Update {
+        /// The member (name or hexadecimal ID)
+        #[arg(value_name = "MEMBER")]
+        words: Vec<OsString>,
+        /// New peer URLs, separated by commas
+        #[arg(long, default_value = "", hide_default_value = true)]
+        peer_urls: String,
+    },
+    /// Removes a member
+    Remove {
+        /// The member (name or hexadecimal ID)
+        #[arg(value_name = "MEMBER")]
+        words: Vec<OsString>,
+    },
+    /// Promotes a learner to a voting member
+    Promote {
+        /// The member (name or hexadecimal ID)
+        #[arg(value_name = "MEMBER")]
+        words: Vec<OsString>,
+    },
+}
+
+impl MemberArguments {
+    pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+        match &self.command {
+            MemberCommand::List => list(ctl).await,
+            MemberCommand::Add { words, peer_urls, learner } => add(ctl, words, peer_urls, *learner).await,
+            MemberCommand::Invite { ttl } => invite(ctl, *ttl).await,
+            MemberCommand::Leave => leave(ctl).await,
+            MemberCommand::Update { words, peer_urls } => update(ctl, words, peer_urls).await,
+            MemberCommand::Remove { words } => remove(ctl, words).await,
+            MemberCommand::Promote { words } => promote(ctl, words).await,
+        }
+    }
+}
+
+async fn list(ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+    let session = ctl.session().await?;
+    let request = session.request(MemberListRequest { linearizable: true });
+    let response = session.with_deadline(session.cluster().member_list(request)).await?;
+    ctl.print(&Answer::Members(response))
+}
+
+async fn add(
+    ctl: &Ctl<'_>,
+    words: &[OsString],
+    peer_urls: &str,
+    is_learner: bool,
+) -> Result<(), CallFailure> {
+    let name = match words {
+        [] => return Err(CallFailure::arguments("member name not provided")),
+        [name] => text(name),
+        many => return Err(CallFailure::arguments(format!("too many arguments{}", meant(many)))),
+    };
+    let peer_ur_ls = urls(peer_urls)?;
+    let session = ctl.session().await?;
+    let request = session.request(MemberAddRequest { peer_ur_ls, is_learner });
+    let response = session.with_deadline(session.cluster().member_add(request)).await?;
+    ctl.print(&Answer::MemberAdd { response, name, peer_urls: peer_urls.into() })
+}
+
+async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
+    let session = ctl.session().await?;
+    let request = session.request(InviteRequest { ttl_s: ttl.as_secs().max(1) as i64 });
+    let InviteResponse { peer_urls, token, ttl_s } =
+        session.with_deadline(session.invitations().invite(request)).await?;
+    if ctl.printer.is_json() {
+        println!("{}", json!({ "peer_urls": peer_urls, "token": token, "ttl_s": ttl_s }));
+        return Ok(());
+    }
+    let ttl = humantime::format_duration(Duration::from_secs(ttl_s as u64));
+    println!("Run this on the new machine within {ttl}; the token can be used once:\n");
+    let lines = peer_urls.iter().map(|url| format!("  bramble join {url} --token {token}\n"));
+    println!("{}", lines.collect::<Vec<_>>().join("\nor, to reach this member at another address:\n\n"));
+    println!(
+        "The new member copies the data, then becomes a voter. Use the same command for later restarts."
+    );
+    if peer_urls.iter().all(|url| url.contains("//localhost")) {
+        println!(
+            "Other machines cannot reach localhost: restart this member with --initial-advertise-peer-urls first."
+        );
+    }
+    Ok(())
+}
+
+async fn leave(ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+    if ctl.connection.endpoints.len() != 1 {
+        return Err(CallFailure::arguments(
+            "member leave needs exactly one endpoint: set --endpoints to the member that should leave",
+        ));
+    }
+    let session = ctl.session().await?;
+    let status =
+        session.with_deadline(session.maintenance().status(session.request(StatusRequest {}))).await?;
+    take_out(ctl, &session, status.header.map_or(0, |header| header.member_id)).await
+}
+
+/// Suggests `--peer-urls` if the user passed the URL as a positional argument after the name.
+fn meant(words: &[OsString]) -> String {
+    let urls = words.iter().map(text).filter(|word| word.to_lowercase().starts_with("http"));
+    urls.map(|url| format!(", did you mean --peer-urls={url}")).collect()
+}
+
+async fn update(ctl: &Ctl<'_>, words: &[OsString], peer_urls: &str) -> Result<(), CallFailure> {
+    let word = member(words)?;
+    let peer_ur_ls = urls(peer_urls)?;
+    let session = ctl.session().await?;
+    let id = resolve(&session, &word, not_an_id).await?;
+    let request = session.request(MemberUpdateRequest { id, peer_ur_ls });
+    let response = session.with_deadline(session.cluster().member_update(request)).await?;
+    ctl.print(&Answer::MemberUpdate { member: id, response })
+}
+
+async fn remove(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), CallFailure> {
+    let word = member(words)?;
+    let session = ctl.session().await?;
+    take_out(ctl, &session, resolve(&session, &word, not_an_id).await?).await
+}
+
+async fn take_out(ctl: &Ctl<'_>, session: &Session, id: u64) -> Result<(), CallFailure> {
+    let request = session.request(MemberRemoveRequest { id });
+    let response = session.with_deadline(session.cluster().member_remove(request)).await?;
+    ctl.print(&Answer::MemberRemove { member: id, response })
+}
+
+async fn promote(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), CallFailure> {
+    let word = member(words)?;
+    let session = ctl.session().await?;
+    let id = resolve(&session, &word, not_an_id).await?;
+    let request = session.request(MemberPromoteRequest { id });
+    let response = session.with_deadline(session.cluster().member_promote(request)).await?;
+    ctl.print(&Answer::MemberPromote { member: id, response })
+}
+
+fn member(words: &[OsString]) -> Result<String, CallFailure> {
+    let [word] = words else { return Err(CallFailure::arguments("member ID is not provided")) };
+    Ok(text(word))
+}
+
+fn not_an_id(why: String) -> String {
+    format!("bad member ID arg ({why}), expecting ID in Hex")
+}
+
+fn urls(given: &str) -> Result<Vec<String>, CallFailure> {
+    if given.is_empty() {
+        return Err(CallFailure::arguments("member peer urls not provided"));
+    }
+    given.split(',').map(|url| peer_url(url.trim()).map(|()| url.to_owned())).collect()
+}
+
+/// Validates a peer URL, with the same error messages as Go.
+fn peer_url(url: &str) -> Result<(), CallFailure> {
+    let wrong = |why: String| CallFailure::new(CallFailure::ERROR, why);
+    let Some((scheme, rest)) = url.split_once("://") else {
+        let bare = url.starts_with(|first: char| first.is_ascii_digit()) && url.contains(':');
+        return Err(wrong(if bare {
+            format!("parse {url:?}: first path segment in URL cannot contain colon")
+        } else {
+            format!("URL scheme must be http, https, unix, or unixs: {url}")
+        }));
+    };
+    match scheme {
+        "unix" | "unixs" => return Ok(()),
+        "http" | "https" => {}
+        _ => return Err(wrong(format!("URL scheme must be http, https, unix, or unixs: {url}"))),
+    }
+    let (host, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
+    let port = host.rsplit_once(':').map(|(_, port)| port);
+    if !port.is_some_and(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())) {
+        return Err(wrong(format!("URL address does not have the form \"host:port\": {url}")));
+    }
+    if path.is_empty() { Ok(()) } else { Err(wrong(format!("URL must not contain a path: {url}"))) }
+}

@@ -1,0 +1,249 @@
+//! `make-mirror`: copies the keys of one cluster to another, and then replicates every later change.
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bramble_proto::etcdserverpb::request_op::Request as Op;
+use bramble_proto::etcdserverpb::watch_request::RequestUnion;
+use bramble_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+};
+use bramble_proto::mvccpb::event::EventType;
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::arguments::{OPEN_END, prefix_end, text};
+use super::{CallFailure, Ctl};
+use crate::client::failure::RequestError;
+use crate::client::session::Session;
+use crate::client::{Connection, Secret};
+
+/// How often the number of copied keys is printed.
+const SAY_EVERY: Duration = Duration::from_secs(30);
+/// Keys per read.
+const PAGE: i64 = 1000;
+/// The maximum size of a transaction in bytes, chosen to stay below the server's request size limit.
+const TXN_BYTES_MAX: usize = 1 << 20;
+
+/// Mirrors keys to another cluster.
+#[derive(Debug, clap::Args)]
+pub struct Mirror {
+    /// Endpoint of the destination cluster
+    #[arg(value_name = "DESTINATION")]
+    words: Vec<OsString>,
+    /// Mirrors only keys with this prefix
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// Replaces --prefix in the destination
+    #[arg(long, default_value = "")]
+    dest_prefix: String,
+    /// Removes --prefix in the destination
+    #[arg(long)]
+    no_dest_prefix: bool,
+    /// Mirrors changes from this revision on; 0: all current keys, then all changes
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+    /// Operations per transaction in the destination
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..))]
+    max_txn_ops: u32,
+    /// CA certificate of the destination
+    #[arg(long)]
+    dest_cacert: Option<PathBuf>,
+    /// Client certificate for the destination
+    #[arg(long, requires = "dest_key")]
+    dest_cert: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(long, requires = "dest_cert")]
+    dest_key: Option<PathBuf>,
+    /// Connects without TLS to a destination that has no scheme; =false: with TLS
+    #[arg(
+        long,
+        default_value_t = true,
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        action = clap::ArgAction::Set
+    )]
+    dest_insecure_transport: bool,
+    /// User at the destination, USER or USER:PASSWORD
+    #[arg(long)]
+    dest_user: Option<Secret>,
+    /// Password at the destination
+    #[arg(long)]
+    dest_password: Option<Secret>,
+}
+
+impl Mirror {
+    pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+        let [destination] = self.words.as_slice() else {
+            return Err(CallFailure::arguments("make-mirror takes one destination argument"));
+        };
+        let there = Connection {
+            endpoints: vec![text(destination)],
+            cacert: self.dest_cacert.clone(),
+            cert: self.dest_cert.clone(),
+            key: self.dest_key.clone(),
+            insecure_transport: self.dest_insecure_transport,
+            user: self.dest_user.clone(),
+            password: self.dest_password.clone(),
+            ..ctl.connection.clone()
+        };
+        let (from, to) = (ctl.session().await?, Session::open(&there, &there.endpoints).await?);
+        let mut written =
+            Written { to: &to, ctl, ops_max: self.max_txn_ops as usize, keys: 0, said: Instant::now() };
+        let next = match self.rev {
+            0 => self.copy(&from, &mut written).await? + 1,
+            rev => rev,
+        };
+        self.follow(&from, &mut written, next).await
+    }
+
+    fn range(&self) -> (Bytes, Bytes) {
+        if self.prefix.is_empty() {
+            (Bytes::from_static(OPEN_END), Bytes::from_static(OPEN_END))
+        } else {
+            (self.prefix.clone().into(), prefix_end(self.prefix.as_bytes()))
+        }
+    }
+
+    /// Returns the name of a key in the destination.
+    fn renamed(&self, key: &Bytes) -> Bytes {
+        if self.dest_prefix.is_empty() && !self.no_dest_prefix {
+            return key.clone();
+        }
+        [self.dest_prefix.as_bytes(), &key[self.prefix.len()..]].concat().into()
+    }
+
+    /// Copies all keys as of one revision, and returns that revision.
+    async fn copy(&self, from: &Session, written: &mut Written<'_>) -> Result<i64, CallFailure> {
+        let ((mut key, range_end), mut revision) = (self.range(), 0);
+        loop {
+            let request = RangeRequest {
+                key,
+                range_end: range_end.clone(),
+                limit: PAGE,
+                revision,
+                ..Default::default()
+            };
+            let page = from
+                .step(from.kv().range(from.request(request)))
+                .await
+                .map_err(RequestError::from)?
+                .into_inner();
+            revision = revision.max(page.header.map_or(0, |header| header.revision));
+            key = page.kvs.last().map_or_else(Bytes::new, |last| [&last.key[..], &[0]].concat().into());
+            let put = |kv: bramble_proto::mvccpb::KeyValue| {
+                Op::RequestPut(PutRequest {
+                    key: self.renamed(&kv.key),
+                    value: kv.value,
+                    ..Default::default()
+                })
+            };
+            written.write(page.kvs.into_iter().map(put).collect()).await?;
+            if !page.more {
+                return Ok(revision);
+            }
+        }
+    }
+
+    async fn follow(
+        &self,
+        from: &Session,
+        written: &mut Written<'_>,
+        mut next: i64,
+    ) -> Result<(), CallFailure> {
+        loop {
+            let (key, range_end) = self.range();
+            let create = WatchCreateRequest { key, range_end, start_revision: next, ..Default::default() };
+            let (requests, sent) = mpsc::channel(1);
+            let ask = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            requests.try_send(ask).expect("the new channel has capacity for one request");
+            let asked = from.step(from.watch().watch(from.request(ReceiverStream::new(sent)))).await;
+            let mut answers = asked.map_err(RequestError::from)?.into_inner();
+            let broke = loop {
+                let answer = match answers.message().await {
+                    Ok(Some(answer)) => answer,
+                    Ok(None) => break RequestError::ended(),
+                    Err(status) => break status.into(),
+                };
+                if answer.canceled {
+                    let why = match answer.compact_revision {
+                        0 => answer.cancel_reason,
+                        at => format!("history before revision {at} is compacted: start again without --rev"),
+                    };
+                    return Err(CallFailure::new(CallFailure::ERROR, why));
+                }
+                let mut operations = Vec::new();
+                for event in answer.events {
+                    let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
+                    next = next.max(kv.mod_revision + 1);
+                    let key = self.renamed(&kv.key);
+                    let operation = match kind {
+                        EventType::Put => {
+                            Op::RequestPut(PutRequest { key, value: kv.value, ..Default::default() })
+                        }
+                        EventType::Delete => {
+                            Op::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
+                        }
+                    };
+                    operations.push(operation);
+                }
+                written.write(operations).await?;
+            };
+            if !broke.is_retryable() {
+                return Err(broke.into());
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+/// Writes to the destination, and counts the written keys.
+struct Written<'a> {
+    to: &'a Session,
+    ctl: &'a Ctl<'a>,
+    ops_max: usize,
+    keys: u64,
+    said: Instant,
+}
+
+impl Written<'_> {
+    /// Writes the operations in order. A transaction may modify a key only once, so a second change to a key starts a
+    /// new transaction.
+    async fn write(&mut self, operations: Vec<Op>) -> Result<(), CallFailure> {
+        let (mut together, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for operation in operations {
+            let (key, length) = match &operation {
+                Op::RequestPut(put) => (put.key.clone(), put.value.len()),
+                Op::RequestDeleteRange(delete) => (delete.key.clone(), 0),
+                _ => continue,
+            };
+            if together.len() == self.ops_max || bytes + length > TXN_BYTES_MAX || keys.contains(&key) {
+                self.send(std::mem::take(&mut together)).await?;
+                keys.clear();
+                bytes = 0;
+            }
+            bytes += key.len() + length;
+            keys.push(key);
+            together.push(RequestOp { request: Some(operation) });
+        }
+        self.send(together).await?;
+        if self.said.elapsed() >= SAY_EVERY {
+            self.said = Instant::now();
+            self.ctl.say(&self.keys.to_string())?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, success: Vec<RequestOp>) -> Result<(), CallFailure> {
+        if success.is_empty() {
+            return Ok(());
+        }
+        self.keys += success.len() as u64;
+        let txn = self.to.request(TxnRequest { success, ..Default::default() });
+        self.to.step(self.to.kv().txn(txn)).await.map_err(RequestError::from)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! Prints responses as `simple`, `fields`, `json`, `protobuf` or `table`, byte for byte like etcdctl.
+//!
+//! Not every format is available for every response: etcdctl supports `table` for only four responses. An unsupported
+//! combination is an error.
+mod answer;
+mod fields;
+mod go;
+mod json;
+mod protobuf;
+mod simple;
+mod table;
+
+use std::io::Write;
+
+pub use answer::{Answer, EndpointResponse, Health};
+pub use go::quoted;
+pub(crate) use go::size;
+pub(crate) use table::draw;
+
+use super::CallFailure;
+pub use crate::cli::format::Format;
+
+/// How bytes and ids are shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Digits {
+    /// Bytes are printed unchanged; ids in JSON are decimal.
+    Plain,
+    /// Bytes as `\x61`; member ids in JSON are hexadecimal.
+    Hex,
+}
+
+/// Prints responses to standard output.
+#[derive(Clone, Copy, Debug)]
+pub struct Printer {
+    format: Format,
+    digits: Digits,
+}
+
+impl Printer {
+    /// Returns a printer for this format.
+    pub fn new(format: Format, digits: Digits) -> Printer {
+        Printer { format, digits }
+    }
+
+    pub(super) fn is_simple(self) -> bool {
+        self.format == Format::Simple
+    }
+
+    pub(super) fn is_json(self) -> bool {
+        self.format == Format::Json
+    }
+
+    pub(super) fn is_fields(self) -> bool {
+        self.format == Format::Fields
+    }
+
+    /// # Errors
+    /// The format is not supported for this response, or the output was closed.
+    pub(super) fn print(self, answer: &Answer) -> Result<(), CallFailure> {
+        let printed = match self.format {
+            Format::Simple => Some(simple::print(answer, self.digits)),
+            Format::Fields => fields::print(answer),
+            Format::Json => json::print(answer, self.digits),
+            Format::Protobuf => protobuf::print(answer),
+            Format::Table => table::print(answer),
+        };
+        match printed {
+            Some(bytes) => write(&bytes),
+            None => {
+                let text = format!("{} not supported as output format", self.format.name());
+                Err(CallFailure::new(CallFailure::FEATURE, text))
+            }
+        }
+    }
+}
+
+/// Writes to standard output and flushes it.
+pub(super) fn write(bytes: &[u8]) -> Result<(), CallFailure> {
+    let mut output = crate::cli::output::Stdout;
+    let lost = |error| CallFailure::new(CallFailure::OUTPUT, format!("cannot write the output: {error}"));
+    output.write_all(bytes).and_then(|()| output.flush()).map_err(lost)
+}

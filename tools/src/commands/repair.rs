@@ -1,0 +1,344 @@
+//! `bramblectl repair` and `bramblectl check`: show the damage in a data directory; `repair` can also repair it.
+use std::fmt::Write;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
+use serde_json::{Value, json};
+
+use crate::cli::report;
+use crate::files::cluster_record::ClusterRecord;
+use crate::files::former_witness::FormerWitness;
+
+/// The exit code if there is damage that was not repaired.
+pub const DAMAGED: u8 = 3;
+
+/// The result of a check or repair.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RepairReport {
+    /// Nothing is damaged.
+    Whole {
+        /** The data directory. */
+        data_dir: PathBuf,
+        /** Where the damaged files are, if this run finished a repair that was interrupted. */
+        finished: Option<PathBuf>,
+    },
+    /// There is damage, and nothing was changed.
+    Damaged {
+        /** The data directory. */
+        data_dir: PathBuf,
+        /** The partition that holds the log, if it is not in the data directory. */
+        log_partition: Option<PathBuf>,
+        /** The damage, and what a repair would lose. */
+        findings: Findings,
+        /** The cluster that the member belongs to; `None` if that cannot be read. */
+        cluster: Option<ClusterRecord>,
+    },
+    /// The directory was repaired.
+    Repaired {
+        /** The data directory. */
+        data_dir: PathBuf,
+        /** The damage, and what is lost. */
+        findings: Findings,
+        /** What the repair did. */
+        repaired: Repaired,
+        /** The cluster that the member belongs to; `None` if that cannot be read. */
+        cluster: Option<ClusterRecord>,
+    },
+}
+
+/// Checks a data directory and its log partition, if it has one. Repairs them if `accept_loss` is set.
+///
+/// # Errors
+/// [`RepairError`] describes the remedy.
+pub fn run(
+    data_dir: &Path,
+    log_partition: Option<&Path>,
+    accept_loss: bool,
+) -> Result<RepairReport, RepairError> {
+    let examination = Examination::with_log_on(data_dir, log_partition)?;
+    let (data_dir, findings) = (data_dir.to_owned(), examination.findings().clone());
+    let cluster = ClusterRecord::of(&examination, &data_dir).ok();
+    if findings.damages.is_empty() {
+        return Ok(RepairReport::Whole { data_dir, finished: examination.finished().map(Path::to_owned) });
+    }
+    if !accept_loss {
+        return Ok(RepairReport::Damaged {
+            data_dir,
+            log_partition: log_partition.map(Path::to_owned),
+            findings,
+            cluster,
+        });
+    }
+    let witness = FormerWitness::examined(&data_dir, Some(&examination));
+    let repaired = examination.repair()?;
+    witness.dismiss();
+    Ok(RepairReport::Repaired { data_dir, findings, repaired, cluster })
+}
+
+impl report::Report for RepairReport {
+    fn text(&self) -> String {
+        let mut out = String::new();
+        match self {
+            RepairReport::Whole { data_dir, finished } => {
+                if let Some(kept) = finished {
+                    line(
+                        &mut out,
+                        &format!(
+                            "completed an interrupted repair; the damaged files are in {}",
+                            kept.display()
+                        ),
+                    );
+                }
+                line(&mut out, &format!("{}: no damage found", data_dir.display()));
+            }
+            RepairReport::Damaged { data_dir, log_partition, findings, cluster } => {
+                line(&mut out, &format!("{}: damaged", data_dir.display()));
+                describe(&mut out, findings, "would be");
+                line(&mut out, "Nothing was changed.");
+                advise(&mut out, data_dir, log_partition.as_deref(), cluster.as_ref());
+            }
+            RepairReport::Repaired { data_dir, findings, repaired, cluster } => {
+                line(&mut out, &format!("{}: repaired", data_dir.display()));
+                describe(&mut out, findings, "is");
+                if let (Some(saved), Some(now)) = (repaired.saved_revision, repaired.revision) {
+                    line(
+                        &mut out,
+                        &if saved == now {
+                            format!("  revision {now}, history kept")
+                        } else {
+                            format!(
+                                "  last intact revision {saved}, bumped to {now}; earlier history is compacted"
+                            )
+                        },
+                    );
+                }
+                let kept_at = repaired.kept_at.display();
+                let only = if findings.loss.is_none() { "" } else { ", the only copy of the lost data" };
+                line(&mut out, &format!("The damaged files are in {kept_at}{only}."));
+                line(&mut out, &next_step(data_dir, cluster.as_ref()));
+            }
+        }
+        out
+    }
+
+    fn json(&self) -> Value {
+        match self {
+            RepairReport::Whole { data_dir, finished } => {
+                json!({ "data_dir": data_dir, "state": "whole", "finished": finished })
+            }
+            RepairReport::Damaged { data_dir, findings, cluster, .. } => json!({
+                "data_dir": data_dir,
+                "state": "damaged",
+                "findings": findings_json(findings),
+                "other_members": cluster.as_ref().map(names_of_others),
+            }),
+            RepairReport::Repaired { data_dir, findings, repaired, .. } => json!({
+                "data_dir": data_dir,
+                "state": "repaired",
+                "findings": findings_json(findings),
+                "kept_at": repaired.kept_at,
+                "saved_revision": repaired.saved_revision,
+                "revision": repaired.revision,
+            }),
+        }
+    }
+
+    fn code(&self) -> u8 {
+        match self {
+            RepairReport::Damaged { .. } => DAMAGED,
+            RepairReport::Whole { .. } | RepairReport::Repaired { .. } => 0,
+        }
+    }
+}
+
+fn line(out: &mut String, text: &str) {
+    // Writing to a string cannot fail.
+    let _ = writeln!(out, "{text}");
+}
+
+fn names_of_others(cluster: &ClusterRecord) -> Vec<String> {
+    cluster.others().map(|(name, _)| name).collect()
+}
+
+/// Writes advice on handling the damage. A member with peers should be rebuilt from them; a repair is appropriate only
+/// if no other copy of the data exists.
+fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, cluster: Option<&ClusterRecord>) {
+    let dir = data_dir.display();
+    let others = cluster.map(names_of_others).unwrap_or_default().join(", ");
+    if let Some(cluster) = cluster.filter(|_| !others.is_empty()) {
+        if cluster.has_voting_witness() {
+            line(
+                out,
+                "This cluster has a witness, so this member may have the only copy of the latest writes. If `bramblectl",
+            );
+            line(
+                out,
+                "status` on the other member says that it must wait for this one, repair this member and recover it.",
+            );
+        }
+        if cluster.others_are_a_majority() {
+            line(
+                out,
+                &format!("If the other members ({others}) are healthy, rebuild this member from them:"),
+            );
+            let partition =
+                if log_partition.is_some() { " Also give it an empty log partition." } else { "" };
+            line(out, &format!("  1. Move {dir} away. Keep it until the member works again.{partition}"));
+            line(
+                out,
+                if cluster.makes_certificates {
+                    "  2. Run `bramblectl member invite` on another member, and start this one once with the \
+                     printed `join …` in front of its old flags."
+                } else {
+                    "  2. Start the member with its old flags."
+                },
+            );
+        } else {
+            line(
+                out,
+                &format!(
+                    "If another member ({others}) still has its data, make it a single-member cluster, then add this"
+                ),
+            );
+            line(out, "member back. On the other member, with its server stopped, run:");
+            line(out, "  bramblectl recover --data-dir DIR --single");
+        }
+        line(
+            out,
+            "A repaired member would diverge from its peers. Repair it only if all other members are permanently lost.",
+        );
+    } else if cluster.is_none_or(|cluster| cluster.own != 0 && cluster.members.peers.is_empty()) {
+        line(
+            out,
+            "If the cluster has other healthy members, do not repair this one: it would diverge from them.",
+        );
+    }
+    let on = log_partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
+    line(
+        out,
+        "If you have a backup that contains the data that would be lost, restore it instead. To repair the only copy,",
+    );
+    line(out, "back it up first:");
+    line(out, &format!("  cp -a {dir} COPY"));
+    if let Some(path) = log_partition {
+        line(out, &format!("  cp {} COPY/log-partition", path.display()));
+    }
+    line(out, &format!("  bramblectl repair --data-dir {dir}{on} --accept-loss"));
+}
+
+/// Returns what to do after a repair.
+fn next_step(data_dir: &Path, cluster: Option<&ClusterRecord>) -> String {
+    let others = cluster.map(names_of_others).unwrap_or_default();
+    if others.is_empty() {
+        "Start the server, and make a backup.".to_owned()
+    } else {
+        format!(
+            "Do not start the server while other members ({}) are running: its data may differ from theirs. If they \
+             are permanently lost, make it a single-member cluster:\n  bramblectl recover --data-dir {} --single",
+            others.join(", "),
+            data_dir.display()
+        )
+    }
+}
+
+fn describe(out: &mut String, findings: &Findings, tense: &str) {
+    for Damage { part, path, bytes, what } in &findings.damages {
+        let range = bytes.map_or(String::new(), |(from, to)| format!(" bytes {from}..{to}"));
+        line(out, &format!("  {}: {}{range}: {what}", part_name(*part), path.display()));
+    }
+    if findings.source == RepairSource::Untouched {
+        return line(out, &format!("  log and engine are intact: nothing {tense} lost"));
+    }
+    if let Some((applied, revision)) = findings.engine {
+        let applied = applied.map_or("no entry".into(), |id| format!("entry {}", id.index));
+        line(out, &format!("  the engine ends at {applied}, revision {revision}"));
+    }
+    let source = match findings.source {
+        RepairSource::Engine | RepairSource::Untouched => "the engine's current state",
+        RepairSource::Log => "the log alone, which is complete from the first entry",
+        RepairSource::Rows => "the readable rows of the engine",
+    };
+    let replay = match &findings.replay {
+        Some(range) => format!(", entries {} of the log", span(range)),
+        None => String::new(),
+    };
+    line(out, &format!("  recovered from: {source}{replay}"));
+    for lost in losses(&findings.loss) {
+        line(out, &format!("  {tense} lost: {lost}"));
+    }
+    if findings.loss.is_none() {
+        line(out, &format!("  nothing {tense} lost"));
+    }
+}
+
+fn span(range: &RangeInclusive<u64>) -> String {
+    format!("{} to {} ({})", range.start(), range.end(), range.end() - range.start() + 1)
+}
+
+fn losses(loss: &Loss) -> Vec<String> {
+    let mut lost = Vec::new();
+    if let Some(entries) = &loss.entries {
+        lost.push(format!("entries {}: each creates at most one revision", span(entries)));
+    }
+    if loss.maybe_more {
+        lost.push("any further entries at the end of the log (number unknown)".into());
+    }
+    for hole in &loss.holes {
+        lost.push(match hole.before {
+            Some(before) => format!("changes between revision {} and revision {before}", hole.after),
+            None => format!("changes after revision {}", hole.after),
+        });
+    }
+    lost.extend(loss.tables.iter().map(|table| format!("some {table}")));
+    if loss.list {
+        lost.push("the contents of any missing engine files: the engine's file list was damaged".into());
+    }
+    lost
+}
+
+fn part_name(part: Part) -> &'static str {
+    match part {
+        Part::Format => "format",
+        Part::Identity => "identity",
+        Part::Log => "log",
+        Part::Engine => "engine",
+    }
+}
+
+fn findings_json(findings: &Findings) -> Value {
+    let range = |range: &Option<RangeInclusive<u64>>| {
+        range.as_ref().map(|range| json!({ "first": range.start(), "last": range.end() }))
+    };
+    let Findings { damages, source, engine, replay, loss } = findings;
+    let damages: Vec<Value> = damages
+        .iter()
+        .map(|Damage { part, path, bytes, what }| {
+            let (from, to) = bytes.unzip();
+            json!({ "part": part_name(*part), "path": path, "from": from, "to": to, "what": what })
+        })
+        .collect();
+    let source = match source {
+        RepairSource::Untouched => "untouched",
+        RepairSource::Engine => "engine",
+        RepairSource::Log => "log",
+        RepairSource::Rows => "rows",
+    };
+    let holes: Vec<Value> =
+        loss.holes.iter().map(|hole| json!({ "after": hole.after, "before": hole.before })).collect();
+    json!({
+        "damages": damages,
+        "source": source,
+        "engine_entry": engine.and_then(|(applied, _)| applied).map(|id| id.index),
+        "engine_revision": engine.map(|(_, revision)| revision),
+        "replay": range(replay),
+        "loss": {
+            "none": loss.is_none(),
+            "entries": range(&loss.entries),
+            "maybe_more": loss.maybe_more,
+            "revisions": holes,
+            "tables": loss.tables,
+            "list": loss.list,
+        },
+    })
+}

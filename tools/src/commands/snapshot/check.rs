@@ -1,0 +1,203 @@
+//! `backup check`: a restore test. Restores the newest backup into a scratch directory, and compares checksum and
+//! counts.
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bramble_store::snapshot::image::{open_image_as, prove_image};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{made_at, scratch};
+use crate::cli::bytes::human;
+use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::commands::backups::time;
+use crate::repository::{BackupList, Choice, Identities, Storage, Verification, fetch, url};
+
+/// Commands for a member's scheduled backups.
+#[derive(Debug, Subcommand)]
+pub enum BackupVerb {
+    /// Restores the newest backup into a scratch directory, and compares checksum and counts; exit code 1 if that fails
+    Check(BackupCheck),
+}
+
+/// Arguments of `backup check`.
+#[derive(Debug, Args)]
+pub struct BackupCheck {
+    /// The URL of --backup-to, the directory of --backup-dir, or one image [default: ETCD_BACKUP_TO, or ETCD_BACKUP_DIR]
+    #[arg(value_name = "URL|DIR|FILE")]
+    place: Option<PathBuf>,
+    /// The private key for encrypted backups: a file made by age-keygen
+    #[arg(long, value_name = "FILE", env = "BRAMBLE_BACKUP_IDENTITY")]
+    identity: Option<PathBuf>,
+    /// If there is no key for an encrypted backup, only compares its pieces with their recorded checksums
+    #[arg(long)]
+    key_optional: bool,
+    /// Directory for the restored store; needs free space of three times the backup's size
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    scratch_dir: PathBuf,
+}
+
+struct CheckedBackup {
+    place: String,
+    /// The creation time, as text and in seconds since the Unix epoch; `None` if the member's clock was not set.
+    made_at: Option<(String, u64)>,
+    revision: i64,
+    keys: u64,
+    bytes: u64,
+    /// The hash of the restored store; `None` if there was no key to restore it with.
+    hash_kv: Option<u32>,
+    /// Whether the chunks were verified against checksums. Format 1 backups have no checksums.
+    has_checksums: bool,
+    warnings: Vec<String>,
+}
+
+impl BackupVerb {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The message explains why the backup cannot be restored.
+    pub async fn run(&self) -> CommandResult {
+        let BackupVerb::Check(check) = self;
+        let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let place = check.place.clone().or_else(|| set("ETCD_BACKUP_TO")).or_else(|| set("ETCD_BACKUP_DIR"));
+        let place = place
+            .ok_or_else(|| Failure::new("no backup location given: run `bramblectl backup check URL|DIR`"))?;
+        let mut interruption = Interruption::catch("the backup was not checked")?;
+        done(match url(&place) {
+            Some(url) => check.check_remote(url, &mut interruption).await?,
+            None if place.is_dir() => check.restore(newest_in(&place)?, &mut interruption).await?,
+            None => check.restore(place, &mut interruption).await?,
+        })
+    }
+}
+
+impl BackupCheck {
+    async fn check_remote(
+        &self,
+        url: &str,
+        interruption: &mut Interruption,
+    ) -> Result<CheckedBackup, Failure> {
+        let storage = Storage::open(url)?;
+        let backups = interruption.run(BackupList::find(&storage)).await?;
+        let backup = backups.choose(url, Choice::default())?;
+        let [by_size, by_contents] =
+            [Verification::Size, Verification::Contents].map(|how| storage.clone().with_verification(how));
+        let inventory = interruption.run(backup.inventory(&by_size)).await?;
+        let identities = self.identity.as_deref().map(Identities::read).transpose()?;
+        let mut hash_kv = None;
+        if self.key_optional && inventory.needs_key && identities.is_none() {
+            interruption.run(backup.inventory(&by_contents)).await?;
+        } else {
+            let dir = scratch("check", &self.scratch_dir)?;
+            let image = dir.path().join("image");
+            let fetched = async {
+                let fetched = fetch(&storage, backup, identities, &image, dir.path()).await;
+                if fetched.is_err() {
+                    // Find all damaged chunks, not only the first, and mark them for deletion.
+                    backup.inventory(&by_contents).await?;
+                }
+                fetched
+            };
+            interruption.run(fetched).await?;
+            hash_kv = self.restore(image, interruption).await?.hash_kv;
+        }
+        Ok(CheckedBackup {
+            place: storage.url().to_owned(),
+            made_at: Some((backup.made_at(), backup.made_at_s)),
+            revision: backup.revision,
+            keys: inventory.keys,
+            bytes: inventory.bytes,
+            hash_kv,
+            has_checksums: backup.has_checksums(),
+            warnings: backups.warnings(&storage),
+        })
+    }
+
+    async fn restore(
+        &self,
+        path: PathBuf,
+        interruption: &mut Interruption,
+    ) -> Result<CheckedBackup, Failure> {
+        let (dir, bytes) = (scratch("check", &self.scratch_dir)?, length(&path));
+        let restore = move |reading: &ReadMonitor| {
+            let image = open_image_as(&path, |file| reading.of(file))?;
+            let (proven, ended) = (prove_image(&image, &path, dir.path())?, image.ended());
+            Ok(CheckedBackup {
+                place: path.display().to_string(),
+                made_at: made_at(&ended.label).map(|at| (at, ended.label.made_at_s)),
+                revision: image.head().revision,
+                keys: ended.totals.keys,
+                bytes,
+                hash_kv: Some(proven.hash_kv),
+                has_checksums: true,
+                warnings: Vec::new(),
+            })
+        };
+        interruption.run_reading(("restoring the backup".to_owned(), bytes), restore).await
+    }
+}
+
+/// Returns the newest scheduled backup in a directory. Only file names are compared, so that a damaged backup is not
+/// skipped. The latest timestamp selects the cluster. That cluster's backups are then ordered by revision, since the
+/// clock may have been ahead.
+fn newest_in(dir: &Path) -> Result<PathBuf, Failure> {
+    let failed = |why: String| Failure::new(format!("{}: {why}", dir.display()));
+    let entries = std::fs::read_dir(dir).map_err(|error| failed(error.to_string()))?;
+    let dated = entries.flatten().filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let (rest, when) = name.strip_prefix("bramble-")?.strip_suffix(".image")?.rsplit_once('-')?;
+        let (cluster, revision) = rest.rsplit_once('-')?;
+        Some((when.to_owned(), cluster.to_owned(), revision.parse::<i64>().ok()?, entry.path()))
+    });
+    let dated: Vec<_> = dated.collect();
+    let latest = dated.iter().max().map(|(_, cluster, ..)| cluster);
+    let own = dated.iter().filter(|(_, cluster, ..)| Some(cluster) == latest);
+    let none = "there is no scheduled backup (bramble-….image); pass an image file, or a --backup-to directory as \
+         file:///PATH";
+    own.map(|(when, _, revision, path)| (revision, when, path))
+        .max()
+        .map(|(.., path)| path.clone())
+        .ok_or_else(|| failed(none.to_owned()))
+}
+
+impl CheckedBackup {
+    fn age_s(&self) -> Option<u64> {
+        SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_secs().checked_sub(self.made_at.as_ref()?.1)
+    }
+}
+
+impl Report for CheckedBackup {
+    fn text(&self) -> String {
+        let CheckedBackup { place, revision, keys, bytes, .. } = self;
+        let result = match self.hash_kv {
+            Some(hash) => {
+                format!("the backup was restored, with the same checksum and counts (hashkv {hash})")
+            }
+            None if self.has_checksums => {
+                "all pieces of the backup match their checksums; to test a restore, pass its private key with \
+                 --identity".to_owned()
+            }
+            None => "all pieces of the backup exist, but it has no checksums to verify them with; save a new backup, or \
+                 pass its private key with --identity"
+                .to_owned(),
+        };
+        let age = self.age_s().map(|age_s| format!(", made {} ago", time(age_s))).unwrap_or_default();
+        let warnings: String = self.warnings.iter().map(|text| format!("Warning: {text}\n")).collect();
+        format!("{place}: {result}\n  revision {revision}, {keys} keys, {}{age}\n{warnings}", human(*bytes))
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "place": self.place,
+            "restored": self.hash_kv.is_some(),
+            "hash_kv": self.hash_kv,
+            "revision": self.revision,
+            "keys": self.keys,
+            "bytes": self.bytes,
+            "made_at": self.made_at.as_ref().map(|(text, _)| text),
+            "age_seconds": self.age_s(),
+            "warnings": self.warnings,
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! `snapshot diff`: compares the keys of two images. Both are sorted by key, so one pass over each is enough.
+use std::cmp::Ordering;
+use std::path::PathBuf;
+
+use bramble_store::snapshot::image::LiveKeys;
+use bramble_store::types::KeyValue;
+use bytes::Bytes;
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::selection::KeySelection;
+use super::{of_file, open};
+use crate::cli::report::{CommandResult, Failure, Report, done, printable};
+
+/// Arguments of `snapshot diff`.
+#[derive(Debug, Args)]
+pub struct Diff {
+    /// The older image
+    one: PathBuf,
+    /// The newer image
+    other: PathBuf,
+    #[command(flatten)]
+    selection: KeySelection,
+}
+
+/// The exit codes of `diff`: 1 for differences, 2 for an error.
+const DIFFERENT: u8 = 1;
+const ERROR: u8 = 2;
+
+/// How a key differs between the first image and the second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KeyDifference {
+    Added,
+    Removed,
+    Changed,
+}
+
+impl KeyDifference {
+    fn sign(self) -> char {
+        match self {
+            KeyDifference::Added => '+',
+            KeyDifference::Removed => '-',
+            KeyDifference::Changed => '~',
+        }
+    }
+
+    fn json_key(self) -> &'static str {
+        match self {
+            KeyDifference::Added => "added",
+            KeyDifference::Removed => "removed",
+            KeyDifference::Changed => "changed",
+        }
+    }
+}
+
+struct Differences {
+    keys: Vec<(KeyDifference, Bytes)>,
+    same: u64,
+}
+
+impl Diff {
+    pub(super) fn run(&self) -> CommandResult {
+        match self.compare() {
+            Ok(differences) => done(differences),
+            Err(Failure { text, .. }) => Err(Failure { code: ERROR, text }),
+        }
+    }
+
+    fn compare(&self) -> Result<Differences, Failure> {
+        let (one, other) = (open(&self.one)?, open(&self.other)?);
+        let mut found = Differences { keys: Vec::new(), same: 0 };
+        for range in self.selection.ranges(&[(&one, &self.one), (&other, &self.other)])? {
+            let one = ComparedKeys { path: &self.one, keys: one.live_keys(range.clone()) };
+            found.add(one, ComparedKeys { path: &self.other, keys: other.live_keys(range) })?;
+        }
+        Ok(found)
+    }
+}
+
+impl Differences {
+    /// Compares one range of both images.
+    fn add(&mut self, mut one: ComparedKeys, mut other: ComparedKeys) -> Result<(), Failure> {
+        let (mut left, mut right) = (one.next()?, other.next()?);
+        loop {
+            let order = match (&left, &right) {
+                (None, None) => return Ok(()),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(left), Some(right)) => left.key.cmp(&right.key),
+            };
+            let (was, is) = (
+                if order.is_le() { std::mem::replace(&mut left, one.next()?) } else { None },
+                if order.is_ge() { std::mem::replace(&mut right, other.next()?) } else { None },
+            );
+            match (was, is) {
+                (Some(was), None) => self.keys.push((KeyDifference::Removed, was.key)),
+                (None, Some(is)) => self.keys.push((KeyDifference::Added, is.key)),
+                (Some(was), Some(is)) if was.value != is.value => {
+                    self.keys.push((KeyDifference::Changed, is.key))
+                }
+                (Some(_), Some(_)) => self.same += 1,
+                (None, None) => {}
+            }
+        }
+    }
+}
+
+struct ComparedKeys<'a> {
+    path: &'a PathBuf,
+    keys: LiveKeys<'a, std::sync::Arc<dyn bramble_store::disk::File>>,
+}
+
+impl ComparedKeys<'_> {
+    fn next(&mut self) -> Result<Option<KeyValue>, Failure> {
+        Ok(self.keys.next_kv().map_err(of_file(self.path))?)
+    }
+}
+
+impl Report for Differences {
+    fn text(&self) -> String {
+        let count = |wanted| self.keys.iter().filter(|(change, _)| *change == wanted).count();
+        let lines = self.keys.iter().map(|(change, key)| format!("{} {}\n", change.sign(), printable(key)));
+        let (added, removed, changed) =
+            (count(KeyDifference::Added), count(KeyDifference::Removed), count(KeyDifference::Changed));
+        let lines: String = lines.collect();
+        format!("{lines}{added} added, {removed} removed, {changed} changed, {} unchanged\n", self.same)
+    }
+
+    fn json(&self) -> Value {
+        let keys = |wanted| -> Vec<Value> {
+            let keys = self.keys.iter().filter(|(change, _)| *change == wanted);
+            keys.map(|(_, key)| crate::cli::jsonl::text_or_base64(key)).collect()
+        };
+        json!({
+            KeyDifference::Added.json_key(): keys(KeyDifference::Added),
+            KeyDifference::Removed.json_key(): keys(KeyDifference::Removed),
+            KeyDifference::Changed.json_key(): keys(KeyDifference::Changed),
+            "same": self.same,
+        })
+    }
+
+    fn code(&self) -> u8 {
+        if self.keys.is_empty() { 0 } else { DIFFERENT }
+    }
+}

@@ -1,0 +1,216 @@
+//! `snapshot restore --live`: restores selected keys of an image into a running cluster.
+//!
+//! Compares the keys of the image and the cluster in order, page by page, and starts writing only after a complete
+//! comparison. Each write checks that the key has not changed since it was read, so no concurrent change is lost. Keys
+//! with a lease are skipped, because the client that held the lease is gone and would not renew it.
+use std::path::Path;
+
+use bramble_proto::mvccpb;
+use bramble_store::types::{KeyRange, KeyValue, LeaseId};
+use serde_json::{Value, json};
+
+use super::cluster_keys::{ClusterKeys, GuardedWriter, WriteCounts};
+use super::{OnDisk, of_file};
+use crate::cli::report::{CommandResult, Failure, Report, done, printable};
+use crate::client::session::Session;
+
+/// What to do with keys whose values differ between the cluster and the image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnConflict {
+    /// Refuse to restore anything.
+    Refuse,
+    /// Keep the cluster's values.
+    Keep,
+    /// Write the image's values.
+    Overwrite,
+}
+
+/// Arguments of the restore.
+pub(super) struct LiveRestore<'a> {
+    pub(super) image: &'a OnDisk,
+    pub(super) path: &'a Path,
+    pub(super) prefix: String,
+    pub(super) on_conflict: OnConflict,
+    pub(super) dry_run: bool,
+}
+
+/// How a key of the image compares with the cluster.
+#[derive(Debug, PartialEq, Eq)]
+enum KeyState {
+    /// The cluster does not have the key.
+    Missing,
+    /// The cluster has a different value, written at this revision.
+    Different(i64),
+    /// The cluster has the same value.
+    Same,
+    /// The key has a lease and is skipped.
+    Leased,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) create: Vec<String>,
+    pub(super) change: Vec<String>,
+    pub(super) same: u64,
+    pub(super) leased: u64,
+    /// The number of keys that exist in the cluster but not in the image.
+    pub(super) extra: u64,
+}
+
+pub(super) struct LiveReport {
+    pub(super) plan: Plan,
+    dry_run: bool,
+    on_conflict: OnConflict,
+    pub(super) counts: WriteCounts,
+}
+
+impl LiveRestore<'_> {
+    pub(super) async fn run(&self, session: &Session) -> CommandResult {
+        let mut report = self.report();
+        let mut keys = Comparison::of(self, session).await?;
+        while let Some((state, kv)) = keys.next().await? {
+            match state {
+                KeyState::Missing => report.plan.create.push(printable(&kv.key)),
+                KeyState::Different(_) => report.plan.change.push(printable(&kv.key)),
+                KeyState::Same => report.plan.same += 1,
+                KeyState::Leased => report.plan.leased += 1,
+            }
+        }
+        report.plan.extra = keys.extra;
+        report.check_conflicts()?;
+        if !self.dry_run {
+            report.counts = self.write(session).await?;
+        }
+        done(report)
+    }
+
+    /// Returns an empty report.
+    pub(super) fn report(&self) -> LiveReport {
+        let (plan, counts) = (Plan::default(), WriteCounts::default());
+        LiveReport { plan, dry_run: self.dry_run, on_conflict: self.on_conflict, counts }
+    }
+
+    /// Repeats the comparison and writes the keys that differ.
+    async fn write(&self, session: &Session) -> Result<WriteCounts, Failure> {
+        let (mut keys, mut writer) = (Comparison::of(self, session).await?, GuardedWriter::new(session));
+        while let Some((state, kv)) = keys.next().await? {
+            match state {
+                KeyState::Missing => writer.put(0, kv).await?,
+                KeyState::Different(seen) if self.on_conflict == OnConflict::Overwrite => {
+                    writer.put(seen, kv).await?
+                }
+                KeyState::Different(_) | KeyState::Same | KeyState::Leased => {}
+            }
+        }
+        writer.finish().await
+    }
+}
+
+/// Walks through the keys of the image and of the cluster side by side.
+struct Comparison<'a> {
+    path: &'a Path,
+    image: bramble_store::snapshot::image::LiveKeys<'a, std::sync::Arc<dyn bramble_store::disk::File>>,
+    cluster: ClusterKeys<'a>,
+    /// The next cluster key to compare.
+    cluster_key: Option<mvccpb::KeyValue>,
+    extra: u64,
+}
+
+impl<'a> Comparison<'a> {
+    async fn of(live: &'a LiveRestore<'a>, session: &'a Session) -> Result<Comparison<'a>, Failure> {
+        let range = KeyRange::prefix(live.prefix.clone());
+        let mut cluster = ClusterKeys::of(session, &range);
+        let cluster_key = cluster.next().await?;
+        Ok(Comparison { path: live.path, image: live.image.live_keys(range), cluster, cluster_key, extra: 0 })
+    }
+
+    /// Returns the next key of the image, and how it compares with the cluster.
+    async fn next(&mut self) -> Result<Option<(KeyState, KeyValue)>, Failure> {
+        let next = self.image.next_kv().map_err(of_file(self.path))?;
+        // Any cluster keys that remain after the image's last key are counted as extra.
+        while self
+            .cluster_key
+            .as_ref()
+            .is_some_and(|cluster_key| next.as_ref().is_none_or(|kv| cluster_key.key < kv.key))
+        {
+            self.extra += 1;
+            self.cluster_key = self.cluster.next().await?;
+        }
+        let Some(kv) = next else { return Ok(None) };
+        let mut state = KeyState::Missing;
+        if let Some(cluster_key) = self.cluster_key.take_if(|cluster_key| cluster_key.key == kv.key) {
+            state = if cluster_key.value == kv.value {
+                KeyState::Same
+            } else {
+                KeyState::Different(cluster_key.mod_revision)
+            };
+            self.cluster_key = self.cluster.next().await?;
+        }
+        Ok(Some((leased(&kv).unwrap_or(state), kv)))
+    }
+}
+
+fn leased(kv: &KeyValue) -> Option<KeyState> {
+    (kv.lease != LeaseId::NONE).then_some(KeyState::Leased)
+}
+
+impl LiveReport {
+    /// Fails if keys have different values in the cluster and no flag specifies how to handle them.
+    pub(super) fn check_conflicts(&self) -> Result<(), Failure> {
+        match self.plan.change.first() {
+            Some(first) if !self.dry_run && self.on_conflict == OnConflict::Refuse => {
+                Err(Failure::new(format!(
+                    "{} keys exist with different values (such as {first}): --only-missing keeps them, --overwrite \
+                     replaces them with the image's values, --dry-run lists them; nothing was restored",
+                    self.plan.change.len()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Report for LiveReport {
+    fn text(&self) -> String {
+        let Plan { create, change, same, leased, extra } = &self.plan;
+        let mut lines = Vec::new();
+        if self.dry_run {
+            lines.extend(create.iter().map(|key| format!("+ {key}")));
+            lines.extend(change.iter().map(|key| format!("~ {key}")));
+        }
+        lines.push(format!("{} missing, {} different, {same} unchanged", create.len(), change.len()));
+        if *leased > 0 {
+            lines.push(format!("{leased} keys with a lease are skipped: no client would renew the lease"));
+        }
+        if *extra > 0 {
+            lines.push(format!("{extra} keys that are not in the image are kept"));
+        }
+        lines.push(match (self.dry_run, self.on_conflict) {
+            (true, OnConflict::Refuse) if !change.is_empty() => {
+                "nothing was written; run it with --only-missing or --overwrite".into()
+            }
+            (true, _) => "nothing was written; run it without --dry-run".into(),
+            (false, _) => format!("{} keys written", self.counts.written),
+        });
+        if self.counts.changed_meanwhile > 0 {
+            lines.push(format!(
+                "{} keys were modified concurrently and were not overwritten",
+                self.counts.changed_meanwhile
+            ));
+        }
+        lines.join("\n") + "\n"
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "dry_run": self.dry_run,
+            "missing": self.plan.create,
+            "different": self.plan.change,
+            "same": self.plan.same,
+            "leased": self.plan.leased,
+            "extra": self.plan.extra,
+            "written": self.counts.written,
+            "changed_meanwhile": self.counts.changed_meanwhile,
+        })
+    }
+}

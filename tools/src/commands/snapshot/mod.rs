@@ -1,0 +1,146 @@
+//! `bramblectl snapshot`, and the commands that read images. An image is a snapshot in Bramble's own format.
+mod check;
+mod cluster_keys;
+mod diff;
+mod export;
+mod keys;
+mod kubernetes;
+mod live_restore;
+mod remote;
+mod remote_save;
+mod restore;
+mod save;
+mod selection;
+mod status;
+mod verify;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bramble_machine::clock::SET_FROM_S;
+use bramble_store::disk::File;
+use bramble_store::snapshot::image::{Image, ImageFileError, Label, Totals, open_image};
+use clap::Subcommand;
+use tempfile::TempDir;
+
+use crate::cli::report::{CommandResult, Failure, Output};
+use crate::client::Connection;
+pub use check::BackupVerb;
+pub use export::Format;
+pub(crate) use save::{SaveFormat, save_file};
+pub use verify::Level;
+
+/// An image in a file.
+type OnDisk = Image<Arc<dyn File>>;
+
+/// Backups: save, restore, check and compare snapshots of the whole state.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Saves and verifies the state of a running member in a file, or uploads it incrementally to a URL
+    Save(save::Save),
+    /// Creates a data directory from an image, keeping any existing one, or restores keys into a running cluster
+    /// (--live)
+    Restore(restore::Restore),
+    /// Shows a summary of an image or an etcd snapshot
+    Status {
+        /// The image or snapshot
+        file: PathBuf,
+    },
+    /// Verifies an image; exit code 1 if it is damaged
+    Verify(verify::Verify),
+    /// Compares two images key by key; exit code 0: equal, 1: different, 2: error
+    Diff(diff::Diff),
+    /// Lists the backups at a URL
+    List(remote::ListBackups),
+    /// Downloads a backup from a URL as an image file, which all other commands can read
+    Fetch(remote::Fetch),
+    /// Removes old backups at a URL
+    Prune(remote::Prune),
+}
+
+/// Commands that read an image and need no server.
+#[derive(Debug, Subcommand)]
+pub enum ImageCommand {
+    /// Writes an image in another format
+    Export(export::Export),
+    /// Lists the current keys of an image
+    Keys(keys::Keys),
+    /// Prints the value of a key in an image
+    Cat(keys::Cat),
+    /// Lists all versions of a key in an image
+    History(keys::History),
+}
+
+impl Verb {
+    /// Returns the data directory that the command creates.
+    pub fn data_dir(&self) -> Option<&Path> {
+        match self {
+            Verb::Restore(restore) => restore.data_dir(),
+            _ => None,
+        }
+    }
+
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The error message states the cause and the remedy.
+    pub async fn run(&self, connection: &Connection) -> CommandResult {
+        match self {
+            Verb::Save(save) => save.run(connection).await,
+            Verb::Restore(restore) => restore.run(connection).await,
+            Verb::Status { file } => status::run(file).await,
+            Verb::Verify(verify) => verify.run().await,
+            Verb::Diff(diff) => diff.run(),
+            Verb::List(list) => list.run().await,
+            Verb::Fetch(fetch) => fetch.run().await,
+            Verb::Prune(prune) => prune.run().await,
+        }
+    }
+}
+
+impl ImageCommand {
+    /// Runs the command. Returns `None` if it has already printed its output.
+    ///
+    /// # Errors
+    /// The error message states the cause and the remedy.
+    pub async fn run(&self, output: Output) -> CommandResult {
+        match self {
+            ImageCommand::Export(export) => export.run().await,
+            ImageCommand::Keys(keys) => keys.run(output),
+            ImageCommand::Cat(cat) => cat.run(output),
+            ImageCommand::History(history) => history.run(output),
+        }
+    }
+}
+
+fn open(path: &Path) -> Result<OnDisk, ImageFileError> {
+    open_image(path)
+}
+
+/// Adds the file's path to an error.
+fn of_file(path: &Path) -> impl Fn(bramble_store::snapshot::image::ImageError) -> ImageFileError + '_ {
+    |source| ImageFileError::Image { path: path.to_owned(), source }
+}
+
+/// Creates a temporary directory that is removed on drop.
+fn scratch(what: &str, within: &Path) -> Result<TempDir, Failure> {
+    let made = tempfile::Builder::new().prefix(&format!("bramblectl-{what}-")).tempdir_in(within);
+    made.map_err(|error| {
+        let within = within.display();
+        Failure::new(format!(
+            "cannot create a directory in {within}: {error}; choose another location with --scratch-dir"
+        ))
+    })
+}
+
+/// Formats the totals of an image.
+fn format_totals(totals: &Totals) -> String {
+    let Totals { keys, versions, leases, users, roles, .. } = totals;
+    format!("{keys} keys in {versions} versions, {leases} leases, {users} users, {roles} roles")
+}
+
+/// Returns when the image was made, in UTC; `None` if the member's clock was not set.
+fn made_at(label: &Label) -> Option<String> {
+    let at = std::time::UNIX_EPOCH.checked_add(std::time::Duration::from_secs(label.made_at_s))?;
+    (label.made_at_s >= SET_FROM_S).then(|| humantime::format_rfc3339_seconds(at).to_string())
+}

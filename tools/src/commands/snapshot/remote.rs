@@ -1,0 +1,216 @@
+//! `snapshot list`, `fetch` and `prune`: backups at a URL.
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bramble_retention::Retention;
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::cli::bytes::human;
+use crate::cli::interruption::{Interruption, length};
+use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::repository::{
+    Backup, BackupList, Choice, ClusterFolder, ImageOrigin, PruneOptions, PruneReport, Pruned, Storage,
+    Verification, url,
+};
+
+/// Arguments of `snapshot list`.
+#[derive(Debug, Args)]
+pub struct ListBackups {
+    /// The URL of backups: s3://BUCKET/PATH, gs://…, azblob://…, webdavs://HOST/PATH, sftp://HOST/PATH, file:///PATH
+    url: String,
+}
+
+/// Arguments of `snapshot fetch`.
+#[derive(Debug, Args)]
+pub struct Fetch {
+    #[command(flatten)]
+    origin: ImageOrigin,
+    /// The file to write
+    to: PathBuf,
+}
+
+/// Arguments of `snapshot prune`.
+#[derive(Debug, Args)]
+pub struct Prune {
+    /// The URL of backups
+    url: String,
+    /// Which backups to keep: a number, or rules such as daily=7,weekly=4,monthly=6. The newest is always kept
+    #[arg(long, value_name = "RULES")]
+    keep: Retention,
+    /// Shows how much would be removed, and removes nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// How long an unreferenced piece is kept after it is marked for deletion; 0s deletes it immediately
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = crate::cli::duration::parse)]
+    grace: Duration,
+    #[command(flatten)]
+    verify: VerifyPieces,
+}
+
+/// The flag that sets the verification level, for commands that rely on stored chunks.
+#[derive(Debug, Args)]
+pub(super) struct VerifyPieces {
+    /// For a URL: how to verify the stored pieces of the newest backup
+    #[arg(long, value_enum, value_name = "HOW", env = "BRAMBLE_BACKUP_VERIFY", default_value_t)]
+    verify: Verification,
+}
+
+impl VerifyPieces {
+    pub(super) fn how(&self) -> Verification {
+        self.verify
+    }
+
+    pub(super) fn open(&self, url: &str) -> Result<Storage, Failure> {
+        Ok(Storage::open(url)?.with_verification(self.verify))
+    }
+}
+
+struct ListReport {
+    storage: Storage,
+    backups: BackupList,
+}
+
+struct FetchReport {
+    url: String,
+    backup: Backup,
+    to: PathBuf,
+}
+
+struct PruneSummary {
+    url: String,
+    report: PruneReport,
+    dry_run: bool,
+}
+
+impl ListBackups {
+    pub(super) async fn run(&self) -> CommandResult {
+        let storage = Storage::open(&self.url)?;
+        let backups = BackupList::find(&storage).await?;
+        done(ListReport { storage, backups })
+    }
+}
+
+impl Fetch {
+    pub(super) async fn run(&self) -> CommandResult {
+        let from = url(&self.origin.file).ok_or_else(|| {
+            Failure::new(format!("{}: expected a URL, such as s3://BUCKET/PATH", self.origin.file.display()))
+        })?;
+        let parent = self.to.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let scratch = parent.map_or_else(|| PathBuf::from("."), PathBuf::from);
+        let mut interruption = Interruption::catch(format!("{} is unchanged", self.to.display()))?;
+        let backup = interruption.run(self.origin.fetch(from, &self.to, &scratch)).await?;
+        done(FetchReport { url: from.to_owned(), backup, to: self.to.clone() })
+    }
+}
+
+impl Prune {
+    pub(super) async fn run(&self) -> CommandResult {
+        let storage = self.verify.open(&self.url)?;
+        let (mut options, mut report) = (PruneOptions::new(self.keep.clone()), PruneReport::default());
+        (options.dry_run, options.grace) = (self.dry_run, self.grace);
+        if self.url.contains("history=") {
+            // If the requested history does not exist, this fails with a list of the existing histories.
+            BackupList::find(&storage).await?.choose(&self.url, Choice::default())?;
+        }
+        let mut all = Ok(());
+        // A damaged backup of one cluster does not prevent other clusters' backups from being pruned.
+        for folder in ClusterFolder::all(&storage).await? {
+            all = all.and(folder.prune(&options, &mut report).await);
+        }
+        all?;
+        done(PruneSummary { url: storage.url().to_owned(), report, dry_run: self.dry_run })
+    }
+}
+
+impl Report for ListReport {
+    fn text(&self) -> String {
+        let now_s = self.storage.now_s();
+        let line = |backup: &Backup| {
+            let damaged = if backup.is_readable() { "" } else { "  unreadable" };
+            let future = if backup.is_from_future(now_s) { "  dated in the future" } else { "" };
+            format!(
+                "{}  revision {:<12}  {}{damaged}{future}\n",
+                backup.made_at(),
+                backup.revision,
+                backup.cluster()
+            )
+        };
+        if self.backups.0.is_empty() {
+            format!("{} has no backup\n", self.storage.url())
+        } else {
+            self.backups.0.iter().map(line).collect()
+        }
+    }
+
+    fn json(&self) -> Value {
+        let backup = |backup: &Backup| {
+            json!({
+                "made_at": backup.made_at(),
+                "revision": backup.revision,
+                "cluster": backup.cluster(),
+                "file": backup.name(),
+                "history": backup.history_name(),
+                "readable": backup.is_readable(),
+            })
+        };
+        let backups: Vec<_> = self.backups.0.iter().map(backup).collect();
+        let warnings = self.backups.warnings(&self.storage);
+        json!({ "url": self.storage.url(), "backups": backups, "warnings": warnings })
+    }
+}
+
+impl Report for FetchReport {
+    fn text(&self) -> String {
+        let (to, backup) = (self.to.display(), &self.backup);
+        format!(
+            "{to}: the backup of {}, revision {}, {}\n",
+            backup.made_at(),
+            backup.revision,
+            human(length(&self.to))
+        )
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "url": self.url,
+            "file": self.to,
+            "made_at": self.backup.made_at(),
+            "revision": self.backup.revision,
+            "bytes": length(&self.to),
+        })
+    }
+}
+
+impl Report for PruneSummary {
+    fn text(&self) -> String {
+        let PruneReport { removed: Pruned { backups, pieces }, marked, temporary, .. } = self.report;
+        let what = if self.dry_run { "would be removed" } else { "removed" };
+        let mut text = format!(
+            "{}: {what}: {backups} backups, and {pieces} pieces that no other backup needs\n",
+            self.url
+        );
+        if temporary > 0 {
+            text += &format!("  also {temporary} stale temporary files\n");
+        }
+        text.extend(self.report.warnings.iter().map(|warning| format!("Warning: {warning}\n")));
+        if marked > 0 {
+            text +=
+                &format!("  {marked} unused pieces remain for a later prune; --grace 0s deletes them now\n");
+        }
+        text
+    }
+
+    fn json(&self) -> Value {
+        let PruneReport { removed: Pruned { backups, pieces }, marked, temporary, .. } = self.report;
+        json!({
+            "url": self.url,
+            "dry_run": self.dry_run,
+            "backups": backups,
+            "pieces": pieces,
+            "marked_pieces": marked,
+            "temporary_files": temporary,
+            "warnings": self.report.warnings,
+        })
+    }
+}

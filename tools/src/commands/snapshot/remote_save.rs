@@ -1,0 +1,308 @@
+//! `snapshot save URL`: uploads the state of a running member, or an image, incrementally.
+use std::fs::File;
+use std::io::{self, Read};
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use bramble_proto::HISTORY_KEY;
+use bramble_proto::bramblepb::ImageRequest;
+use bramble_retention::{History, Retention};
+use bytes::Bytes;
+use clap::Args;
+use serde_json::{Value, json};
+use tonic::metadata::MetadataValue;
+
+use super::open;
+use super::remote::VerifyPieces;
+use super::save::refused;
+use crate::cli::bytes::human;
+use crate::cli::interruption::Interruption;
+use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::client::Connection;
+use crate::client::session::Session;
+use crate::repository::{
+    BackupList, ClusterFolder, PruneOptions, PruneReport, Recipients, SaveOptions, SaveReport, Saved,
+    SavedCluster, Storage, StreamedImage, Verification,
+};
+
+/// The chunk size for reading an image from standard input, in bytes.
+const STDIN_CHUNK_BYTES: usize = 256 << 10;
+
+/// Arguments for backups at a URL.
+#[derive(Debug, Args)]
+pub(super) struct RemoteSave {
+    /// For a URL: encrypts to these age public keys (age1…) or the keys in a file; `passphrase` encrypts with
+    /// BRAMBLE_BACKUP_PASSPHRASE
+    #[arg(long, value_name = "KEY|FILE")]
+    encrypt_to: Vec<String>,
+    /// For a URL: prunes old backups afterwards, keeping these: a number, or rules such as daily=7,weekly=4,monthly=6
+    #[arg(long, value_name = "RULES")]
+    keep: Option<Retention>,
+    /// For a URL: upload rate limit per second, such as 500kB
+    #[arg(long, value_name = "BYTES", value_parser = crate::cli::bytes::rate)]
+    rate: Option<NonZeroU64>,
+    /// For a URL: uploads this image instead of a member's state; - for standard input
+    #[arg(long, value_name = "IMAGE")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    verify: VerifyPieces,
+    /// The cluster of the image from standard input: its id and its incarnation, in hexadecimal
+    #[arg(long, hide = true, value_name = "ID-INCARNATION")]
+    of: Option<ClusterArgument>,
+    /// The history of the member that the image is from
+    #[arg(long, hide = true, value_name = "TIMELINES", requires = "of")]
+    history: Option<History>,
+    /// Does nothing while another save to the cluster's directory is in progress
+    #[arg(long, hide = true, requires = "of")]
+    unless_busy: bool,
+    /// Does nothing if the cluster has a backup from this Unix time or later
+    #[arg(long, hide = true, value_name = "SECONDS", requires = "of")]
+    unless_since: Option<u64>,
+}
+
+/// A cluster id and incarnation, as the server passes them on the command line.
+#[derive(Clone, Copy, Debug)]
+struct ClusterArgument(SavedCluster);
+
+impl FromStr for ClusterArgument {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<ClusterArgument, &'static str> {
+        let numbers = text.split_once('-').and_then(|(id, incarnation)| {
+            Some((u64::from_str_radix(id, 16).ok()?, u64::from_str_radix(incarnation, 16).ok()?))
+        });
+        let (id, incarnation) =
+            numbers.ok_or("expected two hexadecimal numbers, such as cdf818194e3a8c32-1f")?;
+        Ok(ClusterArgument(SavedCluster { id, incarnation }))
+    }
+}
+
+struct RemoteSaveReport {
+    storage: Storage,
+    report: SaveReport,
+    /// False if no image was read because the existing backup is recent enough.
+    is_current: bool,
+    /// The URL to restore the backup from, quoted for a shell.
+    restore_url: String,
+    pruned: PruneReport,
+    prune_error: Option<String>,
+}
+
+/// The result returned when another save is already in progress.
+struct Busy;
+
+impl RemoteSave {
+    /// Rejects arguments that apply only to backups at a URL.
+    pub(super) fn reject_for_file(&self) -> Result<(), Failure> {
+        if self.encrypt_to.is_empty() && self.keep.is_none() && self.from.is_none() && self.rate.is_none() {
+            Ok(())
+        } else {
+            Err(Failure::new(
+                "--encrypt-to, --keep, --rate and --from are for backups at a URL, such as s3://BUCKET/PATH",
+            ))
+        }
+    }
+
+    pub(super) async fn run(&self, url: &str, connection: &Connection) -> CommandResult {
+        let mut interruption =
+            Interruption::catch("no new backup was saved; the next one reuses the pieces already uploaded")?;
+        let recipients = Recipients::read(&self.encrypt_to)?;
+        // Backups contain every secret, so local backup files must not be readable by other users.
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+        let storage = self.verify.open(url)?.with_rate(self.rate);
+        let mut options = SaveOptions::default();
+        (options.recipients, options.history) = (recipients, self.history.clone());
+        let (folder, report) = match self.from.as_deref() {
+            None => interruption.run(self.save_member(&storage, connection, options)).await?,
+            Some(path) if path == Path::new("-") => {
+                let cluster = self
+                    .of
+                    .map_or(SavedCluster { id: 0, incarnation: 0 }, |ClusterArgument(cluster)| cluster);
+                // Every follower checks each backup. A size check is enough, because the leader has already verified
+                // the backup.
+                let how = if self.unless_busy { Verification::Size } else { self.verify.how() };
+                let folder = ClusterFolder::of(&storage.clone().with_verification(how), cluster);
+                if let Some(since_s) = self.unless_since
+                    && let Some(report) = folder.saved_since(since_s, &options).await?
+                {
+                    return done(RemoteSaveReport {
+                        is_current: false,
+                        ..RemoteSaveReport::new(storage, report)
+                    });
+                }
+                if self.unless_busy && folder.is_being_saved().await? {
+                    return done(Busy);
+                }
+                interruption.run(self.save(&storage, cluster, standard_input(), options)).await?
+            }
+            Some(path) => {
+                let cluster = SavedCluster { id: open(path)?.ended().label.cluster, incarnation: 0 };
+                let image = io::BufReader::new(File::open(path)?);
+                interruption.run(self.save(&storage, cluster, image, options)).await?
+            }
+        };
+        let mut saved = RemoteSaveReport::new(storage, report);
+        let mut interruption = Interruption::catch("the backup was saved, but old ones may remain")?;
+        if let Some(keep) = self.keep.clone() {
+            let mut options = PruneOptions::new(keep);
+            options.before = Some(saved.report.saved.backup.clone());
+            let pruned = async { Ok(folder.prune(&options, &mut saved.pruned).await) };
+            saved.prune_error = interruption.run(pruned).await?.err().map(|failure| failure.text);
+        }
+        // When the server runs this save, the restore command is never shown, so skip the requests needed to build it.
+        if self.of.is_none()
+            && let Ok(Some(url)) = interruption.run(saved.unambiguous_url(&folder)).await
+        {
+            saved.restore_url = url;
+        }
+        done(saved)
+    }
+
+    async fn save(
+        &self,
+        storage: &Storage,
+        cluster: SavedCluster,
+        image: impl Read + Send + 'static,
+        options: SaveOptions,
+    ) -> Result<(ClusterFolder, SaveReport), Failure> {
+        let folder = ClusterFolder::of(storage, cluster);
+        let report = folder.save(cluster, image, options).await;
+        if let (Err(_), Some(keep)) = (&report, self.keep.clone()) {
+            // Free some space, so that the storage does not stay full. Ignore errors, so that the original save error
+            // is reported.
+            let _ = folder.free(&PruneOptions::new(keep)).await;
+        }
+        Ok((folder, report?))
+    }
+
+    /// Saves the state of a running member.
+    async fn save_member(
+        &self,
+        storage: &Storage,
+        connection: &Connection,
+        mut options: SaveOptions,
+    ) -> Result<(ClusterFolder, SaveReport), Failure> {
+        let session = &Session::open(connection, &connection.endpoints).await?;
+        let (endpoint, mut request) = (session.endpoint(), session.request(ImageRequest {}));
+        request.metadata_mut().insert(HISTORY_KEY, MetadataValue::from_static("wanted"));
+        let answer = session
+            .step(session.backup().image(request))
+            .await
+            .map_err(|status| refused(endpoint, &status))?;
+        // Members running older versions do not send their timeline history.
+        options.history =
+            answer.metadata().get(HISTORY_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        let mut parts = answer.into_inner();
+        let first = session.step(parts.message()).await.map_err(|status| refused(endpoint, &status))?;
+        let first = first
+            .ok_or_else(|| Failure::new(format!("{endpoint}: the member sent an empty image stream")))?;
+        let cluster = SavedCluster { id: first.cluster, incarnation: first.incarnation };
+        let (sender, image) = StreamedImage::new();
+        let forward = async move {
+            let mut next = Ok(Some(first));
+            while let Ok(Some(part)) = next {
+                if sender.send(Ok(part.blob)).await.is_err() {
+                    return;
+                }
+                next = session.step(parts.message()).await;
+            }
+            if let Err(status) = next {
+                // If the receiver is gone, the upload has already failed with its own error.
+                let _ = sender.send(Err(io::Error::other(refused(endpoint, &status).text))).await;
+            }
+        };
+        tokio::join!(self.save(storage, cluster, image, options), forward).0
+    }
+}
+
+/// Returns the image from standard input. A dedicated thread reads it, since the read may block indefinitely.
+fn standard_input() -> StreamedImage {
+    let (sender, image) = StreamedImage::new();
+    std::thread::spawn(move || {
+        let mut input = io::stdin().lock();
+        loop {
+            let mut part = vec![0; STDIN_CHUNK_BYTES];
+            let read = input.read(&mut part).map(|count| {
+                part.truncate(count);
+                Bytes::from(part)
+            });
+            let ends = read.as_ref().map_or(true, Bytes::is_empty);
+            if sender.blocking_send(read).is_err() || ends {
+                return;
+            }
+        }
+    });
+    image
+}
+
+impl RemoteSaveReport {
+    fn new(storage: Storage, report: SaveReport) -> RemoteSaveReport {
+        let (restore_url, pruned) = (storage.quoted(), PruneReport::default());
+        RemoteSaveReport { storage, report, is_current: true, restore_url, pruned, prune_error: None }
+    }
+
+    /// Returns a URL that identifies this backup, if other clusters or timeline histories share the repository.
+    async fn unambiguous_url(&self, folder: &ClusterFolder) -> Result<Option<String>, Failure> {
+        let backup = &self.report.saved.backup;
+        if ClusterFolder::all(&self.storage).await?.len() == 1 && !folder.is_shared_with(backup).await? {
+            return Ok(None);
+        }
+        Ok(Some(BackupList::find(&self.storage).await?.shortest_url(&self.storage, backup)))
+    }
+}
+
+impl Report for RemoteSaveReport {
+    fn text(&self) -> String {
+        let Saved { backup, unchanged, keys, sent, pieces: (new, all) } = &self.report.saved;
+        let what = if *unchanged {
+            format!("unchanged since the backup of {}", backup.made_at())
+        } else {
+            format!("saved, {} uploaded ({new} of {all} pieces are new)", human(*sent))
+        };
+        let mut lines = vec![
+            format!("{}/{}: {what}", self.storage.url(), backup.cluster()),
+            format!("  revision {}, {keys} keys", backup.revision),
+        ];
+        let removed = self.pruned.removed.backups;
+        lines.extend((removed > 0).then(|| format!("  {removed} old backups removed")));
+        let unpruned =
+            self.prune_error.iter().map(|why| format!("the backup was saved, but pruning failed: {why}"));
+        lines.extend(
+            self.report.warnings.iter().cloned().chain(unpruned).map(|text| format!("Warning: {text}")),
+        );
+        lines.push(format!("Restore it: bramblectl snapshot restore {} --data-dir DIR\n", self.restore_url));
+        lines.join("\n")
+    }
+
+    fn json(&self) -> Value {
+        let SaveReport { saved, warnings, .. } = &self.report;
+        json!({
+            "url": self.storage.url(),
+            "cluster": saved.backup.cluster(),
+            "history": saved.backup.history_name(),
+            "made_at": saved.backup.made_at(),
+            "made_at_s": saved.backup.made_at_s,
+            "revision": saved.backup.revision,
+            "keys": saved.keys,
+            "unchanged": saved.unchanged,
+            "current": self.is_current,
+            "bytes_sent": saved.sent,
+            "pieces": saved.pieces.1,
+            "new_pieces": saved.pieces.0,
+            "removed_backups": self.pruned.removed.backups,
+            "prune_error": self.prune_error,
+            "warnings": warnings,
+        })
+    }
+}
+
+impl Report for Busy {
+    fn text(&self) -> String {
+        "another save is in progress; nothing was sent\n".to_owned()
+    }
+
+    fn json(&self) -> Value {
+        Value::Null
+    }
+}

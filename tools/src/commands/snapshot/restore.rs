@@ -1,0 +1,228 @@
+//! `snapshot restore`: creates a data directory from an image or an etcd snapshot.
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use bramble_store::data_dir::member_restore::MemberRestore;
+use bramble_store::data_dir::{has_member_data, is_unclaimed, member_folder};
+use bramble_store::disk::real::RealDisk;
+use bramble_store::snapshot::etcd::{Given, Imported};
+use bramble_store::snapshot::image::{RestoreOptions, Restored, open_image_as, restore_image};
+use clap::{ArgGroup, Args};
+use serde_json::{Value, json};
+
+use super::kubernetes::restore_namespace;
+use super::live_restore::{LiveRestore, OnConflict};
+use super::open;
+use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::client::Connection;
+use crate::client::session::Session;
+use crate::commands::command_line::USAGE_ERROR;
+use crate::commands::etcdutl_flags::{EtcdutlFlags, stands_in_for_etcd};
+use crate::commands::import::{self, RAISE};
+use crate::files::former_witness::FormerWitness;
+use crate::files::zipped::is_of_etcd;
+use crate::files::zipped::is_zip;
+use crate::repository::{ImageOrigin, InheritedHistory, url};
+
+/// Arguments of `snapshot restore`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("selection").args(["prefix", "namespace"]).multiple(true))]
+pub struct Restore {
+    #[command(flatten)]
+    origin: ImageOrigin,
+    /// The data directory to create; an existing store is moved to DIR.old-1 or DIR/old-1 [default: NAME.etcd with
+    /// --name, else default.etcd]
+    // This flag is not declared as conflicting with --live, because its environment variable is set system-wide.
+    #[arg(long, env = "ETCD_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+    #[arg(skip)]
+    default_dir: OnceLock<PathBuf>,
+    /// Bumps the revision by this amount and compacts all history, so that clients must list and watch again
+    #[arg(long, default_value_t = RAISE, value_parser = clap::value_parser!(i64).range(0..))]
+    bump_revision: i64,
+    /// Keeps revisions and history: use this for a copy of the cluster, never for its replacement
+    #[arg(long, conflicts_with = "bump_revision")]
+    keep_revisions: bool,
+    /// Does nothing, with exit code 0, if the directory already contains a store: for startup scripts
+    #[arg(long)]
+    if_empty: bool,
+    /// Restores the keys of --prefix or --namespace into the running cluster; skips keys that are modified concurrently
+    #[arg(long, requires = "selection", conflicts_with_all = ["bump_revision", "keep_revisions", "if_empty"])]
+    live: bool,
+    /// Prefix of the keys to restore; "" means all keys
+    #[arg(long, requires = "live")]
+    prefix: Option<String>,
+    /// The Kubernetes namespace to restore, with its objects; --prefix selects among clusters, or limits the keys
+    #[arg(long, value_name = "NAME", requires = "live")]
+    namespace: Option<String>,
+    /// Shows what would be written, and writes nothing
+    #[arg(long, requires = "live")]
+    dry_run: bool,
+    /// Accepts a file that does not end with its SHA-256, such as a copy of etcd's own (member/snap/db)
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    etcdutl: EtcdutlFlags,
+    /// Keeps keys that have a different value in the cluster
+    #[arg(long, requires = "live", conflicts_with = "overwrite")]
+    only_missing: bool,
+    /// Overwrites keys that have a different value in the cluster
+    #[arg(long, requires = "live")]
+    overwrite: bool,
+}
+
+struct Outcome {
+    data_dir: PathBuf,
+    restored: Restored,
+}
+
+impl Restore {
+    pub(super) fn data_dir(&self) -> Option<&Path> {
+        let default = self.default_dir.get_or_init(|| self.etcdutl.default_dir());
+        (!self.live).then(|| self.data_dir.as_deref().unwrap_or(default))
+    }
+
+    pub(super) async fn run(&self, connection: &Connection) -> CommandResult {
+        // clap accepts --live=false, and does not enforce `requires` if a flag that conflicts with --live is present.
+        if self.namespace.is_some() && !self.live {
+            let text = "--namespace needs --live: a data directory is always restored in full".into();
+            return Err(Failure { code: USAGE_ERROR, text });
+        }
+        let Some(data_dir) = self.data_dir().map(Path::to_owned) else {
+            let local = self.origin.local(&std::env::temp_dir()).await?;
+            return self.live(local.path(), connection).await;
+        };
+        let raise = if self.keep_revisions { 0 } else { self.bump_revision };
+        self.etcdutl.check(raise, &data_dir)?;
+        let has_store = || has_member_data(&RealDisk, &data_dir) || is_unclaimed(&RealDisk, &data_dir);
+        let from = &self.origin.file;
+        let is_import = is_of_etcd(from) || is_zip(from);
+        if self.if_empty && (url(from).is_some() || is_import) && has_store() {
+            return done(Outcome { data_dir, restored: Restored::LeftAlone });
+        }
+        if !stands_in_for_etcd() {
+            return self.restore(data_dir.clone(), data_dir, raise, is_import, connection).await;
+        }
+        if self.if_empty && (has_store() || member_folder::has_data(&data_dir)) {
+            return done(Outcome { data_dir, restored: Restored::LeftAlone });
+        }
+        let cluster = self.etcdutl.cluster()?;
+        let member = MemberRestore::begin(&data_dir)?;
+        let result = self.restore(data_dir, member.path(), raise, is_import, connection).await;
+        match result {
+            Ok(_) => member.finish(cluster.as_ref())?,
+            Err(_) => member.clear(),
+        }
+        result
+    }
+
+    /// Creates the store in the directory `into`, for a server that will be started with `data_dir` as its data
+    /// directory.
+    async fn restore(
+        &self,
+        data_dir: PathBuf,
+        into: PathBuf,
+        raise: i64,
+        is_import: bool,
+        connection: &Connection,
+    ) -> CommandResult {
+        let from = &self.origin.file;
+        if is_import {
+            let options = import::Options { raise, skip_hash_check: self.skip_hash_check };
+            return done(import::run(from, &into, options, connection).await?.within(data_dir));
+        }
+        let options = RestoreOptions { given: Given { raise }, if_empty: self.if_empty };
+        let mut interruption = Interruption::catch(format!("{} is unchanged", data_dir.display()))?;
+        // Download next to the data directory, whose device has enough space for a store; /tmp may not.
+        let beside = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let local = interruption.run(self.origin.local(beside.unwrap_or(Path::new(".")))).await?;
+        let work = (format!("restoring {}", from.display()), length(local.path()));
+        let (file, dir) = (local.path().to_owned(), data_dir.clone());
+        // With --keep-revisions, the result is a copy of the cluster and does not supersede any backups.
+        let replaced = (!self.keep_revisions).then(|| local.replaced.clone());
+        let restore = move |reading: &ReadMonitor| {
+            let image = open_image_as(&file, |file| reading.of(file))?;
+            let history = replaced.map(|replaced| InheritedHistory::of(&dir, &image, &replaced));
+            let witness = if options.if_empty { FormerWitness::default() } else { FormerWitness::of(&dir) };
+            let restored = restore_image(&image, &file, &into, options)?;
+            witness.dismiss();
+            if let (Restored::Made(..), Some(history)) = (&restored, history) {
+                history.write(&dir);
+            }
+            Ok(restored)
+        };
+        let restored = interruption.run_reading(work, restore).await?;
+        done(Outcome { data_dir, restored })
+    }
+
+    async fn live(&self, path: &Path, connection: &Connection) -> CommandResult {
+        let image = &open(path)?;
+        let on_conflict = match (self.only_missing, self.overwrite) {
+            (true, _) => OnConflict::Keep,
+            (_, true) => OnConflict::Overwrite,
+            (false, false) => OnConflict::Refuse,
+        };
+        let session = Session::open(connection, &connection.endpoints).await?;
+        let prefix = self.prefix.clone().unwrap_or_default();
+        let live = LiveRestore { image, path, prefix, on_conflict, dry_run: self.dry_run };
+        match &self.namespace {
+            Some(name) => restore_namespace(&live, &session, name).await,
+            None => live.run(&session).await,
+        }
+    }
+}
+
+impl Report for Outcome {
+    fn text(&self) -> String {
+        let dir = self.data_dir.display();
+        match &self.restored {
+            Restored::LeftAlone => format!("{dir}: already contains a store; nothing was restored\n"),
+            Restored::Made(made, old) => {
+                format!("{dir}: restored\n{}", restored_text(made, old, &self.data_dir))
+            }
+        }
+    }
+
+    fn json(&self) -> Value {
+        match &self.restored {
+            Restored::LeftAlone => json!({ "data_dir": self.data_dir, "restored": false }),
+            Restored::Made(made, old) => json!({
+                "data_dir": self.data_dir,
+                "restored": true,
+                "old": old.last(),
+                "file_revision": made.file_revision,
+                "revision": made.revision,
+                "compacted": made.compacted,
+                "keys": made.keys,
+                "versions": made.versions,
+                "leases": made.leases,
+                "users": made.users,
+                "roles": made.roles,
+                "auth_enabled": made.auth_enabled,
+            }),
+        }
+    }
+}
+
+fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
+    let Imported { keys, versions, leases, users, roles, file_revision, revision, .. } = made;
+    let mut lines =
+        vec![format!("  {keys} keys in {versions} versions, {leases} leases, {users} users, {roles} roles")];
+    lines.push(if revision == file_revision {
+        format!("  revision {revision}, history kept")
+    } else {
+        format!("  revision {file_revision}, bumped to {revision}; earlier history is compacted")
+    });
+    if made.auth_enabled {
+        lines.push("  authentication is enabled, with the users and passwords from the image".into());
+    }
+    lines.extend(old.iter().map(|old| {
+        format!("  the previous data was moved to {}; remove it once the restore is verified", old.display())
+    }));
+    lines.push(format!("Start the server: bramble --data-dir {}", dir.display()));
+    if !bramble_machine::layout::has_settings(dir) {
+        lines.push(format!("Or start a cluster with TLS: bramble init --data-dir {}", dir.display()));
+    }
+    lines.join("\n") + "\n"
+}

@@ -1,0 +1,31 @@
+//! The `--prefix` and `--namespace` flags, shared by the commands that read images.
+use std::path::Path;
+
+use bramble_store::snapshot::Source;
+use bramble_store::snapshot::image::Image;
+use bramble_store::types::KeyRange;
+use clap::Args;
+
+use super::kubernetes::NamespaceKeys;
+use crate::cli::report::Failure;
+
+/// Restricts a command to a subset of the keys.
+#[derive(Clone, Debug, Args)]
+pub(super) struct KeySelection {
+    /// Only keys with this prefix
+    #[arg(long, default_value = "")]
+    pub(super) prefix: String,
+    /// Only the keys of this Kubernetes namespace and of the objects in it
+    #[arg(long, value_name = "NAME")]
+    pub(super) namespace: Option<String>,
+}
+
+impl KeySelection {
+    /// Returns disjoint ranges in ascending order that cover the selected keys of all these images.
+    pub(super) fn ranges<S: Source>(&self, images: &[(&Image<S>, &Path)]) -> Result<Vec<KeyRange>, Failure> {
+        Ok(match &self.namespace {
+            None => vec![KeyRange::prefix(self.prefix.clone())],
+            Some(name) => NamespaceKeys::find(images, name, &self.prefix)?.ranges.into_values().collect(),
+        })
+    }
+}

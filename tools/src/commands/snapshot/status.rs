@@ -1,0 +1,200 @@
+//! `snapshot status`: shows the header and trailer of an image, without reading the rest. An etcd snapshot has no such
+//! header, so it is read and checked in full.
+use std::path::{Path, PathBuf};
+
+use bramble_store::disk::real::RealDisk;
+use bramble_store::disk::{Disk, Open};
+use bramble_store::snapshot::bbolt::Bbolt;
+use bramble_store::snapshot::etcd::{EtcdStatus, ImportError, check_snapshot};
+use serde_json::{Value, json};
+
+use super::{OnDisk, format_totals, made_at, open};
+use crate::cli::bytes;
+use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::commands::etcd::print::{Format, draw, size};
+use crate::files::zipped;
+use crate::files::zipped::is_of_etcd;
+
+/// The length of an etcd database is a multiple of this size. A snapshot's length is not, because of its SHA-256
+/// trailer.
+const SECTOR_BYTES: u64 = 512;
+
+struct ImageStatus {
+    path: PathBuf,
+    image: OnDisk,
+}
+
+/// An etcd snapshot, or a copy of an etcd database.
+struct EtcdSnapshotStatus {
+    path: PathBuf,
+    status: EtcdStatus,
+    has_sha256: bool,
+}
+
+/// What `etcdutl snapshot status` prints.
+struct EtcdutlStatus<'a> {
+    hash: u32,
+    revision: i64,
+    keys: u64,
+    bytes: u64,
+    version: &'a str,
+}
+
+impl EtcdutlStatus<'_> {
+    fn print(&self, format: Format) -> Option<String> {
+        let EtcdutlStatus { hash, revision, keys, bytes, version } = *self;
+        match format {
+            Format::Table => {
+                let head = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
+                let row = [
+                    format!("{hash:x}"),
+                    revision.to_string(),
+                    keys.to_string(),
+                    size(bytes),
+                    version.into(),
+                ];
+                Some(draw(&head, &[row.to_vec()]))
+            }
+            Format::Fields => Some(format!(
+                "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {keys}\n\"Size\" : {bytes}\n\"Version\" : {version}\n"
+            )),
+            Format::Simple | Format::Json | Format::Protobuf => None,
+        }
+    }
+}
+
+pub(super) async fn run(path: &Path) -> CommandResult {
+    let is_zip = zipped::is_zip(path);
+    if !is_zip && !is_of_etcd(path) {
+        return done(ImageStatus { path: path.to_owned(), image: open(path)? });
+    }
+    let mut interruption = Interruption::catch(format!("{} was not checked", path.display()))?;
+    // The file is read twice, the first time to verify its SHA-256 checksum.
+    let bytes = 2 * if is_zip { zipped::unpacked_bytes(path) } else { length(path) };
+    let (work, file) = ((format!("reading {}", path.display()), bytes), path.to_owned());
+    let read = move |reading: &ReadMonitor| {
+        if !is_zip {
+            return read_etcd(&file, reading);
+        }
+        let unpacked = tempfile::Builder::new().prefix("bramblectl-status-").tempfile().map_err(|error| {
+            Failure::new(format!(
+                "cannot unpack {}: {error}; set TMPDIR to a writable directory",
+                file.display()
+            ))
+        })?;
+        zipped::with_snapshot(&file, unpacked.as_file(), unpacked.path(), reading, |file| {
+            read_etcd(file, reading)
+        })
+    };
+    done(EtcdSnapshotStatus { path: path.to_owned(), ..interruption.run_reading(work, read).await? })
+}
+
+fn read_etcd(path: &Path, reading: &ReadMonitor) -> Result<EtcdSnapshotStatus, Failure> {
+    let has_sha256 = !length(path).is_multiple_of(SECTOR_BYTES);
+    if has_sha256 {
+        check_snapshot(path, |file| reading.of(file))?;
+    }
+    let shown = path.display();
+    let file = RealDisk.open(path, Open::Read);
+    let file = file.map_err(|error| Failure::new(format!("cannot open {shown}: {error}")))?;
+    let status = Bbolt::open(reading.of(file)).map_err(ImportError::from).and_then(EtcdStatus::of);
+    let status = status.map_err(|error| Failure::new(format!("{shown}: {error}; use another backup")))?;
+    Ok(EtcdSnapshotStatus { path: path.to_owned(), status, has_sha256 })
+}
+
+impl Report for EtcdSnapshotStatus {
+    fn text(&self) -> String {
+        let EtcdStatus { hash, revision, keys, bytes, .. } = self.status;
+        let (path, bytes) = (self.path.display(), bytes::human(bytes));
+        let (what, flag) = if self.has_sha256 {
+            ("etcd snapshot, SHA-256 verified", "")
+        } else {
+            ("etcd database without a SHA-256; only its structure was checked", " --skip-hash-check")
+        };
+        format!(
+            "{path}: {what}\n  revision {revision}, {keys} keys\n  {bytes}, hash {hash:x}\n\
+             Restore it: bramblectl snapshot restore {path} --data-dir DIR{flag}\n"
+        )
+    }
+
+    fn json(&self) -> Value {
+        let status = &self.status;
+        json!({
+            "file": self.path,
+            "bytes": length(&self.path),
+            "format": "etcd",
+            "sha256_checked": self.has_sha256,
+            "hash": status.hash,
+            "revision": status.revision,
+            "keys": status.keys,
+            "totalKey": status.keys,
+            "totalSize": status.bytes,
+            "version": status.version.as_deref().unwrap_or_default(),
+        })
+    }
+
+    fn as_in_etcd(&self, format: Format) -> Option<String> {
+        let EtcdStatus { hash, revision, keys, bytes, .. } = self.status;
+        let version = self.status.version.as_deref().unwrap_or_default();
+        EtcdutlStatus { hash, revision, keys, bytes, version }.print(format)
+    }
+}
+
+impl Report for ImageStatus {
+    fn text(&self) -> String {
+        let (head, ended) = (self.image.head(), self.image.ended());
+        let compacted = match head.compacted {
+            -1 => "never compacted".to_owned(),
+            floor => format!("compacted at {floor}"),
+        };
+        let when = made_at(&ended.label)
+            .map_or("at an unknown time (clock not set)".into(), |at| format!("at {at}"));
+        let auth = if head.auth.enabled { "\n  authentication is enabled" } else { "" };
+        format!(
+            "{}: Bramble image\n  revision {}, {compacted}\n  {}{auth}\n  {}, {} uncompressed, content {:08x}\n  \
+             made {when} by member {:x} of cluster {:x}, Bramble {}\n",
+            self.path.display(),
+            head.revision,
+            format_totals(&ended.totals),
+            bytes::human(self.image.bytes()),
+            bytes::human(ended.totals.content_bytes),
+            ended.content,
+            ended.label.member,
+            ended.label.cluster,
+            ended.label.version,
+        )
+    }
+
+    fn json(&self) -> Value {
+        let (head, ended) = (self.image.head(), self.image.ended());
+        let (totals, label) = (&ended.totals, &ended.label);
+        json!({
+            "file": self.path,
+            "bytes": self.image.bytes(),
+            "content": format!("{:08x}", ended.content),
+            "content_bytes": totals.content_bytes,
+            "revision": head.revision,
+            "compacted": head.compacted,
+            "keys": totals.keys,
+            "versions": totals.versions,
+            "leases": totals.leases,
+            "users": totals.users,
+            "roles": totals.roles,
+            "auth_enabled": head.auth.enabled,
+            "made_at": made_at(label),
+            "cluster": format!("{:x}", label.cluster),
+            "member": format!("{:x}", label.member),
+            "version": label.version,
+            "hash": ended.content,
+            "totalKey": totals.keys,
+            "totalSize": self.image.bytes(),
+        })
+    }
+
+    fn as_in_etcd(&self, format: Format) -> Option<String> {
+        let (ended, revision, bytes) = (self.image.ended(), self.image.head().revision, self.image.bytes());
+        let (hash, keys, version) = (ended.content, ended.totals.keys, ended.label.version.as_str());
+        EtcdutlStatus { hash, revision, keys, bytes, version }.print(format)
+    }
+}

@@ -1,0 +1,240 @@
+//! `bramblectl status`: shows a table of the whole cluster, and the status reported by the member at each endpoint.
+mod cluster;
+
+use std::process::ExitCode;
+
+use bramble_proto::etcdserverpb::StatusRequest;
+use futures_util::future::join_all;
+use serde_json::json;
+use tonic::transport::Channel;
+
+use super::backups::{self, Backups};
+use super::wear::{self, Wear};
+use crate::cli::bytes::human;
+use crate::cli::report::Output;
+use crate::client::session::Session;
+use crate::client::survey::{combine, facts_over, with_password};
+use crate::client::{ConnectError, Connection, reason};
+pub use cluster::cluster_text;
+
+/// The status of one member.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Status {
+    /// The endpoint that was queried.
+    pub endpoint: String,
+    /// The member that responded.
+    pub member_id: u64,
+    /// The cluster id.
+    pub cluster_id: u64,
+    /// The API version that the member reports.
+    pub version: String,
+    /// Its current revision.
+    pub revision: i64,
+    /// The leader as known to the member; 0 if there is none.
+    pub leader: u64,
+    /// Whether the member is a learner (non-voting).
+    pub is_learner: bool,
+    /// The current Raft term.
+    pub term: u64,
+    /// The highest committed log index.
+    pub committed_index: u64,
+    /// The highest applied log index.
+    pub applied_index: u64,
+    /// The size of the member's database on disk, in bytes.
+    pub db_bytes: i64,
+    /// The size of the part of the database that is in use, in bytes.
+    pub db_in_use_bytes: i64,
+    /// The errors that the member reports, such as alarms.
+    pub errors: Vec<String>,
+    /// Write statistics for the member's storage device; `None` for etcd, which does not report them.
+    pub wear: Option<Wear>,
+    /// The member's scheduled backups; `None` if it has no backup schedule.
+    pub backups: Option<Backups>,
+}
+
+/// Why a member's status could not be retrieved.
+#[derive(Debug, thiserror::Error)]
+pub enum StatusError {
+    /// The member cannot be reached.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The member refused.
+    #[error("{endpoint} returned {code:?}: {text}")]
+    Refused {
+        /** The endpoint. */
+        endpoint: String,
+        /** The gRPC code. */
+        code: tonic::Code,
+        /** The error text. */
+        text: String,
+    },
+}
+
+/// Requests the status of the member at one endpoint.
+///
+/// # Errors
+/// [`StatusError`].
+pub async fn fetch(connection: &Connection, endpoint: &str) -> Result<Status, StatusError> {
+    let (channel, session) = open(connection, endpoint).await?;
+    fetch_over(channel, &session, endpoint).await
+}
+
+async fn open(connection: &Connection, endpoint: &str) -> Result<(Channel, Session), StatusError> {
+    let channel = connection.connect(endpoint).await?;
+    let session = Session::over(channel.clone(), endpoint, connection).await;
+    let session = session.map_err(|failure| StatusError::Refused {
+        endpoint: endpoint.into(),
+        code: tonic::Code::Unauthenticated,
+        text: failure.text.unwrap_or_default(),
+    })?;
+    Ok((channel, session))
+}
+
+async fn fetch_over(channel: Channel, session: &Session, endpoint: &str) -> Result<Status, StatusError> {
+    let refused = |code, text| StatusError::Refused { endpoint: endpoint.into(), code, text };
+    let asked = session.maintenance().status(session.request(StatusRequest {})).await;
+    let answer = asked.map_err(|status| refused(status.code(), reason(&status)))?.into_inner();
+    let header = answer.header.unwrap_or_default();
+    Ok(Status {
+        endpoint: endpoint.into(),
+        member_id: header.member_id,
+        cluster_id: header.cluster_id,
+        version: answer.version,
+        revision: header.revision,
+        leader: answer.leader,
+        is_learner: answer.is_learner,
+        term: answer.raft_term,
+        committed_index: answer.raft_index,
+        applied_index: answer.raft_applied_index,
+        db_bytes: answer.db_size,
+        db_in_use_bytes: answer.db_size_in_use,
+        errors: answer.errors,
+        wear: wear::fetch(channel.clone()).await,
+        backups: backups::fetch(channel).await,
+    })
+}
+
+/// Prints the status. The exit code is 1 if an endpoint does not respond or reports an error.
+pub async fn run(connection: &Connection, output: Output) -> ExitCode {
+    let connection = match with_password(connection) {
+        Ok(connection) => connection,
+        Err(failure) => {
+            eprintln!("Error: {}", failure.text);
+            return ExitCode::FAILURE;
+        }
+    };
+    let ask = async |endpoint: &String| match open(&connection, endpoint).await {
+        Ok((channel, session)) => {
+            // Run both requests concurrently: on a slow link, sequential round trips could exceed the session's
+            // deadline.
+            let (status, facts) = tokio::join!(fetch_over(channel, &session, endpoint), facts_over(&session));
+            let facts = status.is_ok().then(|| (endpoint.clone(), facts));
+            (status, facts)
+        }
+        Err(error) => (Err(error), None),
+    };
+    let (statuses, answers): (Vec<_>, Vec<_>) =
+        join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
+    let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
+    match (&survey.facts, output) {
+        (Some(facts), Output::Text) => println!("{}\n", cluster_text(facts)),
+        (None, _) if statuses.iter().any(Result::is_ok) => {
+            eprintln!("Warning: the state of the cluster is unknown: {}", survey.failures.join("; "));
+        }
+        _ => {}
+    }
+    let is_fine = statuses.iter().all(|status| status.as_ref().is_ok_and(|status| status.errors.is_empty()));
+    for status in statuses {
+        match (status, output) {
+            (Ok(status), Output::Text) => println!("{}", status.text()),
+            (Ok(status), Output::Json) => {
+                let (mut json, facts) = (status.json(), survey.facts.as_ref());
+                json["cluster"] =
+                    facts.filter(|facts| facts.cluster == status.cluster_id).map(cluster::json).into();
+                println!("{json}");
+            }
+            (Err(error), _) => eprintln!("Error: {error}"),
+        }
+    }
+    if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+impl Status {
+    /// Returns the status as text, one item per line.
+    pub fn text(&self) -> String {
+        let role = match self.leader {
+            0 => "no leader".into(),
+            leader if leader == self.member_id => "leader".into(),
+            leader if self.is_learner => format!("learner with leader {leader:x}"),
+            leader => format!("follower of {leader:x}"),
+        };
+        let size = |bytes| human(u64::try_from(bytes).unwrap_or_default());
+        let mut lines = vec![
+            format!(
+                "{}  member {:x} of cluster {:x}, {role} in term {}",
+                self.endpoint, self.member_id, self.cluster_id, self.term
+            ),
+            format!("  version {}, revision {}", self.version, self.revision),
+            format!("  raft index {} committed, {} applied", self.committed_index, self.applied_index),
+            format!("  {} on disk, {} in use", size(self.db_bytes), size(self.db_in_use_bytes)),
+        ];
+        lines.extend(self.wear.iter().flat_map(Wear::lines).map(|line| format!("  {line}")));
+        lines.extend(self.backups.iter().flat_map(Backups::lines).map(|line| format!("  {line}")));
+        lines.extend(self.errors.iter().map(|error| format!("  error: {error}")));
+        lines.join("\n")
+    }
+
+    /// Returns the status as JSON; ids are hexadecimal, as etcdctl writes them.
+    pub fn json(&self) -> serde_json::Value {
+        json!({
+            "endpoint": self.endpoint,
+            "member_id": format!("{:x}", self.member_id),
+            "cluster_id": format!("{:x}", self.cluster_id),
+            "version": self.version,
+            "revision": self.revision,
+            "leader": format!("{:x}", self.leader),
+            "is_learner": self.is_learner,
+            "raft_term": self.term,
+            "raft_index": self.committed_index,
+            "raft_applied_index": self.applied_index,
+            "db_bytes": self.db_bytes,
+            "db_in_use_bytes": self.db_in_use_bytes,
+            "errors": self.errors,
+            "card": self.wear.as_ref().map(Wear::json),
+            "backups": self.backups.as_ref().map(Backups::json),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn people_read_roles_and_errors() {
+        let status = Status {
+            endpoint: "a:1".into(),
+            member_id: 0x1f,
+            cluster_id: 2,
+            version: "3.6.11".into(),
+            revision: 7,
+            leader: 0x1f,
+            is_learner: false,
+            term: 3,
+            committed_index: 9,
+            applied_index: 8,
+            db_bytes: 4096,
+            db_in_use_bytes: 100,
+            errors: vec!["memberID:31 alarm:NOSPACE ".into()],
+            wear: None,
+            backups: None,
+        };
+        let text = status.text();
+        assert!(text.starts_with("a:1  member 1f of cluster 2, leader in term 3\n"), "{text}");
+        assert!(text.ends_with("error: memberID:31 alarm:NOSPACE "), "{text}");
+        assert!(Status { leader: 0, ..status.clone() }.text().contains("no leader"));
+        assert_eq!(status.json()["leader"], "1f");
+        let spare = Status { member_id: 0x2f, is_learner: true, ..status };
+        assert!(spare.text().contains(", learner with leader 1f in term 3"), "{}", spare.text());
+    }
+}

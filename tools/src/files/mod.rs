@@ -1,0 +1,8 @@
+//! Local files: atomic and temporary files, archives, and the contents of a stopped member's data directory.
+pub mod atomic_file;
+pub mod cluster_record;
+pub mod fixtures;
+pub(crate) mod former_witness;
+pub mod owner;
+pub mod scratch_file;
+pub(crate) mod zipped;
