@@ -112,12 +112,14 @@ pub mod start_error {
     };
 
     #[doc(inline)]
-    pub use crate::backups::FolderError;
-    pub use crate::cluster::bootstrap::join_error::JoinError;
-    pub use crate::http::ListenError;
-    pub use crate::node::{KeyError, TooFewDescriptors};
-    pub use crate::raft::StartError as RaftStartError;
-    pub use crate::tls::TlsError;
+    pub use crate::{
+        backups::FolderError,
+        cluster::bootstrap::join_error::JoinError,
+        http::ListenError,
+        node::{KeyError, TooFewDescriptors},
+        raft::StartError as RaftStartError,
+        tls::TlsError,
+    };
 }
 
 // The guide is included for doctests only and is not rendered, because its relative links would be broken in rustdoc.

@@ -8,7 +8,7 @@ use super::open_snapshots::OpenSnapshots;
 use crate::auth::passwords::Passwords;
 use crate::backups::{BackupChecks, Backups, RemoteBackups, Timelines};
 use crate::cluster::Cluster;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::environment::Environment;
 use crate::lease::Leases;
 use crate::limits::budget::Budget;
@@ -34,7 +34,7 @@ pub(crate) struct Services {
     pub(crate) snapshots: OpenSnapshots,
     /// Limits how much of the member's memory clients can use.
     pub(crate) budget: Arc<Budget>,
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<Settings>,
     pub(crate) environment: Environment,
     /// The device profile for this run.
     pub(crate) media: Choice,

@@ -114,13 +114,20 @@ impl Default for AuthSettings {
 ///
 /// # Errors
 /// Fails on an unknown token type or signing method, a duplicate option, an option without a value, or a missing key.
-pub fn read(sources: &Sources, notices: &mut Vec<Notice>) -> Result<AuthSettings, ConfigError> {
-    let mut settings = AuthSettings::default();
+pub fn read(
+    sources: &Sources,
+    settings: &mut AuthSettings,
+    notices: &mut Vec<Notice>,
+) -> Result<(), ConfigError> {
     if let Some(given) = sources.get("bcrypt-cost") {
         let cost = values::count(&given.text).filter(|cost| BCRYPT_COSTS.contains(cost));
         let wanted = || values::bad(given, "an integer from 4 to 31 (default: 10)");
         settings.bcrypt_cost = cost.ok_or_else(wanted)? as u32;
     }
+    if settings.tokens != AuthSettings::default().tokens {
+        return sources.refuse_beside("auth.tokens", |name| name.starts_with("auth-token"));
+    }
+
     // As in etcd, 0 means the default, not immediate expiry.
     let ttl_s = sources.get("auth-token-ttl").and_then(|given| values::count(&given.text));
     let ttl = ttl_s.filter(|ttl_s| *ttl_s > 0).map_or(SIMPLE_TTL, Duration::from_secs);
@@ -128,7 +135,7 @@ pub fn read(sources: &Sources, notices: &mut Vec<Notice>) -> Result<AuthSettings
         None => TokenKind::Simple { ttl },
         Some(given) => token_kind(given, ttl, notices)?,
     };
-    Ok(settings)
+    Ok(())
 }
 
 fn token_kind(given: &Given, ttl: Duration, notices: &mut Vec<Notice>) -> Result<TokenKind, ConfigError> {

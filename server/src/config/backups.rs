@@ -60,7 +60,12 @@ pub(super) fn read(
     config: &mut Config,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
-    let keep = kept(sources)?;
+    if config.backup.is_some() || config.remote_backup.is_some() {
+        let field = if config.backup.is_some() { "backup" } else { "remote_backup" };
+        return sources.refuse_beside(field, |name| name.starts_with("backup-"));
+    }
+
+    let keep = kept(sources, &config.backup_periods)?;
     config.backup_periods = keep.periods.clone();
     let (dir, url) = (sources.text("backup-dir").map(PathBuf::from), sources.text("backup-to"));
     let Some(given) = sources.get("backup-schedule").filter(|given| !given.text.is_empty()) else {
@@ -123,11 +128,11 @@ fn refuse_secrets(url: &str, encrypt_to: &[String]) -> Result<(), ConfigError> {
 }
 
 /// Parses the backup retention policy.
-fn kept(sources: &Sources) -> Result<Retention, ConfigError> {
+fn kept(sources: &Sources, periods: &BackupPeriods) -> Result<Retention, ConfigError> {
     match sources.get("backup-keep") {
         Some(given) => {
             given.text.parse().map_err(|error: RetentionError| values::bad(given, error.to_string()))
         }
-        None => Ok(Retention { newest: BACKUPS_KEPT, periods: BackupPeriods::default() }),
+        None => Ok(Retention { newest: BACKUPS_KEPT, periods: periods.clone() }),
     }
 }

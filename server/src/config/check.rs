@@ -1,4 +1,4 @@
-//! Parses the raw settings into a [`Config`], and detects invalid values and conflicts before the member opens
+//! Parses the raw settings into [`Settings`], and detects invalid values and conflicts before the member opens
 //! anything.
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::gates;
 use super::origin::{Given, Source};
+use super::resolved::Settings;
 use super::settings::{
     AutoCompaction, Config, MEMORY_MIN_BYTES, MetricsDetail, Profile, QUOTA_BYTES_DEFAULT,
     QUOTA_BYTES_SUGGESTED_MAX,
@@ -23,29 +24,33 @@ const PI_RETENTION: Duration = Duration::from_secs(3600);
 /// Ignored flags that trigger a warning, because writes may be slower than the operator expects.
 const MISSED: [&str; 2] = ["wal-dir", "unsafe-no-fsync"];
 
-/// Builds the configuration. `called_etcd` selects etcd's default for the data directory.
+/// Applies the flags to `settings`. A setting keeps its value unless a flag is set for it.
 ///
 /// # Errors
 /// Returns the first invalid value or conflict between settings.
-pub fn settings(sources: &Sources, called_etcd: bool) -> Result<(Config, Vec<Notice>), ConfigError> {
-    let mut notices = sources.notices.clone();
+pub fn settings(sources: &Sources, mut settings: Settings) -> Result<Settings, ConfigError> {
+    let Settings { config, notices, called_etcd, .. } = &mut settings;
+    notices.extend(sources.notices.iter().cloned());
     for (flag, given) in sources.iter() {
         values::check(flag, given)?;
-        apply_policy(flag, given, &mut notices)?;
+        apply_policy(flag, given, notices)?;
     }
-    let mut config = Config::default();
-    member(sources, called_etcd, &mut config)?;
-    earlier_data::check(sources, &config, &mut notices)?;
-    timing_and_limits(sources, &mut config)?;
-    space(sources, &mut config, &mut notices)?;
-    config.auth = auth::read(sources, &mut notices)?;
-    http(sources, &mut config)?;
-    config.client_tls = tls::client(sources, &config, &mut notices)?;
+
+    member(sources, *called_etcd, config)?;
+    earlier_data::check(sources, config, notices)?;
+    timing_and_limits(sources, config)?;
+    space(sources, config, notices)?;
+    auth::read(sources, &mut config.auth, notices)?;
+    http(sources, config)?;
+    config.client_tls = tls::client(sources, config, notices)?;
     config.log = log::settings(sources)?;
-    config.lease_checkpoints = gates::read(sources, &mut notices)?.lease_checkpoint;
-    cluster::check(sources, &mut config, &mut notices)?;
-    config.cluster.tls = tls::peer(sources, &config, &mut notices)?;
-    Ok((config, notices))
+    gates::read(sources, config, notices)?;
+    cluster::check(sources, config, notices)?;
+    config.cluster.tls = tls::peer(sources, config, notices)?;
+
+    settings.etcd_wal_dir = sources.text("wal-dir").map(PathBuf::from).or(settings.etcd_wal_dir);
+    settings.secure = sources.secure.clone().or(settings.secure);
+    Ok(settings)
 }
 
 /// Returns an error for every value that is invalid regardless of other settings. Normal startup reports only the first
@@ -82,7 +87,8 @@ fn apply_policy(flag: &Flag, given: &Given, notices: &mut Vec<Notice>) -> Result
 /// Returns the data directory of the member with this name.
 pub(super) fn data_dir(sources: &Sources, name: &str, called_etcd: bool) -> PathBuf {
     let suffix = if called_etcd { "etcd" } else { "bramble" };
-    sources.text("data-dir").unwrap_or_else(|| format!("{name}.{suffix}")).into()
+    let given = sources.text("data-dir").map(PathBuf::from).or_else(|| sources.default_data_dir.clone());
+    given.unwrap_or_else(|| format!("{name}.{suffix}").into())
 }
 
 fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(), ConfigError> {
@@ -102,11 +108,16 @@ fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(
             config.advertise_client = Vec::new();
         }
     }
-    config.listen_client_http = sources.listen_urls("listen-client-http-urls")?.unwrap_or_default();
-    config.listen_metrics = sources.listen_urls("listen-metrics-urls")?.unwrap_or_default();
+    if let Some(urls) = sources.listen_urls("listen-client-http-urls")? {
+        config.listen_client_http = urls;
+    }
+    if let Some(urls) = sources.listen_urls("listen-metrics-urls")? {
+        config.listen_metrics = urls;
+    }
     config.metrics = match sources.text("metrics").as_deref() {
         Some("extensive") => MetricsDetail::Extensive,
-        _ => MetricsDetail::Basic,
+        Some(_) => MetricsDetail::Basic,
+        None => config.metrics,
     };
     if let Some(urls) = sources.advertised_urls("advertise-client-urls")? {
         config.advertise_client = urls;
@@ -114,17 +125,13 @@ fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(
     if let Some(urls) = sources.advertised_urls("initial-advertise-peer-urls")? {
         config.advertise_peer = urls;
     }
-    config.reuse_port = sources.is_on("socket-reuse-port");
+    sources.set_bool("socket-reuse-port", &mut config.reuse_port);
     Ok(())
 }
 
 fn http(sources: &Sources, config: &mut Config) -> Result<(), ConfigError> {
-    if let Some(given) = sources.get("enable-grpc-gateway") {
-        config.gateway = values::boolean(&given.text).unwrap_or(true);
-    }
-    if let Some(given) = sources.get("status-page") {
-        config.status_page = values::boolean(&given.text).unwrap_or(true);
-    }
+    sources.set_bool("enable-grpc-gateway", &mut config.gateway);
+    sources.set_bool("status-page", &mut config.status_page);
     if let Some(given) = sources.get("cors") {
         let origins = values::list(&given.text).into_iter().map(|origin| match origin.as_str() {
             "*" => Ok(origin),
@@ -140,10 +147,12 @@ fn http(sources: &Sources, config: &mut Config) -> Result<(), ConfigError> {
 }
 
 fn timing_and_limits(sources: &Sources, config: &mut Config) -> Result<(), ConfigError> {
-    config.media = sources.text("media").as_deref().and_then(Media::named);
+    if let Some(name) = sources.text("media") {
+        config.media = Media::named(&name);
+    }
     let ms = |name| sources.number(name, 1, u64::from(u32::MAX)).map(|ms| ms.map(Duration::from_millis));
-    config.heartbeat = ms("heartbeat-interval")?;
-    config.election = ms("election-timeout")?;
+    config.heartbeat = ms("heartbeat-interval")?.or(config.heartbeat);
+    config.election = ms("election-timeout")?.or(config.election);
     check_timing(config)?;
     if let Some(ops) = sources.number("max-txn-ops", 1, 1 << 20)? {
         config.txn_ops_max = ops as usize;
@@ -189,17 +198,22 @@ fn check_timing(config: &Config) -> Result<(), ConfigError> {
 fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     config.profile = match sources.text("profile").as_deref() {
         Some("pi") => Profile::Pi,
-        _ => Profile::Default,
+        Some(_) => Profile::Default,
+        None => config.profile,
     };
-    config.log_partition = sources.text("log-partition").map(PathBuf::from);
-    config.memory_max_bytes = memory_max(sources)?;
-    config.auto_compaction = auto_compaction(sources, config.profile)?;
+    if let Some(path) = sources.text("log-partition") {
+        config.log_partition = Some(path.into());
+    }
+    config.memory_max_bytes = memory_max(sources)?.or(config.memory_max_bytes);
+    config.auto_compaction = auto_compaction(sources, config.auto_compaction)?;
     if let Some(batch) = sources.number("compaction-batch-limit", 1, 1 << 30)? {
         config.compaction_batch = batch as usize;
     }
     sources.set_duration("compaction-sleep-interval", &mut config.compaction_pause);
     sources.set_duration("scrub-interval", &mut config.scrub_interval);
-    config.card_endurance_bytes = sources.text("card-endurance").as_deref().and_then(values::bytes);
+    if let Some(text) = sources.text("card-endurance") {
+        config.card_endurance_bytes = values::bytes(&text);
+    }
     backups::read(sources, config, notices)?;
     quota(sources, config, notices);
     Ok(())
@@ -221,8 +235,9 @@ fn memory_max(sources: &Sources) -> Result<Option<u64>, ConfigError> {
 }
 
 fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
-    let given = sources.get("quota-backend-bytes").and_then(|given| values::integer(&given.text));
-    config.quota_bytes = given.filter(|bytes| *bytes != 0).unwrap_or(QUOTA_BYTES_DEFAULT);
+    if let Some(bytes) = sources.get("quota-backend-bytes").and_then(|given| values::integer(&given.text)) {
+        config.quota_bytes = if bytes == 0 { QUOTA_BYTES_DEFAULT } else { bytes };
+    }
     if config.quota_bytes > QUOTA_BYTES_SUGGESTED_MAX {
         notices.push(Notice::Warn(format!(
             "--quota-backend-bytes is {}, more than the {QUOTA_BYTES_SUGGESTED_MAX} that etcd's tools expect",
@@ -232,11 +247,14 @@ fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
 }
 
 /// A number without a unit means hours in `periodic` mode and revisions in `revision` mode.
-fn auto_compaction(sources: &Sources, profile: Profile) -> Result<Option<AutoCompaction>, ConfigError> {
+fn auto_compaction(
+    sources: &Sources,
+    current: Option<AutoCompaction>,
+) -> Result<Option<AutoCompaction>, ConfigError> {
     let by_revision = sources.text("auto-compaction-mode").as_deref() == Some("revision");
     let Some(given) = sources.get("auto-compaction-retention") else {
-        let on_pi = profile == Profile::Pi;
-        return Ok(on_pi.then_some(AutoCompaction::Periodic(PI_RETENTION)));
+        let on_pi = sources.text("profile").as_deref() == Some("pi");
+        return Ok(current.or(on_pi.then_some(AutoCompaction::Periodic(PI_RETENTION))));
     };
     let kept = match (values::count(&given.text), by_revision) {
         (Some(0), _) => return Ok(None),

@@ -19,14 +19,21 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     if let Some(token) = sources.text("initial-cluster-token") {
         config.initial_cluster_token = token;
     }
-    config.peer_mdns = sources.get("peer-mdns").is_none() || sources.is_on("peer-mdns");
-    config.peer_address_is_derived = sources.peer_address_is_derived;
+    sources.set_bool("peer-mdns", &mut config.peer_mdns);
+    config.peer_address_is_derived |= sources.peer_address_is_derived;
+
     let cluster = &mut config.cluster;
-    cluster.listen = sources.listen_urls("listen-peer-urls")?.unwrap_or_default();
-    cluster.forced = sources.is_on("force-new-cluster");
-    cluster.strict = sources.get("strict-reconfig-check").is_none() || sources.is_on("strict-reconfig-check");
-    cluster.learners_max = sources.number("max-learners", 1, 1000)?.unwrap_or(1) as usize;
-    cluster.voters = sources.number("voters", 0, 9)?.unwrap_or(0) as usize;
+    if let Some(urls) = sources.listen_urls("listen-peer-urls")? {
+        cluster.listen = urls;
+    }
+    sources.set_bool("force-new-cluster", &mut cluster.forced);
+    sources.set_bool("strict-reconfig-check", &mut cluster.strict);
+    if let Some(learners) = sources.number("max-learners", 1, 1000)? {
+        cluster.learners_max = learners as usize;
+    }
+    if let Some(voters) = sources.number("voters", 0, 9)? {
+        cluster.voters = voters as usize;
+    }
     if cluster.voters > 0 && cluster.voters.is_multiple_of(2) {
         let why = "--voters must be odd (1, 3, 5 or 7): an even number tolerates no more failures than the next lower odd \
              one";
@@ -34,6 +41,21 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     }
     sources.set_duration("relieve-voter-after", &mut cluster.relieve_after);
     sources.set_duration("corrupt-check-time", &mut cluster.compare_every);
+
+    if cluster.initial.is_empty() || sources.invitation.is_some() {
+        initial_members(sources, config, notices)
+    } else {
+        let flags = ["initial-cluster", "initial-cluster-state", "discovery-srv"];
+        sources.refuse_beside("cluster.initial", |name| flags.contains(&name))
+    }
+}
+
+/// Reads the members with which this one founds a cluster, or those that it joins.
+fn initial_members(
+    sources: &Sources,
+    config: &mut Config,
+    notices: &mut Vec<Notice>,
+) -> Result<(), ConfigError> {
     let members = discovery::members(sources, members(sources)?, config, notices)?;
     let own = members.iter().find(|member| member.name == config.name);
     if let (None, Some(own)) = (sources.get("initial-advertise-peer-urls"), own) {
@@ -42,7 +64,8 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     if config.cluster.listen.is_empty() && (!members.is_empty() || discovery::selected(sources).is_some()) {
         config.cluster.listen = vec![ListenUrl::localhost(2380)];
     }
-    let joining = sources.text("initial-cluster-state").as_deref() == Some("existing");
+    let joining =
+        sources.text("initial-cluster-state").map_or(config.cluster.joining, |state| state == "existing");
     let has_data = earlier_data::knows_its_cluster(&config.data_dir);
     if let Some(invitation) = &sources.invitation {
         // The member receives the membership from the cluster when it presents the invitation.

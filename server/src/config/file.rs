@@ -16,7 +16,7 @@ use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::error::ConfigError;
 use super::origin::{Origin, Source};
-use super::sources::{Notice, Sources};
+use super::sources::{Notice, Sources, Word};
 use super::table::{self, FLAGS, Flag, Group, Policy, ValueKind};
 use super::values;
 
@@ -82,6 +82,23 @@ const VITAL: &[&str] = &[
     "url",
     "whitelist",
 ];
+
+/// Reads the config file, if a flag or variable names one, and lays the variables and then the flags over it.
+pub(super) fn with_overrides(flags: &[Word], variables: &[(String, String)]) -> Result<Sources, ConfigError> {
+    let mut sources = Sources::default();
+    let in_flags = flags.iter().rfind(|word| word.flag.name == "config-file").map(|word| &word.text);
+    let in_env = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map(|(_, path)| path);
+    if let Some(path) = in_flags.or(in_env).filter(|path| !path.is_empty()) {
+        read(&values::in_home(path.trim()), &mut sources)?;
+    }
+
+    sources.read_env(variables.iter().cloned());
+    for word in flags.iter().cloned() {
+        sources.lay_over(word.flag, word.text, Origin { name: word.name, source: Source::Flag });
+    }
+    sources.note_beside_file();
+    Ok(sources)
+}
 
 /// Reads the file's settings, which variables and flags override.
 ///

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::error::ConfigError;
+use super::settings::Config;
 use super::sources::{Notice, Sources};
 use super::values;
 
@@ -43,24 +44,23 @@ const GATES: [Gate; 9] = [
     gate("TxnModeWriteWithSharedBuffer", Maturity::Beta, None),
 ];
 
-/// The gates that have an effect in Bramble.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Gates {
-    pub(super) lease_checkpoint: bool,
-}
-
 /// Parses the feature gates and the flags that are equivalent to some of them.
 ///
 /// # Errors
 /// Fails on a malformed list or conflicting gates.
-pub(super) fn read(sources: &Sources, notices: &mut Vec<Notice>) -> Result<Gates, ConfigError> {
+pub(super) fn read(
+    sources: &Sources,
+    config: &mut Config,
+    notices: &mut Vec<Notice>,
+) -> Result<(), ConfigError> {
     let named = named(sources, notices)?;
     let on = |gate: &Gate| -> bool {
         let all = match gate.maturity {
             Maturity::Alpha => "AllAlpha",
             Maturity::Beta => "AllBeta",
         };
-        named.get(gate.name).or_else(|| named.get(all)).copied().unwrap_or(gate.default)
+        let unset = if gate.name == CHECKPOINT { config.lease_checkpoints } else { gate.default };
+        named.get(gate.name).or_else(|| named.get(all)).copied().unwrap_or(unset)
     };
     let is_on = |name: &str| GATES.iter().find(|gate| gate.name == name).is_some_and(on);
     for gate in GATES.iter().filter(|gate| gate.flag.is_none() && on(gate) != gate.default) {
@@ -73,7 +73,8 @@ pub(super) fn read(sources: &Sources, notices: &mut Vec<Notice>) -> Result<Gates
         let why = format!("the feature gate {CHECKPOINT_PERSIST} needs {CHECKPOINT}; enable both");
         return Err(ConfigError::Contradiction(why));
     }
-    Ok(Gates { lease_checkpoint: is_on(CHECKPOINT) })
+    config.lease_checkpoints = is_on(CHECKPOINT);
+    Ok(())
 }
 
 /// Returns the gates that were set explicitly, in the gate list or by an equivalent flag.

@@ -21,8 +21,10 @@ pub(super) const PEER_PORT: u16 = 2380;
 pub(super) const CLIENT_PORT: u16 = 2379;
 
 /// The subcommand before the flags.
+#[derive(Default)]
 pub(super) enum Subcommand {
     /// There is none.
+    #[default]
     Start,
     Init,
     Join {
@@ -138,9 +140,6 @@ pub(super) fn complete(
         Some(listens) => listens,
         None => own_address::listeners(&own, needs_certificates, route)?,
     };
-    if sources.get("listen-client-urls").is_none() {
-        sources.notices.extend(for_clients(&own));
-    }
     let mut settings = vec![
         ("initial-cluster-state", "existing".to_owned()),
         ("listen-peer-urls", listens),
@@ -153,12 +152,16 @@ pub(super) fn complete(
     for (name, text) in settings {
         sources.derive(name, &text);
     }
+    sources.invitation = Some(invitation.clone());
     Ok(())
 }
 
 /// Returns a notice that explains how to allow remote clients. They are not allowed by default, because the peer
 /// network is not always meant to be used by clients.
-fn for_clients(own: &str) -> Option<Notice> {
+pub(super) fn for_clients(sources: &Sources) -> Option<Notice> {
+    let own = sources
+        .text("initial-advertise-peer-urls")
+        .filter(|_| sources.get("listen-client-urls").is_none())?;
     let host =
         own.split(',').find_map(|url| url.split_once("://")?.1.rsplit_once(':')).map(|(host, _)| host)?;
     let is_here = host == "localhost" || host.starts_with("127.") || host == "[::1]";

@@ -87,12 +87,7 @@ pub(super) fn complete(
     }
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     saved.flags.entry("name".to_owned()).or_insert_with(|| sources.text("name").unwrap_or_else(host_name));
-    let path = dir.join(layout::SETTINGS).display().to_string();
-    for (name, text) in &saved.flags {
-        let unknown = || ConfigError::UnknownKey { path: path.clone(), key: name.clone(), nearest: None };
-        let origin = Origin { name: name.clone(), source: Source::File(path.clone()) };
-        sources.lay_under(table::find(name).ok_or_else(unknown)?, text, origin);
-    }
+    lay_under(sources, &saved, &dir)?;
     sources.derive("data-dir", &dir.display().to_string());
     let host = peer_urls(sources, command, &mut saved.address)?;
     client_urls(sources, &host)?;
@@ -102,6 +97,28 @@ pub(super) fn complete(
     let runs_as_service = dir == Path::new(layout::SERVICE_DIR) && may_act_for_service();
     sources.secure =
         Some(SecureSetup { is_init: matches!(command, Subcommand::Init), runs_as_service, to_save });
+    Ok(())
+}
+
+/// Adds the saved flags that concern the other members, for a program that embeds a member and configures its clients
+/// itself.
+pub(super) fn add_saved_peer_flags(sources: &mut Sources) -> Result<(), ConfigError> {
+    let dir = check::data_dir(sources, "default", false);
+    let mut saved = read(&dir)?.unwrap_or_default();
+    saved.flags.retain(|name, _| {
+        let is_of_cluster = table::find(name).is_some_and(|flag| flag.group == table::Group::Cluster);
+        name == "name" || name.contains("peer-") || is_of_cluster && name != "advertise-client-urls"
+    });
+    lay_under(sources, &saved, &dir)
+}
+
+fn lay_under(sources: &mut Sources, saved: &SavedSettings, dir: &Path) -> Result<(), ConfigError> {
+    let path = dir.join(layout::SETTINGS).display().to_string();
+    for (name, text) in &saved.flags {
+        let unknown = || ConfigError::UnknownKey { path: path.clone(), key: name.clone(), nearest: None };
+        let origin = Origin { name: name.clone(), source: Source::File(path.clone()) };
+        sources.lay_under(table::find(name).ok_or_else(unknown)?, text, origin);
+    }
     Ok(())
 }
 

@@ -11,7 +11,10 @@ use super::urls::ListenUrl;
 use super::{BackupPeriods, BackupSettings, RemoteBackupSettings};
 use crate::media::{Media, Timing};
 
-/// Everything a member needs to know before it starts.
+/// The settings of a member, as plain values.
+///
+/// This type gets no further fields, so literals keep compiling. [`Builder::flag`](crate::Builder::flag) reaches every
+/// setting, including those that have no field here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Human-readable name of the member.

@@ -4,6 +4,7 @@
 //! follow Go's rules: one dash or two; `--flag=value` or `--flag value`, where the value may begin with a dash; a
 //! boolean without a value is true, and does not consume the next argument; the last occurrence wins.
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::error::ConfigError;
@@ -23,6 +24,16 @@ pub enum Notice {
     Warn(String),
 }
 
+impl Notice {
+    /// Writes the message to the log.
+    pub fn log(&self) {
+        match self {
+            Notice::Info(text) => tracing::info!("{text}"),
+            Notice::Warn(text) => tracing::warn!("{text}"),
+        }
+    }
+}
+
 /// All configured values, keyed by flag name.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
@@ -37,6 +48,8 @@ pub struct Sources {
     pub(super) peer_address_is_derived: bool,
     /// Set for a member of a cluster created with `bramble init`.
     pub(super) secure: Option<super::SecureSetup>,
+    /// The data directory if no flag names one; `None` = derived from the member's name.
+    pub(super) default_data_dir: Option<PathBuf>,
 }
 
 /// The actions requested on the command line, as opposed to settings.
@@ -87,6 +100,35 @@ impl Sources {
         match values::count(&given.text) {
             Some(number) if (min..=max).contains(&number) => Ok(Some(number)),
             _ => Err(values::bad(given, format!("an integer from {min} to {max}"))),
+        }
+    }
+
+    /// Whether `--log-format=json` is set.
+    pub(super) fn logs_json(&self) -> bool {
+        self.text("log-format").as_deref() == Some("json")
+    }
+
+    /// Overwrites `setting` with the flag's boolean, if the flag was set.
+    pub(super) fn set_bool(&self, name: &str, setting: &mut bool) {
+        if let Some(value) = self.get(name).and_then(|given| values::boolean(&given.text)) {
+            *setting = value;
+        }
+    }
+
+    /// Refuses the flags that describe a part of the settings, because the program has set that part in `field` of its
+    /// `Config`. Such flags only make sense together, and replacing the part would silently drop what they omit, such as
+    /// the trusted CA.
+    pub(super) fn refuse_beside(
+        &self,
+        field: &str,
+        describes: impl Fn(&str) -> bool,
+    ) -> Result<(), ConfigError> {
+        match self.iter().find(|(flag, _)| describes(flag.name)) {
+            Some((_, given)) => Err(ConfigError::Contradiction(format!(
+                "{} and `Config::{field}` are both set; use only flags for these settings, or only the field",
+                given.origin
+            ))),
+            None => Ok(()),
         }
     }
 
@@ -241,6 +283,13 @@ pub struct Word {
     pub name: String,
     /// The value.
     pub text: String,
+}
+
+impl Word {
+    pub(super) fn new(name: &str, text: &str) -> Result<Word, ConfigError> {
+        let flag = table::find(name).ok_or_else(|| unknown_flag(name))?;
+        Ok(Word { flag, name: name.to_owned(), text: text.to_owned() })
+    }
 }
 
 /// Splits a command line (without the program's name) into flags and values.

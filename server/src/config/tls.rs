@@ -14,6 +14,9 @@ const AUTHORITY: &str = "authority.pem";
 /// certificate would only partition the cluster.
 const FOR_EVER: u32 = 100;
 
+/// The flags for client TLS, besides those that begin with `client-` or `tls-`.
+const CLIENT_FLAGS: [&str; 5] = ["cert-file", "key-file", "trusted-ca-file", "auto-tls", "cipher-suites"];
+
 /// Certificate and key.
 type Pair = (PathBuf, PathBuf);
 
@@ -26,6 +29,14 @@ pub(super) fn client(
     config: &Config,
     notices: &mut Vec<Notice>,
 ) -> Result<Option<ClientTls>, ConfigError> {
+    if config.client_tls.is_some() {
+        let describes = |name: &str| {
+            name.starts_with("client-") || name.starts_with("tls-") || CLIENT_FLAGS.contains(&name)
+        };
+        sources.refuse_beside("client_tls", describes)?;
+        return Ok(config.client_tls.clone());
+    }
+
     let listeners = [&config.listen_client, &config.listen_client_http, &config.listen_metrics];
     let encrypted: Vec<_> = listeners.into_iter().flatten().filter(|url| url.tls).cloned().collect();
     let wanted = Wanted { kind: "client", own: "auto-tls", cert: "cert-file", key: "key-file" };
@@ -96,6 +107,11 @@ pub(super) fn peer(
     config: &Config,
     notices: &mut Vec<Notice>,
 ) -> Result<Option<PeerFiles>, ConfigError> {
+    if config.cluster.tls.is_some() {
+        sources.refuse_beside("cluster.tls", |name| name.starts_with("peer-") && name != "peer-mdns")?;
+        return Ok(config.cluster.tls.clone());
+    }
+
     let encrypted: Vec<_> = config.cluster.listen.iter().filter(|url| url.tls).cloned().collect();
     let wanted = Wanted { kind: "peer", own: "peer-auto-tls", cert: "peer-cert-file", key: "peer-key-file" };
     let client = pair(sources, "peer-client-cert-file", "peer-client-key-file")?;

@@ -19,8 +19,7 @@ pub use crate::auth::jwt_keys::KeyError;
 use crate::backups::FolderError;
 pub use crate::cluster::bootstrap::join_error::JoinError;
 use crate::cluster::bootstrap::starting_member::BootstrapError;
-use crate::config::invitation::without_client_tls;
-use crate::config::{self, Config, ConfigError, Invocation, ListenAddr, ListenUrl, urls};
+use crate::config::{self, Config, ConfigError, ListenAddr, ListenUrl, Notice, Overrides, Settings};
 use crate::http::listener::listen::ListenError;
 pub use crate::limits::descriptors::TooFewDescriptors;
 use crate::media::Kernel;
@@ -75,7 +74,7 @@ pub enum StartError {
     /// The member cannot join the cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The invitation or the peer address is invalid.
+    /// A flag, the invitation or the peer address is invalid.
     #[error(transparent)]
     Settings(#[from] ConfigError),
     /// A thread could not be spawned.
@@ -144,7 +143,7 @@ pub(super) enum Storage {
 
 /// Collects the settings of a node, then starts it. The defaults are etcd's.
 pub struct Builder {
-    pub(super) config: Config,
+    pub(super) settings: Settings,
     pub(super) storage: Storage,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calendar: Arc<dyn Calendar>,
@@ -158,19 +157,15 @@ pub struct Builder {
     pub(super) log: Option<LogOptions>,
     pub(super) watch: Option<HubOptions>,
     pub(super) kernel: Kernel,
-    pub(super) etcd_wal_dir: Option<PathBuf>,
-    /// The settings to save for later restarts, if they have changed.
-    pub(super) settings_to_save: Option<String>,
     /// Addresses as text, checked when the node is built.
     client_addrs: Vec<String>,
-    peer_addr: Option<String>,
-    invitation: Option<String>,
+    overrides: Overrides,
 }
 
 impl Default for Builder {
     fn default() -> Self {
         Builder {
-            config: Config::default(),
+            settings: Settings::default(),
             storage: Storage::Directory,
             clock: Arc::new(SystemClock::start()),
             calendar: Arc::new(SystemCalendar),
@@ -181,11 +176,8 @@ impl Default for Builder {
             log: None,
             watch: None,
             kernel: Kernel::default(),
-            etcd_wal_dir: None,
-            settings_to_save: None,
             client_addrs: Vec::new(),
-            peer_addr: None,
-            invitation: None,
+            overrides: Overrides::default(),
         }
     }
 }
@@ -193,43 +185,63 @@ impl Default for Builder {
 impl Builder {
     /// Replaces all settings. Later builder calls override individual settings.
     pub fn config(mut self, config: Config) -> Self {
-        self.config = config;
+        *self.settings = config;
+        self
+    }
+
+    /// Replaces all settings with those of a command line.
+    #[doc(hidden)]
+    pub fn settings(mut self, settings: Settings) -> Self {
+        self.settings = settings;
+        self
+    }
+
+    /// Sets any flag of the `bramble` program, as in `.flag("memory-max", "128MiB")` or `.flag("max-txn-ops", 512)`.
+    ///
+    /// A flag takes precedence over the [`Config`] and the other methods, in whichever order they are called. The
+    /// environment is not read. [`build`](Builder::build) fails if the name is unknown or the value is invalid. It also
+    /// fails if both flags and the `Config` describe TLS, tokens, backups or the initial members.
+    pub fn flag(mut self, name: impl Into<String>, value: impl ToString) -> Self {
+        self.overrides.flags.push((name.into(), value.to_string()));
         self
     }
 
     /// Sets the data directory.
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.config.data_dir = dir.into();
+        self.settings.data_dir = dir.into();
         self
     }
 
     /// Sets etcd's `--wal-dir`, for importing etcd's data directory. The directory is only read.
     pub fn etcd_wal_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.etcd_wal_dir = Some(dir.into());
+        self.settings.etcd_wal_dir = Some(dir.into());
         self
     }
 
     /// Saves the settings of `bramble init` or `bramble join` for later restarts.
     #[doc(hidden)]
     pub fn secure_setup(mut self, setup: &config::SecureSetup) -> Self {
-        self.settings_to_save.clone_from(&setup.to_save);
+        self.settings.secure = Some(setup.clone());
         self
     }
 
     /// Like [`Node::problems`](super::Node::problems), but checks the settings of this builder.
     pub fn problems(&self) -> Vec<String> {
-        super::check::problems(&self.config, self.etcd_wal_dir.as_deref())
+        match self.resolve() {
+            Ok(settings) => super::check::problems(&settings),
+            Err(error) => vec![error.to_string()],
+        }
     }
 
     /// Keeps the log on this partition instead of in the data directory.
     pub fn log_partition(mut self, device: impl Into<PathBuf>) -> Self {
-        self.config.log_partition = Some(device.into());
+        self.settings.log_partition = Some(device.into());
         self
     }
 
     /// Sets the member's name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.config.name = name.into();
+        self.settings.name = name.into();
         self
     }
 
@@ -241,28 +253,28 @@ impl Builder {
     }
 
     /// Listens for peers at `ip:port` or `name:port`, and advertises this address to them. Connections use TLS unless
-    /// an invitation specifies an `http://` address. For TLS, the first member of a cluster creates the cluster's
-    /// certificate authority, and each invited member receives a certificate. With a host name and TLS, the member
-    /// listens on all addresses.
+    /// the invitation or the initial members have `http://` addresses. For TLS, the first member of a cluster creates the
+    /// cluster's certificate authority, and each invited member receives a certificate. With a host name and TLS, the
+    /// member listens on all addresses.
     pub fn peer_addr(mut self, addr: impl Into<String>) -> Self {
-        self.peer_addr = Some(addr.into());
+        self.overrides.peer_addr = Some(addr.into());
         self
     }
 
     /// Joins a cluster using an invitation created by [`Node::invite`](super::Node::invite) or `bramblectl member
     /// invite`. Ignored once the node has data.
     pub fn join(mut self, invitation: impl Into<String>) -> Self {
-        self.invitation = Some(invitation.into());
+        self.overrides.invitation = Some(invitation.into());
         self
     }
 
     /// Disables all listeners, so that only clients in this process can use the node.
     pub fn in_process_only(mut self) -> Self {
-        self.config.listen_client.clear();
-        self.config.listen_client_http.clear();
-        self.config.listen_metrics.clear();
-        self.config.advertise_client.clear();
-        self.config.cluster.listen.clear();
+        self.settings.listen_client.clear();
+        self.settings.listen_client_http.clear();
+        self.settings.listen_metrics.clear();
+        self.settings.advertise_client.clear();
+        self.settings.cluster.listen.clear();
         self
     }
 
@@ -336,57 +348,26 @@ impl Builder {
         self
     }
 
-    /// Moves the addresses and the invitation into the settings.
+    /// Moves the addresses, the invitation and the flags into the settings.
     pub(super) fn settled(mut self) -> Result<Builder, StartError> {
-        if !self.client_addrs.is_empty() {
-            let urls = std::mem::take(&mut self.client_addrs);
-            self.config.listen_client = urls.iter().map(|addr| listen_url(addr)).collect::<Result<_, _>>()?;
-            self.config.advertise_client.clear();
-        }
-        if self.peer_addr.is_some() || self.invitation.is_some() {
-            self.belong()?;
-        }
+        self.settings = self.resolve()?;
+        self.settings.take_notices().iter().for_each(Notice::log);
         Ok(self)
     }
 
-    /// Derives the settings of the cluster as if they had been given on the command line.
-    fn belong(&mut self) -> Result<(), StartError> {
-        let invitation = self.invitation.take().unwrap_or_default();
-        let words = invitation.split_whitespace().skip_while(|word| ["bramble", "join"].contains(word));
-        // The embedding program decides whether clients need TLS.
-        let mut line: Vec<String> = words.map(without_client_tls).collect();
-        let scheme = if invitation.contains("http://") { "http" } else { "https" };
-        let joins = !line.is_empty();
-        if joins {
-            line.insert(0, "join".to_owned());
+    fn resolve(&self) -> Result<Settings, StartError> {
+        let mut settings = self.settings.clone();
+        if !self.client_addrs.is_empty() {
+            settings.listen_client =
+                self.client_addrs.iter().map(|addr| listen_url(addr)).collect::<Result<_, _>>()?;
+            settings.advertise_client.clear();
         }
-        line.insert(0, "bramble".to_owned());
-        line.push(format!("--data-dir={}", self.config.data_dir.display()));
-        if self.config.name != Config::default().name {
-            line.push(format!("--name={}", self.config.name));
-        }
-        if let Some(addr) = self.peer_addr.take() {
-            let url = format!("{scheme}://{addr}");
-            // When joining, the listen URL is derived automatically.
-            if !joins {
-                let named = urls::host_and_port_of(&url).filter(|_| url.parse::<ListenUrl>().is_err());
-                let listen = named.map_or(url.clone(), |(_, port)| format!("{scheme}://0.0.0.0:{port}"));
-                line.push(format!("--listen-peer-urls={listen}"));
-            }
-            line.push(format!("--initial-advertise-peer-urls={url}"));
-        }
-        if let Invocation::Run(read, _) = config::read(&line, std::iter::empty())? {
-            self.config.cluster = read.cluster;
-            self.config.peer_address_is_derived = read.peer_address_is_derived;
-            self.config.initial_cluster_is_hint = read.initial_cluster_is_hint;
-            (self.config.name, self.config.advertise_peer) = (read.name, read.advertise_peer);
-        }
-        Ok(())
+        Ok(self.overrides.apply(settings)?)
     }
 
     /// Returns whether other members can reach this one.
     pub(super) fn has_peers(&self) -> bool {
-        self.net.is_some() || !self.config.cluster.listen.is_empty()
+        self.net.is_some() || !self.settings.cluster.listen.is_empty()
     }
 
     pub(super) fn disk(&self) -> Arc<dyn Disk> {

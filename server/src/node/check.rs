@@ -11,7 +11,7 @@ use bramble_store::snapshot::etcd_wal::would_adopt;
 use super::seams::{Calendar, SystemCalendar, SystemClock};
 use crate::auth::tokens::Tokens;
 use crate::backups;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::http::listener::listen;
 use crate::limits::descriptors::Descriptors;
 use crate::peer::tls::PeerTls;
@@ -20,7 +20,7 @@ use crate::tls::{Identity, validities};
 
 /// Returns one message for each problem with the configured files, directories and addresses. Each message explains how
 /// to fix the problem. Ports are not checked, because the member itself may be running.
-pub(super) fn problems(config: &Config, etcd_wal_dir: Option<&Path>) -> Vec<String> {
+pub(super) fn problems(config: &Settings) -> Vec<String> {
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let client_tls = if Pki::is_used(config) {
         // Only the CA file is checked, because all other TLS files are generated at startup.
@@ -31,7 +31,7 @@ pub(super) fn problems(config: &Config, etcd_wal_dir: Option<&Path>) -> Vec<Stri
     let peer_tls = config.cluster.tls.as_ref().map(PeerTls::check).transpose();
     let tokens = Tokens::open(&config.auth.tokens, Arc::new(SystemClock::start()));
     let folder = config.backup.as_ref().map(|backup| backups::check(&backup.dir)).transpose();
-    let data = match would_adopt(&config.data_dir, etcd_wal_dir) {
+    let data = match would_adopt(&config.data_dir, config.etcd_wal_dir.as_deref()) {
         Ok(true) => None,
         Ok(false) => data_dir::look(&RealDisk, &config.data_dir).err().map(|error| text(&error)),
         Err(error) => Some(text(&error)),

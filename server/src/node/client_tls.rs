@@ -11,7 +11,7 @@ use super::builder::{Builder, JoinError, StartError};
 use crate::cluster::Cluster;
 use crate::cluster::membership::certificates;
 use crate::cluster::origin::placement::Placement;
-use crate::config::{Config, ListenAddr, urls};
+use crate::config::{Config, ListenAddr, Settings, urls};
 use crate::http::listener::listen::ListenError;
 use crate::metrics::{Kind, Metrics};
 use crate::peer::PeerNet;
@@ -40,9 +40,9 @@ pub(super) async fn open(
     place: &Placement,
     net: &dyn PeerNet,
 ) -> Result<Option<Arc<Pki>>, StartError> {
-    let (config, dir) = (&builder.config, &builder.config.data_dir);
+    let (config, dir) = (&builder.settings, &builder.settings.data_dir);
     let pki = if Pki::is_used(config) { Some(Arc::new(authority(config, place, net).await?)) } else { None };
-    if let Some(settings) = &builder.settings_to_save {
+    if let Some(settings) = builder.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
         match tls::save(&dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {
                 warn!(%error, "cannot save the settings; the next start will use the previous ones")
@@ -148,7 +148,7 @@ fn local_endpoint(config: &Config) -> String {
 }
 
 /// Exports the expiry times of the certificates that the member does not renew itself.
-pub(super) fn export_expiry_times(config: &Arc<Config>, metrics: &Metrics) {
+pub(super) fn export_expiry_times(config: &Arc<Settings>, metrics: &Metrics) {
     let config = config.clone();
     metrics.add_source(move |scrape| {
         scrape.family(

@@ -20,7 +20,7 @@ pub(super) fn log_place(
     media: Media,
 ) -> Result<LogPlace, PlaceError> {
     let options = builder.log.clone().unwrap_or_else(|| log_options(media));
-    let device = builder.config.log_partition.as_deref();
+    let device = builder.settings.log_partition.as_deref();
     let format_options = |device| (device, FormatOptions::with_id(builder.entropy.next_u64()));
     let place = LogPlace::find(disk, dir, device.map(format_options), options)?;
     if let Some(device) = device {
@@ -41,7 +41,7 @@ pub(super) fn devices(data: Option<&Device>, config: &Config) -> Vec<Device> {
 pub(super) fn device(builder: &Builder) -> Option<Device> {
     match (&builder.device_folder, &builder.storage) {
         (Some(folder), _) => Some(Device::at(folder)),
-        (None, Storage::Directory) => Device::under(&builder.config.data_dir),
+        (None, Storage::Directory) => Device::under(&builder.settings.data_dir),
         (None, Storage::Given { .. }) => None,
     }
 }

@@ -26,14 +26,14 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
     if !matches!(builder.storage, Storage::Directory) {
         return Ok(());
     }
-    let (dir, wal_dir) = (builder.config.data_dir.clone(), builder.etcd_wal_dir.clone());
+    let (dir, wal_dir) = (builder.settings.data_dir.clone(), builder.settings.etcd_wal_dir.clone());
     let adopting = run_blocking(&*builder.threads, move || {
         adopt(&dir, wal_dir.as_deref(), |outline, imported| {
             Ok(EtcdCluster::of(outline, imported.revision).map_err(|error| error.to_string())?.lines())
         })
     });
     let Some(Adopted { imported, aside, .. }) = adopting.await.ok_or_else(panicked)?? else { return Ok(()) };
-    let path = builder.config.data_dir.join("member");
+    let path = builder.settings.data_dir.join("member");
     let (path, revision) = (path.display(), imported.as_ref().map(|imported| imported.revision));
     let keys = imported.map(|imported| imported.keys);
     match aside {

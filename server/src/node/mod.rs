@@ -100,7 +100,7 @@ impl Node {
     /// Returns one message for each problem that would prevent startup with these settings. Each message explains how
     /// to fix the problem. Nothing is started or written, so this can be called while the member is running.
     pub fn problems(config: &Config) -> Vec<String> {
-        check::problems(config, None)
+        check::problems(&config.clone().into())
     }
 
     /// Returns warnings about upcoming problems with these settings: certificates that expire within 30 days.

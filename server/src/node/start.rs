@@ -42,7 +42,7 @@ use crate::cluster::origin::restored;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::cluster::transfer::state_transfer;
 use crate::cluster::{Cluster, ClusterParts, inbox};
-use crate::config::{Config, InitialMember, MetricsDetail};
+use crate::config::{Config, InitialMember, MetricsDetail, Settings};
 use crate::environment::Environment;
 use crate::failure::Failure;
 use crate::http::access::Access;
@@ -90,7 +90,7 @@ struct Opened {
 
 /// State shared by all components of a member.
 struct Ground {
-    config: Arc<Config>,
+    config: Arc<Settings>,
     environment: Environment,
     metrics: Arc<Metrics>,
     failure: Failure,
@@ -130,47 +130,48 @@ fn start(builder: Builder) -> BoxFuture<'static, Result<Node, StartError>> {
 async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     // The ports are bound before the data directory is opened, so that a second process on the same port reports
     // "address in use" rather than a directory lock error.
-    let vanished = if builder.net.is_none() { Vanished::find(&builder.config) } else { Vanished::default() };
-    let identity = client_tls::given(&builder.config)?;
-    let listeners = Listeners::bind_despite(&builder.config, &vanished.addresses())?;
-    let peers = bind_peers(&builder.config, &vanished.addresses())?;
+    let vanished =
+        if builder.net.is_none() { Vanished::find(&builder.settings) } else { Vanished::default() };
+    let identity = client_tls::given(&builder.settings)?;
+    let listeners = Listeners::bind_despite(&builder.settings, &vanished.addresses())?;
+    let peers = bind_peers(&builder.settings, &vanished.addresses())?;
     let descriptors = listeners.descriptors();
     if matches!(builder.storage, Storage::Directory) {
         descriptors.check()?;
         thread_limit::check().map_err(StartError::Thread)?;
     }
-    let client_urls = client_urls(&builder.config, &listeners);
-    let (metrics, apply_meter) = Metrics::new(builder.config.warn_apply);
+    let client_urls = client_urls(&builder.settings, &listeners);
+    let (metrics, apply_meter) = Metrics::new(builder.settings.warn_apply);
     let metrics = Arc::new(metrics);
-    if builder.config.metrics == MetricsDetail::Extensive {
+    if builder.settings.metrics == MetricsDetail::Extensive {
         metrics.calls.show_all();
     }
     let tasks = builder.threads.tasks().map_err(StartError::Thread)?;
-    let tls = builder.config.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
+    let tls = builder.settings.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
     let (net, wire): (Arc<dyn PeerNet>, _) = match &builder.net {
         Some(net) => (net.clone(), None),
         None => {
-            let wire = wire(&builder.config, peers, tls.clone(), tasks.handle().clone());
+            let wire = wire(&builder.settings, peers, tls.clone(), tasks.handle().clone());
             (Arc::new(wire.clone()), Some(wire))
         }
     };
     let routes = Routes::new(net);
     let net: Arc<dyn PeerNet> = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
     let disk = builder.disk();
-    let hints = take_hints(&mut builder.config);
+    let hints = take_hints(&mut builder.settings);
     let listeners = listeners.with_identity(identity);
     let (place, startup) = find_place(&mut builder, &*disk, &*net, tls, &listeners).await?;
     let pki = client_tls::open(&builder, &place, &*net).await?;
-    let listeners = listeners.with_identity(client_tls::made(&builder.config, pki.as_deref())?);
+    let listeners = listeners.with_identity(client_tls::made(&builder.settings, pki.as_deref())?);
     let (mut opened, data, builder) =
         open_aside(builder, place.clone(), metrics.clone(), apply_meter).await?;
     witness::forget(&*net, opened.dismissed.take()).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, descriptors.clients);
     let bodies_bytes = opened.memory.bodies_bytes;
-    let Builder { config, clock, calendar, entropy, threads, watch, .. } = builder;
+    let Builder { settings, clock, calendar, entropy, threads, watch, .. } = builder;
     let environment = Environment { clock, calendar, entropy, threads, disk };
-    let failure = Failure::new(&config.data_dir).with_log_on(config.log_partition.as_deref());
-    let ground = Ground { config: Arc::new(config), environment, metrics, failure, watch, hints };
+    let failure = Failure::new(&settings.data_dir).with_log_on(settings.log_partition.as_deref());
+    let ground = Ground { config: Arc::new(settings), environment, metrics, failure, watch, hints };
     client_tls::export_expiry_times(&ground.config, &ground.metrics);
     let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks, pki };
     let (services, overview, mut parts) = assemble(&ground, opened, data, contact).await?;
@@ -218,44 +219,44 @@ async fn find_place(
     listeners: &Listeners,
 ) -> Result<(Placement, Option<StartupInbox>), StartError> {
     etcd_dir::import(builder).await?;
-    outdated::apply_note(disk, &mut builder.config)?;
-    let etcd = etcd_dir::origin(disk, &builder.config.data_dir)?;
-    let data_dir = &builder.config.data_dir;
+    outdated::apply_note(disk, &mut builder.settings)?;
+    let etcd = etcd_dir::origin(disk, &builder.settings.data_dir)?;
+    let data_dir = &builder.settings.data_dir;
     let begins = member_ids(disk, data_dir).is_none().then(|| is_unclaimed(disk, data_dir));
     let startup = builder.has_peers().then(|| StartupInbox::new(begins));
     // Peers dial an invited machine before it has the cluster's CA. Their connections are left pending, not refused.
-    let is_invited = tls.is_some() && begins.is_some() && builder.config.cluster.invitation.is_some();
+    let is_invited = tls.is_some() && begins.is_some() && builder.settings.cluster.invitation.is_some();
     let listen = || startup.iter().for_each(|startup| net.listen(startup.inbox()));
     if !is_invited {
         listen();
     }
     if let Some(startup) = &startup
         && begins == Some(true)
-        && (builder.config.others().next().is_some()
-            || builder.config.cluster.invitation.is_some()
+        && (builder.settings.others().next().is_some()
+            || builder.settings.cluster.invitation.is_some()
             || etcd.as_ref().is_some_and(EtcdCluster::has_others))
     {
         startup.set_restored(read_restored(builder).await?);
     }
     if let Some((members, authority)) =
-        join::redeem_invitation(&builder.config, disk, net, startup.as_ref()).await?
+        join::redeem_invitation(&builder.settings, disk, net, startup.as_ref()).await?
     {
         if let Some(tls) = tls.filter(|_| !authority.is_empty()) {
             tls.adopt(&authority)?;
         }
-        builder.config.cluster.initial = members;
+        builder.settings.cluster.initial = members;
         listen();
     }
     // The kind of device is not known yet.
-    let patience = builder.config.timing(Media::Ssd).election;
-    let place = join::resolve_placement(&mut builder.config, etcd, disk, net, startup.as_ref(), patience);
+    let patience = builder.settings.timing(Media::Ssd).election;
+    let place = join::resolve_placement(&mut builder.settings, etcd, disk, net, startup.as_ref(), patience);
     let place = listeners.refusing_during(place, StartupInbox::stalled(startup.as_ref())).await?;
     Ok((place, startup))
 }
 
 /// Reads the description of this machine's restored data, for comparison with the other initial members.
 async fn read_restored(builder: &Builder) -> Result<pb::Restored, StartError> {
-    let config = &builder.config;
+    let config = &builder.settings;
     let dir = DataDir::open(builder.disk(), &config.data_dir, Ids::UNCLAIMED)?;
     let memory = Memory::within(config.profile, config.memory_max_bytes);
     let home = engine_home(builder, &dir, &memory, config.media.unwrap_or_default());
@@ -280,7 +281,7 @@ async fn open_aside(
     let threads = builder.threads.clone();
     let opening = run_blocking(&*threads, move || match open(&builder, place, &metrics, apply_meter) {
         Ok((opened, data)) => Ok((opened, data, builder)),
-        Err(error) => Err(error.advised(&builder.config)),
+        Err(error) => Err(error.advised(&builder.settings)),
     });
     opening.await.ok_or_else(panicked)?
 }
@@ -291,7 +292,7 @@ fn open(
     metrics: &Metrics,
     apply_meter: ApplyMeter,
 ) -> Result<(Opened, replica::Opened), StartError> {
-    let config = &builder.config;
+    let config = &builder.settings;
     // 0 means that the instance id is unknown.
     let instance = builder.entropy.next_u64().max(1);
     let new_ids = Ids { cluster: place.cluster, member: place.member, instance };
@@ -359,11 +360,11 @@ fn open(
     }
     let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
     let backups = open_backups(builder, dir.ids(), known.incarnation().id)?;
-    let remote = builder.config.remote_backup.clone();
+    let remote = builder.settings.remote_backup.clone();
     let remote = remote.map(|settings| {
         RemoteBackups::new(
             settings,
-            &builder.config.data_dir,
+            &builder.settings.data_dir,
             builder.calendar.clone(),
             builder.threads.clone(),
         )
@@ -379,7 +380,7 @@ fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) 
         Storage::Directory => {
             let settings = media.settings();
             let options = RocksOptions {
-                profile: engine_profile(builder.config.profile),
+                profile: engine_profile(builder.settings.profile),
                 memory: Some(memory.engine),
                 rate_bytes_max: settings.background_bytes_per_s,
                 step_bytes: Some(settings.step_bytes),
@@ -391,9 +392,9 @@ fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) 
 
 /// Opens the directory for scheduled backups, if one is configured.
 fn open_backups(builder: &Builder, ids: Ids, incarnation: u64) -> Result<Option<Arc<Backups>>, StartError> {
-    let Some(settings) = builder.config.backup.clone() else { return Ok(None) };
-    let (data_dir, calendar) = (&builder.config.data_dir, builder.calendar.clone());
-    let periods = builder.config.backup_periods.clone();
+    let Some(settings) = builder.settings.backup.clone() else { return Ok(None) };
+    let (data_dir, calendar) = (&builder.settings.data_dir, builder.calendar.clone());
+    let periods = builder.settings.backup_periods.clone();
     let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*builder.threads);
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }

@@ -29,7 +29,7 @@ use super::reads::Reads;
 use super::state::{OpenEngine, ReplicaState};
 use super::{Replica, SpaceGate};
 use crate::auth::tokens::Tokens;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::environment::Environment;
 use crate::failure::Failure;
 use crate::limits::blocking_pool::BlockingPool;
@@ -74,7 +74,7 @@ pub(crate) struct Opened {
 /// The configuration and shared services from which a replica is built.
 pub(crate) struct Setup {
     pub(crate) ids: Ids,
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<Settings>,
     pub(crate) environment: Environment,
     /// The device profile in use.
     pub(crate) media: Media,

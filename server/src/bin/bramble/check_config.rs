@@ -1,20 +1,22 @@
 //! `bramble --check-config`: loads the configuration as at startup, and prints any problems.
 use std::process::ExitCode;
 
-use bramble_server::config::{Checked, Config, ConfigError, Notice};
+use bramble_server::config::{Config, InvalidSettings, Notice, Settings};
 use bramble_server::node::Node;
 
 use crate::{cgroup, logging};
 
 /// Prints the result, and returns the exit status that the server would return if it were started with these settings.
-pub fn run(read: Checked, problems_of: impl FnOnce(&Config) -> Vec<String>) -> ExitCode {
-    let (mut config, mut notices) = match read {
-        Ok(read) => read,
-        Err(errors) => {
-            errors.iter().for_each(|error| eprintln!("bramble: {error}"));
-            return ExitCode::from(errors.first().map_or(1, ConfigError::exit_code));
+pub fn run(read: Result<Settings, InvalidSettings>) -> ExitCode {
+    let mut config = match read {
+        Ok(settings) => settings,
+        Err(invalid) => {
+            invalid.all().iter().for_each(|error| eprintln!("bramble: {error}"));
+            return ExitCode::from(invalid.first().exit_code());
         }
     };
+
+    let mut notices = config.take_notices();
     notices.extend(cgroup::apply(&mut config));
     notices.extend(Node::warnings(&config).into_iter().map(Notice::Warn));
     for notice in &notices {
@@ -23,7 +25,8 @@ pub fn run(read: Checked, problems_of: impl FnOnce(&Config) -> Vec<String>) -> E
             Notice::Warn(text) => println!("warning: {text}"),
         }
     }
-    let mut problems = problems_of(&config);
+
+    let mut problems = Node::builder().settings(config.clone()).problems();
     problems.extend(logging::check(&config.log).err().map(|error| error.to_string()));
     if problems.is_empty() {
         print!("{}", summary(&config));

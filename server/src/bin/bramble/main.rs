@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_server::config::{
-    self, Config, ConfigExtras, Invocation, LogFormat, LogOutput, LogSettings, Notice,
+    CommandLine, Config, InvalidSettings, LogFormat, LogOutput, LogSettings, Notice, Settings,
 };
-use bramble_server::node::{Builder, Node, StartError};
+use bramble_server::node::{Node, StartError};
 use bramble_server::version;
 use bramble_store::data_dir::member_folder;
 use bramble_store::disk::real::RealDisk;
@@ -36,10 +36,9 @@ const STOP_WITHIN: Duration = Duration::from_millis(4500);
 
 fn main() -> ExitCode {
     let argv: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-    let env = || {
-        std::env::vars_os()
-            .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
-    };
+    let env = std::env::vars_os()
+        .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
+
     // The peer client library takes part of its TLS configuration from the process's default crypto provider, and only
     // this provider supports all certificate types. The call cannot fail, because no provider was installed earlier.
     let _ = bramble_tls::provider().install_default();
@@ -47,39 +46,29 @@ fn main() -> ExitCode {
     ignore_signals();
     limit_arenas();
     bramble_server::enable_heap_trimming();
-    let mut extras = ConfigExtras::default();
-    if let Some(read) = config::read_to_check_with_extras(&argv, env(), &mut extras) {
-        return check_config::run(read, |config| builder(config, &extras).problems());
-    }
-    match config::read_with_extras(&argv, env(), &mut extras) {
-        Ok(Invocation::Print(text)) => {
-            // A closed pipe (`bramble --help | head`) is not an error.
-            let _ = std::io::stdout().write_all(text.as_bytes());
-            ExitCode::SUCCESS
-        }
-        Ok(Invocation::Run(mut config, mut notices)) => {
-            notices.extend(cgroup::apply(&mut config));
-            run(&config, &extras, &notices)
-        }
-        Err(error) => {
-            let log =
-                LogSettings { format: extras.logs_json.then_some(LogFormat::Json), ..Config::default().log };
-            eprint!("{}", logging::error_line(&log, &error.to_string()));
-            ExitCode::from(error.exit_code())
-        }
-    }
+
+    CommandLine::parse(&argv, env).and_then(|line| execute(&line)).unwrap_or_else(|invalid| {
+        let log =
+            LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
+        eprint!("{}", logging::error_line(&log, &invalid.first().to_string()));
+        ExitCode::from(invalid.first().exit_code())
+    })
 }
 
-/// Returns a builder for a member with these settings.
-fn builder(config: &Config, extras: &ConfigExtras) -> Builder {
-    let mut builder = Node::builder().config(config.clone());
-    if let Some(setup) = &extras.secure {
-        builder = builder.secure_setup(setup);
+fn execute(line: &CommandLine) -> Result<ExitCode, InvalidSettings> {
+    if let Some(text) = line.text() {
+        // A closed pipe (`bramble --help | head`) is not an error.
+        let _ = std::io::stdout().write_all(text.as_bytes());
+        return Ok(ExitCode::SUCCESS);
     }
-    match &extras.etcd_wal_dir {
-        Some(dir) => builder.etcd_wal_dir(dir),
-        None => builder,
+    if line.only_checks() {
+        return Ok(check_config::run(line.settings()));
     }
+
+    let mut settings = line.settings()?;
+    let mut notices = settings.take_notices();
+    notices.extend(cgroup::apply(&mut settings));
+    Ok(run(&settings, &notices))
 }
 
 /// Limits glibc to two heap arenas, unless the environment sets a limit. By default each thread gets its own, and memory
@@ -128,8 +117,8 @@ fn fail_without_threads(config: &Config) {
     }));
 }
 
-fn run(config: &Config, extras: &ConfigExtras, notices: &[Notice]) -> ExitCode {
-    if extras.secure.as_ref().is_some_and(|setup| setup.runs_as_service)
+fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
+    if config.secure().is_some_and(|setup| setup.runs_as_service)
         && let Err(why) = service_user::become_owner_of(&config.data_dir)
     {
         let why =
@@ -142,12 +131,7 @@ fn run(config: &Config, extras: &ConfigExtras, notices: &[Notice]) -> ExitCode {
         return ExitCode::FAILURE;
     }
     info!(version = version::BRAMBLE, etcd = version::ETCD_SERVER, name = config.name, "starting bramble");
-    for notice in notices {
-        match notice {
-            Notice::Info(text) => info!("{text}"),
-            Notice::Warn(text) => warn!("{text}"),
-        }
-    }
+    notices.iter().for_each(Notice::log);
     fail_without_threads(config);
     // This runtime handles signals and timers, and accepts connections. The connections are served on separate threads.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -155,7 +139,7 @@ fn run(config: &Config, extras: &ConfigExtras, notices: &[Notice]) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => fail(config, &format!("cannot start threads: {error}"), FAILED),
     };
-    let ended = runtime.block_on(live(config, extras));
+    let ended = runtime.block_on(live(config));
     // The remaining tasks need not finish.
     runtime.shutdown_background();
     match ended {
@@ -191,14 +175,14 @@ enum LaunchError {
 }
 
 /// Starts a member and runs it until a signal arrives or the member fails.
-async fn live(config: &Config, extras: &ConfigExtras) -> Result<Stop, LaunchError> {
+async fn live(config: &Settings) -> Result<Stop, LaunchError> {
     let mut stops = Stops::new().map_err(LaunchError::Signals)?;
-    let starting = builder(config, extras).build();
+    let starting = Node::builder().settings(config.clone()).build();
     let node = tokio::select! {
         started = starting => started.map_err(|error| LaunchError::Start(Box::new(error)))?,
         stop = stops.next() => return Ok(stop),
     };
-    if extras.called_etcd
+    if config.called_etcd()
         && let Err(error) = member_folder::leave_placeholder(&RealDisk, &config.data_dir)
     {
         warn!(%error, "cannot create member/ in the data directory; etcd runbooks that expect it may fail");
@@ -207,7 +191,7 @@ async fn live(config: &Config, extras: &ConfigExtras) -> Result<Stop, LaunchErro
         // Exit the process here. Returning would close the engine, which waits for its threads.
         why = node.failure() => fail(config, &why.reason, if why.excluded { EXCLUDED } else { FAILED }),
         stop = stops.next() => stop,
-        never = serve(config, extras, &node) => match never {},
+        never = serve(config, &node) => match never {},
     };
     notify(NotifyState::Stopping);
     info!(signal = stop.name(), "stopping");
@@ -222,7 +206,7 @@ async fn live(config: &Config, extras: &ConfigExtras) -> Result<Stop, LaunchErro
 }
 
 /// Waits until the member is ready and reports that to the log, systemd and the terminal. Never returns.
-async fn serve(config: &Config, extras: &ConfigExtras, node: &Node) -> std::convert::Infallible {
+async fn serve(config: &Settings, node: &Node) -> std::convert::Infallible {
     while node.ready(Duration::from_secs(10)).await.is_err() {
         warn!(reason = node.waits_for(), "not ready yet");
         // `ready` returns immediately on a failed member, so yield to let the caller exit the process.
@@ -233,7 +217,7 @@ async fn serve(config: &Config, extras: &ConfigExtras, node: &Node) -> std::conv
     info!(addresses = ?addrs, urls = listening.join(","), data_dir = %config.data_dir.display(), "ready to serve client requests");
     notify(NotifyState::Ready);
     let is_watched = std::io::stdout().is_terminal() && config.log.format != Some(LogFormat::Json);
-    match &extras.secure {
+    match config.secure() {
         Some(setup) if is_watched || setup.is_init => {
             logging::say(std::io::stdout(), banner::secure(config, setup, node))
         }

@@ -10,7 +10,7 @@ use super::incoming_image::IncomingImage;
 use super::invitations::Invitations;
 use super::own_health::{Measuring, OwnHealth};
 use crate::cluster::origin::etcd_handover::EtcdHandover;
-use crate::config::{Config, urls};
+use crate::config::{Settings, urls};
 use crate::environment::Environment;
 use crate::lease::Leases;
 use crate::media::Media;
@@ -24,7 +24,7 @@ pub(crate) struct Cluster {
     pub(crate) replica: Arc<Replica>,
     /// Handles lease requests from peers while this member is the leader.
     pub(crate) leases: Arc<Leases>,
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<Settings>,
     pub(crate) environment: Environment,
     /// The kind of storage device that this member is tuned for.
     pub(crate) media: Media,
@@ -58,7 +58,7 @@ pub(crate) struct Cluster {
 pub(crate) struct ClusterParts {
     pub(crate) replica: Arc<Replica>,
     pub(crate) leases: Arc<Leases>,
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<Settings>,
     pub(crate) environment: Environment,
     pub(crate) routes: Arc<Routes>,
     pub(crate) media: Media,

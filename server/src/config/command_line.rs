@@ -1,0 +1,129 @@
+//! Reads the command line and the environment of the `bramble` program.
+use super::error::ConfigError;
+use super::invited::{self, Subcommand};
+use super::resolved::Settings;
+use super::sources::{self, Asked, Sources, Word};
+use super::{check, file, help, installed, secure};
+
+/// A command line that was split into flags. Their values are not checked yet.
+#[derive(Default)]
+pub struct CommandLine {
+    text: Option<String>,
+    asked: Asked,
+    command: Subcommand,
+    flags: Vec<Word>,
+    variables: Vec<(String, String)>,
+    pub(super) called_etcd: bool,
+    pub(super) logs_json: bool,
+}
+
+/// The errors in a command line, the environment or the config file.
+#[derive(Debug)]
+pub struct InvalidSettings {
+    /// Never empty.
+    errors: Vec<ConfigError>,
+    logs_json: bool,
+}
+
+impl InvalidSettings {
+    /// The first error.
+    pub fn first(&self) -> &ConfigError {
+        &self.errors[0]
+    }
+
+    /// All errors.
+    pub fn all(&self) -> &[ConfigError] {
+        &self.errors
+    }
+
+    /// Whether `--log-format=json` is set, so that the error must be printed as JSON.
+    pub fn logs_json(&self) -> bool {
+        self.logs_json
+    }
+}
+
+impl CommandLine {
+    /// Splits a whole command line, program name first.
+    ///
+    /// # Errors
+    /// Fails on an unknown flag or a malformed subcommand.
+    pub fn parse(
+        argv: &[String],
+        env: impl Iterator<Item = (String, String)>,
+    ) -> Result<CommandLine, InvalidSettings> {
+        let variables: Vec<_> = env.collect();
+        let logs_json = asks_for_json(argv, &variables);
+        let invalid = |error| InvalidSettings { errors: vec![error], logs_json };
+        let called_etcd = argv.first().is_some_and(|program| program.rsplit('/').next() == Some("etcd"));
+        let words = argv.get(1..).unwrap_or_default();
+
+        if let Some(text) = installed::asked_for(words).map_err(invalid)? {
+            return Ok(CommandLine { text: Some(text), logs_json, ..CommandLine::default() });
+        }
+
+        let (command, words) = invited::taken_off(words).map_err(invalid)?;
+        let (asked, flags) = sources::read_argv(&words).map_err(invalid)?;
+        let text = match asked {
+            Asked { help_all: true, .. } => Some(help::all()),
+            Asked { help: true, .. } => Some(help::help()),
+            Asked { version: true, .. } => Some(help::version(called_etcd)),
+            _ => None,
+        };
+        Ok(CommandLine { text, asked, command, flags, variables, called_etcd, logs_json })
+    }
+
+    /// The text to print instead of starting a member, such as the help.
+    pub fn text(&self) -> Option<&str> {
+        self.text.as_deref()
+    }
+
+    /// Whether `--version` is set.
+    pub fn asks_for_version(&self) -> bool {
+        self.asked.version
+    }
+
+    /// Whether `--check-config` is set.
+    pub fn only_checks(&self) -> bool {
+        self.asked.check_config
+    }
+
+    /// Resolves and checks the settings.
+    ///
+    /// # Errors
+    /// Returns every invalid value, or else the first conflict between settings.
+    pub fn settings(&self) -> Result<Settings, InvalidSettings> {
+        let invalid = |error| InvalidSettings { errors: vec![error], logs_json: self.logs_json };
+        self.resolve(&self.sources().map_err(invalid)?)
+    }
+
+    /// Combines the file, the environment, the flags, and the settings that `init` and `join` imply.
+    pub(super) fn sources(&self) -> Result<Sources, ConfigError> {
+        let mut sources = file::with_overrides(&self.flags, &self.variables)?;
+        secure::complete(&mut sources, &self.command, self.called_etcd)?;
+        if let Subcommand::Join { invitation, .. } = &self.command {
+            invited::complete(&mut sources, invitation, self.called_etcd)?;
+            let notice = invited::for_clients(&sources);
+            sources.notices.extend(notice);
+        }
+        Ok(sources)
+    }
+
+    pub(super) fn resolve(&self, sources: &Sources) -> Result<Settings, InvalidSettings> {
+        let logs_json = sources.logs_json();
+        let errors = check::wrong_values(sources);
+        if !errors.is_empty() {
+            return Err(InvalidSettings { errors, logs_json });
+        }
+
+        let defaults = Settings { called_etcd: self.called_etcd, ..Settings::default() };
+        check::settings(sources, defaults).map_err(|error| InvalidSettings { errors: vec![error], logs_json })
+    }
+}
+
+/// Finds `--log-format=json` in arguments and environment variables that may be otherwise invalid.
+fn asks_for_json(words: &[String], variables: &[(String, String)]) -> bool {
+    let mut parts = words.iter().flat_map(|word| word.splitn(2, '='));
+    let flag = parts.find(|part| ["--log-format", "-log-format"].contains(part)).and_then(|_| parts.next());
+    let variable = variables.iter().find(|(name, _)| name == "ETCD_LOG_FORMAT");
+    flag.or(variable.map(|(_, value)| value.as_str())) == Some("json")
+}

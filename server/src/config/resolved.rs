@@ -1,0 +1,57 @@
+//! The settings that a member runs with.
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+
+use super::secure::SecureSetup;
+use super::settings::Config;
+use super::sources::Notice;
+
+/// All settings of a member: those of a [`Config`], to which it dereferences, and all others.
+///
+/// A new setting is a private field of this type. `Config` cannot grow, because programs write it as a literal.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    pub(crate) config: Config,
+    /// etcd's `--wal-dir`, which an import reads.
+    pub(crate) etcd_wal_dir: Option<PathBuf>,
+    pub(crate) secure: Option<SecureSetup>,
+    pub(super) called_etcd: bool,
+    pub(super) notices: Vec<Notice>,
+}
+
+impl Settings {
+    /// Whether the program was started under the name `etcd`.
+    pub fn called_etcd(&self) -> bool {
+        self.called_etcd
+    }
+
+    /// The additional startup steps, for a member of a cluster created with `bramble init`.
+    pub fn secure(&self) -> Option<&SecureSetup> {
+        self.secure.as_ref()
+    }
+
+    /// Removes and returns the messages about these settings, for the log.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
+    }
+}
+
+impl From<Config> for Settings {
+    fn from(config: Config) -> Settings {
+        Settings { config, ..Settings::default() }
+    }
+}
+
+impl Deref for Settings {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.config
+    }
+}
+
+impl DerefMut for Settings {
+    fn deref_mut(&mut self) -> &mut Config {
+        &mut self.config
+    }
+}
