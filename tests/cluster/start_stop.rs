@@ -144,6 +144,21 @@ fn it_answers_to_the_name_etcd() {
     assert!(output.status.success() && text.starts_with("etcd Version: 3."), "{text}");
 }
 
+#[test]
+fn all_programs_print_their_version_and_commit() {
+    let Some(git) = tools::git() else { return };
+    let mut head = Command::new(git);
+    head.args(["--git-dir=.git", "rev-parse", "--short=7", "HEAD"]).current_dir(tools::workspace());
+    let head = String::from_utf8(head.output().expect("git runs").stdout).expect("text");
+
+    for name in ["bramble", "bramblectl", "bramble-witness"] {
+        let output = Command::new(tools::bramble().with_file_name(name)).arg("--version").output();
+        let text = String::from_utf8(output.expect("it runs").stdout).expect("text");
+        assert_eq!(text.lines().next(), Some(&*format!("{name} {}", env!("CARGO_PKG_VERSION"))));
+        assert_eq!(text.lines().find_map(|line| line.strip_prefix("Git SHA: ")), head.lines().next());
+    }
+}
+
 /// With the default settings, a lease lives as long as it was granted, and then ends together with its key.
 #[tokio::test]
 async fn a_lease_ends_after_its_time_and_not_before() {

@@ -26,7 +26,7 @@ const API_VERSION: &str = "3.7";
 /// Administers Bramble members. Uses etcd's v3 API, so it works with etcd members too.
 #[derive(Parser)]
 // Commands may be abbreviated, as in etcdctl: `compact`, `end health`.
-#[command(name = "bramblectl", version, infer_subcommands = true)]
+#[command(name = "bramblectl", version, long_version = bramble_commit::version!(), infer_subcommands = true)]
 struct CommandLine {
     #[command(subcommand)]
     command: Command,

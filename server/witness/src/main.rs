@@ -24,7 +24,7 @@ const OPEN_ATTEMPTS: u32 = 20;
 ///
 /// Never restore its data directory, or the disk or virtual machine that holds it, from a backup or snapshot.
 #[derive(Parser)]
-#[command(name = "bramble-witness", version)]
+#[command(name = "bramble-witness", version, long_version = bramble_commit::version!())]
 struct CommandLine {
     /// The data directory, on storage that survives a power loss
     #[arg(long, env = "BRAMBLE_WITNESS_DATA_DIR", global = true, default_value = "/var/lib/bramble-witness")]

@@ -59,6 +59,9 @@ fn execute(line: &CommandLine) -> Result<ExitCode, InvalidSettings> {
     if let Some(text) = line.text() {
         // A closed pipe (`bramble --help | head`) is not an error.
         let _ = std::io::stdout().write_all(text.as_bytes());
+        if let Some(commit) = bramble_commit::id!().filter(|_| line.asks_for_version()) {
+            let _ = writeln!(std::io::stdout(), "Git SHA: {commit}");
+        }
         return Ok(ExitCode::SUCCESS);
     }
     if line.only_checks() {
