@@ -17,6 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub struct Witness {
     /// Where it listens.
     pub address: SocketAddr,
+    /// The `bramble-witness` that it runs from its next start on.
+    pub program: PathBuf,
     /// The file of its network namespace, if it has one.
     net: Option<PathBuf>,
     folder: tempfile::TempDir,
@@ -26,22 +28,28 @@ pub struct Witness {
 impl Witness {
     /// Starts a witness on loopback.
     pub fn start() -> Witness {
-        Witness::start_at((Ipv4Addr::LOCALHOST, free_port()).into(), None)
+        Witness::start_at(Witness::program(), (Ipv4Addr::LOCALHOST, free_port()).into(), None)
     }
 
     /// Starts a witness in the namespace with this number.
     pub fn start_in(networks: &Networks, at: usize) -> Witness {
-        Witness::start_at((networks.host(at), free_port()).into(), Some(networks.file(at)))
+        Witness::start_program_in(Witness::program(), networks, at)
     }
 
-    fn start_at(address: SocketAddr, net: Option<PathBuf>) -> Witness {
+    /// Like [`Witness::start_in`], with another version of the program.
+    pub fn start_program_in(program: PathBuf, networks: &Networks, at: usize) -> Witness {
+        Witness::start_at(program, (networks.host(at), free_port()).into(), Some(networks.file(at)))
+    }
+
+    fn start_at(program: PathBuf, address: SocketAddr, net: Option<PathBuf>) -> Witness {
         let mut witness =
-            Witness { address, net, folder: tempfile::tempdir().expect("a directory"), child: None };
+            Witness { address, program, net, folder: tempfile::tempdir().expect("a directory"), child: None };
         witness.restart();
         witness
     }
 
-    fn program() -> PathBuf {
+    /// Returns the program under test.
+    pub fn program() -> PathBuf {
         tools::bramble().with_file_name("bramble-witness")
     }
 
@@ -62,7 +70,7 @@ impl Witness {
             Command::new(if self.net.is_some() { Path::new("nsenter") } else { Path::new("env") });
         command.args(self.net.iter().map(|net| format!("--net={}", net.display())));
         command
-            .arg(Witness::program())
+            .arg(&self.program)
             .arg("--data-dir")
             .arg(self.dir())
             .arg(format!("--listen={}", self.address));
@@ -85,7 +93,7 @@ impl Witness {
 
     /// Runs one of its commands, and returns the output.
     pub fn run(&self, words: &[&str]) -> String {
-        let output = Command::new(Witness::program()).args(words).arg("--data-dir").arg(self.dir()).output();
+        let output = Command::new(&self.program).args(words).arg("--data-dir").arg(self.dir()).output();
         let output = output.expect("it runs");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()

@@ -16,6 +16,8 @@ pub struct Machines {
     pub lines: Vec<String>,
     /// `NAME=VALUE` for all programs.
     pub environment: Vec<String>,
+    /// The `bramble` that machines start from now on.
+    pub server: PathBuf,
     folder: tempfile::TempDir,
     pub networks: Networks,
 }
@@ -30,6 +32,7 @@ impl Machines {
             running: (0..count).map(|_| None).collect(),
             lines: vec![String::new(); count],
             environment: Vec::new(),
+            server: tools::bramble(),
             folder: tempfile::tempdir().expect("a temporary directory"),
             networks: Networks::create(count),
         };
@@ -41,7 +44,13 @@ impl Machines {
 
     /// Returns a cluster that was made with `bramble init` and the command that it prints.
     pub fn secure(count: usize) -> Option<Machines> {
+        Machines::secure_with(tools::bramble(), count)
+    }
+
+    /// Like [`Machines::secure`], with another version of the server.
+    pub fn secure_with(server: PathBuf, count: usize) -> Option<Machines> {
         let mut machines = Machines::new(count)?;
+        machines.server = server;
         machines.found("init");
         until("the token", || machines.log(0).contains("bramble join"));
         let join = machines.printed_join(0);
@@ -103,7 +112,7 @@ impl Machines {
     pub fn start(&mut self, at: usize, line: &str) {
         self.kill(at);
         let log = File::create(self.home(at).join("log")).expect("a log file");
-        let mut command = self.command(at, &tools::bramble(), line);
+        let mut command = self.command(at, &self.server, line);
         command.stdout(log.try_clone().expect("a log file")).stderr(log);
         self.running[at] = Some(command.spawn().expect("it starts"));
         line.clone_into(&mut self.lines[at]);

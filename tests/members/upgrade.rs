@@ -8,11 +8,13 @@ use bramble_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use bramble_store::codec::STATE_VERSION;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
-use bramble_tests::tools;
+use bramble_tests::tools::{self, Release};
 use bramble_tests::wire::Wire;
+use bramble_tests::witness::Witness;
 
 use super::change::votes;
 use super::failover::{has_all, write};
+use super::machines::{Machines, until};
 use super::reachability::serves;
 use super::{agree, eventually, here, put, status, votes_again};
 
@@ -20,7 +22,7 @@ use super::{agree, eventually, here, put, status, votes_again};
 /// so that the versions send each other whole snapshots. The leader is upgraded last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_upgraded_while_clients_write() {
-    let Some(older) = tools::Release::FIRST.server() else { return };
+    let Some(older) = Release::FIRST.server() else { return };
     let (older, newer) = (Setup::bramble_at(&older), Setup::bramble());
     let mut cluster = Cluster::start(&older, 3);
     let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
@@ -68,7 +70,16 @@ async fn members_are_upgraded_while_clients_write() {
 /// The last release writes the same state version, so its members come back without a downgrade.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_of_the_last_release_are_upgraded_and_go_back() {
-    let Some(released) = tools::Release::SECOND.server() else { return };
+    upgrade_and_go_back(Release::LAST).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_the_second_release_are_upgraded_and_go_back() {
+    upgrade_and_go_back(Release::SECOND).await;
+}
+
+async fn upgrade_and_go_back(release: Release) {
+    let Some(released) = release.server() else { return };
     let (released, newer) = (Setup::bramble_at(&released), Setup::bramble());
     let mut cluster = Cluster::start(&released, 3);
     let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
@@ -89,11 +100,49 @@ async fn members_of_the_last_release_are_upgraded_and_go_back() {
     has_all(&urls[0], &acknowledged).await;
 }
 
+/// The last release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
+/// member continues while the other is down, and a client keeps its certificate.
+#[test]
+fn a_cluster_from_init_with_a_witness_is_upgraded() {
+    let Some((old_server, old_witness)) = Release::LAST.server().zip(Release::LAST.witness()) else { return };
+    let Some(mut cluster) = Machines::secure_with(old_server, 2) else { return };
+    let mut witness = Witness::start_program_in(old_witness, &cluster.networks, 0);
+    let add_witness = witness.invite();
+    until("the witness is added", || cluster.ctl(0, &add_witness).is_ok());
+    let issued = cluster.ctl(0, "cert issue app").expect("a certificate");
+    let client = issued.lines().find(|line| line.starts_with("  --endpoints=")).expect("its flags");
+
+    let restart = |cluster: &mut Machines, at: usize, key: &str| {
+        let is_protected = |status: String| status.contains(r#""tolerated_failures":1"#);
+        until("either member may fail", || cluster.ctl(at, "status -o json").is_ok_and(is_protected));
+        cluster.kill(at);
+        until("the other writes alone", || cluster.ctl(1 - at, &format!("put alone/{key} v")).is_ok());
+        cluster.start(at, "");
+        cluster.serves(&[0, 1]);
+    };
+    cluster.server = tools::bramble();
+    restart(&mut cluster, 0, "old-member");
+    until("the mixed versions are reported", || {
+        let status = cluster.ctl(0, "doctor --time=1s").unwrap_or_else(|text| text);
+        status.contains("different versions")
+    });
+    restart(&mut cluster, 1, "old-witness");
+    witness.program = Witness::program();
+    witness.restart();
+    restart(&mut cluster, 0, "upgraded");
+
+    let keys = cluster.ctl(0, &format!("{client} get alone/ --prefix --keys-only")).expect("still trusted");
+    assert_eq!(
+        Vec::from_iter(keys.split_whitespace()),
+        ["alone/old-member", "alone/old-witness", "alone/upgraded"]
+    );
+}
+
 /// Once all members have the new version, the earlier one cannot read what they write. After a downgrade
 /// request, as in etcd, they write what it can read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_version_takes_over_after_a_downgrade() {
-    let Some(older) = tools::Release::FIRST.server() else { return };
+    let Some(older) = Release::FIRST.server() else { return };
     let (older, newer) = (Setup::bramble_at(&older), Setup::bramble());
     let mut cluster = Cluster::start(&newer, 3);
     let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
