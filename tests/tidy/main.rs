@@ -12,7 +12,7 @@ mod tree;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rules::{
-    FILE_LINES_MAX, NAMES, NEVER_ANYWHERE, PRIVATE_PATHS, SAME_TYPE_NAME_MAX, SERVER_LAYERS,
+    FILE_LINES_MAX, LAYERS, Layers, NAMES, NEVER_ANYWHERE, PRIVATE_PATHS, SAME_TYPE_NAME_MAX,
     STORE_DEPENDENCIES, STORE_IS_DETERMINISTIC, TOP_LEVEL,
 };
 use crate::tree::Source;
@@ -29,11 +29,13 @@ fn the_house_is_tidy() {
 #[test]
 fn each_layer_lists_existing_modules_once() {
     let sources = tree::sources();
-    // `media` is a module of `bramble-machine` that the crate root re-exports.
-    let mut existing: BTreeSet<_> =
-        sources.iter().filter_map(Source::server_module).chain(["media"]).collect();
-    for module in SERVER_LAYERS.concat() {
-        assert!(existing.remove(module), "SERVER_LAYERS lists {module} twice, or it does not exist");
+    for Layers { folder, layers } in LAYERS {
+        // `media` is a module of `bramble-machine` that the server's root re-exports.
+        let mut existing: BTreeSet<_> =
+            sources.iter().filter_map(|source| source.module_in(folder)).chain(["media"]).collect();
+        for module in layers.concat() {
+            assert!(existing.remove(module), "LAYERS lists {folder}/{module} twice, or it does not exist");
+        }
     }
 }
 
@@ -45,20 +47,20 @@ fn breaches_in(sources: &[Source]) -> Vec<String> {
         found.extend(private_paths(source));
         found.extend(dependencies(source));
         found.extend(links::broken(source));
-        found.extend(server_layers(source));
+        found.extend(LAYERS.iter().flat_map(|rule| layers(source, rule)));
         found
     });
     per_file.chain(type_names(sources)).collect()
 }
 
-/// Checks that a module of the server uses only the layers below its own.
-fn server_layers(source: &Source) -> Vec<String> {
-    let Some(module) = source.server_module() else { return Vec::new() };
-    let layer_of = |name: &str| SERVER_LAYERS.iter().position(|layer| layer.contains(&name));
+/// Checks that a module uses only the layers below its own.
+fn layers(source: &Source, rule: &Layers) -> Vec<String> {
+    let Some(module) = source.module_in(rule.folder) else { return Vec::new() };
+    let layer_of = |name: &str| rule.layers.iter().position(|layer| layer.contains(&name));
     let Some(own) = layer_of(module) else {
-        return vec![format!("{}: add {module} to SERVER_LAYERS", source.path)];
+        return vec![format!("{}: add {module} to LAYERS", source.path)];
     };
-    let mut used = source.root_items();
+    let mut used = source.items_used_from(rule.folder);
     used.retain(|name| name != module && layer_of(name).is_none_or(|layer| layer <= own));
     used.iter()
         .map(|name| format!("{}: {module} uses {name}, which is not in a lower layer", source.path))
@@ -166,6 +168,11 @@ fn planted_breaches_are_seen() {
         ("server/src/raft/tail.rs", "#[cfg(test)]\nmod tests;\nuse crate::node::Node;"),
         ("server/src/raft/tail.rs", "use crate::ReexportedAtTheRoot;"),
         ("server/src/in_no_layer.rs", ""),
+        ("server/src/cluster/in_no_layer.rs", ""),
+        ("server/src/cluster/state/rows.rs", "use crate::cluster::membership::changes;"),
+        ("server/src/cluster/call.rs", "use super::{origin, state::Cluster};"),
+        ("server/src/http/routes/health.rs", "use super::super::listener::listen;"),
+        ("tools/src/client/mod.rs", "use crate::commands::etcd::Verb;"),
         ("store/src/state.rs", "struct Twice;\npub struct Twice;\npub(crate) enum Twice {}"),
         ("README.md", "see /home/me/bramble"),
         ("README.md", "see [that](server/nowhere.md)"),

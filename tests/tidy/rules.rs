@@ -34,7 +34,7 @@ impl Names {
     }
 }
 
-/// Restrictions in addition to [`SERVER_LAYERS`].
+/// Restrictions in addition to [`LAYERS`].
 pub const NAMES: &[Names] = &[
     Names {
         under: &["store/", "server/", "tools/", "proto/", "bench/", "tests/"],
@@ -155,15 +155,42 @@ pub const STORE_IS_DETERMINISTIC: Names = Names {
     because: "the same calls give the same results: no clock, no threads, no sockets",
 };
 
-/// The modules of `server/src`, from the top layer down. A module may use only the layers below its own, so modules
-/// of one layer are independent and no cycle is possible. `server/docs/architecture.md` describes them.
-pub const SERVER_LAYERS: &[&[&str]] = &[
-    // The `bramble` program.
-    &["main"],
-    &["check_config"],
-    &["banner", "cgroup", "logging", "service_user"],
-    // The library.
-    &["lib"],
+/// The modules of a folder, from the top layer down. A module may use only the layers below its own, so modules of one
+/// layer are independent and no cycle is possible. `server/docs/architecture.md` describes them.
+pub struct Layers {
+    pub folder: &'static str,
+    pub layers: &'static [&'static [&'static str]],
+}
+
+pub const LAYERS: &[Layers] = &[
+    Layers { folder: "server/src", layers: SERVER },
+    Layers {
+        folder: "server/src/cluster",
+        layers: &[
+            &["inbox"],
+            &["bootstrap", "membership", "transfer"],
+            &["reachability"],
+            &["identity"],
+            &["state"],
+            &["call", "origin", "startup_inbox"],
+        ],
+    },
+    Layers {
+        folder: "server/src/http",
+        layers: &[
+            &["listener"],
+            &["access", "http2", "routes"],
+            &["gateway"],
+            &["connection_limits", "plain_text", "response_permit"],
+        ],
+    },
+    Layers {
+        folder: "tools/src",
+        layers: &[&["commands"], &["kine", "repository"], &["client"], &["files"], &["cli"]],
+    },
+];
+
+const SERVER: &[&[&str]] = &[
     &["node"],
     &["http"],
     &["rpc", "overview"],

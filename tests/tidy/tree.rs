@@ -108,26 +108,30 @@ impl Source {
         })
     }
 
-    /// The top-level module of `server/src` that the file belongs to.
-    pub fn server_module(&self) -> Option<&str> {
-        let inside = self.path.strip_prefix("server/src/")?.strip_suffix(".rs")?;
-        inside.split('/').next()
+    /// The module directly in `folder` that the file belongs to. The folder's own root and programs belong to none.
+    pub fn module_in(&self, folder: &str) -> Option<&str> {
+        let inside = self.path.strip_prefix(folder)?.strip_prefix('/')?.strip_suffix(".rs")?;
+        inside.split('/').next().filter(|name| !["lib", "mod", "main", "bin"].contains(name))
     }
 
-    /// The items of the crate root that product code uses, through `crate::` or enough `super::`.
-    pub fn root_items(&self) -> BTreeSet<String> {
-        let inside = self.path.split_once("/src/").map_or("", |(_, inside)| inside);
+    /// The items of `folder`'s module that product code uses, through `crate::` or enough `super::`.
+    pub fn items_used_from(&self, folder: &str) -> BTreeSet<String> {
+        let below_root = folder.split_once("/src").map_or("", |(_, below)| below);
+        let absolute = format!("crate{}::", below_root.replace('/', "::"));
+        let inside = &self.path[folder.len() + 1..];
         let up_to_root = "super::".repeat(inside.trim_end_matches("/mod.rs").split('/').count());
+
         let (mut code, mut in_inline_module) = (String::new(), false);
         for line in self.product_code() {
             if !line.starts_with(' ') && !line.is_empty() {
                 in_inline_module = line.contains("mod ") && line.ends_with('{');
             }
             let root = format!("{up_to_root}{}", if in_inline_module { "super::" } else { "" });
-            code += &line.replace(&root, "crate::");
+            // An exported macro must use a public path.
+            code += &line.replace("$crate::", "").replace(&root, &absolute);
             code.push('\n');
         }
-        code.split("crate::").skip(1).flat_map(first_segments).map(str::to_owned).collect()
+        code.split(&absolute).skip(1).flat_map(first_segments).map(str::to_owned).collect()
     }
 
     /// The types that product code defines outside of functions and blocks.
