@@ -159,14 +159,14 @@ impl Consensus {
         let (ids, net) = (start.ids, start.net);
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
         let single = SingleMember::new(threads.clone());
-        let store = LogStore::new(
+        let mut store = LogStore::new(
             shared.clone(),
             applied.clone(),
             threads.clone(),
             eligibility.clone(),
             single.clone(),
         );
-        let machine = StateMachine::new(
+        let mut machine = StateMachine::new(
             applied.clone(),
             start.apply,
             start.apply_in_place,
@@ -188,9 +188,11 @@ impl Consensus {
             heartbeat: start.heartbeat,
             witness: witness.clone(),
         };
-        let created =
-            tasks.handle().spawn(async move { Raft::new(ids.member, config, links, store, machine).await });
-        let raft = match created.await.map_err(state_error).and_then(|created| created.map_err(state_error)) {
+        let created = tasks.handle().spawn(async move {
+            store.replay(&mut machine).await.map_err(state_error)?;
+            Raft::new(ids.member, config, links, store, machine).await.map_err(state_error)
+        });
+        let raft = match created.await.map_err(state_error).flatten() {
             Ok(raft) => raft,
             Err(error) => {
                 shared.close();

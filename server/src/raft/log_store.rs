@@ -5,19 +5,22 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use bramble_store::command::Entry;
-use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
 
 use super::applied::AppliedState;
 use super::eligibility::Eligibility;
 use super::log_thread::{LogOp, SharedLog};
+use super::machine::StateMachine;
 use super::single_member::SingleMember;
 use super::types::{self, RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::threads::{Threads, run_blocking};
 
-/// Maximum total size of the entries in one message to a member, in bytes.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Maximum total size of the entries that are read at once, for a message to a member or to be applied, in bytes.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// openraft's access to the log, for writing and reading.
 #[derive(Clone)]
@@ -63,18 +66,22 @@ impl LogStore {
         read.map_err(|fatal| io::Error::other(fatal.to_string()))
     }
 
-    /// Returns all existing entries of `start..end`.
-    async fn read_all(&self, mut start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
-        let mut all = Vec::new();
-        while start < end {
-            let batch = self.read(start, end, usize::MAX).await?;
-            let Some(last) = batch.last() else { break };
-            start = last.id.index + 1;
-            for entry in batch {
-                all.push(types::raft_entry(entry)?);
-            }
-        }
-        Ok(all)
+    /// Streams the existing entries of `start..end`, with one batch in memory at a time.
+    fn stream(&self, start: u64, end: u64) -> BoxStream<'static, io::Result<RaftEntry>> {
+        let batches = stream::try_unfold((self.clone(), start), move |(store, next)| async move {
+            let batch = if next < end { store.read(next, end, BATCH_BYTES_MAX).await? } else { Vec::new() };
+            let Some(last) = batch.last().map(|entry| entry.id.index) else { return io::Result::Ok(None) };
+            Ok(Some((stream::iter(batch).map(types::raft_entry), (store, last + 1))))
+        });
+        batches.try_flatten().boxed()
+    }
+
+    /// Applies the committed entries that the state lacks at startup. openraft would read 64 of them at once, whatever
+    /// their size.
+    pub(super) async fn replay(&mut self, machine: &mut StateMachine) -> io::Result<()> {
+        let start = machine.applied_state().await?.0.next_index();
+        let end = self.read_committed().await?.next_index();
+        machine.apply(self.stream(start, end).map_ok(|entry| (entry, None))).await
     }
 }
 
@@ -98,11 +105,22 @@ impl RaftLogReader<TypeConfig> for LogStore {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(range);
-        self.read_all(start, end).await
+        self.stream(start, end).try_collect().await
+    }
+
+    async fn entries_stream<R>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
+    where
+        R: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = bounds(range);
+        self.stream(start, end)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
-        let batch = self.read(start, end, MESSAGE_BYTES_MAX).await?;
+        let batch = self.read(start, end, BATCH_BYTES_MAX).await?;
         batch.into_iter().map(types::raft_entry).collect()
     }
 

@@ -28,7 +28,7 @@ use super::types::{self, RaftEntry, RaftLogId, RaftMembership, TypeConfig};
 /// Maximum number of entries in one group.
 const GROUP_ENTRIES_MAX: usize = 1024;
 /// Maximum size of one group in bytes. A single entry may exceed it.
-const GROUP_BYTES_MAX: usize = 4 << 20;
+const GROUP_BYTES_MAX: usize = 2 << 20;
 
 /// Committed entries, in order, for the apply thread.
 pub struct Group {
