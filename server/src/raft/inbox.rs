@@ -2,6 +2,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use super::backlog::AppendWindow;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use bramble_store::snapshot::replica::Position;
@@ -56,14 +57,21 @@ impl Consensus {
     pub fn append(&self, appends: BoxStream<'static, pb::Append>) -> BoxStream<'static, Answer> {
         let (elections, decode_error) = (self.elections.clone(), Arc::new(OnceLock::new()));
         let rejection = decode_error.clone();
-        let decoded = appends.scan((), move |(), append| {
+        let window = AppendWindow::new(self.log.clone());
+        let admitted = appends.then({
+            let window = window.clone();
+            move |append| window.clone().admit(append)
+        });
+        let decoded = admitted.scan((), move |(), append| {
             elections.leader_contact.record();
             elections.commit.note(&append);
             let read =
                 messages::append_from_proto(append).map_err(|error| decode_error.set(error.to_string()));
             std::future::ready(read.ok())
         });
-        let appended = self.core().stream_append(decoded.boxed()).map(|appended| match appended {
+
+        let responses = self.core().stream_append(decoded.boxed()).inspect(move |_| window.answered());
+        let appended = responses.map(|appended| match appended {
             Ok(appended) => {
                 Answer { say: Some(PeerResponse::Appended(messages::append_response_to_proto(appended))) }
             }

@@ -14,6 +14,7 @@
 //! openraft runs on its own thread, so client requests cannot delay it. That thread blocks on the disk only in a
 //! single-member cluster: see `single_member`.
 mod applied;
+mod backlog;
 mod change;
 mod consensus;
 mod elections;

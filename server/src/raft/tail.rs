@@ -60,6 +60,11 @@ impl Tail {
         self.purge(end.min(self.flushed_end));
     }
 
+    /// Returns the bytes above the limit, which cannot be evicted because they are not flushed.
+    pub(super) fn excess_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.bytes_max)
+    }
+
     /// Returns the first index in memory, if any.
     pub(super) fn start(&self) -> Option<u64> {
         self.entries.front().map(|first| first.id.index)

@@ -1,0 +1,61 @@
+//! Bounds the memory of entries that wait for this member's disk.
+//!
+//! A majority commits entries without this member, so nothing else limits how far its disk falls behind. A follower stops
+//! reading the leader's stream, and flow control then stops the leader. A leader delays proposals.
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::consensus::Consensus;
+use super::log_thread::SharedLog;
+use crate::peer::proto as pb;
+
+/// Bytes of entries that a follower accepts before it has flushed earlier ones.
+const UNFLUSHED_BYTES_MAX: usize = 3 << 20;
+/// How often a stream checks whether the entries of earlier streams are flushed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Consensus {
+    /// Returns the bytes of unflushed entries that exceed the cache of the newest entries.
+    pub(crate) fn log_backlog_bytes(&self) -> usize {
+        self.log.visible(|visible| visible.tail.excess_bytes())
+    }
+}
+
+/// The messages of one stream from the leader that have no response yet.
+pub(super) struct AppendWindow {
+    log: Arc<SharedLog>,
+    free_bytes: Arc<Semaphore>,
+    unanswered: Mutex<VecDeque<OwnedSemaphorePermit>>,
+}
+
+impl AppendWindow {
+    pub(super) fn new(log: Arc<SharedLog>) -> Arc<AppendWindow> {
+        let free_bytes = Arc::new(Semaphore::new(UNFLUSHED_BYTES_MAX));
+        Arc::new(AppendWindow { log, free_bytes, unanswered: Mutex::default() })
+    }
+
+    /// Returns the message once there is room for it.
+    pub(super) async fn admit(self: Arc<Self>, append: pb::Append) -> pb::Append {
+        let bytes = append.encoded_len().min(UNFLUSHED_BYTES_MAX) as u32;
+        let room = self.free_bytes.clone().acquire_many_owned(bytes).await;
+        self.unanswered.lock().push_back(room.expect("the semaphore is never closed"));
+
+        // A leader that gets no response opens a new stream, which has a new window.
+        while self.log.visible(|visible| visible.tail.excess_bytes()) > UNFLUSHED_BYTES_MAX
+            && !append.entries.is_empty()
+        {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        append
+    }
+
+    /// Frees the room of the oldest message.
+    pub(super) fn answered(&self) {
+        self.unanswered.lock().pop_front();
+    }
+}
