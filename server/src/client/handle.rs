@@ -141,9 +141,7 @@ impl Client {
             Consistency::Serializable => {}
         }
         let seen = self.replica().access.look(caller).await?;
-        if seen.user.is_some() {
-            self.replica().access.permit(&seen, &needs())?;
-        }
+        self.replica().access.permit(&seen, needs).await?;
         Ok(seen)
     }
 

@@ -33,7 +33,7 @@ impl Client {
         }
         let ttl_s = ttl_s.max(ttl_min_s(self.replica().timing.election));
         loop {
-            let chosen = if id == LeaseId::NONE { self.choose_lease()? } else { id };
+            let chosen = if id == LeaseId::NONE { self.random_lease_id() } else { id };
             let granted = self.replica().propose(caller, Action::LeaseGrant { id: chosen, ttl_s }).await;
             return match granted {
                 Err(Error::Refused(Refusal::LeaseExists)) if id == LeaseId::NONE => continue,
@@ -46,15 +46,9 @@ impl Client {
         }
     }
 
-    /// Returns a random positive lease id that is not currently in use.
-    fn choose_lease(&self) -> Result<LeaseId, Error> {
-        let view = self.replica().view()?;
-        loop {
-            let id = LeaseId((self.services.environment.entropy.next_u64() >> 1).max(1) as i64);
-            if view.lease(id).map_err(|fatal| self.replica().failed(&fatal))?.is_none() {
-                return Ok(id);
-            }
-        }
+    /// Returns a random positive lease id.
+    fn random_lease_id(&self) -> LeaseId {
+        LeaseId((self.services.environment.entropy.next_u64() >> 1).max(1) as i64)
     }
 
     /// Revokes a lease and deletes its keys.

@@ -72,8 +72,9 @@ impl Client {
         let deadline = self.replica().deadline();
         self.replica().barrier.pass().await?;
         loop {
+            let name = user.to_owned();
             let credentials =
-                self.replica().view()?.credentials(user).map_err(|error| self.replica().read_error(error))?;
+                self.replica().lookup(&self.replica().view()?, move |view| view.credentials(&name)).await?;
             let Credentials { password: hash, auth_revision } = credentials;
             let right = self.services.passwords.matches(password.to_owned(), hash.to_vec()).await;
             if !right.map_err(no_hash)? {
@@ -129,7 +130,8 @@ impl Client {
     /// `Refusal::UserNotFound`; see [`Client::user_add`].
     pub async fn user_get(&self, caller: &Caller, name: &str) -> Result<Answer<Vec<String>>, Error> {
         let seen = self.look(caller, Need::RootOrUser(name.to_owned())).await?;
-        let user = seen.view.user(name).map_err(|fatal| self.replica().failed(&fatal))?;
+        let wanted = name.to_owned();
+        let user = self.replica().lookup(&seen.view, move |view| view.user(&wanted)).await?;
         let user = user.ok_or(Refusal::UserNotFound)?;
         Ok(self.answer(seen.view.revision(), user.roles))
     }
@@ -140,7 +142,7 @@ impl Client {
     /// See [`Client::user_add`].
     pub async fn user_list(&self, caller: &Caller) -> Result<Answer<Vec<String>>, Error> {
         let seen = self.look(caller, Need::Root).await?;
-        let users = seen.view.users().map_err(|fatal| self.replica().failed(&fatal))?;
+        let users = self.replica().lookup(&seen.view, |view| view.users()).await?;
         Ok(self.answer(seen.view.revision(), users.into_iter().map(|user| user.name).collect()))
     }
 
@@ -211,7 +213,8 @@ impl Client {
     /// `Refusal::RoleNotFound`; see [`Client::user_add`].
     pub async fn role_get(&self, caller: &Caller, name: &str) -> Result<Answer<Vec<Permission>>, Error> {
         let seen = self.look(caller, Need::RootOrRole(name.to_owned())).await?;
-        let role = seen.view.role(name).map_err(|fatal| self.replica().failed(&fatal))?;
+        let wanted = name.to_owned();
+        let role = self.replica().lookup(&seen.view, move |view| view.role(&wanted)).await?;
         let role = role.ok_or(Refusal::RoleNotFound)?;
         let permissions = if role.name == ROOT_ROLE {
             vec![Permission { kind: PermissionKind::ReadWrite, range: everything() }]
@@ -227,7 +230,7 @@ impl Client {
     /// See [`Client::user_add`].
     pub async fn role_list(&self, caller: &Caller) -> Result<Answer<Vec<String>>, Error> {
         let seen = self.look(caller, Need::Root).await?;
-        let roles = seen.view.roles().map_err(|fatal| self.replica().failed(&fatal))?;
+        let roles = self.replica().lookup(&seen.view, |view| view.roles()).await?;
         Ok(self.answer(seen.view.revision(), roles.into_iter().map(|role| role.name).collect()))
     }
 

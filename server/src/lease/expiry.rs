@@ -85,7 +85,7 @@ async fn revoke_due(leases: &Arc<Leases>, term: u64) {
     let ended = leases.clock.lock().due(now, SCAN_MAX);
     // A client may be waiting for a key to be deleted, so leases with keys are revoked immediately. Revoking leases
     // without keys can be deferred.
-    let (bare, mut due) = by_keys(replica, ended);
+    let (bare, mut due) = by_keys(replica, ended).await;
     due.extend(leases.piggyback.add(bare, term, now));
     // Proposes all revokes concurrently: revokes that arrive before the Raft task runs again share one append and one
     // flush.
@@ -106,10 +106,13 @@ async fn revoke_due(leases: &Arc<Leases>, term: u64) {
 }
 
 /// Partitions leases into those without keys and those with keys.
-fn by_keys(replica: &Replica, leases: Vec<LeaseId>) -> (Vec<LeaseId>, Vec<LeaseId>) {
-    let view = if leases.is_empty() { None } else { replica.view().ok() };
-    let has_none = |view: &View, id| matches!(view.lease_keys_within(id, &|_| false), Ok(Some(_)));
-    leases.into_iter().partition(|id| view.as_ref().is_some_and(|view| has_none(view, *id)))
+async fn by_keys(replica: &Replica, leases: Vec<LeaseId>) -> (Vec<LeaseId>, Vec<LeaseId>) {
+    let Ok(view) = replica.view() else { return Default::default() };
+    let partition = move |view: &View| {
+        let has_none = |id: &LeaseId| matches!(view.lease_keys_within(*id, &|_| false), Ok(Some(_)));
+        leases.iter().copied().partition(has_none)
+    };
+    replica.lookups.run(&view, partition).await.unwrap_or_default()
 }
 
 /// Records the remaining TTL of long leases. A lost checkpoint is not retried until the next checkpoint interval.

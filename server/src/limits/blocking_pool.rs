@@ -19,6 +19,8 @@ use crate::threads::{Body, Receiver, Sender, Threads, queue};
 /// the budget counts only one.
 const NUMBER_MAX: usize = 8;
 const NUMBER_MIN: usize = 2;
+/// How many short jobs may be queued for one thread, so that it does not sleep between them.
+const SHORT_JOBS_QUEUED: usize = 1024;
 /// The receive timeout of an idle thread.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -30,13 +32,15 @@ struct PoolState {
     free: Arc<Semaphore>,
     /// The queue of each thread.
     threads: Vec<Sender<Body>>,
-    /// Indexes of the free threads.
+    /// The number of jobs that may be running or queued.
+    jobs_max: usize,
+    /// The index of a thread for each further job that it can take.
     idle: Mutex<Vec<usize>>,
 }
 
 impl std::fmt::Debug for BlockingPool {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{} of {} threads are free", self.0.free.available_permits(), self.0.threads.len())
+        write!(out, "room for {} of {} jobs", self.0.free.available_permits(), self.0.jobs_max)
     }
 }
 
@@ -59,9 +63,29 @@ impl BlockingPool {
             let (jobs, queue) = queue(threads.bell());
             threads.spawn_low_priority("blocking", Box::new(move || run_jobs(&queue))).map(|_| jobs)
         };
-        let threads = (0..number).map(start).collect::<io::Result<_>>()?;
-        let (free, idle) = (Arc::new(Semaphore::new(number)), Mutex::new((0..number).collect()));
-        Ok(BlockingPool(Arc::new(PoolState { free, threads, idle })))
+        Ok(BlockingPool::of((0..number).map(start).collect::<io::Result<_>>()?, 1))
+    }
+
+    /// Creates a pool at normal priority, for jobs that use little CPU time but may wait for the disk.
+    pub(crate) fn for_short_jobs(threads: &dyn Threads) -> io::Result<BlockingPool> {
+        let start = |_| {
+            let (jobs, queue) = queue(threads.bell());
+            threads.spawn("lookup", Box::new(move || run_jobs(&queue))).map(|_| jobs)
+        };
+        let queues = (0..threads_for_short_jobs()).map(start).collect::<io::Result<_>>()?;
+        Ok(BlockingPool::of(queues, SHORT_JOBS_QUEUED))
+    }
+
+    fn of(threads: Vec<Sender<Body>>, jobs_per_thread: usize) -> BlockingPool {
+        let jobs_max = threads.len() * jobs_per_thread;
+        let free = Arc::new(Semaphore::new(jobs_max));
+        let idle = Mutex::new((0..threads.len()).cycle().take(jobs_max).collect());
+        BlockingPool(Arc::new(PoolState { free, threads, jobs_max, idle }))
+    }
+
+    /// Returns whether any job is running or queued.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.0.idle.lock().len() < self.0.jobs_max
     }
 
     /// Waits for a free thread.
@@ -88,8 +112,8 @@ impl BlockingPool {
 
     /// Waits until all threads are free, and closes the pool.
     pub async fn close(&self) {
-        let PoolState { free, threads, .. } = &*self.0;
-        if let Ok(_all) = free.acquire_many(u32::try_from(threads.len()).unwrap_or(u32::MAX)).await {
+        let PoolState { free, jobs_max, .. } = &*self.0;
+        if let Ok(_all) = free.acquire_many(u32::try_from(*jobs_max).unwrap_or(u32::MAX)).await {
             free.close();
         }
     }
@@ -98,6 +122,11 @@ impl BlockingPool {
 /// Returns the size of [`BlockingPool::of_this_machine`].
 pub(super) fn threads_of_this_machine() -> usize {
     std::thread::available_parallelism().map_or(NUMBER_MIN, usize::from).clamp(NUMBER_MIN, NUMBER_MAX)
+}
+
+/// Returns the size of [`BlockingPool::for_short_jobs`].
+pub(super) fn threads_for_short_jobs() -> usize {
+    threads_of_this_machine() / 2
 }
 
 fn run_jobs(queue: &Receiver<Body>) {

@@ -8,7 +8,7 @@ use std::thread::{self, Builder};
 
 use parking_lot::RwLock;
 
-use super::blocking_pool::threads_of_this_machine;
+use super::blocking_pool::{threads_for_short_jobs, threads_of_this_machine};
 
 /// Five threads for the log, apply, watches, background work and Raft; three for RocksDB; one for scans; two for
 /// backups; and five short-lived threads for scrapes, name resolution, password hashing and mDNS.
@@ -21,7 +21,7 @@ const STACK_BYTES: usize = 64 << 10;
 /// Returns the OS error, together with the number of threads needed.
 pub(crate) fn check() -> io::Result<()> {
     let workers = thread::available_parallelism().map_or(1, usize::from);
-    let needed = FIXED + workers + threads_of_this_machine();
+    let needed = FIXED + workers + threads_of_this_machine() + threads_for_short_jobs();
     let gate = RwLock::new(());
     thread::scope(|scope| {
         let closed = gate.write();

@@ -58,7 +58,7 @@ use crate::peer::proto as pb;
 use crate::peer::tls::PeerTls;
 use crate::peer::wire::{self, Wire};
 use crate::peer::{Metered, PeerNet, Routes};
-use crate::replica::{self, Beginning, Hooks, Replica, Setup};
+use crate::replica::{self, Beginning, Hooks, Lookups, Replica, Setup};
 use crate::threads::{Tasks, Threads, run_blocking};
 use crate::tls::pki::Pki;
 use crate::upkeep::WearObserver;
@@ -436,6 +436,7 @@ async fn assemble(
     // Do this before `parts` owns the directory: if either step fails, the directory lock must outlive the engine.
     let tokens = Arc::new(Tokens::open(&config.auth.tokens, environment.clock.clone())?);
     let pools = pools(&*environment.threads).map_err(StartError::Thread)?;
+    let lookups = Lookups::new(&*environment.threads).map_err(StartError::Thread)?;
     let (reader, hub) = (data.reader.clone(), ground.watch.unwrap_or(memory.watch));
     let pump = watches.run(environment, config, reader, hub, failure.clone()).map_err(StartError::Thread)?;
     let mut parts = Parts::new(watches.clone(), pump, dir, environment.threads.clone(), failure.clone());
@@ -448,6 +449,7 @@ async fn assemble(
         memory,
         tokens,
         pools,
+        lookups,
         own_share: budget.in_process(),
         failure: failure.clone(),
         metrics: metrics.clone(),

@@ -92,23 +92,22 @@ impl AccessControl {
     }
 
     /// Checks that, in the given view of the state, the user has all the permissions in `needs`.
-    pub(crate) fn permit<'a>(
+    pub(crate) async fn permit(
         &self,
         seen: &UserView,
-        needs: impl IntoIterator<Item = &'a Need>,
+        needs: impl FnOnce() -> Vec<Need>,
     ) -> Result<(), Error> {
-        let Some(origin) = &seen.user else { return Ok(()) };
-        let mut needs = needs.into_iter();
-        needs
-            .try_for_each(|need| seen.view.permit(origin, need))
-            .map_err(|error| self.state.read_error(error))
+        let Some(origin) = seen.user.clone() else { return Ok(()) };
+        let needs = needs();
+        let check = move |view: &View| needs.iter().try_for_each(|need| view.permit(&origin, need));
+        self.state.lookup(&seen.view, check).await
     }
 
     /// Identifies the caller and checks that it has all the permissions in `needs`.
     pub(crate) async fn permitted(&self, caller: &Caller, needs: &[Need]) -> Result<UserView, Error> {
         self.state.admit(caller)?;
         let seen = self.look(caller).await?;
-        self.permit(&seen, needs)?;
+        self.permit(&seen, || needs.to_vec()).await?;
         Ok(seen)
     }
 
@@ -129,9 +128,7 @@ impl AccessControl {
     pub(super) async fn proposer(&self, caller: &Caller, action: &Action) -> Result<Origin, Error> {
         self.state.admit(caller)?;
         let seen = self.look(caller).await?;
-        if seen.user.is_some() {
-            self.permit(&seen, &needs_of(action))?;
-        }
+        self.permit(&seen, || needs_of(action)).await?;
         Ok(seen.user.unwrap_or_default())
     }
 }

@@ -37,7 +37,7 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 /// Where a read runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// On the async thread of the caller.
+    /// On the async thread of the caller, unless it needs the disk.
     Small,
     /// On a thread of the pool.
     Large,
@@ -81,6 +81,7 @@ struct ReadBudget {
 
 /// Tracks whether a read should continue, which requires that its caller is still waiting and the node has not
 /// cancelled it.
+#[derive(Clone)]
 struct Demand {
     caller: Weak<()>,
     end: CancellationToken,
@@ -235,11 +236,21 @@ impl Reads {
     {
         let caller = Arc::new(());
         let demand = Demand::until(&self.state.closed, &caller);
-        let (asked, granted) = (Cell::new(0), Cell::new(0));
-        let budget = ReadBudget { permit: permit.clone(), asked, granted, most, alone, demand };
+        let permit = permit.clone();
+        let read = move |view: &View| {
+            let budget = ReadBudget {
+                permit: permit.clone(),
+                asked: Cell::new(0),
+                granted: Cell::new(0),
+                most,
+                alone,
+                demand: demand.clone(),
+            };
+            within(&budget, view, &read)
+        };
         let ended = match size {
-            Size::Small => within(&budget, &view, read),
-            Size::Large => self.run(deadline, move || within(&budget, &view, read)).await?,
+            Size::Small => self.state.lookups.run(&view, read).await?,
+            Size::Large => self.run(deadline, move || read(&view)).await?,
         };
         ended.map_err(|error| self.state.read_error(error))
     }
@@ -275,6 +286,7 @@ impl Reads {
     pub(crate) async fn ended(&self) {
         self.scans.close().await;
         self.pool.close().await;
+        self.state.lookups.close().await;
     }
 }
 

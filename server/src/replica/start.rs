@@ -22,6 +22,8 @@ use super::apply::{Applier, Listeners, Pace, SharedApplier, Work};
 use super::barrier::ReadBarrier;
 use super::engine_tasks::scrub::Scrubber;
 use super::engine_tasks::{EngineTasks, EngineThread};
+use super::lateness::Lateness;
+use super::lookups::Lookups;
 use super::observers::Observer;
 use super::pending::PendingProposals;
 use super::proposals::{Piggyback, ProposalLimits, Proposer};
@@ -82,6 +84,7 @@ pub(crate) struct Setup {
     pub(crate) tokens: Arc<Tokens>,
     /// The thread pool for large reads, and the thread for reads of the whole history.
     pub(crate) pools: (BlockingPool, BlockingPool),
+    pub(crate) lookups: Lookups,
     /// The share of the memory budget for in-process callers.
     pub(crate) own_share: Arc<Share>,
     pub(crate) failure: Failure,
@@ -135,9 +138,18 @@ pub(crate) async fn start(
         Some(engine_thread.spawn(&*environment.threads, engine_queue, scrub, raft.log_reader())?);
     let (meter, clock) = (setup.metrics.scrub.clone(), environment.clock.clone());
     setup.metrics.add_source(move |scrape| meter.tell(&*clock, scrape));
-    let timing = config.timing(setup.media);
-    let open = OpenEngine { reader, flusher };
-    let state = Arc::new(ReplicaState::new(ids, timing, raft, open, position, setup.failure, closed));
+    let state = Arc::new(ReplicaState {
+        ids,
+        timing: config.timing(setup.media),
+        raft,
+        engine: Some(OpenEngine { reader, flusher }).into(),
+        position,
+        failure: setup.failure,
+        stop: CancellationToken::new(),
+        closed,
+        lateness: Lateness::default(),
+        lookups: setup.lookups,
+    });
     let (barrier, served) = ReadBarrier::start(state.clone(), setup.metrics.clone());
     threads.barrier = Some(served);
     let first = environment.entropy.next_u64() >> 8;

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::answers::{Caller, Header};
 use super::lateness::Lateness;
+use super::lookups::Lookups;
 use crate::error::{Error, NotNow};
 use crate::failure::Failure;
 use crate::media::Timing;
@@ -29,7 +30,7 @@ pub(crate) struct ReplicaState {
     pub(crate) timing: Timing,
     pub(crate) raft: Arc<Consensus>,
     /// Set to `None` when the node stops, so that the engine closes even if clients still hold this state.
-    engine: RwLock<Option<OpenEngine>>,
+    pub(super) engine: RwLock<Option<OpenEngine>>,
     /// The last applied entry.
     pub(crate) position: watch::Receiver<Option<LogId>>,
     pub(crate) failure: Failure,
@@ -39,6 +40,7 @@ pub(crate) struct ReplicaState {
     pub(crate) closed: CancellationToken,
     /// The recent scheduling delay of this member's timers.
     pub(crate) lateness: Lateness,
+    pub(crate) lookups: Lookups,
 }
 
 /// Access to the open engine.
@@ -48,20 +50,6 @@ pub(crate) struct OpenEngine {
 }
 
 impl ReplicaState {
-    pub(crate) fn new(
-        ids: Ids,
-        timing: Timing,
-        raft: Arc<Consensus>,
-        engine: OpenEngine,
-        position: watch::Receiver<Option<LogId>>,
-        failure: Failure,
-        closed: CancellationToken,
-    ) -> ReplicaState {
-        let (engine, stop) = (RwLock::new(Some(engine)), CancellationToken::new());
-        let lateness = Lateness::default();
-        ReplicaState { ids, timing, raft, engine, position, failure, stop, closed, lateness }
-    }
-
     /// Checks that the node is serving requests.
     pub(crate) fn alive(&self) -> Result<(), NotNow> {
         if self.stop.is_cancelled() || self.failure.tripped() { Err(NotNow::Stopped) } else { Ok(()) }
@@ -86,6 +74,15 @@ impl ReplicaState {
     pub(crate) fn view(&self) -> Result<View, NotNow> {
         self.alive()?;
         self.look(|engine| engine.reader.view())
+    }
+
+    /// Reads a few rows of `view` without blocking the caller's thread on the disk: see [`Lookups`].
+    pub(crate) async fn lookup<T: Send + 'static, E: Into<ReadError> + Send + 'static>(
+        &self,
+        view: &View,
+        read: impl Fn(&View) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.lookups.run(view, read).await?.map_err(|error| self.read_error(error.into()))
     }
 
     /// Returns whether a downgrade is enabled. During a downgrade, members write only data that the earlier version can

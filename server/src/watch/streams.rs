@@ -132,8 +132,9 @@ impl WatchRequests {
             range.start = Bytes::from_static(b"\0");
         }
         let access = &self.replica.access;
-        let seen = access.look(&self.caller).await;
-        match seen.and_then(|seen| access.permit(&seen, &[Need::Read(range)])) {
+        let permitted =
+            async { access.permit(&access.look(&self.caller).await?, || vec![Need::Read(range)]).await };
+        match permitted.await {
             Ok(()) => Ok(None),
             Err(Error::NotNow(NotNow::InvalidToken)) => Ok(Some(INVALID_TOKEN)),
             Err(Error::Refused(Refusal::UserEmpty)) => Ok(Some(USER_EMPTY)),

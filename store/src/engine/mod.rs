@@ -10,6 +10,7 @@
 //! `mem` keeps everything in memory and models the flush; `rocks` is RocksDB without its write-ahead log.
 pub mod any;
 pub(crate) mod bulk;
+mod cached;
 pub mod home;
 pub mod mem;
 #[cfg(feature = "rocks")]
@@ -20,6 +21,7 @@ pub mod staged;
 use bytes::Bytes;
 
 use crate::error::Fatal;
+pub use cached::if_cached;
 pub use span::{Bounded, Span};
 
 /// The two column families. `Rev` holds the history in revision order; `Idx` holds everything that is looked up by

@@ -18,10 +18,11 @@ use bytes::Bytes;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBRawIterator,
-    ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions, properties,
+    ErrorKind, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
 };
 use self_cell::self_cell;
 
+use super::cached;
 use super::{
     Batch, Bounded, Change, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Memory, Part, Profile,
     Read, Readback, RecordRow, Span, read_records,
@@ -276,13 +277,31 @@ struct SnapshotReader<'a> {
     idx: &'a ColumnFamily,
     snapshot: Snapshot<'a>,
     options: ReadOptions,
+    /// The options inside [`cached::if_cached`].
+    cached_options: ReadOptions,
 }
 
 impl<'a> SnapshotReader<'a> {
     fn of(db: &'a DB) -> Self {
-        let (snapshot, mut options) = (db.snapshot(), ReadOptions::default());
-        options.set_snapshot(&snapshot);
-        SnapshotReader { db, rev: handle(db, Family::Rev), idx: handle(db, Family::Idx), snapshot, options }
+        let snapshot = db.snapshot();
+        let [options, cached_options] = [ReadTier::All, ReadTier::BlockCache].map(|tier| {
+            let mut options = ReadOptions::default();
+            options.set_snapshot(&snapshot);
+            options.set_read_tier(tier);
+            options
+        });
+        SnapshotReader {
+            db,
+            rev: handle(db, Family::Rev),
+            idx: handle(db, Family::Idx),
+            snapshot,
+            options,
+            cached_options,
+        }
+    }
+
+    fn options(&self) -> &ReadOptions {
+        if cached::is_required() { &self.cached_options } else { &self.options }
     }
 
     fn family(&self, family: Family) -> &'a ColumnFamily {
@@ -312,11 +331,16 @@ impl Read for RocksView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         let reader = self.pinned.borrow_dependent();
         let value =
-            reader.db.get_pinned_cf_opt(reader.family(family), key, &reader.options).map_err(fatal)?;
+            reader.db.get_pinned_cf_opt(reader.family(family), key, reader.options()).map_err(fatal)?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn get_many<K: AsRef<[u8]>>(&self, family: Family, keys: &[K]) -> Result<Vec<Option<Bytes>>, Fatal> {
+        // Unlike a single get, a batch does not reliably report which rows were not in the cache.
+        if cached::is_required() {
+            return keys.iter().map(|key| self.get(family, key.as_ref())).collect();
+        }
+
         let reader = self.pinned.borrow_dependent();
         let family = reader.family(family);
         // Sort the keys: adjacent keys share a block, and each lookup continues where the previous one ended.
@@ -325,7 +349,7 @@ impl Read for RocksView {
         let mut values = vec![None; keys.len()];
         for places in order.chunks(TOGETHER_MAX) {
             let together = places.iter().map(|at| &keys[*at]);
-            let found = reader.db.batched_multi_get_cf_opt(family, together, true, &reader.options);
+            let found = reader.db.batched_multi_get_cf_opt(family, together, true, reader.options());
             for (at, value) in places.iter().zip(found) {
                 values[*at] = value.map_err(fatal)?.map(|value| Bytes::copy_from_slice(&value));
             }
@@ -343,12 +367,13 @@ impl Read for RocksView {
 
     fn cursor(&self, family: Family) -> RocksCursor<'_> {
         let reader = self.pinned.borrow_dependent();
-        let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(family), ReadOptions::default());
+        let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(family), cursor_options());
         RocksCursor { rows }
     }
 
     fn cursor_in(&self, span: Span) -> Bounded<RocksCursor<'_>> {
-        let (reader, mut options) = (self.pinned.borrow_dependent(), ReadOptions::default());
+        let reader = self.pinned.borrow_dependent();
+        let mut options = cursor_options();
         options.set_iterate_lower_bound(span.start);
         options.set_iterate_upper_bound(span.end);
         let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(span.family), options);
@@ -411,6 +436,14 @@ impl Cursor for RocksCursor<'_> {
     }
 }
 
+fn cursor_options() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    if cached::is_required() {
+        options.set_read_tier(ReadTier::BlockCache);
+    }
+    options
+}
+
 fn name(family: Family) -> &'static str {
     match family {
         Family::Rev => REV,
@@ -429,6 +462,10 @@ fn fatal(error: rocksdb::Error) -> Fatal {
         ErrorKind::Corruption => Fatal::EngineDamaged(error.into_string()),
         ErrorKind::IOError | ErrorKind::NotFound if missing(error.as_ref()) => {
             Fatal::EngineDamaged(error.into_string())
+        }
+        ErrorKind::Incomplete => {
+            cached::note_miss();
+            Fatal::Engine(error.into_string())
         }
         _ => Fatal::Engine(error.into_string()),
     }
@@ -481,6 +518,43 @@ mod tests {
                 .expect("the same files, opened as they should be"),
         );
         assert!(refuse_unless_atomic(dir.path()).is_ok());
+    }
+
+    /// A miss must never look like a missing or empty row.
+    #[test]
+    fn a_cached_read_gives_the_right_row_or_nothing() {
+        type ReadRow = fn(&RocksView, &[u8]) -> Option<Bytes>;
+        let reads: [ReadRow; 3] = [
+            |view, key| view.get(Family::Idx, key).ok()?,
+            |view, key| view.get_many(Family::Idx, &[key, b"other"]).ok()?.remove(0),
+            |view, key| {
+                let mut cursor = view.cursor_in(Span { family: Family::Idx, start: vec![0], end: vec![1] });
+                cursor.seek(key).ok()?;
+                cursor.row().map(|(_, value)| Bytes::copy_from_slice(value))
+            },
+        ];
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || Rocks::open(dir.path(), RocksOptions::default()).expect("open");
+        let value = Some(Bytes::from(vec![7; 100]));
+        let change = |row: u32| Change {
+            family: Family::Idx,
+            key: row.to_be_bytes().to_vec().into(),
+            value: value.clone(),
+        };
+        let engine = open();
+        engine.write(Batch { changes: (0..8192).map(change).collect() }).expect("write");
+        engine.flush().expect("flush");
+        drop(engine);
+
+        for read in reads {
+            let engine = open();
+            let view = engine.view();
+            for key in [1000_u32, 5000].map(u32::to_be_bytes) {
+                assert_eq!(cached::if_cached(|| read(&view, &key)), None);
+                assert_eq!(read(&view, &key), value);
+                assert_eq!(cached::if_cached(|| read(&view, &key)), Some(value.clone()));
+            }
+        }
     }
 
     #[test]
