@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::handle::Client;
 use crate::error::{Error, NotNow};
-use crate::lease::{Renewal, read_keys, ttl_min_s};
+use crate::lease::{read_keys, ttl_min_s};
 use crate::limits::budget::Kind;
 use crate::replica::answers::{Answer, Caller, Granted, Remaining};
 use crate::replica::{Larger, Size, UserView, View};
@@ -70,19 +70,34 @@ impl Client {
     /// # Errors
     /// [`NotNow`].
     pub async fn lease_keep_alive(&self, caller: &Caller, id: LeaseId) -> Result<Answer<i64>, Error> {
-        let deadline = self.replica().deadline();
+        let Answer { header, body } = self.renew_leases(caller, &[id]).await?;
+        Ok(Answer { header, body: body[0] })
+    }
+
+    /// Like [`Client::lease_keep_alive`], for a batch. Renews none of them if the caller may not renew all.
+    pub(crate) async fn renew_leases(
+        &self,
+        caller: &Caller,
+        ids: &[LeaseId],
+    ) -> Result<Answer<Vec<i64>>, Error> {
+        let replica = self.replica();
+        let deadline = replica.deadline();
         loop {
+            let seen = replica.access.permitted(caller, &[Need::User]).await?;
+            replica.access.permit(&seen, || ids.iter().copied().map(Need::WriteLease).collect()).await?;
             // Read the revision before the renewal, so that the revision is never newer than a concurrent revocation.
-            let seen = self.replica().access.permitted(caller, &[Need::User, Need::WriteLease(id)]).await?;
             let revision = seen.view.revision();
-            match self.services.leases.renew_anywhere(id, deadline).await? {
-                Renewal::Renewed(ttl_s) => {
-                    self.replica().metrics.agreement.leases_renewed.inc();
-                    return Ok(self.answer(revision, ttl_s));
+            drop(seen);
+
+            match self.services.leases.renew_anywhere(ids, deadline).await? {
+                Some(ttls) => {
+                    replica.metrics.agreement.leases_renewed.inc_by(ttls.iter().flatten().count() as u64);
+                    return Ok(
+                        self.answer(revision, ttls.into_iter().map(Option::unwrap_or_default).collect())
+                    );
                 }
-                Renewal::Unknown => return Ok(self.answer(revision, 0)),
-                _ if Instant::now() >= deadline => return Err(NotNow::NoLeader.into()),
-                _ => self.services.leases.changed().await,
+                None if Instant::now() >= deadline => return Err(NotNow::NoLeader.into()),
+                None => self.services.leases.changed().await,
             }
         }
     }

@@ -62,7 +62,8 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
         }
         PeerRequest::ReadIndex(_) => respond(PeerResponse::ReadIndex(read_index(&cluster).await)),
         PeerRequest::Renew(renew) => {
-            respond(PeerResponse::Renewed(cluster.leases.renew_for_another(LeaseId(renew.lease)).await))
+            let renewed = cluster.leases.renew_for_another(&[LeaseId(renew.lease)]).await;
+            respond(PeerResponse::Renewed(renewed[0]))
         }
         PeerRequest::Remaining(remaining) => respond(PeerResponse::Remaining(
             cluster.leases.remaining_for_another(LeaseId(remaining.lease)).await,
@@ -110,7 +111,7 @@ fn respond(response: PeerResponse) -> Answer {
 
 /// Handles a request stream. A leader streams either log entries or a snapshot. Log entries receive one response per
 /// message; a snapshot receives one response at the start and one at the end. Followers stream their clients' proposals
-/// to the leader.
+/// and lease renewals to the leader.
 fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'static, Answer> {
     let once = |answer: Answer| stream::iter([answer]).boxed();
     let responses = async move {
@@ -144,6 +145,9 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'sta
                 .buffered(FORWARDED_IN_FLIGHT_MAX)
                 .boxed();
         }
+        if let PeerRequest::Renew(_) = ask {
+            return renew_forwarded(&cluster, questions.boxed()).await;
+        }
         let appends = questions.filter_map(|question| {
             std::future::ready(match question.ask {
                 Some(PeerRequest::Append(append)) => Some(append),
@@ -153,6 +157,21 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'sta
         cluster.replica.raft.append(appends.boxed())
     };
     responses.flatten_stream().boxed()
+}
+
+/// Handles a stream that consists of one batch of lease renewals.
+async fn renew_forwarded(cluster: &Cluster, mut questions: Questions) -> BoxStream<'static, Answer> {
+    let mut ids = Vec::new();
+    let read = async {
+        while let Some(Question { ask: Some(PeerRequest::Renew(renew)), .. }) = questions.next().await {
+            ids.push(LeaseId(renew.lease));
+        }
+    };
+    // The sender notices missing responses.
+    let _ = tokio::time::timeout_at(cluster.replica.deadline(), read).await;
+
+    let responses = cluster.leases.renew_for_another(&ids).await;
+    stream::iter(responses).map(PeerResponse::Renewed).map(respond).boxed()
 }
 
 /// Handles one forwarded proposal of a stream.

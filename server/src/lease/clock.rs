@@ -1,6 +1,7 @@
 //! The lease clock. Only the leader decides when a lease expires, using its monotonic clock. The apply thread reports
 //! grants, revokes and checkpoints to the lease clock.
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bramble_store::lease::deadlines::Deadlines;
@@ -20,6 +21,9 @@ const CHECKPOINT_EVERY: Duration = Duration::from_secs(300);
 /// The deadlines of all leases, shared by the apply thread, the expiry scan and request handlers.
 pub(crate) struct LeaseClock {
     deadlines: Mutex<Deadlines>,
+    /// The term in which this member took over the leases, or 0. It can be read while the takeover holds the lock on the
+    /// deadlines and waits for the disk.
+    term: AtomicU64,
     clock: Arc<dyn Clock>,
     /// Notified when a grant, revoke or checkpoint is applied, when the outcome of pending checkpoints is known, and
     /// when this member becomes the leader.
@@ -44,12 +48,39 @@ pub(crate) enum Renewal {
     NotLeading,
 }
 
+impl Renewal {
+    pub(super) fn ttl_s(self) -> Option<i64> {
+        match self {
+            Renewal::Renewed(ttl_s) => Some(ttl_s),
+            _ => None,
+        }
+    }
+}
+
 impl LeaseClock {
     pub(crate) fn new(clock: Arc<dyn Clock>, checkpoints: bool) -> LeaseClock {
         let deadlines =
             if checkpoints { Deadlines::with_checkpoints(CHECKPOINT_EVERY) } else { Deadlines::new() };
-        let (deadlines, changed) = (Mutex::new(deadlines), Notify::new());
-        LeaseClock { deadlines, clock, changed }
+        LeaseClock {
+            deadlines: Mutex::new(deadlines),
+            term: AtomicU64::new(0),
+            clock,
+            changed: Notify::new(),
+        }
+    }
+
+    /// Returns the term in which this member took over the leases; `None` if it does not track them.
+    pub(super) fn leading_term(&self) -> Option<u64> {
+        Some(self.term.load(Ordering::Acquire)).filter(|term| *term > 0)
+    }
+
+    pub(super) fn promoted_in(&self, term: u64) {
+        self.term.store(term, Ordering::Release);
+    }
+
+    pub(super) fn demote(&self) {
+        self.term.store(0, Ordering::Release);
+        self.lock().demote();
     }
 
     /// Returns the observer through which the apply thread reports grants, revokes and checkpoints.

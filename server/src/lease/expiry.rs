@@ -41,13 +41,13 @@ pub(super) async fn run(leases: Arc<Leases>) {
                 }
                 leader_log.changed(&replica, now);
                 standing = now;
-                leases.clock.lock().demote();
+                leases.clock.demote();
             }
             Err(_) => {}
         }
         if standing.leader == Some(replica.ids.member) {
-            if !leases.clock.lock().leading() {
-                take_over(&leases).await;
+            if leases.clock.leading_term().is_none() {
+                take_over(&leases, standing.term).await;
             }
             revoke_due(&leases, standing.term).await;
             checkpoint_due(&leases, standing.term).await;
@@ -56,7 +56,7 @@ pub(super) async fn run(leases: Arc<Leases>) {
 }
 
 /// Takes over the leases as the new leader: applies all earlier entries, then resets every lease's deadline.
-async fn take_over(leases: &Arc<Leases>) {
+async fn take_over(leases: &Arc<Leases>, term: u64) {
     let replica = &leases.replica;
     // A leader that temporarily lost its quorum may resume in the same term. The revokes that it proposed earlier may
     // still commit, and must be applied before their leases are renewed. Expiries that are still waiting to be attached
@@ -73,6 +73,7 @@ async fn take_over(leases: &Arc<Leases>) {
         let (mut deadlines, replica) = (asking.clock.lock(), &asking.replica);
         let known = replica.view()?.leases().map_err(|fatal| replica.failed(&fatal))?;
         deadlines.promote(&known, asking.environment.clock.now(), replica.timing.election);
+        asking.clock.promoted_in(term);
         Ok::<(), NotNow>(())
     });
     let _ = promoted.await;
@@ -136,9 +137,9 @@ async fn checkpoint_due(leases: &Arc<Leases>, term: u64) {
     }
 }
 
-/// Cancels the checkpoint of a lease, so that the lease can be renewed.
-pub(super) async fn take_back_checkpoint(replica: &Replica, id: LeaseId) -> Result<(), Error> {
+/// Cancels the checkpoints of leases, so that the leases can be renewed.
+pub(super) async fn take_back_checkpoints(replica: &Replica, ids: Vec<LeaseId>) -> Result<(), Error> {
     let term = replica.raft.standing().term;
-    let forget = Action::LeaseCheckpoint { remaining: vec![(id, 0)] };
+    let forget = Action::LeaseCheckpoint { remaining: ids.into_iter().map(|id| (id, 0)).collect() };
     replica.propose_fenced(forget, term).await.map(drop)
 }

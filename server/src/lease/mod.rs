@@ -5,6 +5,7 @@
 mod clock;
 mod expiry;
 mod piggyback;
+mod renewals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +19,14 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::environment::Environment;
-use crate::error::{Error, NotNow, Refusal};
+use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::replica::{CheckedUser, Replica, View};
-pub(crate) use clock::{LeaseClock, Renewal};
+pub(crate) use clock::LeaseClock;
 pub(crate) use piggyback::LeasePiggyback;
+pub(crate) use renewals::{RENEWAL_BATCH_MAX, RENEWAL_BATCHES_MAX};
 
 /// Creates the lease clock and the queue of lease expiries that piggyback on other proposals. The replica needs both to
 /// start.
@@ -72,7 +74,7 @@ impl Leases {
     /// knowing. Also, a follower that forwarded a grant may have applied and acknowledged the grant before the leader
     /// applied it.
     async fn knows_leases(&self) -> Result<bool, Error> {
-        if !self.clock.lock().leading() {
+        if self.clock.leading_term().is_none() {
             return Ok(false);
         }
         self.replica.barrier.pass().await?;
@@ -82,48 +84,11 @@ impl Leases {
     /// Returns the remaining time of a lease. Returns `Some(None)` if there is no such lease, and `None` if this member
     /// is not the leader.
     async fn remaining(&self, id: LeaseId) -> Result<Option<Option<Duration>>, Error> {
-        let leads = self.knows_leases().await?;
-        let (still, left) = self.clock.remaining(id);
-        Ok((leads && still).then_some(left))
-    }
-
-    /// Renews a lease if this member is the leader. Returns `Renewed`, `Unknown` or `NotLeading`.
-    async fn renew(&self, id: LeaseId, deadline: Instant) -> Result<Renewal, Error> {
         if !self.knows_leases().await? {
-            return Ok(Renewal::NotLeading);
+            return Ok(None);
         }
-        loop {
-            match self.clock.renew(id) {
-                Renewal::Checkpointed => match expiry::take_back_checkpoint(&self.replica, id).await {
-                    // If leadership has changed, the next iteration detects the change.
-                    Ok(()) | Err(Error::Refused(Refusal::Overtaken)) => {}
-                    Err(error) => return Err(error),
-                },
-                Renewal::Ending | Renewal::Checkpointing if Instant::now() >= deadline => {
-                    return Err(NotNow::ReadTimedOut.into());
-                }
-                Renewal::Ending | Renewal::Checkpointing => self.clock.changed().await,
-                done => return Ok(done),
-            }
-        }
-    }
-
-    /// Renews a lease locally, or forwards the renewal to the leader.
-    pub(crate) async fn renew_anywhere(&self, id: LeaseId, deadline: Instant) -> Result<Renewal, Error> {
-        use pb::renewed::Outcome;
-        let here = self.renew(id, deadline).await?;
-        if here != Renewal::NotLeading {
-            return Ok(here);
-        }
-        let within = deadline.saturating_duration_since(Instant::now());
-        Ok(match self.replica.ask_leader(PeerRequest::Renew(pb::Renew { lease: id.0 }), within).await {
-            Some(PeerResponse::Renewed(renewed)) => match renewed.outcome() {
-                Outcome::Renewed => Renewal::Renewed(renewed.ttl_s),
-                Outcome::Unknown => Renewal::Unknown,
-                Outcome::NotLeader => Renewal::NotLeading,
-            },
-            _ => Renewal::NotLeading,
-        })
+        let (still, left) = self.clock.remaining(id);
+        Ok(still.then_some(left))
     }
 
     /// Returns the remaining time of a lease according to the leader's clock: `Some(None)` if there is no such lease,
@@ -144,17 +109,6 @@ impl Leases {
         let Some(PeerResponse::Remaining(pb::Left { leads: true, left_ms })) = said else { return Ok(None) };
         self.replica.barrier.pass().await?;
         Ok(Some(u64::try_from(left_ms).ok().map(Duration::from_millis)))
-    }
-
-    /// Handles a lease renewal forwarded by another member.
-    pub(crate) async fn renew_for_another(&self, id: LeaseId) -> pb::Renewed {
-        use pb::renewed::Outcome;
-        let renewed = |outcome: Outcome, ttl_s| pb::Renewed { outcome: outcome.into(), ttl_s };
-        match self.renew(id, self.replica.deadline()).await {
-            Ok(Renewal::Renewed(ttl_s)) => renewed(Outcome::Renewed, ttl_s),
-            Ok(Renewal::Unknown) => renewed(Outcome::Unknown, 0),
-            _ => renewed(Outcome::NotLeader, 0),
-        }
     }
 
     /// Handles a TTL query forwarded by another member.

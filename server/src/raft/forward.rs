@@ -5,6 +5,7 @@ use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use bramble_store::types::LogId;
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
 
 use super::consensus::Consensus;
@@ -111,6 +112,37 @@ impl Consensus {
             biased;
             response = self.ask(leader, request, within) => response.ok(),
             _ = self.standing_change(standing), if may_cancel => None,
+        }
+    }
+
+    /// Sends requests to the leader on one stream, and returns its responses in order. A leader that does not support
+    /// them on a stream gives no responses. Returns `None` if there is no other leader, or it does not respond in time.
+    pub(crate) async fn stream_to_leader(
+        &self,
+        requests: Vec<PeerRequest>,
+        within: Duration,
+    ) -> Option<Vec<PeerResponse>> {
+        let standing = self.standing();
+        let leader = standing.leader.filter(|leader| *leader != self.ids().member)?;
+        let peer = self.peer(leader)?;
+        let greeting = Some(greeting(self.ids(), leader, peer.instance));
+        let to = Address { id: leader, urls: peer.peer_urls, pin: None };
+
+        let count = requests.len();
+        let questions =
+            stream::iter(requests).map(move |request| Question { greeting, ask: Some(request) }).boxed();
+        let exchange = async {
+            let mut answers = self.net().talk(&to, questions).await.ok()?;
+            let mut responses = Vec::with_capacity(count);
+            while let Some(answer) = answers.next().await {
+                responses.push(answer.ok()?.say?);
+            }
+            Some(responses)
+        };
+        tokio::select! {
+            biased;
+            responses = tokio::time::timeout(within, exchange) => responses.ok()?,
+            _ = self.standing_change(standing) => None,
         }
     }
 

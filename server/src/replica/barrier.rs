@@ -58,7 +58,7 @@ impl ReadBarrier {
     /// readers can therefore skip ReadIndex.
     pub(crate) async fn pass(&self) -> Result<(), Error> {
         let alone_in = self.state.raft.sole_leader();
-        if alone_in.is_some_and(|membership| membership == self.settled_alone.load(Ordering::Acquire)) {
+        if self.is_settled(alone_in) {
             return Ok(());
         }
         let passed = self.ask_and_wait().await;
@@ -71,6 +71,19 @@ impl ReadBarrier {
             Err(_) => self.metrics.agreement.reads_failed.inc(),
         }
         passed
+    }
+
+    fn is_settled(&self, alone_in: Option<u64>) -> bool {
+        alone_in.is_some_and(|membership| membership == self.settled_alone.load(Ordering::Acquire))
+    }
+
+    /// Like [`ReadBarrier::index`], but returns `None` at once if the state is known to be current.
+    pub(crate) async fn index_unless_current(&self, deadline: Instant) -> Result<Option<u64>, Error> {
+        if self.is_settled(self.state.raft.sole_leader()) {
+            Ok(None)
+        } else {
+            self.index(deadline).await.map(Some)
+        }
     }
 
     async fn ask_and_wait(&self) -> Result<(), Error> {

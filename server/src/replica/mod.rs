@@ -22,6 +22,7 @@ mod observers;
 mod pending;
 mod proposals;
 mod reads;
+mod revocations;
 mod start;
 mod state;
 
@@ -33,7 +34,7 @@ use bramble_store::alarm::cost_bytes;
 use bramble_store::command::{Action, Origin};
 use bramble_store::error::Refusal;
 use bramble_store::store::{AnswerBudget, Reply};
-use bramble_store::types::AlarmKind;
+use bramble_store::types::{AlarmKind, LeaseId};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
@@ -151,6 +152,11 @@ impl Replica {
         };
         self.proposer.append(term, command, tell).await;
         settled.await.ok().flatten()
+    }
+
+    /// Returns whether this leader has appended a revocation of the lease that it has not applied yet.
+    pub(crate) fn is_revoking(&self, lease: LeaseId) -> bool {
+        self.proposer.revocations.contains(lease)
     }
 
     /// Rejects a change that needs `cost` bytes if there is no space, and raises the alarm if it is not already active.

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::admission::{Admission, admission};
 use super::engine_tasks::EngineTasks;
 use super::pending::{PendingProposals, Settled};
+use super::revocations::UnappliedRevocations;
 use super::state::ReplicaState;
 use crate::error::{Error, NotNow, Unknown};
 use crate::metrics::{Metrics, Scrape};
@@ -73,6 +74,7 @@ pub(super) struct Proposer {
     /// The counter of the next proposal. It starts at a random number, so that replayed entries from an earlier run are
     /// not matched to callers in the current run.
     counter: AtomicU64,
+    pub(super) revocations: UnappliedRevocations,
     metrics: Arc<Metrics>,
 }
 
@@ -88,7 +90,17 @@ impl Proposer {
     ) -> Proposer {
         let in_flight = Arc::new(Semaphore::new(limits.in_flight_kib_max));
         let counter = AtomicU64::new(first_counter);
-        Proposer { state, pending, engine, piggyback, limits, in_flight, counter, metrics }
+        Proposer {
+            state,
+            pending,
+            engine,
+            piggyback,
+            limits,
+            in_flight,
+            counter,
+            revocations: UnappliedRevocations::default(),
+            metrics,
+        }
     }
 
     /// Encodes a command; fails if it is larger than the limit. With `fence_term`, the command is refused if it is
@@ -183,6 +195,12 @@ impl Proposer {
         command: Bytes,
         on_settled: impl FnOnce(Option<ConsensusError>) + Send + 'static,
     ) {
+        let revocation = self.revocations.track(&command);
+        let on_settled = move |error| {
+            drop(revocation);
+            on_settled(error);
+        };
+
         let has_room = (command.len() + self.piggyback.bytes_max()) as u64 <= self.limits.command_bytes_max;
         let attached = if has_room && self.piggyback.is_ready(&self.state) {
             self.piggyback.attach(term, &command)

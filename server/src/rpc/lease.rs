@@ -4,11 +4,14 @@ use std::pin::Pin;
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::lease_server::Lease;
 use bramble_store::types::LeaseId;
-use futures_util::{Stream, stream};
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{convert, leaderless, next_of, open, require_leader, status};
 use crate::client::{Caller, Client};
+use crate::error::Error;
+use crate::lease::{RENEWAL_BATCH_MAX, RENEWAL_BATCHES_MAX};
 
 /// The Lease service.
 #[derive(Clone)]
@@ -60,15 +63,25 @@ impl Lease for LeaseService {
         // Return this error immediately, without waiting for the stream's first request.
         require_leader(&self.client, &caller)?;
         let leaderless = leaderless(&self.client, &caller);
-        let session = KeepAlives { client: self.client.clone(), caller, asked, leaderless };
-        let answers = stream::unfold(Some(session), |session| async {
-            let mut session = session?;
-            match session.next().await? {
-                Ok(answer) => Some((Ok(answer), Some(session))),
-                Err(end) => Some((Err(end), None)),
+        let client = self.client.clone();
+        let interrupted = async move {
+            tokio::select! {
+                () = client.stopped() => status::stopped(),
+                () = leaderless => status::no_leader(),
             }
+        };
+
+        let batches = renew_in_batches(self.client.clone(), caller, asked);
+        let batches = stream::unfold(Some((batches, interrupted.boxed())), |session| async {
+            let (mut batches, mut interrupted) = session?;
+            let batch = tokio::select! {
+                batch = batches.next() => batch?,
+                end = &mut interrupted => RenewedBatch { end: Some(end), ..RenewedBatch::default() },
+            };
+            let session = batch.end.is_none().then_some((batches, interrupted));
+            Some((stream::iter(batch.into_responses()), session))
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(batches.flatten())))
     }
 
     async fn lease_time_to_live(
@@ -100,38 +113,69 @@ impl Lease for LeaseService {
     }
 }
 
-/// A keep-alive stream: one response for each request, in order.
-struct KeepAlives {
-    client: Client,
-    caller: Caller,
-    asked: Streaming<pb::LeaseKeepAliveRequest>,
-    leaderless: Pin<Box<dyn Future<Output = ()> + Send>>,
+/// Consecutive requests of a keep-alive stream, and their results.
+#[derive(Default)]
+struct RenewedBatch {
+    ids: Vec<LeaseId>,
+    header: pb::ResponseHeader,
+    /// Fewer than `ids` if the stream ends with an error.
+    ttls: Vec<i64>,
+    /// The error that ends the stream after these responses.
+    end: Option<Status>,
 }
 
-impl KeepAlives {
-    /// Returns the next response, or the error that ends the stream; `None` once the client has stopped sending
-    /// requests.
-    async fn next(&mut self) -> Option<Result<pb::LeaseKeepAliveResponse, Status>> {
-        tokio::select! {
-            answer = answer_next(&self.client, &self.caller, &mut self.asked) => answer.transpose(),
-            () = self.client.stopped() => Some(Err(status::stopped())),
-            () = &mut self.leaderless => Some(Err(status::no_leader())),
+impl RenewedBatch {
+    /// Collects requests that have arrived together, up to the first error.
+    fn of(requests: Vec<Result<LeaseId, Box<Status>>>) -> RenewedBatch {
+        let mut batch = RenewedBatch::default();
+        for request in requests {
+            match request {
+                Ok(id) => batch.ids.push(id),
+                Err(status) => return RenewedBatch { end: Some(*status), ..batch },
+            }
         }
+        batch
+    }
+
+    async fn renew(mut self, client: Client, caller: Caller) -> RenewedBatch {
+        let mut step = self.ids.len();
+        while self.ttls.len() < self.ids.len() {
+            let rest = &self.ids[self.ttls.len()..];
+            match client.renew_leases(&caller, &rest[..step.min(rest.len())]).await {
+                Ok(answer) => {
+                    if self.ttls.is_empty() {
+                        self.header = convert::header(answer.header);
+                    }
+                    self.ttls.extend(answer.body);
+                }
+                // The requests before the one that is refused are served.
+                Err(Error::Refused(_)) if step > 1 => step /= 2,
+                Err(error) => return RenewedBatch { end: Some(status::of(error)), ..self },
+            }
+        }
+        self
+    }
+
+    fn into_responses(self) -> impl Iterator<Item = Result<pb::LeaseKeepAliveResponse, Status>> {
+        let header = Some(self.header);
+        let response = move |(LeaseId(id), ttl)| Ok(pb::LeaseKeepAliveResponse { header, id, ttl });
+        self.ids.into_iter().zip(self.ttls).map(response).chain(self.end.map(Err))
     }
 }
 
-async fn answer_next(
-    client: &Client,
-    caller: &Caller,
-    asked: &mut Streaming<pb::LeaseKeepAliveRequest>,
-) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
-    let Some(request) = next_of(asked, client, "lease-keepalive").await? else {
-        return Ok(None);
-    };
-    let answer = client.lease_keep_alive(caller, LeaseId(request.id)).await.map_err(status::of)?;
-    Ok(Some(pb::LeaseKeepAliveResponse {
-        header: Some(convert::header(answer.header)),
-        id: request.id,
-        ttl: answer.body,
-    }))
+/// Serves a keep-alive stream: one response for each request, in order.
+fn renew_in_batches(
+    client: Client,
+    caller: Caller,
+    asked: Streaming<pb::LeaseKeepAliveRequest>,
+) -> BoxStream<'static, RenewedBatch> {
+    let requests = stream::try_unfold((client.clone(), asked), |(client, mut asked)| async {
+        let request = next_of(&mut asked, &client, "lease-keepalive").await.map_err(Box::new)?;
+        Ok(request.map(|request| (LeaseId(request.id), (client, asked))))
+    });
+    let batches = requests.ready_chunks(RENEWAL_BATCH_MAX).map(RenewedBatch::of);
+    batches
+        .map(move |batch| batch.renew(client.clone(), caller.clone()))
+        .buffered(RENEWAL_BATCHES_MAX)
+        .boxed()
 }

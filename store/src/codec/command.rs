@@ -267,6 +267,17 @@ pub fn decode(bytes: Bytes) -> Result<Command, Fatal> {
     Ok(command)
 }
 
+/// Returns the lease that an encoded command revokes, if it is a revocation. Other commands are not decoded.
+pub fn revoked_lease(bytes: &Bytes) -> Option<LeaseId> {
+    if !bytes.starts_with(&[FORMAT, kind::LEASE_REVOKE]) {
+        return None;
+    }
+    match decode(bytes.clone()).ok()?.action {
+        Action::LeaseRevoke { id } => Some(id),
+        _ => None,
+    }
+}
+
 pub(super) fn malformed() -> Fatal {
     Fatal::Inconsistent("a log entry has a valid checksum but cannot be decoded as a command".into())
 }

@@ -16,7 +16,7 @@ pub mod varint;
 pub(crate) use admin::{put_alarm, read_alarm};
 pub(crate) use auth::decode_permission;
 pub use auth::{decode_alarm, decode_role, decode_user, encode_alarm, encode_role, encode_user};
-pub use command::{STATE_VERSION, decode, encode};
+pub use command::{STATE_VERSION, decode, encode, revoked_lease};
 pub use ended::{ENDED_SINCE, decode_entry, with_ended};
 pub(crate) use record::peek_key_value;
 #[cfg(feature = "rocks")]

@@ -1,0 +1,139 @@
+//! Renews leases in batches. A batch shares one confirmation of the leadership, and one exchange with the leader.
+//!
+//! ```text
+//!   batch ─► leadership confirmed ─┬─► lease is known and not being revoked: renewed
+//!                                  └─► any other: decided once the committed entries are applied
+//! ```
+//! The usual renewal does not wait for the apply thread. etcd's client gives up a lease if it gets no response for one TTL,
+//! so a slow disk would lose the lease even though it never expired.
+use bramble_store::types::LeaseId;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::clock::Renewal;
+use super::{Leases, expiry};
+use crate::error::{Error, NotNow, Refusal};
+use crate::peer::proto as pb;
+use crate::peer::proto::renewed::Outcome;
+use crate::peer::{PeerRequest, PeerResponse};
+
+/// Maximum number of renewals in a batch.
+pub(crate) const RENEWAL_BATCH_MAX: usize = 1000;
+/// Maximum number of batches of one stream that are in progress.
+pub(crate) const RENEWAL_BATCHES_MAX: usize = 4;
+
+/// The TTL in seconds of each lease of a batch; `None` for a lease that does not exist.
+type Ttls = Vec<Option<i64>>;
+
+impl Leases {
+    /// Renews leases here or at the leader. Returns `None` if no leader has answered.
+    pub(crate) async fn renew_anywhere(
+        &self,
+        ids: &[LeaseId],
+        deadline: Instant,
+    ) -> Result<Option<Ttls>, Error> {
+        match self.renew_as_leader(ids, deadline).await? {
+            Some(ttls) => Ok(Some(ttls)),
+            None => Ok(Box::pin(self.forward(ids, deadline)).await),
+        }
+    }
+
+    /// Handles renewals that another member has forwarded, and returns one response for each.
+    pub(crate) async fn renew_for_another(&self, ids: &[LeaseId]) -> Vec<pb::Renewed> {
+        let response = |outcome: Outcome, ttl_s| pb::Renewed { outcome: outcome.into(), ttl_s };
+        let Ok(Some(ttls)) = self.renew_as_leader(ids, self.replica.deadline()).await else {
+            return vec![response(Outcome::NotLeader, 0); ids.len()];
+        };
+        let of_ttl = |ttl_s| match ttl_s {
+            Some(ttl_s) => response(Outcome::Renewed, ttl_s),
+            None => response(Outcome::Unknown, 0),
+        };
+        ttls.into_iter().map(of_ttl).collect()
+    }
+
+    /// Returns `None` if this member is not the leader.
+    async fn renew_as_leader(&self, ids: &[LeaseId], deadline: Instant) -> Result<Option<Ttls>, Error> {
+        let Some(term) = self.clock.leading_term() else { return Ok(None) };
+        let index = self.replica.barrier.index_unless_current(deadline).await?;
+        if !self.replica.leads() || self.replica.raft.standing().term != term {
+            return Ok(None);
+        }
+
+        let at_once = |id: &LeaseId| {
+            if self.replica.is_revoking(*id) { Renewal::Ending } else { self.clock.renew(*id) }
+        };
+        let mut renewals: Vec<Renewal> = ids.iter().map(at_once).collect();
+        if renewals.iter().any(|renewal| renewal.ttl_s().is_none()) {
+            // A follower may have applied and acknowledged a grant or a revocation before this member.
+            if let Some(index) = index {
+                self.replica.applied_to(index, deadline).await?;
+            }
+            Box::pin(self.decide_the_rest(ids, &mut renewals, deadline)).await?;
+        }
+
+        let leads = !renewals.contains(&Renewal::NotLeading);
+        Ok(leads.then(|| renewals.into_iter().map(Renewal::ttl_s).collect()))
+    }
+
+    /// Repeats the unsuccessful renewals until each is `Renewed`, `Unknown` or `NotLeading`.
+    async fn decide_the_rest(
+        &self,
+        ids: &[LeaseId],
+        renewals: &mut [Renewal],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        loop {
+            let mut checkpointed = Vec::new();
+            for (id, renewal) in ids.iter().zip(&mut *renewals) {
+                if renewal.ttl_s().is_none() {
+                    *renewal = self.clock.renew(*id);
+                }
+                if *renewal == Renewal::Checkpointed {
+                    checkpointed.push(*id);
+                }
+            }
+
+            if !checkpointed.is_empty() {
+                match expiry::take_back_checkpoints(&self.replica, checkpointed).await {
+                    // If leadership has changed, the next iteration detects the change.
+                    Ok(()) | Err(Error::Refused(Refusal::Overtaken)) => continue,
+                    Err(error) => return Err(error),
+                }
+            }
+            if !renewals.contains(&Renewal::Ending) && !renewals.contains(&Renewal::Checkpointing) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(NotNow::ReadTimedOut.into());
+            }
+            self.clock.changed().await;
+        }
+    }
+
+    async fn forward(&self, ids: &[LeaseId], deadline: Instant) -> Option<Ttls> {
+        let within = deadline.saturating_duration_since(Instant::now());
+        let request = |id: &LeaseId| PeerRequest::Renew(pb::Renew { lease: id.0 });
+
+        let mut responses = Vec::new();
+        if ids.len() > 1 {
+            responses = self.replica.raft.stream_to_leader(ids.iter().map(request).collect(), within).await?;
+        }
+        // A leader of version 0.1.0 accepts renewals only as separate requests.
+        if responses.is_empty() {
+            let separately: Vec<_> =
+                ids.iter().map(|id| self.replica.ask_leader(request(id), within)).collect();
+            responses = join_all(separately).await.into_iter().collect::<Option<_>>()?;
+        }
+
+        let mut ttls = Vec::with_capacity(ids.len());
+        for response in responses {
+            let PeerResponse::Renewed(renewed) = response else { return None };
+            ttls.push(match renewed.outcome() {
+                Outcome::Renewed => Some(renewed.ttl_s),
+                Outcome::Unknown => None,
+                Outcome::NotLeader => return None,
+            });
+        }
+        (ttls.len() == ids.len()).then_some(ttls)
+    }
+}
