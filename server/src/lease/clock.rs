@@ -11,6 +11,7 @@ use bramble_store::types::LeaseId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use super::lease_time::LeaseTime;
 use crate::replica::Observer;
 
 /// Memory used per lease while `by_expiry` runs: the deadline and id, plus the id in the result.
@@ -24,7 +25,7 @@ pub(crate) struct LeaseClock {
     /// The term in which this member took over the leases, or 0. It can be read while the takeover holds the lock on the
     /// deadlines and waits for the disk.
     term: AtomicU64,
-    clock: Arc<dyn Clock>,
+    pub(super) time: LeaseTime,
     /// Notified when a grant, revoke or checkpoint is applied, when the outcome of pending checkpoints is known, and
     /// when this member becomes the leader.
     changed: Notify,
@@ -64,7 +65,7 @@ impl LeaseClock {
         LeaseClock {
             deadlines: Mutex::new(deadlines),
             term: AtomicU64::new(0),
-            clock,
+            time: LeaseTime::new(clock),
             changed: Notify::new(),
         }
     }
@@ -101,7 +102,7 @@ impl LeaseClock {
         if effects.is_empty() {
             return;
         }
-        let now = self.clock.now();
+        let now = self.time.now();
         let mut deadlines = self.lock();
         for effect in effects {
             match effect {
@@ -115,8 +116,9 @@ impl LeaseClock {
     }
 
     pub(super) fn renew(&self, id: LeaseId) -> Renewal {
-        let now = self.clock.now();
+        // The time is read under the lock, so that a lease that a scan has found expired is never renewed.
         let mut deadlines = self.lock();
+        let now = self.time.now();
         if !deadlines.leading() {
             return Renewal::NotLeading;
         }
@@ -138,7 +140,7 @@ impl LeaseClock {
     /// Returns whether this member is the leader, and the remaining time of the lease.
     pub(super) fn remaining(&self, id: LeaseId) -> (bool, Option<Duration>) {
         let deadlines = self.lock();
-        (deadlines.leading(), deadlines.remaining(id, self.clock.now()))
+        (deadlines.leading(), deadlines.remaining(id, self.time.now()))
     }
 
     /// Returns the ids of all leases, ordered by expiry. Returns `None` if this member is not the leader, and
@@ -156,6 +158,17 @@ impl LeaseClock {
         drop(deadlines);
         order.sort_unstable();
         Some(Some(order.into_iter().map(|(_, id)| id).collect()))
+    }
+
+    /// Waits until this member is the leader and there is a lease.
+    pub(super) async fn has_deadlines(&self) {
+        loop {
+            let changed = self.changed.notified();
+            if self.leading_term().is_some() && !self.lock().is_empty() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Wakes the callers of [`LeaseClock::changed`].

@@ -49,6 +49,7 @@ pub(super) async fn run(leases: Arc<Leases>) {
             if leases.clock.leading_term().is_none() {
                 take_over(&leases, standing.term).await;
             }
+            leases.confirm_service();
             revoke_due(&leases, standing.term).await;
             checkpoint_due(&leases, standing.term).await;
         }
@@ -72,7 +73,7 @@ async fn take_over(leases: &Arc<Leases>, term: u64) {
         // Holds the lock while reading the view, so that a concurrently applied grant or revoke is handled afterwards.
         let (mut deadlines, replica) = (asking.clock.lock(), &asking.replica);
         let known = replica.view()?.leases().map_err(|fatal| replica.failed(&fatal))?;
-        deadlines.promote(&known, asking.environment.clock.now(), replica.timing.election);
+        deadlines.promote(&known, asking.clock.time.now(), replica.timing.election);
         asking.clock.promoted_in(term);
         Ok::<(), NotNow>(())
     });
@@ -82,7 +83,7 @@ async fn take_over(leases: &Arc<Leases>, term: u64) {
 
 async fn revoke_due(leases: &Arc<Leases>, term: u64) {
     let replica = &leases.replica;
-    let now = leases.environment.clock.now();
+    let now = leases.clock.time.confirmed();
     let ended = leases.clock.lock().due(now, SCAN_MAX);
     // A client may be waiting for a key to be deleted, so leases with keys are revoked immediately. Revoking leases
     // without keys can be deferred.
@@ -120,7 +121,7 @@ async fn by_keys(replica: &Replica, leases: Vec<LeaseId>) -> (Vec<LeaseId>, Vec<
 async fn checkpoint_due(leases: &Arc<Leases>, term: u64) {
     let replica = &leases.replica;
     for _ in 0..CHECKPOINTS_MAX {
-        let remaining = leases.clock.lock().due_checkpoints(leases.environment.clock.now());
+        let remaining = leases.clock.lock().due_checkpoints(leases.clock.time.confirmed());
         if remaining.is_empty() {
             return;
         }

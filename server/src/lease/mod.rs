@@ -1,11 +1,13 @@
 //! Leases: renewal, remaining time and expiry.
 //!
-//! Only the leader decides when a lease expires, using its monotonic clock. Followers forward renewals and TTL queries
-//! to the leader.
+//! Only the leader decides when a lease expires, by its [lease time](lease_time). Followers forward renewals and TTL
+//! queries to the leader.
 mod clock;
 mod expiry;
+mod lease_time;
 mod piggyback;
 mod renewals;
+mod service;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use bramble_store::error::ReadError;
 use bramble_store::store::AnswerBudget;
 use bramble_store::types::LeaseId;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -46,6 +49,8 @@ pub(crate) struct Leases {
     piggyback: Arc<LeasePiggyback>,
     replica: Arc<Replica>,
     environment: Environment,
+    /// The progress at the last confirmation of the service; `None` until clients are admitted.
+    progress: Mutex<Option<service::ServiceProgress>>,
 }
 
 impl Leases {
@@ -55,7 +60,7 @@ impl Leases {
         replica: Arc<Replica>,
         environment: Environment,
     ) -> Leases {
-        Leases { clock, piggyback, replica, environment }
+        Leases { clock, piggyback, replica, environment, progress: Mutex::default() }
     }
 
     /// Expires leases for as long as the node runs.

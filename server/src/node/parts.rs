@@ -133,6 +133,16 @@ impl Parts {
         self.tasks = tasks;
     }
 
+    /// Lets leases expire as soon as their holders can renew them. Call it once the listeners serve.
+    pub(super) fn start_lease_time(&mut self, cluster: Arc<Cluster>) {
+        self.tasks.push(tokio::spawn(async move {
+            while cluster.awaited_from_etcd().is_some() {
+                tokio::time::sleep(cluster.replica.timing.heartbeat).await;
+            }
+            cluster.leases.clone().count_time().await;
+        }));
+    }
+
     /// Starts the tasks that depend on the machine's real network. Call it after [`Parts::run_tasks`].
     pub(super) fn follow_addresses(&mut self, cluster: &Arc<Cluster>, wire: Wire) {
         let raft = &cluster.replica.raft;

@@ -198,6 +198,7 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     certificates::exchange_with_all(&services.cluster).await;
     parts.addrs = listeners.addrs();
     parts.served = Some(serve(&services, &overview, listeners, bodies_bytes).map_err(StartError::Thread)?);
+    parts.start_lease_time(services.cluster.clone());
     Ok(Node { services, parts: Some(parts) })
 }
 

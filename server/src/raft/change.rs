@@ -7,6 +7,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant};
 
 use super::consensus::Consensus;
+use super::timers::has_quorum;
 use super::types::{self, RaftNode};
 use bramble_store::members::{Incarnation, Members, Peer, Witness};
 
@@ -53,6 +54,10 @@ pub enum ChangeError {
     #[error("stopped")]
     Stopped,
 }
+
+/// Identifies a quorum's acknowledgement of this leader.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct QuorumAck(Option<openraft::type_config::alias::InstantOf<super::types::TypeConfig>>);
 
 impl Consensus {
     /// Makes a change and waits until it is committed.
@@ -217,6 +222,12 @@ impl Consensus {
         };
         let others = metrics.heartbeat.iter().flatten().filter(|(id, _)| is_other(**id));
         others.map(|(id, at)| (*id, at.as_ref().map(|at| at.elapsed()))).collect()
+    }
+
+    /// Returns the last acknowledgement by a quorum, unless that is younger than `fresh_for` or none is needed.
+    pub(crate) fn overdue_quorum_ack(&self, fresh_for: Duration) -> Option<QuorumAck> {
+        let metrics = self.metrics().borrow_watched();
+        (!has_quorum(&metrics, fresh_for)).then(|| QuorumAck(metrics.last_quorum_acked.as_deref().copied()))
     }
 
     /// Returns the members that this leader has heard from in the last `within_ms` milliseconds, itself included. This

@@ -40,6 +40,7 @@ mod timers;
 mod types;
 mod witness;
 
+pub(crate) use change::QuorumAck;
 pub use change::{Change, ChangeError};
 pub use consensus::{Alone, Consensus, Start, StartError};
 pub use elections::Election;
