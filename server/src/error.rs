@@ -73,7 +73,7 @@ pub enum NotNow {
     /// The member is stopping or has stopped.
     #[error("server stopped")]
     Stopped,
-    /// A queue is full: the applied index lags behind the commit index, or the log's ring buffer is nearly full.
+    /// A limit was exceeded, or the request has waited while no write completed. The log names the limit.
     #[error("too many requests")]
     TooManyRequests,
     /// The request's command is larger than `--max-request-bytes`.

@@ -372,7 +372,30 @@ impl<E: Engine> Writer<E> {
     pub fn apply_each(
         &mut self,
         entries: &[Entry],
+        each: impl FnMut(&AppliedEntry),
+    ) -> Result<Applied, Fatal> {
+        self.apply_group(entries, each, false)
+    }
+
+    /// Like [`Writer::apply_each`], but the limit of [`Writer::keep_answers`] applies to each reply by itself. To bound
+    /// their sum, the group ends early once the replies reach half of the limit. [`Applied::answers`] has one item for each
+    /// entry that was applied.
+    ///
+    /// # Errors
+    /// As for [`Writer::apply`].
+    pub fn apply_some(
+        &mut self,
+        entries: &[Entry],
+        each: impl FnMut(&AppliedEntry),
+    ) -> Result<Applied, Fatal> {
+        self.apply_group(entries, each, true)
+    }
+
+    fn apply_group(
+        &mut self,
+        entries: &[Entry],
         mut each: impl FnMut(&AppliedEntry),
+        may_end_early: bool,
     ) -> Result<Applied, Fatal> {
         self.omitted.clear();
         if entries.is_empty() {
@@ -392,8 +415,17 @@ impl<E: Engine> Writer<E> {
             batch_bytes_max: self.batch_bytes_max,
             was_split: false,
         };
+
+        let mut answer_bytes = 0;
         for entry in entries {
             each(state.apply(entry)?);
+            if may_end_early {
+                answer_bytes += self.answer_bytes_max - state.answers.left();
+                state.answers = GroupBudget::of(self.answer_bytes_max);
+            }
+            if answer_bytes > self.answer_bytes_max / 2 {
+                break;
+            }
         }
         let State { mut rows, meta, done, changes, early, was_split, .. } = state;
         early.finish(&mut rows, &meta);

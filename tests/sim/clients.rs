@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_server::node::client::{Answer, Caller, Client, Consistency};
-use bramble_server::node::error::{Error, NotNow, Refusal};
+use bramble_server::node::error::{Error, Refusal};
 use bramble_store::disk::sim::Rng;
 use bramble_store::types::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, LeaseId, Op as TxnOp, PutRequest,
@@ -303,8 +303,8 @@ fn count(invariants: &Invariants, op: &Op, outcome: &Outcome) {
         (Op::KeepAlive(_), Outcome::Answered(Reply::KeptAlive(1..), _)) => invariants.hit("lease kept alive"),
         (Op::KeepAlive(_), Outcome::Answered(Reply::KeptAlive(_), _)) => invariants.hit("lease found ended"),
         (Op::Revoke(_), Outcome::Answered(..)) => invariants.hit("lease revoked"),
-        (Op::Put(_) | Op::Txn(_), Outcome::Refused(Error::NotNow(NotNow::TooManyRequests))) => {
-            invariants.hit("write refused while the log was full");
+        (Op::Put(_) | Op::Txn(_), Outcome::Answered(..)) if crate::full_log::has_waited() => {
+            invariants.hit("write waited while the log was full");
         }
         _ => {}
     }

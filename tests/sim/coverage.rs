@@ -32,7 +32,7 @@ pub const ALL: &[&str] = &[
     "lost write happened",
     "lost write did not happen",
     "client timed out",
-    "write refused while the log was full",
+    "write waited while the log was full",
     "write refused for lack of space",
     "writes succeeded again",
     "deleted without space",

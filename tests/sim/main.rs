@@ -21,6 +21,7 @@ mod convert;
 mod coroutines;
 mod coverage;
 mod faults;
+mod full_log;
 mod heal;
 mod invariants;
 mod leases;
@@ -133,13 +134,14 @@ fn main() {
 
 fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
     random::seed(seed);
-    if verbose {
+    let printing = verbose.then(|| {
         let layer = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
         // At debug level openraft logs a hundred times as much as everything else; its warnings mostly show enough.
         let raft = env::var("BRAMBLE_SIM_RAFT").map_or(Level::WARN, |name| name.parse().expect("a level"));
         let levels = Targets::new().with_default(Level::DEBUG).with_target("openraft", raft);
-        tracing_subscriber::registry().with(layer.with_filter(levels)).init();
-    }
+        layer.with_filter(levels)
+    });
+    tracing_subscriber::registry().with(full_log::layer()).with(printing).init();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
     match kind {

@@ -1,23 +1,19 @@
 //! Hashes and checks passwords with bcrypt. bcrypt is deliberately slow, so it runs on blocking threads with limited
 //! concurrency.
 //!
-//! At most half of the CPUs are used for hashing, so that a flood of logins does not starve other requests. At most
-//! [`WAITING_MAX`] requests are queued; further requests are rejected.
+//! At most half of the CPUs are used for hashing, so that a flood of logins does not starve other requests.
+//! Further requests wait; the limit on requests in progress bounds their number.
 use std::sync::Arc;
 
 use bcrypt::Version;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
-/// Maximum number of requests that may wait for a worker.
-const WAITING_MAX: usize = 64;
 /// bcrypt ignores any bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Hashes and checks passwords, with limited concurrency.
 pub struct Passwords {
     cost: u32,
-    /// One permit per waiting or running request.
-    admitted: Arc<Semaphore>,
     /// One permit per running request.
     working: Arc<Semaphore>,
 }
@@ -27,7 +23,7 @@ pub struct Passwords {
 pub enum NoHash {
     /// The password is longer than 72 bytes.
     TooLong,
-    /// Too many requests are waiting.
+    /// The hash could not be computed now.
     TooMany,
 }
 
@@ -39,8 +35,7 @@ impl Passwords {
     }
 
     fn with_workers(cost: u32, workers: usize) -> Passwords {
-        let admitted = Arc::new(Semaphore::new(workers + WAITING_MAX));
-        Passwords { cost, admitted, working: Arc::new(Semaphore::new(workers)) }
+        Passwords { cost, working: Arc::new(Semaphore::new(workers)) }
     }
 
     /// Returns the hash of a new password, in etcd's format (`$2a$10$…`, 60 bytes).
@@ -64,13 +59,11 @@ impl Passwords {
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, NoHash> {
-        let admitted: OwnedSemaphorePermit =
-            self.admitted.clone().try_acquire_owned().map_err(|_| NoHash::TooMany)?;
         let turn = self.working.clone().acquire_owned().await.map_err(|_| NoHash::TooMany)?;
         let worked = tokio::task::spawn_blocking(move || {
             let worked = work();
-            // Releases the permits only when the work is done, even if the caller has already cancelled the request.
-            drop((turn, admitted));
+            // Releases the permit only when the work is done, even if the caller has already cancelled the request.
+            drop(turn);
             worked
         });
         worked.await.map_err(|_| NoHash::TooMany)
@@ -120,13 +113,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn few_work_some_wait_and_the_rest_is_told() {
+    async fn few_work_and_all_others_wait() {
+        const LOGINS: usize = 500;
         let passwords = Arc::new(Passwords::with_workers(4, 2));
         let (begun, count) = mpsc::channel();
         let (release, gate) = mpsc::channel::<()>();
         let gate = Arc::new(Mutex::new(gate));
         let mut tasks = Vec::new();
-        for _ in 0..2 + WAITING_MAX {
+        for _ in 0..LOGINS {
             let (passwords, begun, gate) = (passwords.clone(), begun.clone(), gate.clone());
             tasks.push(tokio::spawn(async move {
                 let work = move || {
@@ -136,13 +130,9 @@ mod tests {
                 passwords.run(work).await
             }));
         }
-        while passwords.admitted.available_permits() > 0 {
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(passwords.run(|| ()).await, Err(NoHash::TooMany));
         tokio::task::spawn_blocking(move || {
             let patience = std::time::Duration::from_secs(20);
-            for done in 0..2 + WAITING_MAX {
+            for done in 0..LOGINS {
                 count.recv_timeout(patience).expect("one works");
                 if done == 1 {
                     assert!(count.try_recv().is_err(), "no third beside two");

@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use bramble_store::auth::Need;
-use bramble_store::error::{Fatal, ReadError};
+use bramble_store::error::Fatal;
 use bramble_store::store::Reply;
 use tokio::time::{Instant, timeout_at};
 
@@ -11,7 +11,7 @@ use crate::error::{Error, NotNow};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::Metrics;
 use crate::replica::answers::{Answer, Caller, Consistency, Header, Identity};
-use crate::replica::{Replica, UserView, View};
+use crate::replica::{Replica, UserView};
 use crate::trace;
 use crate::watch::WatchStream;
 
@@ -55,7 +55,7 @@ impl Client {
     /// # Errors
     /// [`NotNow`].
     pub async fn watch(&self, caller: &Caller) -> Result<WatchStream, Error> {
-        Ok(self.services.watches.open(self.replica(), caller)?)
+        Ok(self.services.watches.open(self.replica(), caller).await?)
     }
 
     /// Waits until the member stops. Used to close streams that the watch delivery thread does not close, such as lease
@@ -143,16 +143,6 @@ impl Client {
         let seen = self.replica().access.look(caller).await?;
         self.replica().access.permit(&seen, needs).await?;
         Ok(seen)
-    }
-
-    /// Runs a potentially slow read on the blocking pool, off the async threads.
-    pub(crate) async fn read_aside<T: Send + 'static>(
-        &self,
-        view: View,
-        read: impl FnOnce(View) -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, Error> {
-        let done = self.replica().reads.run(self.replica().deadline(), move || read(view)).await?;
-        done.map_err(|error| self.replica().read_error(error))
     }
 
     /// Returns the thread pool for large requests and responses.

@@ -63,7 +63,7 @@ impl Client {
     ) -> Result<Answer<RangeReply>, Error> {
         check::range(&request)?;
         let asked = self.replica().metrics.agreement.request("Range");
-        let permit = self.replica().permit(caller, Kind::Requests)?;
+        let permit = self.replica().permit(caller, Kind::Requests).await?;
         let UserView { view, user } = self.fresh(caller, consistency, || range_needs(&request)).await?;
         let size = Size::of(&request);
         let metrics = self.replica().metrics.clone();
@@ -147,7 +147,7 @@ impl Client {
         check::txn(&request, &limits)?;
         if request.is_read_only() {
             let asked = self.replica().metrics.agreement.request("ReadonlyTxn");
-            let permit = self.replica().permit(caller, Kind::Requests)?;
+            let permit = self.replica().permit(caller, Kind::Requests).await?;
             let UserView { view, user } = self.fresh(caller, consistency, || needs_of_txn(&request)).await?;
             let read = move |view: &View, room: AnswerBudget<'_>| view.txn_within(&request, room);
             let body = self.replica().reads.read(&permit, view, Size::Large, Larger::Alone, read).await?;
@@ -187,15 +187,20 @@ impl Client {
             waited = scrubbed.wait_for(|done| *done >= revision) => waited.map(drop).map_err(|_| Unknown::Stopped)?,
             () = self.stopped() => return Err(Unknown::Stopped.into()),
         }
-        // The compaction is already applied, so a full queue must not fail the request.
-        let flushed = loop {
-            match self.replica().engine.flush() {
-                Some(flushed) => break flushed,
-                None if self.replica().alive().is_err() => return Err(Unknown::Stopped.into()),
-                None => sleep(QUEUE_FULL_PAUSE).await,
-            }
-        };
+        let flushed =
+            self.queue_for_engine(|| self.replica().engine.flush()).await.map_err(|_| Unknown::Stopped)?;
         Ok(flushed.await.map_err(|_| Unknown::Stopped)?)
+    }
+
+    /// Repeats `submit` until the queue of the engine's thread has room.
+    pub(super) async fn queue_for_engine<T>(&self, submit: impl Fn() -> Option<T>) -> Result<T, Error> {
+        loop {
+            if let Some(submitted) = submit() {
+                return Ok(submitted);
+            }
+            self.replica().alive()?;
+            sleep(QUEUE_FULL_PAUSE).await;
+        }
     }
 }
 

@@ -134,7 +134,7 @@ impl Client {
             };
             Ok(Some((view.revision(), body)))
         };
-        let permit = self.replica().permit(caller, Kind::Requests)?;
+        let permit = self.replica().permit(caller, Kind::Requests).await?;
         let size = if keys { Size::Large } else { Size::Small };
         let (revision, body) = self.replica().reads.read(&permit, view, size, Larger::Alone, read).await?;
         Ok(self.answer(revision, body))
@@ -151,7 +151,7 @@ impl Client {
             let ids = leases.list(view, &user, room)?;
             Ok(ids.map(|ids| (view.revision(), ids)))
         };
-        let permit = self.replica().permit(caller, Kind::Requests)?;
+        let permit = self.replica().permit(caller, Kind::Requests).await?;
         let (revision, ids) =
             self.replica().reads.read(&permit, view, Size::Large, Larger::Alone, read).await?;
         Ok(self.answer(revision, ids))

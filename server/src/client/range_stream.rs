@@ -1,7 +1,7 @@
 //! Streams a range in chunks, all at the same revision, using a bounded amount of memory.
 //!
 //! ```text
-//!   10 keys ─ 20 ─ 40 ─ … twice as many while a chunk stays under half of the largest request,
+//!   10 keys ─ 20 ─ 40 ─ … twice as many while a chunk stays under half of the target size,
 //!   half as many above twice of it … ─ the last chunk: header, count, whether there is more
 //! ```
 //! The revision is fixed when the stream is opened; each chunk is read at that revision from the latest view. A reader
@@ -80,7 +80,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<RangeStream, Error> {
         check::paged(&request)?;
-        let permit = self.replica().permit(caller, Kind::OtherStreams)?;
+        let permit = self.replica().permit(caller, Kind::OtherStreams).await?;
         let needs = || vec![Need::Read(request.range.clone())];
         let seen = self.fresh(caller, consistency, needs).await?;
         Ok(RangeStream::new(self.clone(), caller.clone(), permit, request, seen))
@@ -96,7 +96,9 @@ impl RangeStream {
         seen: UserView,
     ) -> RangeStream {
         let UserView { view, user } = seen;
-        let (current, chunk_bytes) = (view.revision(), client.services.config.request_bytes_max);
+        let current = view.revision();
+        // etcd aims at the size of the largest request. Under a memory limit, several chunks must fit at once.
+        let chunk_bytes = client.services.config.request_bytes_max.min(permit.most(Kind::AnswerBytes) / 32);
         RangeStream {
             client,
             permit,
@@ -132,7 +134,7 @@ impl RangeStream {
 
     /// Returns an upper bound on the memory needed to read a chunk. A page may exceed its limit by one record.
     fn reading_bytes(&self) -> usize {
-        COPIES * 3 * self.chunk_bytes
+        COPIES * (2 * self.chunk_bytes + self.client.services.config.request_bytes_max)
     }
 
     async fn read(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
@@ -164,11 +166,9 @@ impl RangeStream {
         // disk.
         let view = self.client.replica().view()?;
         let metrics = self.client.replica().metrics.clone();
-        let read = move |view: View| {
-            let page = metrics.reads.range(|| view.page(&request))?;
-            Ok((view, page))
-        };
-        let (view, page) = self.client.read_aside(view, read).await?;
+        let read = move || metrics.reads.range(|| view.page(&request)).map(|page| (view, page));
+        let read = self.client.replica().reads.run_for(&self.permit, read).await?;
+        let (view, page) = read.map_err(|error| self.client.replica().read_error(error))?;
         self.client.replica().metrics.reads.ops.range();
         let Page { kvs, more, bytes } = page;
         taken.shrink(COPIES * bytes);

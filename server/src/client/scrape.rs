@@ -6,8 +6,9 @@ use bramble_store::types::{AlarmKind, Detail, KeyRange, RangeRequest};
 
 use super::services::Services;
 use crate::cluster::state::members;
-use crate::limits::budget::{self, KINDS, Usage};
+use crate::limits::budget::{KINDS, Usage};
 use crate::limits::memory::resident_max;
+use crate::limits::refusals::Exceeded;
 use crate::metrics::{Kind, Scrape};
 use crate::raft::Standing;
 use crate::replica::View;
@@ -200,7 +201,11 @@ fn tell_queues(services: &Services, scrape: &mut Scrape) {
 
 /// Reports the clients' usage of the resource budget in `limits::budget`.
 fn tell_budget(services: &Services, scrape: &mut Scrape) {
-    let usages = KINDS.map(|kind| (kind_name(kind), services.budget.usage(kind)));
+    let budget = &services.budget;
+    let mut usages = Vec::from(KINDS.map(|kind| (kind.exceeded().name(), budget.usage(kind))));
+    let waiting = Usage { used: budget.waiting_bytes(), max: budget.waiting_bytes_max(), refused: 0 };
+    usages.push((Exceeded::WaitingBytes.name(), waiting));
+
     let mut family = |kind, name: &str, help: &str, value: fn(&Usage) -> f64| {
         let rows = usages.iter().map(|(name, usage)| ([*name], value(usage)));
         scrape.family(kind, name, help, &["kind"], rows);
@@ -217,24 +222,13 @@ fn tell_budget(services: &Services, scrape: &mut Scrape) {
         "Limit for all clients together, as a count or in bytes.",
         |usage| usage.max as f64,
     );
-    family(
+    scrape.family(
         Kind::Counter,
         "bramble_budget_refusals_total",
         "Requests refused because a limit was reached.",
-        |usage| usage.refused as f64,
+        &["kind"],
+        Exceeded::ALL.map(|exceeded| ([exceeded.name()], budget.refusals.total(exceeded) as f64)),
     );
-}
-
-fn kind_name(kind: budget::Kind) -> &'static str {
-    match kind {
-        budget::Kind::Connections => "connections",
-        budget::Kind::Requests => "requests",
-        budget::Kind::RequestBytes => "request_bytes",
-        budget::Kind::AnswerBytes => "answer_bytes",
-        budget::Kind::WatchStreams => "watch_streams",
-        budget::Kind::OtherStreams => "other_streams",
-        budget::Kind::Watches => "watches",
-    }
 }
 
 fn tell_state(services: &Services, view: &View, standing: &Standing, scrape: &mut Scrape) {

@@ -96,7 +96,7 @@ impl Client {
         caller: &Caller,
         of: impl FnOnce(View) -> Box<dyn Export>,
     ) -> Result<SnapshotStream, Error> {
-        let permit = self.replica().permit(caller, Kind::OtherStreams)?;
+        let permit = self.replica().permit(caller, Kind::OtherStreams).await?;
         let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::Root]).await?;
         let export = of(view);
         let revision = export.revision();

@@ -11,6 +11,7 @@ use super::handle::Client;
 use crate::auth::passwords::NoHash;
 use crate::auth::tokens::Tokens;
 use crate::error::{Error, NotNow, Unknown};
+use crate::limits::budget::Kind;
 use crate::replica::UserView;
 use crate::replica::answers::{Answer, Caller};
 
@@ -69,6 +70,7 @@ impl Client {
         password: &str,
     ) -> Result<Answer<String>, Error> {
         self.replica().admit(caller)?;
+        let permit = self.replica().permit(caller, Kind::Requests).await?;
         let deadline = self.replica().deadline();
         self.replica().barrier.pass().await?;
         loop {
@@ -76,7 +78,9 @@ impl Client {
             let credentials =
                 self.replica().lookup(&self.replica().view()?, move |view| view.credentials(&name)).await?;
             let Credentials { password: hash, auth_revision } = credentials;
+            let next_login = permit.share().next_login.lock().await;
             let right = self.services.passwords.matches(password.to_owned(), hash.to_vec()).await;
+            drop(next_login);
             if !right.map_err(no_hash)? {
                 return Err(Refusal::AuthFailed.into());
             }

@@ -1,47 +1,49 @@
 //! A response body that holds its request's permit. The permit is released when the last byte has been written to the
-//! socket, not when hyper has buffered it, so a client that does not read its responses cannot acquire further permits.
+//! socket, not when it is buffered, so a client that does not read its responses cannot acquire further permits.
 //!
-//! Streamed responses are charged to the budget here, because their size is not known in advance. If other responses
-//! have exhausted the memory budget, the stream waits.
+//! Streamed responses are charged to the budget here, because their size is not known in advance. A stream waits
+//! for memory before it builds a large message.
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use axum::BoxError;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
-use tokio::time::{Sleep, sleep};
 
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
-
-/// How often a waiting stream checks for free memory.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// A response body and its permit.
 pub(super) struct PermitBody<B> {
     body: B,
     permit: Arc<BudgetPermit>,
-    wait: Option<Pin<Box<Sleep>>>,
+    is_between_messages: bool,
+    wait: Option<BoxFuture<'static, Loan>>,
 }
 
 impl<B> PermitBody<B> {
     pub(super) fn new(body: B, permit: Arc<BudgetPermit>) -> PermitBody<B> {
-        PermitBody { body, permit, wait: None }
+        PermitBody { body, permit, is_between_messages: true, wait: None }
     }
 
     fn is_stream(&self) -> bool {
         self.permit.kind() != Kind::Requests
     }
 
-    /// Ready when the budget has memory for the next part of a streamed response.
+    /// Ready when the budget is not overdrawn.
     fn poll_memory(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        while !self.permit.take(Kind::AnswerBytes, 1) {
-            let wait = self.wait.get_or_insert_with(|| Box::pin(sleep(LOOK_EVERY)));
-            ready!(wait.as_mut().poll(context));
-            self.wait = None;
+        if self.wait.is_none() && self.permit.take(Kind::AnswerBytes, 1) {
+            self.permit.give(Kind::AnswerBytes, 1);
+            return Poll::Ready(());
         }
-        self.permit.give(Kind::AnswerBytes, 1);
+
+        let permit = self.permit.clone();
+        let wait = self
+            .wait
+            .get_or_insert_with(|| Box::pin(async move { permit.queue_for(Kind::AnswerBytes, 1).await }));
+        ready!(wait.as_mut().poll(context));
+        self.wait = None;
         Poll::Ready(())
     }
 }
@@ -72,10 +74,14 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        if this.is_stream() {
+        // A body that is in the middle of a message is always polled, because it may hold memory that others wait for.
+        if this.is_between_messages && this.permit.kind() == Kind::WatchStreams {
             ready!(this.poll_memory(context));
         }
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        let polled = Pin::new(&mut this.body).poll_frame(context);
+        this.is_between_messages = polled.is_ready();
+
+        let frame = ready!(polled);
         let with_permit = |bytes: Bytes| {
             let counted = this.is_stream().then(|| this.permit.borrow_anyway(bytes.len()));
             Bytes::from_owner(PermitBytes { bytes, _permit: this.permit.clone(), _counted: counted })
@@ -97,6 +103,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use axum::body::Body;
     use http_body_util::BodyExt;
 

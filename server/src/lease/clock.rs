@@ -1,4 +1,4 @@
-//! The lease clock. Only the leader decides when a lease expires, using its monotonic clock. The apply thread reports
+//! The lease clock. Only the leader decides when a lease expires. The apply thread reports
 //! grants, revokes and checkpoints to the lease clock.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

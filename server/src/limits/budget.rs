@@ -10,12 +10,23 @@
 //! connection has a small guaranteed amount, so a greedy connection cannot starve a quiet one. Total usage is therefore
 //! bounded by the global limit (`all`) plus the guaranteed amount (`sure`) of each connection. The number of
 //! connections is also limited.
+//!
+//! A call that does not fit waits: see `queue`.
+mod calls;
+mod queue;
+
+use std::fmt::Display;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 
-use tokio::sync::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::refusals::{Exceeded, RefusalCounts};
+pub(crate) use calls::{CallClass, POOLED, WAITING_CALL_BYTES, WaitingCharge};
+pub(crate) use queue::SMALL_BYTES;
+use queue::WaitQueue;
 
 /// The resources that are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +39,42 @@ pub enum Kind {
     RequestBytes,
     /// Bytes of responses that are being built, or that the client has not read yet.
     AnswerBytes,
-    /// Watch streams.
+    /// Watch streams, and the other calls that wait for changes of keys: locks, campaigns and observed elections.
     WatchStreams,
-    /// All other streams: keep-alives, observed elections, streamed ranges and backups.
+    /// All other streams: keep-alives, streamed ranges and backups.
     OtherStreams,
     /// Watchers. A watcher with long keys counts as several; see [`watch_cost`].
     Watches,
+}
+
+impl Kind {
+    fn is_bytes(self) -> bool {
+        matches!(self, Kind::RequestBytes | Kind::AnswerBytes)
+    }
+
+    /// Returns the memory used by one item, as measured with `tests/hostile`.
+    pub(super) fn bytes_of_one(self) -> usize {
+        match self {
+            Kind::Connections => 14 << 10,
+            Kind::Requests | Kind::OtherStreams => 13 << 10,
+            // Includes the data that a stalled stream buffers.
+            Kind::WatchStreams => (13 + 16) << 10,
+            Kind::Watches => 1 << 10,
+            Kind::RequestBytes | Kind::AnswerBytes => 1,
+        }
+    }
+
+    pub(crate) fn exceeded(self) -> Exceeded {
+        match self {
+            Kind::Connections => Exceeded::Connections,
+            Kind::Requests => Exceeded::Requests,
+            Kind::RequestBytes => Exceeded::RequestBytes,
+            Kind::AnswerBytes => Exceeded::AnswerBytes,
+            Kind::WatchStreams => Exceeded::WatchStreams,
+            Kind::OtherStreams => Exceeded::OtherStreams,
+            Kind::Watches => Exceeded::Watches,
+        }
+    }
 }
 
 /// All resource kinds, in discriminant order (`kind as usize`).
@@ -60,8 +101,6 @@ pub struct Limit {
 
 /// A watcher costs one additional unit per this many key bytes.
 const WATCH_KEY_BYTES: usize = 512;
-/// How often a waiting request checks whether enough of the budget is available.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns the cost, in [`Kind::Watches`], of a watcher whose keys are `key_bytes` long.
 pub fn watch_cost(key_bytes: usize) -> usize {
@@ -84,29 +123,48 @@ pub struct Usage {
 pub struct Budget {
     limits: [Limit; KINDS.len()],
     used: [AtomicUsize; KINDS.len()],
-    refused: [AtomicU64; KINDS.len()],
-    /// Held by the request that is first in line for response memory. Other requests that could not reserve enough
-    /// memory wait on this lock in FIFO order.
-    queue: Mutex<()>,
-    /// Whether the request that holds `queue` is still waiting for memory to become available.
-    short: AtomicBool,
+    queues: [WaitQueue; KINDS.len()],
+    /// The memory for streams, watchers and waiting calls together.
+    pool_bytes: usize,
+    waiting_bytes: AtomicUsize,
+    pub(crate) refusals: RefusalCounts,
 }
 
 impl Budget {
     /// Creates a budget with a limit for each of [`KINDS`], in that order; [`super::memory`] computes them.
     pub fn new(limits: [Limit; KINDS.len()]) -> Arc<Budget> {
-        let (queue, short) = (Mutex::new(()), AtomicBool::new(false));
-        Arc::new(Budget { limits, used: Default::default(), refused: Default::default(), queue, short })
+        // All limits can be reached at once.
+        let bytes = POOLED.map(|kind| limits[kind as usize].all.saturating_mul(2 * kind.bytes_of_one()));
+        Budget::with_pool(limits, bytes.into_iter().fold(0, usize::saturating_add))
+    }
+
+    /// Like [`Budget::new`], with a limit on the memory of streams, watchers and waiting calls together.
+    pub(crate) fn with_pool(limits: [Limit; KINDS.len()], pool_bytes: usize) -> Arc<Budget> {
+        Arc::new(Budget {
+            limits,
+            used: Default::default(),
+            queues: Default::default(),
+            pool_bytes,
+            waiting_bytes: AtomicUsize::new(0),
+            refusals: RefusalCounts::default(),
+        })
     }
 
     /// Returns the current usage of a resource kind.
     pub fn usage(&self, kind: Kind) -> Usage {
-        let n = kind as usize;
         Usage {
-            used: self.used[n].load(Ordering::Relaxed),
-            max: self.limits[n].all,
-            refused: self.refused[n].load(Ordering::Relaxed),
+            used: self.used(kind),
+            max: self.limit(kind).all,
+            refused: self.refusals.total(kind.exceeded()),
         }
+    }
+
+    fn used(&self, kind: Kind) -> usize {
+        self.used[kind as usize].load(Ordering::SeqCst)
+    }
+
+    fn queue(&self, kind: Kind) -> &WaitQueue {
+        &self.queues[kind as usize]
     }
 
     /// Returns the limits for a resource kind.
@@ -122,17 +180,26 @@ impl Budget {
             self.count_refusal(Kind::Connections);
             return None;
         }
-        Some(Arc::new(Share { budget: self.clone(), used: Default::default(), connection: true }))
+        Some(Share::new(self.clone(), true))
     }
 
     /// Counts a refusal.
     pub fn count_refusal(&self, kind: Kind) {
-        self.refused[kind as usize].fetch_add(1, Ordering::Relaxed);
+        let Limit { all, one, .. } = self.limit(kind);
+        if POOLED.contains(&kind) {
+            let pool = self.pool_bytes;
+            let limit = format_args!(
+                "{one} per connection, {all} in total, {pool} bytes for all streams and watchers"
+            );
+            self.refusals.record(kind.exceeded(), limit);
+        } else {
+            self.refusals.record(kind.exceeded(), format_args!("{one} per connection, {all} in total"));
+        }
     }
 
     /// Returns the share for in-process callers. Only the global limits apply to this share.
     pub fn in_process(self: &Arc<Budget>) -> Arc<Share> {
-        Arc::new(Share { budget: self.clone(), used: Default::default(), connection: false })
+        Share::new(self.clone(), false)
     }
 }
 
@@ -142,12 +209,49 @@ pub struct Share {
     budget: Arc<Budget>,
     used: [AtomicUsize; KINDS.len()],
     connection: bool,
+    waiting_bytes: AtomicUsize,
+    /// See [`Share::note_transfer`].
+    transfers: AtomicU64,
+    /// Held while a call waits for a thread for large reads, so that connections take turns.
+    pub(crate) next_read: Mutex<()>,
+    /// Held while a call checks a password, for the same reason.
+    pub(crate) next_login: Mutex<()>,
 }
 
 impl Share {
+    fn new(budget: Arc<Budget>, connection: bool) -> Arc<Share> {
+        Arc::new(Share {
+            budget,
+            used: Default::default(),
+            connection,
+            waiting_bytes: AtomicUsize::new(0),
+            transfers: AtomicU64::new(0),
+            next_read: Mutex::new(()),
+            next_login: Mutex::new(()),
+        })
+    }
+
+    fn used(&self, kind: Kind) -> usize {
+        self.used[kind as usize].load(Ordering::SeqCst)
+    }
+
+    /// Counts and logs a refusal.
+    pub(crate) fn refuse(&self, exceeded: Exceeded, limit: impl Display) {
+        self.budget.refusals.record(exceeded, limit);
+    }
+
+    /// Records that a large request or response of this connection has made progress.
+    pub(crate) fn note_transfer(&self) {
+        self.transfers.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn transfers(&self) -> u64 {
+        self.transfers.load(Ordering::Relaxed)
+    }
+
     /// Returns a permit for a request or a stream; `None` if a limit is reached.
     pub fn permit(self: &Arc<Share>, kind: Kind) -> Option<Arc<BudgetPermit>> {
-        let permit = BudgetPermit { share: self.clone(), kind, taken: Default::default() };
+        let permit = BudgetPermit::new(self.clone(), kind);
         let is_granted = permit.take(kind, 1);
         if !is_granted {
             permit.count_refusal(kind);
@@ -164,7 +268,7 @@ impl Share {
     /// Returns the number of requests and streams in progress on this connection.
     pub fn open_calls(&self) -> usize {
         let kinds = [Kind::Requests, Kind::WatchStreams, Kind::OtherStreams];
-        kinds.into_iter().map(|kind| self.used[kind as usize].load(Ordering::Relaxed)).sum()
+        kinds.into_iter().map(|kind| self.used(kind)).sum()
     }
 
     /// The earlier name of [`Share::open_calls`].
@@ -197,13 +301,24 @@ pub struct BudgetPermit {
     share: Arc<Share>,
     kind: Kind,
     taken: [AtomicUsize; KINDS.len()],
+    /// Whether the call ends at its client's deadline, so that waiting needs no other timeout.
+    pub(crate) has_deadline: AtomicBool,
 }
 
 impl BudgetPermit {
+    fn new(share: Arc<Share>, kind: Kind) -> BudgetPermit {
+        BudgetPermit { share, kind, taken: Default::default(), has_deadline: AtomicBool::new(false) }
+    }
+
+    /// Returns the share of the call's connection.
+    pub(crate) fn share(&self) -> &Arc<Share> {
+        &self.share
+    }
+
     /// Returns a permit for one step of a long stream or request. Dropping the permit releases the step's resources.
     /// The permit starts empty, and does not count as another request or stream.
     pub fn part(&self) -> Arc<BudgetPermit> {
-        Arc::new(BudgetPermit { share: self.share.clone(), kind: self.kind, taken: Default::default() })
+        Arc::new(BudgetPermit::new(self.share.clone(), self.kind))
     }
 
     /// Returns the kind of request or stream that this permit is for.
@@ -216,7 +331,11 @@ impl BudgetPermit {
     pub fn take(&self, kind: Kind, amount: usize) -> bool {
         let limit = self.share.budget.limit(kind);
         let (own, all) = self.add(kind, amount);
-        let fits = amount == 0 || own <= limit.sure || (own <= self.share.most(kind) && all <= limit.all);
+        // Other streams may overdraw the pool, so that watchers never keep a lease from being renewed.
+        let is_pool_short =
+            matches!(kind, Kind::WatchStreams | Kind::Watches) && self.share.budget.is_pool_overdrawn();
+        let is_within_limits = own <= self.share.most(kind) && all <= limit.all && !is_pool_short;
+        let fits = amount == 0 || own <= limit.sure || is_within_limits;
         if !fits {
             self.give(kind, amount);
         }
@@ -224,13 +343,9 @@ impl BudgetPermit {
     }
 
     /// Waits until `amount` bytes of additional response memory can be reserved. The amount is capped at the
-    /// per-connection limit. Intended for streams, which have no deadline.
+    /// per-connection limit.
     pub async fn borrow_answer(self: &Arc<BudgetPermit>, amount: usize) -> Loan {
-        let bytes = amount.min(self.most(Kind::AnswerBytes));
-        while !self.take(Kind::AnswerBytes, bytes) {
-            sleep(POLL_INTERVAL).await;
-        }
-        Loan { permit: self.clone(), bytes }
+        self.reserve(Kind::AnswerBytes, amount).await
     }
 
     /// Reserves `bytes` of additional response memory for an optional cache. Fails if another request is waiting, or if
@@ -241,14 +356,19 @@ impl BudgetPermit {
             return None;
         }
         self.give(Kind::AnswerBytes, reserve);
-        Some(Loan { permit: self.clone(), bytes })
+        Some(Loan { permit: self.clone(), kind: Kind::AnswerBytes, amount: bytes })
     }
 
     /// Reserves `bytes` of additional response memory even if that exceeds the limits, because the memory is already
     /// allocated.
     pub fn borrow_anyway(self: &Arc<BudgetPermit>, bytes: usize) -> Loan {
         self.add(Kind::AnswerBytes, bytes);
-        Loan { permit: self.clone(), bytes }
+        Loan { permit: self.clone(), kind: Kind::AnswerBytes, amount: bytes }
+    }
+
+    /// Returns a guard that releases `amount`, which the caller has already taken.
+    pub(crate) fn loan_of_taken(self: &Arc<BudgetPermit>, kind: Kind, amount: usize) -> Loan {
+        Loan { permit: self.clone(), kind, amount }
     }
 
     /// Counts a refusal for `kind`.
@@ -274,8 +394,10 @@ impl BudgetPermit {
     pub fn give(&self, kind: Kind, amount: usize) {
         let (n, budget) = (kind as usize, &self.share.budget);
         self.taken[n].fetch_sub(amount, Ordering::Relaxed);
-        self.share.used[n].fetch_sub(amount, Ordering::Relaxed);
-        budget.used[n].fetch_sub(amount, Ordering::Relaxed);
+        // Either a call that enters the queue sees these changes, or `serve` sees that call.
+        self.share.used[n].fetch_sub(amount, Ordering::SeqCst);
+        budget.used[n].fetch_sub(amount, Ordering::SeqCst);
+        budget.queue(kind).serve(kind);
     }
 
     /// Returns how much of a resource kind this permit holds.
@@ -295,40 +417,20 @@ impl BudgetPermit {
 
     /// Returns whether a request is waiting for response memory.
     pub fn others_wait(&self) -> bool {
-        self.share.budget.short.load(Ordering::Relaxed)
+        self.share.budget.queue(Kind::AnswerBytes).len() > 0
     }
 
-    /// Waits in the queue until `amount` bytes of response memory, capped at the per-connection limit, are free.
-    /// Returns `None` if the `deadline` passes. A caller that is already at the head of the queue passes its guard in
-    /// `held` and keeps its position. If its own connection is over the limit, it gives up that position so as not to
-    /// block other connections.
+    /// Waits until `amount` bytes of response memory are free. Returns `None` if the `deadline` passes.
+    #[deprecated(note = "use `borrow_answer`, which keeps the memory for the caller")]
     pub async fn turn<'a>(
         &'a self,
-        mut held: Option<Turn<'a>>,
+        _held: Option<Turn<'a>>,
         amount: usize,
         deadline: Instant,
     ) -> Option<Turn<'a>> {
-        let (n, budget) = (Kind::AnswerBytes as usize, &self.share.budget);
-        let most = self.most(Kind::AnswerBytes);
-        let amount = amount.min(most);
-        let fits = |used: &AtomicUsize, most| used.load(Ordering::Relaxed) + amount <= most;
-        while Instant::now() < deadline {
-            match held {
-                _ if !fits(&self.share.used[n], most) => held = None,
-                None => {
-                    let guard = timeout_at(deadline, budget.queue.lock()).await.ok()?;
-                    held = Some(Turn { short: &budget.short, _guard: guard });
-                    continue;
-                }
-                Some(turn) if fits(&budget.used[n], budget.limits[n].all) => {
-                    budget.short.store(false, Ordering::Relaxed);
-                    return Some(turn);
-                }
-                Some(_) => budget.short.store(true, Ordering::Relaxed),
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        None
+        let amount = amount.min(self.most(Kind::AnswerBytes));
+        timeout_at(deadline, self.part().queue_for(Kind::AnswerBytes, amount)).await.ok()?;
+        Some(Turn(PhantomData))
     }
 }
 
@@ -343,45 +445,43 @@ impl Drop for BudgetPermit {
     }
 }
 
-/// Response memory reserved through a permit. Dropping this guard releases the memory.
+/// A part of the budget that is reserved through a permit. Dropping this guard releases it.
 #[derive(Debug)]
 pub struct Loan {
     permit: Arc<BudgetPermit>,
-    bytes: usize,
+    kind: Kind,
+    amount: usize,
 }
 
 impl Loan {
     /// Returns the number of bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.amount
     }
 
     /// Shrinks the reservation to `bytes`, and releases the rest.
     pub fn shrink(&mut self, bytes: usize) {
-        let spare = self.bytes.saturating_sub(bytes);
-        self.bytes -= spare;
-        self.permit.give(Kind::AnswerBytes, spare);
+        let spare = self.amount.saturating_sub(bytes);
+        if spare > 0 {
+            self.amount -= spare;
+            self.permit.give(self.kind, spare);
+        }
+    }
+
+    /// Keeps the reservation until the permit is dropped.
+    pub(crate) fn keep(mut self) {
+        self.amount = 0;
     }
 }
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        self.permit.give(Kind::AnswerBytes, self.bytes);
+        self.shrink(0);
     }
 }
 
-/// A guard held by the request at the head of the queue for response memory.
-pub struct Turn<'a> {
-    short: &'a AtomicBool,
-    /// Released after `drop` has reset `short`.
-    _guard: MutexGuard<'a, ()>,
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        self.short.store(false, Ordering::Relaxed);
-    }
-}
+/// The result of [`BudgetPermit::turn`].
+pub struct Turn<'a>(PhantomData<&'a ()>);
 
 #[cfg(test)]
 mod tests {
@@ -466,45 +566,26 @@ mod tests {
         assert_eq!(budget.usage(Kind::Connections).used, 0);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn who_waits_for_room_gets_it_in_turn_or_leaves_in_time() {
-        let budget = small();
-        let share = budget.in_process();
-        let permit = |share: &Arc<Share>| share.permit(Kind::Requests).expect("a permit");
-        let (big, first, second) = (permit(&share), permit(&share), permit(&share));
-        assert!(big.take(Kind::AnswerBytes, 9));
-        let soon = || Instant::now() + Duration::from_secs(1);
-        let turn = first.turn(None, 1, soon()).await.expect("there is room for 1");
-        assert!(second.turn(None, 1, soon()).await.is_none(), "the first has not had its turn");
-        let turn = first.turn(Some(turn), 1, soon()).await.expect("it keeps its turn");
-        assert!(first.turn(Some(turn), 2, soon()).await.is_none(), "nobody gave anything back");
-        let giving = async {
-            sleep(Duration::from_millis(100)).await;
-            drop(big);
-        };
-        let (turn, ()) = tokio::join!(first.turn(None, 1_000, soon()), giving);
-        drop(turn.expect("as much as it may ever have"));
-        assert!(second.turn(None, 1, soon()).await.is_some());
-    }
+    #[test]
+    fn calls_wait_until_the_pool_is_exhausted_and_locks_do_not() {
+        use futures_util::FutureExt;
+        let budget =
+            Budget::with_pool([Limit { all: 1, one: 1, sure: 0 }; KINDS.len()], 100 * WAITING_CALL_BYTES);
+        let share = budget.connection().expect("a share");
+        let call =
+            |is_open_ended| Box::pin(share.admit(CallClass { kind: Kind::Requests, is_open_ended }, || 0));
 
-    #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_room_that_another_connection_has_used_up_for_itself() {
-        let budget = small();
-        let shares = [budget.connection(), budget.connection()].map(|share| share.expect("a share"));
-        let [hog, waits] = [0, 0].map(|n: usize| shares[n].permit(Kind::Requests).expect("a permit"));
-        let other = shares[1].permit(Kind::Requests).expect("a permit");
-        assert!(hog.take(Kind::AnswerBytes, 6));
-        let soon = || Instant::now() + Duration::from_secs(1);
-        let (none, turn) = tokio::join!(waits.turn(None, 1, soon()), async {
-            sleep(Duration::from_millis(100)).await;
-            other.turn(None, 3, soon()).await
-        });
-        assert!(none.is_none(), "its connection has all that it may have");
-        assert!(turn.is_some(), "there was room for others meanwhile");
-        let (none, second) = tokio::join!(
-            waits.turn(None, 1, soon()),
-            other.turn(turn, 5, Instant::now() + Duration::from_millis(100))
-        );
-        assert!(none.is_none() && second.is_none(), "10 is the most that all may have");
+        let running = call(false).now_or_never();
+        let mut waiting: Vec<_> = (0..100).map(|_| call(false)).collect();
+        assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
+        assert!(matches!(call(false).now_or_never(), Some(Err(_))));
+        assert_eq!(budget.refusals.total(Exceeded::WaitingBytes), 1);
+
+        let lock = call(true).now_or_never();
+        assert!(matches!((&lock, call(true).now_or_never()), (Some(Ok(_)), Some(Err(_)))));
+
+        drop(running);
+        assert!(waiting.into_iter().all(|call| matches!(call.now_or_never(), Some(Ok(_)))));
+        assert_eq!(budget.waiting_bytes(), 0);
     }
 }

@@ -5,7 +5,7 @@
 //!   ceiling ─┬─ the program, compactions                  a fixed amount
 //!            ├─ memtables, read caches                    a sixteenth each
 //!            ├─ queues: log, watches, JSON                the profile's limits, scaled down
-//!            └─ clients: connections, requests, watches   the rest, a fixed percentage per kind
+//!            └─ clients: connections, requests, watches   the rest, a percentage per kind
 //! ```
 //! The total stays below the ceiling even if every component is at its limit; a test below verifies the sum.
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bramble_store::engine::{Memory as EngineMemory, Profile as EngineProfile};
 use bramble_store::watch::HubOptions;
 
-use super::budget::{KINDS, Kind, Limit};
+use super::budget::{KINDS, Kind, Limit, POOLED, WAITING_CALL_BYTES};
 use crate::config::{MEMORY_MIN_BYTES, Profile};
 
 const MIB: usize = 1 << 20;
@@ -27,10 +27,6 @@ const MEMTABLES_MIN_BYTES: usize = 4 * MIB;
 const PROPOSALS_MIN_BYTES: usize = 3 * MIB;
 /// Enough for the JSON encoding of one message of the default maximum size.
 const BODIES_MIN_BYTES: usize = 4 * MIB;
-
-/// One in this many connections is assumed to have a full receive window of unread data. An API server has hundreds of
-/// idle connections, and assuming a full window for each would overestimate their memory several times.
-const UNREAD_ONE_IN: usize = 16;
 
 /// The memory limit of each component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +47,7 @@ pub struct Memory {
     pub unread_bytes: usize,
     /// Limit on the JSON request bodies that are being read.
     pub bodies_bytes: usize,
-    /// The HTTP/2 receive window of a connection, in bytes.
+    /// Twice the HTTP/2 receive window of a stream, in bytes.
     pub connection_window: u32,
 }
 
@@ -110,7 +106,6 @@ impl Memory {
             },
             unread_bytes: scaled(whole.unread_bytes, part, MIB),
             bodies_bytes: scaled(whole.bodies_bytes, part, BODIES_MIN_BYTES),
-            // HTTP/2 does not allow a smaller window for a connection.
             connection_window: 64 << 10,
             ..whole
         };
@@ -129,23 +124,39 @@ impl Memory {
         PROGRAM_BYTES + COMPACTION_BYTES + memtables + self.engine.block_cache_bytes + queues + watches
     }
 
-    /// Returns the maximum memory use of clients: the sum of each resource limit multiplied by the measured size of one
-    /// item.
+    /// Returns the sum of each client limit multiplied by the measured size of one item. Under a ceiling, streams and
+    /// watchers cannot all reach their limits at once.
     pub fn client_bytes(&self) -> usize {
-        KINDS.iter().map(|kind| self.clients[*kind as usize].all * self.bytes_of_one(*kind)).sum()
+        self.bytes_of(&KINDS)
     }
 
-    /// Returns the memory used by one item of a resource kind, as measured with `tests/hostile`.
-    fn bytes_of_one(&self, kind: Kind) -> usize {
-        match kind {
-            // Includes unread data, which only one connection in `UNREAD_ONE_IN` is assumed to have.
-            Kind::Connections => (14 << 10) + self.connection_window as usize / UNREAD_ONE_IN,
-            Kind::Requests | Kind::OtherStreams => 13 << 10,
-            // Includes the data that a stalled stream buffers.
-            Kind::WatchStreams => (13 + 16) << 10,
-            Kind::Watches => 1 << 10,
-            Kind::RequestBytes | Kind::AnswerBytes => 1,
-        }
+    fn bytes_of(&self, kinds: &[Kind]) -> usize {
+        kinds.iter().map(|kind| self.clients[*kind as usize].all * kind.bytes_of_one()).sum()
+    }
+
+    /// Returns the memory for streams, watchers and waiting calls together: what everything else leaves.
+    pub(crate) fn pool_bytes(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
+        let memory = Memory::within(profile, ceiling_bytes);
+        let ceiling =
+            ceiling_bytes.unwrap_or(u64::MAX).clamp(MEMORY_MIN_BYTES, resident_max(profile) as u64) as usize;
+        ceiling - memory.own_bytes() - (memory.client_bytes() - memory.bytes_of(&POOLED))
+    }
+
+    /// Returns the HTTP/2 receive window of a stream, which bounds the data of a waiting call.
+    pub(crate) fn stream_window(&self) -> u32 {
+        self.connection_window / 2
+    }
+
+    /// Returns the limit on the HTTP/2 streams of a connection. Further calls wait in the client, where they cost the
+    /// member nothing. One connection's waiting calls always fit into the pool.
+    pub(crate) fn streams_max(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
+        let memory = Memory::within(profile, ceiling_bytes);
+        let calls = [Kind::Requests, Kind::WatchStreams, Kind::OtherStreams];
+        let admitted: usize = calls.iter().map(|kind| memory.clients[*kind as usize].one).sum();
+        admitted.min(
+            Memory::pool_bytes(profile, ceiling_bytes)
+                / (2 * WAITING_CALL_BYTES + memory.stream_window() as usize),
+        )
     }
 
     /// Returns the limits for a resource kind when clients have `left` bytes in total. Each kind receives a fixed
@@ -153,16 +164,21 @@ impl Memory {
     /// profile, but is always enough for one large message.
     fn share(&self, whole: Limit, kind: Kind, left: usize) -> Limit {
         let (percent, least) = match kind {
-            Kind::Connections => (27, 1),
+            Kind::Connections => (21, 1),
             Kind::Requests => (8, 1),
             Kind::RequestBytes => (11, 2 * MIB),
             Kind::AnswerBytes => (21, 4 * MIB),
+            // These three share the remaining 39 % with waiting calls.
             Kind::WatchStreams => (22, 1),
-            Kind::OtherStreams => (3, 1),
-            Kind::Watches => (8, 1),
+            Kind::OtherStreams => (5, 1),
+            Kind::Watches => (30, 1),
         };
-        let all = (left / 100 * percent / self.bytes_of_one(kind)).clamp(least, whole.all);
-        let one = (all as f64 / whole.all as f64 * whole.one as f64) as usize;
+        let all = (left / 100 * percent / kind.bytes_of_one()).clamp(least, whole.all);
+        let one = match kind {
+            // etcd's client puts all its watchers on one stream.
+            Kind::Watches => whole.one.min(all / 4 * 3),
+            _ => (all as f64 / whole.all as f64 * whole.one as f64) as usize,
+        };
         Limit { all, one: one.clamp(least, all), sure: whole.sure }
     }
 }
@@ -245,8 +261,18 @@ mod tests {
         for profile in PROFILES {
             for ceiling in (80..resident_max(profile) / MIB).map(|mib| mib * MIB) {
                 let memory = Memory::within(profile, Some(ceiling as u64));
-                let sum = memory.own_bytes() + memory.client_bytes();
-                assert!(sum <= ceiling, "{profile:?}: {sum} of {ceiling}: {memory:?}");
+                let pool = Memory::pool_bytes(profile, Some(ceiling as u64));
+                for kind in POOLED {
+                    assert!(
+                        memory.bytes_of(&[kind]) <= pool,
+                        "{profile:?}: {kind:?} in {ceiling}: {memory:?}"
+                    );
+                }
+                let open_ended = memory.clients[Kind::WatchStreams as usize].one;
+                assert!(
+                    Memory::streams_max(profile, Some(ceiling as u64)) >= open_ended + 64,
+                    "room for an unlock"
+                );
             }
         }
     }

@@ -5,6 +5,8 @@ pub mod blocking_pool;
 pub mod budget;
 pub(crate) mod descriptors;
 pub mod memory;
+pub(crate) mod refusals;
+pub(crate) mod stall;
 pub(crate) mod thread_limit;
 
 /// Bytes kept free on the data file system, for flushing accepted changes, for the log and for compactions.

@@ -441,7 +441,8 @@ async fn assemble(
     let (reader, hub) = (data.reader.clone(), ground.watch.unwrap_or(memory.watch));
     let pump = watches.run(environment, config, reader, hub, failure.clone()).map_err(StartError::Thread)?;
     let mut parts = Parts::new(watches.clone(), pump, dir, environment.threads.clone(), failure.clone());
-    let budget = Budget::new(memory.clients);
+    let budget =
+        Budget::with_pool(memory.clients, Memory::pool_bytes(config.profile, config.memory_max_bytes));
     let setup = Setup {
         ids,
         config: config.clone(),

@@ -1,14 +1,13 @@
-//! Admission control for proposals. Proposals are delayed or rejected when they arrive faster than entries can be
+//! Admission control for proposals. Proposals are delayed when they arrive faster than entries can be
 //! applied or the log can be purged.
 //!
 //! ```text
 //!   ring of the log  0 ─────────────── 75 % ──────── 90 % ──── 100 %
-//!                      at once          slowed down    refused
+//!                      at once          slowed down    held
 //! ```
 use bramble_store::log::Usage;
 
-/// Maximum number of committed entries waiting for the apply thread. Above this limit, proposals are rejected, as in
-/// etcd.
+/// Maximum number of committed entries waiting for the apply thread. Above this limit, proposals wait.
 const UNAPPLIED_MAX: u64 = 5000;
 
 /// The admission decision for a proposal.
@@ -18,9 +17,9 @@ pub(crate) enum Admission {
     Free,
     /// The proposal is delayed a little, so that the log is purged faster than it grows.
     Slowed,
-    /// The proposal is refused: the log's ring buffer is full and must be purged first.
+    /// The proposal waits: the log's ring buffer is full and must be purged first.
     Full,
-    /// The proposal is refused: too many committed entries are waiting to be applied.
+    /// The proposal waits: too many committed entries are waiting to be applied.
     Behind,
 }
 

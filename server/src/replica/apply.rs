@@ -177,12 +177,16 @@ impl Applier {
     }
 
     fn apply_group(&mut self, group: Group) -> Result<(), Fatal> {
-        // Report the error before the group is dropped. Otherwise Raft would first report that this thread has exited,
-        // without giving the reason.
-        let applied = self.apply(&group.entries).inspect_err(|fatal| self.out.failure.trip_fatal(fatal))?;
-        if applied {
-            let _ = group.done.send(());
+        let mut rest = &group.entries[..];
+        while !rest.is_empty() {
+            // Report the error before the group is dropped. Otherwise Raft would first report that this thread has exited,
+            // without giving the reason.
+            match self.apply(rest).inspect_err(|fatal| self.out.failure.trip_fatal(fatal))? {
+                Some(count) => rest = &rest[count..],
+                None => return Ok(()),
+            }
         }
+        let _ = group.done.send(());
         Ok(())
     }
 
@@ -212,11 +216,12 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies entries and notifies the listeners. Returns false if the member has failed in the meantime, for example
-    /// because of a log write error. No request may be acknowledged after such a failure.
-    fn apply(&mut self, entries: &[Entry]) -> Result<bool, Fatal> {
+    /// Applies the first entries, notifies the listeners, and returns their number. Returns `None` if the member has failed
+    /// in the meantime, for example because of a log write error. No request may be acknowledged after such a failure.
+    fn apply(&mut self, entries: &[Entry]) -> Result<Option<usize>, Fatal> {
         let (meter, mut watch) = (&mut self.out.meter, ApplyMeter::begin());
-        let applied = self.writer.apply_each(entries, |entry| meter.entry(&mut watch, entry))?;
+        let applied = self.writer.apply_some(entries, |entry| meter.entry(&mut watch, entry))?;
+        let entries = &entries[..applied.answers.len()];
         let took = meter.batch(&mut watch, &applied);
         if took > self.pace.warn_after {
             meter.slow();
@@ -229,14 +234,14 @@ impl Applier {
             );
         }
         if self.out.failure.tripped() {
-            return Ok(false);
+            return Ok(None);
         }
         if applied.answers.iter().any(is_compaction) {
             self.next_scrub = Some(self.clock.now());
         }
         self.notify(applied);
         (self.out.nudge_flush)(entries.iter().map(crate::raft::entry_bytes).sum());
-        Ok(true)
+        Ok(Some(entries.len()))
     }
 
     fn notify(&mut self, mut applied: Applied) {

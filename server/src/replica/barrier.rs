@@ -17,7 +17,7 @@ use crate::metrics::Metrics;
 use crate::raft::{Consensus, ConsensusError};
 use crate::wakeups::{TaskRuntime, deliver};
 
-/// Maximum number of readers waiting at the barrier. Additional readers are rejected.
+/// Maximum number of readers in one batch. Additional readers wait for the next.
 const READERS_MAX: usize = 65_536;
 /// Pause before retrying ReadIndex while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -96,13 +96,13 @@ impl ReadBarrier {
     /// this call. Concurrent readers share one ReadIndex request.
     pub(crate) async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         let (answer, index) = oneshot::channel();
-        self.readers.try_send((TaskRuntime::current(), answer)).map_err(|_| match self.state.alive() {
-            Ok(()) => NotNow::TooManyRequests,
-            Err(stopped) => stopped,
-        })?;
-        match timeout_at(deadline, index).await {
-            Ok(Ok(index)) => Ok(index),
-            Ok(Err(_)) => Err(self.state.alive().err().unwrap_or(NotNow::LeaderChanged).into()),
+        let asked = async {
+            self.readers.send((TaskRuntime::current(), answer)).await.ok()?;
+            index.await.ok()
+        };
+        match timeout_at(deadline, asked).await {
+            Ok(Some(index)) => Ok(index),
+            Ok(None) => Err(self.state.alive().err().unwrap_or(NotNow::LeaderChanged).into()),
             Err(_) => Err(NotNow::ReadTimedOut.into()),
         }
     }

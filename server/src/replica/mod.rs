@@ -22,6 +22,7 @@ mod observers;
 mod pending;
 mod proposals;
 mod reads;
+mod replies;
 mod revocations;
 mod start;
 mod state;
@@ -41,6 +42,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::error::{Error, NotNow, Unknown};
 use crate::limits::budget::{BudgetPermit, Kind, Share};
+use crate::limits::refusals::Exceeded;
 use crate::metrics::{Metrics, Scrape};
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::raft::ConsensusError;
@@ -94,17 +96,20 @@ impl Deref for Replica {
 
 impl Replica {
     /// Returns the caller's budget permit, or a new permit for an in-process caller.
-    pub(crate) fn permit(&self, caller: &Caller, kind: Kind) -> Result<Arc<BudgetPermit>, NotNow> {
+    pub(crate) async fn permit(&self, caller: &Caller, kind: Kind) -> Result<Arc<BudgetPermit>, NotNow> {
         match &caller.place {
             Some(permit) => Ok(permit.clone()),
-            None => self.own_share.permit(kind).ok_or(NotNow::TooManyRequests),
+            None => self.own_share.admit(kind.into(), || 0).await,
         }
     }
 
     /// Checks the caller's permissions and the free space, proposes the action, and waits for the reply.
     pub(crate) async fn propose(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
         match self.propose_or_leave_out(caller, action).await? {
-            Reply::LeftOut { .. } => Err(Unknown::AnswerLeftOut.into()),
+            Reply::LeftOut { .. } => {
+                self.own_share.refuse(Exceeded::AnswerBytes, "a quarter of the memory for responses");
+                Err(Unknown::AnswerLeftOut.into())
+            }
             reply => Ok(reply),
         }
     }
@@ -112,19 +117,19 @@ impl Replica {
     /// Like [`Replica::propose`], but returns `Reply::LeftOut` if the reply does not fit in memory.
     pub(crate) async fn propose_or_leave_out(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
         let origin = self.access.proposer(caller, &action).await?;
-        let permit = self.permit(caller, Kind::Requests)?;
+        let permit = self.permit(caller, Kind::Requests).await?;
         let cost = cost_bytes(&action);
         let proposal = self.proposer.encode(origin, None, action)?;
         self.admit_space(cost).await?;
-        let reply = self.proposer.agree(proposal).await;
+        let reply = self.proposer.agree(proposal, Some(&permit)).await;
         trace::step("process raft request");
-        Ok(reads::keep(&permit, reply?))
+        Ok(reply?.complete(self, &permit).await?)
     }
 
     /// Proposes an action on behalf of `origin`. Permissions are not checked until the entry is applied.
     pub(crate) async fn propose_as(&self, origin: Origin, action: Action) -> Result<Reply, Error> {
         self.alive()?;
-        self.proposer.agree(self.proposer.encode(origin, None, action)?).await
+        Ok(self.proposer.agree(self.proposer.encode(origin, None, action)?, None).await?.reply)
     }
 
     /// Proposes an action on behalf of the member itself.
@@ -136,14 +141,19 @@ impl Replica {
     /// `Refusal::Overtaken`.
     pub(crate) async fn propose_fenced(&self, action: Action, term: u64) -> Result<Reply, Error> {
         self.alive()?;
-        self.proposer.agree(self.proposer.encode(Origin::default(), Some(term), action)?).await
+        Ok(self
+            .proposer
+            .agree(self.proposer.encode(Origin::default(), Some(term), action)?, None)
+            .await?
+            .reply)
     }
 
     /// Appends a command forwarded by a follower, if this member is the leader in `term`. Waits until the entry is
     /// committed or can no longer be committed. Returns the error, or `None` if applying the log will determine the
     /// outcome.
     pub(crate) async fn append_for_another(&self, term: u64, command: Bytes) -> Option<ConsensusError> {
-        if self.proposer.make_room(self.deadline()).await.is_err() {
+        // The follower repeats the proposal, so it learns well within its request timeout that nothing was appended.
+        if tokio::time::timeout(self.timing.election, self.proposer.make_room()).await.is_err() {
             return Some(ConsensusError::Busy);
         }
         let (settle, settled) = oneshot::channel();

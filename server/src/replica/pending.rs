@@ -15,6 +15,9 @@ use bramble_store::store::Outcome;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
+use super::replies::KeptReply;
+use crate::error::Refusal;
+use crate::limits::budget::BudgetPermit;
 use crate::raft::ConsensusError;
 use crate::wakeups::{TaskRuntime, deliver};
 
@@ -22,7 +25,7 @@ use crate::wakeups::{TaskRuntime, deliver};
 #[derive(Debug)]
 pub(super) enum Settled {
     /// The proposal was applied, with this outcome.
-    Applied(Outcome),
+    Applied(Result<KeptReply, Refusal>),
     /// Raft reported an error before the proposal was applied on this member.
     Failed(ConsensusError),
 }
@@ -32,6 +35,8 @@ const SHARDS: usize = 16;
 type Shard = HashMap<u64, Waiter>;
 
 struct Waiter {
+    /// The permit to which the reply is charged.
+    permit: Option<Arc<BudgetPermit>>,
     term: u64,
     runtime: TaskRuntime,
     sender: oneshot::Sender<Settled>,
@@ -58,9 +63,14 @@ impl PendingProposals {
 
     /// Registers a waiter for proposal `counter`, which is bound to `term`. Replaces any earlier waiter for the same
     /// counter.
-    pub(super) fn wait_for(self: &Arc<Self>, counter: u64, term: u64) -> PendingProposal {
+    pub(super) fn wait_for(
+        self: &Arc<Self>,
+        counter: u64,
+        term: u64,
+        permit: Option<Arc<BudgetPermit>>,
+    ) -> PendingProposal {
         let (sender, settled) = oneshot::channel();
-        self.shard(counter).insert(counter, Waiter { term, runtime: TaskRuntime::current(), sender });
+        self.shard(counter).insert(counter, Waiter { permit, term, runtime: TaskRuntime::current(), sender });
         if self.applied_term.load(Ordering::SeqCst) > term {
             self.fail(counter, term, ConsensusError::NotLeader);
         }
@@ -94,7 +104,8 @@ impl PendingProposals {
     /// Reports the outcomes of applied commands to their callers.
     pub(super) fn applied(&self, outcomes: impl Iterator<Item = (u64, Outcome)>) {
         let answers = outcomes.filter_map(|(counter, outcome)| {
-            let Waiter { runtime, sender, .. } = self.shard(counter).remove(&counter)?;
+            let Waiter { runtime, sender, permit, .. } = self.shard(counter).remove(&counter)?;
+            let outcome = outcome.map(|reply| KeptReply::new(reply, permit.as_deref()));
             Some((runtime, (sender, outcome)))
         });
         deliver(answers, |(sender, outcome)| {
@@ -147,19 +158,22 @@ mod tests {
     #[tokio::test]
     async fn the_first_result_wins() {
         let pending = Arc::new(PendingProposals::default());
-        let mut waiting = pending.wait_for(7, 1);
+        let mut waiting = pending.wait_for(7, 1, None);
         pending.fail(8, 1, ConsensusError::Lost);
         pending.applied([(7, Ok(Reply::None))].into_iter());
         pending.fail(7, 1, ConsensusError::Lost);
-        assert!(matches!(waiting.settled().await, Some(Settled::Applied(Ok(Reply::None)))));
+        assert!(matches!(
+            waiting.settled().await,
+            Some(Settled::Applied(Ok(KeptReply { reply: Reply::None, .. })))
+        ));
     }
 
     #[tokio::test]
     async fn a_dropped_or_abandoned_proposal_is_removed() {
         let pending = Arc::new(PendingProposals::default());
-        drop(pending.wait_for(7, 1));
+        drop(pending.wait_for(7, 1, None));
         assert!(pending.shards.iter().all(|shard| shard.lock().is_empty()));
-        let mut waiting = pending.wait_for(9, 1);
+        let mut waiting = pending.wait_for(9, 1, None);
         pending.abandon();
         assert!(waiting.settled().await.is_none());
     }
@@ -167,7 +181,7 @@ mod tests {
     #[tokio::test]
     async fn a_proposal_that_may_be_in_a_snapshot_is_not_retried() {
         let pending = Arc::new(PendingProposals::default());
-        let (mut of_3, mut of_4) = (pending.wait_for(1, 3), pending.wait_for(2, 4));
+        let (mut of_3, mut of_4) = (pending.wait_for(1, 3, None), pending.wait_for(2, 4, None));
         pending.skipped(3);
         assert!(matches!(of_3.settled().await, Some(Settled::Failed(ConsensusError::Lost))));
         pending.applied([(2, Ok(Reply::None))].into_iter());
@@ -178,12 +192,12 @@ mod tests {
     async fn a_later_term_fails_the_proposals_of_earlier_terms() {
         let pending = Arc::new(PendingProposals::default());
         pending.reached(3);
-        let (mut of_3, mut of_4) = (pending.wait_for(1, 3), pending.wait_for(2, 4));
+        let (mut of_3, mut of_4) = (pending.wait_for(1, 3, None), pending.wait_for(2, 4, None));
         pending.reached(4);
         assert!(matches!(of_3.settled().await, Some(Settled::Failed(ConsensusError::NotLeader))));
         pending.applied([(2, Ok(Reply::None))].into_iter());
         assert!(matches!(of_4.settled().await, Some(Settled::Applied(_))));
-        let mut late = pending.wait_for(5, 3);
+        let mut late = pending.wait_for(5, 3, None);
         assert!(matches!(late.settled().await, Some(Settled::Failed(ConsensusError::NotLeader))));
     }
 
@@ -191,10 +205,10 @@ mod tests {
     #[tokio::test]
     async fn a_late_error_from_an_earlier_term_is_ignored() {
         let pending = Arc::new(PendingProposals::default());
-        let mut first = pending.wait_for(1, 2);
+        let mut first = pending.wait_for(1, 2, None);
         pending.reached(3);
         assert!(matches!(first.settled().await, Some(Settled::Failed(ConsensusError::NotLeader))));
-        let mut again = pending.wait_for(1, 3);
+        let mut again = pending.wait_for(1, 3, None);
         pending.fail(1, 2, ConsensusError::NotLeader);
         pending.applied([(1, Ok(Reply::None))].into_iter());
         assert!(matches!(again.settled().await, Some(Settled::Applied(_))));

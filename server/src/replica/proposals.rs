@@ -1,23 +1,26 @@
 //! The lifecycle of a proposal: encode it, wait for admission, append it to the log, and wait until it is committed and
 //! applied.
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bramble_store::codec;
 use bramble_store::command::{Action, Command, Origin, RequestId};
-use bramble_store::store::Reply;
 use bytes::Bytes;
 use prometheus::IntCounter;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::admission::{Admission, admission};
 use super::engine_tasks::EngineTasks;
 use super::pending::{PendingProposals, Settled};
+use super::replies::KeptReply;
 use super::revocations::UnappliedRevocations;
 use super::state::ReplicaState;
 use crate::error::{Error, NotNow, Unknown};
+use crate::limits::budget::BudgetPermit;
+use crate::limits::refusals::Exceeded;
 use crate::metrics::{Metrics, Scrape};
 use crate::raft::ConsensusError;
 
@@ -25,6 +28,8 @@ use crate::raft::ConsensusError;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The delay applied to each proposal while the log's ring buffer is three quarters full.
 const SLOW_PAUSE: Duration = Duration::from_millis(20);
+/// How often a proposal that must wait checks whether it may proceed.
+const HELD_PAUSE: Duration = Duration::from_millis(50);
 
 /// Small changes that no client is waiting for. They share the log entry of the next proposal, so they cause no extra
 /// disk write as long as other proposals are being made.
@@ -58,8 +63,10 @@ pub(crate) struct ProposalLimits {
     /// Maximum command size in bytes: the configured limit or the capacity of a log segment, whichever is smaller.
     pub(crate) command_bytes_max: u64,
     /// Maximum total size of in-flight proposals in KiB; depends on the device and memory. Proposals over the limit
-    /// wait, and are rejected if their deadline expires.
+    /// wait.
     pub(crate) in_flight_kib_max: usize,
+    /// Maximum size in bytes of the entries that wait in memory for this leader's own disk.
+    pub(crate) backlog_bytes_max: usize,
 }
 
 /// Submits proposals. See the module documentation.
@@ -121,17 +128,28 @@ impl Proposer {
         Ok(Proposal { op, counter, bytes })
     }
 
-    /// Proposes a command and returns its reply. Retries until the deadline, but only if the command is guaranteed not
-    /// to be in the log.
-    pub(super) async fn agree(&self, proposal: Proposal) -> Result<Reply, Error> {
-        let Proposal { op, counter, bytes } = proposal;
-        let deadline = self.state.deadline();
-        let asked = self.metrics.agreement.request(op);
+    /// Proposes a command and returns its reply, charged to `permit`. The request timeout starts once the command is
+    /// admitted. The command is repeated only if it is guaranteed not to be in the log.
+    pub(super) async fn agree(
+        &self,
+        proposal: Proposal,
+        permit: Option<&Arc<BudgetPermit>>,
+    ) -> Result<KeptReply, Error> {
+        let asked = self.metrics.agreement.request(proposal.op);
         // If the caller cancels, this future is dropped, and the proposal is also counted as failed.
         let unanswered = Unanswered(&self.metrics.agreement.proposals_failed);
-        self.make_room(deadline).await?;
+        let mut hopeless = pin!(async { Box::pin(self.hopeless(permit)).await });
+        let mut timeout = None;
+
         loop {
-            match self.attempt(counter, bytes.clone(), deadline).await? {
+            let in_flight = tokio::select! {
+                biased;
+                in_flight = self.admit(proposal.bytes.len()) => in_flight,
+                refusal = &mut hopeless => return Err(refusal.into()),
+            };
+            let deadline = *timeout.get_or_insert_with(|| self.state.deadline());
+
+            match self.attempt(&proposal, permit, in_flight, deadline).await? {
                 Settled::Applied(outcome) => {
                     unanswered.answered();
                     let reply = outcome.map_err(Error::from)?;
@@ -139,36 +157,73 @@ impl Proposer {
                     return Ok(reply);
                 }
                 Settled::Failed(ConsensusError::NotLeader) => sleep(RETRY_PAUSE).await,
-                Settled::Failed(ConsensusError::Busy) => return Err(NotNow::TooManyRequests.into()),
+                // The leader has not admitted it.
+                Settled::Failed(ConsensusError::Busy) => {
+                    if let Ok(refusal) = tokio::time::timeout(HELD_PAUSE, &mut hopeless).await {
+                        return Err(refusal.into());
+                    }
+                    timeout = None;
+                }
                 Settled::Failed(ConsensusError::Stopped) => return Err(NotNow::Stopped.into()),
                 Settled::Failed(ConsensusError::Lost) => {
                     return Err(self.state.alive().map_or(Unknown::Stopped, |()| Unknown::LeaderLost).into());
                 }
             }
             self.state.alive()?;
-            if Instant::now() >= deadline {
+            if timeout.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Err(Unknown::TimedOut.into());
             }
         }
     }
 
+    /// Waits until a command of this size may be proposed.
+    async fn admit(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let kib = bytes.div_ceil(1024).min(self.limits.in_flight_kib_max) as u32;
+        let in_flight = self.in_flight.clone().acquire_many_owned(kib).await;
+        self.make_room().await;
+        in_flight.expect("the semaphore is never closed")
+    }
+
+    /// Completes when a proposal should stop waiting for admission: the node stops, or its caller has no deadline and no
+    /// entry has been applied for a whole request timeout.
+    async fn hopeless(&self, permit: Option<&Arc<BudgetPermit>>) -> NotNow {
+        let has_deadline = permit.is_some_and(|permit| permit.has_deadline.load(Ordering::Relaxed));
+        loop {
+            let applied = *self.state.position.borrow();
+            let begun = Instant::now();
+            if timeout_at(self.state.deadline(), self.state.stopped()).await.is_ok() {
+                return NotNow::Stopped;
+            }
+            if !has_deadline && *self.state.position.borrow() == applied {
+                if let Some(permit) = permit {
+                    permit
+                        .share()
+                        .refuse(Exceeded::StalledWrites, format_args!("{} s", begun.elapsed().as_secs()));
+                }
+                return NotNow::TooManyRequests;
+            }
+        }
+    }
+
     /// Makes one attempt. After an [`Unknown`] error, the command may still be applied.
-    async fn attempt(&self, counter: u64, bytes: Bytes, deadline: Instant) -> Result<Settled, Error> {
-        let kib = bytes.len().div_ceil(1024).min(self.limits.in_flight_kib_max) as u32;
-        let permit = match timeout_at(deadline, self.in_flight.clone().acquire_many_owned(kib)).await {
-            Ok(Ok(permit)) => permit,
-            Ok(Err(_)) => return Err(NotNow::Stopped.into()),
-            Err(_) => return Err(NotNow::TooManyRequests.into()),
-        };
+    async fn attempt(
+        &self,
+        proposal: &Proposal,
+        permit: Option<&Arc<BudgetPermit>>,
+        in_flight: OwnedSemaphorePermit,
+        deadline: Instant,
+    ) -> Result<Settled, Error> {
+        let counter = proposal.counter;
+        let bytes = proposal.bytes.clone();
         let standing = self.state.raft.standing();
-        let mut proposal = self.pending.wait_for(counter, standing.term);
+        let mut proposal = self.pending.wait_for(counter, standing.term, permit.cloned());
         let pending = self.pending.clone();
-        // The permit is released when Raft releases the entry, even if the caller has already given up.
+        // The bytes are released when Raft releases the entry, even if the caller has already given up.
         let on_settled = move |error: Option<ConsensusError>| {
             if let Some(error) = error {
                 pending.fail(counter, standing.term, error);
             }
-            drop(permit);
+            drop(in_flight);
         };
         let within = deadline.saturating_duration_since(Instant::now());
         match timeout_at(deadline, async {
@@ -217,23 +272,27 @@ impl Proposer {
         self.state.raft.propose_here(term, command, tell_both).await;
     }
 
-    /// Delays or rejects a proposal while log application or log purging is falling behind.
-    pub(super) async fn make_room(&self, deadline: Instant) -> Result<(), Error> {
-        let committed = self.state.raft.standing().committed.map_or(0, |id| id.index);
-        let applied = self.state.position.borrow().map_or(0, |id| id.index);
-        match admission(committed.saturating_sub(applied), &self.state.raft.log_counts().usage) {
-            Admission::Free => {}
-            Admission::Slowed => {
-                self.engine.nudge();
-                let _ = timeout_at(deadline, sleep(SLOW_PAUSE)).await;
+    /// Delays a proposal while flushing, applying or purging the log is falling behind.
+    pub(super) async fn make_room(&self) {
+        let raft = &self.state.raft;
+        loop {
+            let committed = raft.standing().committed.map_or(0, |id| id.index);
+            let applied = self.state.position.borrow().map_or(0, |id| id.index);
+            let has_backlog = raft.log_backlog_bytes() > self.limits.backlog_bytes_max;
+            match admission(committed.saturating_sub(applied), &raft.log_counts().usage) {
+                Admission::Free if !has_backlog => return,
+                Admission::Slowed if !has_backlog => {
+                    self.engine.nudge();
+                    return sleep(SLOW_PAUSE).await;
+                }
+                Admission::Slowed | Admission::Full => {
+                    tracing::trace!(target: "full_log", "a proposal waits for space in the log");
+                    self.engine.nudge();
+                }
+                Admission::Free | Admission::Behind => {}
             }
-            Admission::Full => {
-                self.engine.nudge();
-                return Err(NotNow::TooManyRequests.into());
-            }
-            Admission::Behind => return Err(NotNow::TooManyRequests.into()),
+            sleep(HELD_PAUSE).await;
         }
-        Ok(())
     }
 
     /// Abandons all pending proposals and reports an unknown outcome to their callers.

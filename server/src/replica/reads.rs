@@ -1,10 +1,8 @@
 //! Reads that stay within the memory budget.
 //!
 //! The size of a response is not known in advance, so a read reserves memory incrementally. If the budget is exhausted,
-//! the read aborts and releases its memory. It then waits in a queue until twice the memory it needed is free, and
-//! retries. While the read's connection exceeds its share of the budget, the read waits outside the queue. If other
-//! reads are already queued, a new read is granted only the guaranteed per-connection minimum. It therefore aborts
-//! early instead of wasting time on a response that cannot fit.
+//! the read aborts and releases its memory. It then waits for a multiple of what it needed, and retries. While others
+//! wait, a first attempt gets only the small amount that may pass them.
 //!
 //! A read whose response exceeds the per-connection limit runs exclusively. It waits until other reads have released
 //! enough memory, and then reserves what it needs while they wait. If the member has a memory limit, such a read is
@@ -13,15 +11,15 @@ use std::cell::Cell;
 use std::sync::{Arc, Weak};
 
 use bramble_store::error::ReadError;
-use bramble_store::store::{AnswerBudget, Reply};
-use bramble_store::types::{KeyValue, OpReply, RangeEnd, RangeRequest};
+use bramble_store::store::AnswerBudget;
+use bramble_store::types::{RangeEnd, RangeRequest};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::state::{ReplicaState, View};
 use crate::error::{Error, NotNow};
 use crate::limits::blocking_pool::BlockingPool;
-use crate::limits::budget::{BudgetPermit, Kind};
+use crate::limits::budget::{BudgetPermit, Kind, Loan, SMALL_BYTES};
 
 /// A response is briefly held in memory twice: as the records read from the store, and in encoded form.
 pub(crate) const COPIES: usize = 2;
@@ -72,6 +70,8 @@ struct ReadBudget {
     permit: Arc<BudgetPermit>,
     asked: Cell<usize>,
     granted: Cell<usize>,
+    /// The part of `granted` that was reserved before the read, and is released separately.
+    prepaid: usize,
     /// Maximum number of bytes that the read may reserve.
     most: usize,
     /// Whether the read may exceed the budget if it has to.
@@ -118,7 +118,7 @@ impl ReadBudget {
                 return true;
             }
         }
-        let continues = self.alone && self.demand.lasts();
+        let continues = (self.alone || needed <= SMALL_BYTES) && self.demand.lasts();
         if continues {
             self.permit.take_anyway(Kind::AnswerBytes, exactly);
             self.granted.set(granted + exactly);
@@ -126,24 +126,30 @@ impl ReadBudget {
         continues
     }
 
-    /// Keeps the memory that the response needs and releases the rest; releases everything if there is no response.
-    fn settle(&self, answered: bool) {
+    /// Returns the memory that the response needs, if there is one, and releases the rest.
+    fn settle(&self, answered: bool) -> Loan {
         let needed = if answered { self.asked.get() * COPIES } else { 0 };
-        self.permit.give(Kind::AnswerBytes, self.granted.get() - needed);
+        let taken = self.granted.get() - self.prepaid;
+        if needed > taken {
+            self.permit.take_anyway(Kind::AnswerBytes, needed - taken);
+        } else {
+            self.permit.give(Kind::AnswerBytes, taken - needed);
+        }
+        self.permit.loan_of_taken(Kind::AnswerBytes, needed)
     }
 }
 
-/// Where a read runs, how much memory it may use, and its deadline for acquiring a thread.
-#[derive(Clone, Copy, Debug)]
+/// Where a read runs, and how much memory it may use.
 struct Attempt {
     size: Size,
     most: usize,
     alone: bool,
-    deadline: Instant,
+    reserved: Option<Loan>,
 }
 
-/// The result of an attempt: the response, or the bytes requested so far when the budget ran out.
-type Attempted<T> = Result<Result<T, usize>, ReadError>;
+/// The result of an attempt: the response with its memory, or the bytes requested so far when the budget ran out. A
+/// response can still be discarded, if any part of the read missed the caches.
+type Attempted<T> = Result<Result<(T, Loan), usize>, ReadError>;
 
 fn within<T>(
     budget: &ReadBudget,
@@ -151,8 +157,8 @@ fn within<T>(
     read: impl FnOnce(&View, AnswerBudget<'_>) -> Result<Option<T>, ReadError>,
 ) -> Attempted<T> {
     let answer = read(view, &|bytes| budget.more(bytes));
-    budget.settle(matches!(answer, Ok(Some(_))));
-    Ok(answer?.ok_or(budget.asked.get()))
+    let memory = budget.settle(matches!(answer, Ok(Some(_))));
+    Ok(answer?.map(|answer| (answer, memory)).ok_or(budget.asked.get()))
 }
 
 /// Reads the state of the replica.
@@ -181,7 +187,7 @@ impl Reads {
     pub(crate) async fn read<T, R>(
         &self,
         permit: &Arc<BudgetPermit>,
-        view: View,
+        mut view: View,
         size: Size,
         larger: Larger,
         read: R,
@@ -190,36 +196,53 @@ impl Reads {
         T: Send + 'static,
         R: Fn(&View, AnswerBudget<'_>) -> Result<Option<T>, ReadError> + Clone + Send + 'static,
     {
-        let deadline = self.state.deadline();
-        let most = if permit.others_wait() { permit.sure(Kind::AnswerBytes) } else { usize::MAX };
-        let first = Attempt { size, most, alone: false, deadline };
-        let needed = match self.attempt(permit, view, first, read.clone()).await? {
-            Ok(answer) => return Ok(answer),
-            Err(needed) => needed,
-        };
-        // The read may have been aborted because the node is stopping.
-        self.state.alive()?;
-        let too_many = || {
-            permit.count_refusal(Kind::AnswerBytes);
-            NotNow::TooManyRequests
-        };
-        let most = permit.most(Kind::AnswerBytes);
-        let may_be_larger = larger == Larger::Alone && self.may_exceed;
-        let (mut needed, mut turn) = (needed * COPIES, None);
+        let most = if permit.others_wait() { permit.passing_max(Kind::AnswerBytes) } else { usize::MAX };
+        let mut attempt = Attempt { size, most, alone: false, reserved: None };
+        let mut needed = 0;
         loop {
-            let alone = may_be_larger && needed > most && needed / COPIES <= ANSWER_BYTES_MAX;
-            if needed > most && !alone {
-                permit.count_refusal(Kind::AnswerBytes);
-                return Err(NotNow::AnswerTooLarge { bytes: needed / COPIES, max: most / COPIES }.into());
-            }
-            let first = permit.turn(turn.take(), needed.saturating_mul(2), deadline).await;
-            turn = Some(first.ok_or_else(too_many)?);
-            let most = if alone { COPIES * ANSWER_BYTES_MAX } else { usize::MAX };
-            let again = Attempt { size: Size::Large, most, alone, deadline };
-            match self.attempt(permit, self.state.view()?, again, read.clone()).await? {
-                Ok(answer) => return Ok(answer),
+            match self.attempt(permit, view, attempt, read.clone()).await? {
+                Ok((answer, memory)) => {
+                    memory.keep();
+                    return Ok(answer);
+                }
                 Err(reached) => needed = needed.max(reached * COPIES),
             }
+            attempt = Box::pin(self.next_attempt(permit, size, larger, needed)).await?;
+            view = self.state.view()?;
+        }
+    }
+
+    /// Waits for the memory to repeat a read that was aborted when it needed `needed` bytes.
+    async fn next_attempt(
+        &self,
+        permit: &Arc<BudgetPermit>,
+        size: Size,
+        larger: Larger,
+        needed: usize,
+    ) -> Result<Attempt, NotNow> {
+        // The read may have been aborted because the node is stopping.
+        self.state.alive()?;
+        let limit = permit.most(Kind::AnswerBytes);
+        let alone = needed > limit;
+        let may_run_alone = larger == Larger::Alone && self.may_exceed && needed / COPIES <= ANSWER_BYTES_MAX;
+        if alone && !may_run_alone {
+            if larger == Larger::Alone {
+                permit.count_refusal(Kind::AnswerBytes);
+            }
+            return Err(NotNow::AnswerTooLarge { bytes: needed / COPIES, max: limit / COPIES });
+        }
+
+        let growth = if size == Size::Small { 2 } else { 4 };
+        let reserved = Some(self.reserve(permit, needed.saturating_mul(growth)).await?);
+        Ok(Attempt { size, most: COPIES * ANSWER_BYTES_MAX, alone, reserved })
+    }
+
+    /// Waits for response memory, unless the node stops.
+    pub(super) async fn reserve(&self, permit: &Arc<BudgetPermit>, bytes: usize) -> Result<Loan, NotNow> {
+        tokio::select! {
+            biased;
+            reserved = permit.borrow_answer(bytes) => Ok(reserved),
+            () = self.state.stopped() => Err(NotNow::Stopped),
         }
     }
 
@@ -227,21 +250,23 @@ impl Reads {
         &self,
         permit: &Arc<BudgetPermit>,
         view: View,
-        Attempt { size, most, alone, deadline }: Attempt,
+        Attempt { size, most, alone, reserved }: Attempt,
         read: R,
-    ) -> Result<Result<T, usize>, Error>
+    ) -> Result<Result<(T, Loan), usize>, Error>
     where
         T: Send + 'static,
         R: Fn(&View, AnswerBudget<'_>) -> Result<Option<T>, ReadError> + Send + 'static,
     {
         let caller = Arc::new(());
         let demand = Demand::until(&self.state.closed, &caller);
-        let permit = permit.clone();
+        let charged = permit.clone();
         let read = move |view: &View| {
+            let prepaid = reserved.as_ref().map_or(0, Loan::bytes);
             let budget = ReadBudget {
-                permit: permit.clone(),
+                permit: charged.clone(),
                 asked: Cell::new(0),
-                granted: Cell::new(0),
+                granted: Cell::new(prepaid),
+                prepaid,
                 most,
                 alone,
                 demand: demand.clone(),
@@ -250,18 +275,30 @@ impl Reads {
         };
         let ended = match size {
             Size::Small => self.state.lookups.run(&view, read).await?,
-            Size::Large => self.run(deadline, move || read(&view)).await?,
+            Size::Large => self.run_for(permit, move || read(&view)).await?,
         };
         ended.map_err(|error| self.state.read_error(error))
     }
 
-    /// Runs a large read on the thread pool, which has one thread per CPU, subject to a minimum and a maximum.
+    /// Runs a client's large read on the thread pool, when it is the turn of its connection.
+    pub(crate) async fn run_for<T: Send + 'static>(
+        &self,
+        permit: &BudgetPermit,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotNow> {
+        let next_read = permit.share().next_read.lock().await;
+        let thread = self.pool.one().await?;
+        drop(next_read);
+        if self.state.closed.is_cancelled() { Err(NotNow::Stopped) } else { thread.work(work).await }
+    }
+
+    /// Runs the member's own work on the thread pool, if a thread is free before the deadline.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         deadline: Instant,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotNow> {
-        let thread = timeout_at(deadline, self.pool.one()).await.map_err(|_| NotNow::TooManyRequests)??;
+        let thread = timeout_at(deadline, self.pool.one()).await.map_err(|_| NotNow::ReadTimedOut)??;
         if self.state.closed.is_cancelled() { Err(NotNow::Stopped) } else { thread.work(work).await }
     }
 
@@ -290,38 +327,8 @@ impl Reads {
     }
 }
 
-/// Returns a command's reply if there is enough memory for its records; otherwise `Reply::LeftOut`.
-pub(super) fn keep(permit: &BudgetPermit, reply: Reply) -> Reply {
-    let (revision, bytes) = match &reply {
-        Reply::LeftOut { revision } => (*revision, None),
-        Reply::Put(put) => (put.revision, Some(put.prev_kv.as_ref().map_or(0, KeyValue::memory_bytes))),
-        Reply::Delete(delete) => {
-            (delete.revision, Some(delete.prev_kvs.iter().map(KeyValue::memory_bytes).sum()))
-        }
-        Reply::Txn(txn) => (txn.revision, Some(txn.replies.iter().map(op_bytes).sum())),
-        // All other replies are small.
-        _ => return reply,
-    };
-    if bytes.is_some_and(|bytes| permit.take(Kind::AnswerBytes, bytes * COPIES)) {
-        return reply;
-    }
-    permit.count_refusal(Kind::AnswerBytes);
-    Reply::LeftOut { revision }
-}
-
-fn op_bytes(reply: &OpReply) -> usize {
-    match reply {
-        OpReply::Range(range) => range.kvs.iter().map(KeyValue::memory_bytes).sum(),
-        OpReply::Put(put) => put.prev_kv.as_ref().map_or(0, KeyValue::memory_bytes),
-        OpReply::Delete(delete) => delete.prev_kvs.iter().map(KeyValue::memory_bytes).sum(),
-        OpReply::Txn(txn) => txn.replies.iter().map(op_bytes).sum(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use bramble_store::types::{Detail, KeyRange, RevisionFilter, SortOrder, SortTarget};
 
     use super::*;
@@ -359,38 +366,34 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_read_aborts_early_while_others_wait_for_memory() {
-        let budget = Budget::new(Memory::of(Profile::Pi).clients);
-        let permit = budget.in_process().permit(Kind::Requests).expect("a permit");
-        let caller = Arc::new(());
-        let read_budget = |most| {
-            let demand = Demand::until(&CancellationToken::new(), &caller);
-            let (asked, granted) = (Cell::new(0), Cell::new(0));
-            ReadBudget { permit: permit.clone(), asked, granted, most, alone: false, demand }
-        };
-        let sure = permit.sure(Kind::AnswerBytes);
-        let deadline = Instant::now() + Duration::from_secs(20);
-        let in_line = permit.turn(None, 1, deadline).await;
-        assert!(in_line.is_some() && !permit.others_wait(), "there is room");
-        drop(in_line);
-        let most = permit.most(Kind::AnswerBytes);
-        assert!(permit.take(Kind::AnswerBytes, most));
-        let second = budget.connection().expect("a connection").permit(Kind::Requests).expect("a permit");
-        // Long enough for the checks below to run first on a busy machine.
-        let soon = Instant::now() + Duration::from_millis(500);
-        {
-            let mut waits = std::pin::pin!(second.turn(None, most, soon));
-            assert!(tokio::time::timeout(Duration::from_millis(10), &mut waits).await.is_err());
-            assert!(permit.others_wait(), "the first in the line finds none");
-            assert!(waits.await.is_none(), "its time is over");
+    #[test]
+    fn a_read_stops_at_its_bound_and_keeps_exactly_what_its_response_needs() {
+        const MOST: usize = 100_000;
+        for prepaid in [0, MOST / 2, MOST] {
+            let budget = Budget::new(Memory::of(Profile::Pi).clients);
+            let permit = budget.in_process().permit(Kind::Requests).expect("a permit");
+            let caller = Arc::new(());
+            let read_budget = || ReadBudget {
+                permit: permit.clone(),
+                asked: Cell::new(0),
+                granted: Cell::new(prepaid),
+                prepaid,
+                most: MOST,
+                alone: false,
+                demand: Demand::until(&CancellationToken::new(), &caller),
+            };
+
+            let aborted = read_budget();
+            assert!(aborted.more(MOST / COPIES) && !aborted.more(1));
+            aborted.settle(false);
+            assert_eq!(permit.taken(Kind::AnswerBytes), 0);
+
+            let answered = read_budget();
+            assert!(answered.more(30_000));
+            let memory = answered.settle(true);
+            assert_eq!(permit.taken(Kind::AnswerBytes), 30_000 * COPIES);
+            drop(memory);
+            assert_eq!(permit.taken(Kind::AnswerBytes), 0, "a discarded response holds nothing");
         }
-        assert!(!permit.others_wait(), "it has left the line");
-        permit.give(Kind::AnswerBytes, most);
-        let late = read_budget(sure);
-        assert!(late.more(sure / COPIES), "that much nobody can take from it");
-        assert!(!late.more(1), "though there is room");
-        late.settle(false);
-        assert!(read_budget(usize::MAX).more(sure), "who stands in line takes what there is");
     }
 }

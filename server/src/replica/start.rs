@@ -176,6 +176,7 @@ fn proposal_limits(setup: &Setup, log: &Log) -> ProposalLimits {
     warn_of_request_limit(setup, log);
     ProposalLimits {
         command_bytes_max: log.entry_bytes_max().min(setup.config.request_bytes_max as u64),
+        backlog_bytes_max: setup.memory.proposals_bytes,
         in_flight_kib_max: (in_flight_bytes >> 10) as usize,
     }
 }

@@ -1,6 +1,7 @@
 //! Parses the request headers once, extracting the RPC method, the deadline, the encoding and the caller for all later
 //! steps. The connection then adds the remote address and the memory budget permit.
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 use tokio::time::Instant;
@@ -10,7 +11,7 @@ use tonic::body::Body;
 use super::methods::Rpc;
 use super::{Remote, timeout};
 use crate::client::{Caller, Identity};
-use crate::limits::budget::{BudgetPermit, Kind};
+use crate::limits::budget::{BudgetPermit, Kind, Share};
 use crate::tls::PeerName;
 
 /// An RPC whose handling has not started yet.
@@ -127,8 +128,25 @@ impl Call {
 
     /// Attaches the call's permit.
     pub(crate) fn with_permit(mut self, permit: Arc<BudgetPermit>) -> Call {
+        permit.has_deadline.store(self.deadline.is_some(), Ordering::Relaxed);
         self.caller.place = Some(permit);
         self
+    }
+
+    /// Waits until the call may start, or its deadline has passed. See [`Share::admit`].
+    pub(crate) async fn admitted(
+        &self,
+        share: &Arc<Share>,
+        header_bytes: impl FnOnce() -> usize,
+    ) -> Result<Arc<BudgetPermit>, Status> {
+        let admitted = share.admit(self.rpc.map_or(Kind::Requests.into(), Rpc::class), header_bytes);
+        let admitted = match self.deadline {
+            Some(deadline) => {
+                tokio::time::timeout_at(deadline, admitted).await.map_err(|_| timeout::exceeded())?
+            }
+            None => admitted.await,
+        };
+        admitted.map_err(super::status::of)
     }
 
     /// Attaches the remote address and the name in the client's certificate. A token takes precedence over that name.

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use bramble_proto::{METHODS, Method};
 use bramble_store::auth::Need;
 
-use crate::limits::budget::Kind;
+use crate::limits::budget::{CallClass, Kind};
 use crate::metrics::MethodId;
 
 /// The permission that a caller needs while auth is enabled.
@@ -135,6 +135,12 @@ impl Rpc {
         RPCS.get(path)
     }
 
+    /// Returns how the budget counts this RPC.
+    pub(super) fn class(&self) -> CallClass {
+        let is_open_ended = matches!(self.method.method, "Watch" | "Lock" | "Campaign" | "Observe");
+        CallClass { kind: self.kind(), is_open_ended }
+    }
+
     /// Returns the kind of budget permit that this RPC needs.
     pub(super) fn kind(&self) -> Kind {
         match self.method {
@@ -154,9 +160,9 @@ impl Rpc {
     }
 }
 
-/// Returns the kind of budget permit needed by the RPC at this path.
-pub(crate) fn kind_of(path: &str) -> Kind {
-    Rpc::find(path).map_or(Kind::Requests, Rpc::kind)
+/// Returns how the budget counts the RPC at this path.
+pub(crate) fn class_of(path: &str) -> CallClass {
+    Rpc::find(path).map_or(Kind::Requests.into(), Rpc::class)
 }
 
 #[cfg(test)]
@@ -198,7 +204,7 @@ mod tests {
             ("/etcdserverpb.KV/Put", Kind::Requests),
             ("/nothing", Kind::Requests),
         ] {
-            assert_eq!(kind_of(path), kind, "{path}");
+            assert_eq!(class_of(path).kind, kind, "{path}");
         }
     }
 }

@@ -52,7 +52,7 @@ use tonic::{Code, Request, Status, Streaming};
 use crate::client::{Caller, Client};
 pub use call::Call;
 pub use front::Front;
-pub(crate) use methods::kind_of;
+pub(crate) use methods::class_of;
 pub use response_body::ResponseBody;
 pub use slow_log::Thresholds;
 

@@ -5,7 +5,8 @@
 //! - A compressed message (`grpc-encoding: gzip`, which etcd's server also supports) is decompressed here, up to the
 //!   same limit. The decoder therefore sees only uncompressed messages, and errors use gRPC's standard wording.
 //!   Decompression periodically yields to other tasks, because expanding 2 KiB to as much as 2 MiB takes milliseconds.
-//! - A message's size is charged to the connection's share of the memory budget before its body arrives.
+//! - A message's size is charged to the connection's share of the memory budget before its body is read. Until
+//!   there is memory, flow control keeps the body in the client.
 //!   [`MESSAGE_TIMEOUT`] limits the wait for the rest of a partly received message, and for the single message of a
 //!   unary RPC.
 //! - A unary RPC needs one message. Like gRPC's Go implementation, the server ignores anything after that message.
@@ -21,6 +22,7 @@ use axum::BoxError;
 use bytes::buf::Reader;
 use bytes::{Buf, Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
+use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
@@ -28,12 +30,16 @@ use tonic::Status;
 use super::framing::{COMPRESSED, MessageReader, PLAIN, PREFIX_BYTES, Prefix, Step, framed, torn};
 use super::status;
 use crate::error::{NotNow, Unknown};
-use crate::limits::budget::{BudgetPermit, Kind};
+use crate::limits::budget::{BudgetPermit, Kind, Loan};
+use crate::limits::refusals::Exceeded;
+use crate::limits::stall::StallTimer;
 use crate::metrics::{CallMeter, MethodId};
 use crate::trace;
 
 /// Number of bytes decompressed before yielding to other tasks.
 const DECOMPRESSION_STEP_BYTES: usize = 16 << 10;
+/// The highest compression ratio of gzip.
+const GZIP_RATIO_MAX: usize = 1032;
 /// Time limit for receiving the rest of a message after its first bytes have arrived.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server waits for the end of a unary request after receiving its message.
@@ -61,12 +67,22 @@ pub(super) struct RequestBody<B> {
     piece: Bytes,
     decompression: Option<Decompression>,
     timeout: Option<Pin<Box<Sleep>>>,
+    stall: StallTimer,
+    /// The beginning of a message, which the decoder must not see before its memory is reserved.
+    held: Option<Received>,
 }
 
 impl<B> RequestBody<B> {
     pub(super) fn new(body: B, terms: Terms) -> RequestBody<B> {
-        let (messages, piece) = (Messages::new(terms), Bytes::new());
-        RequestBody { body, messages, piece, decompression: None, timeout: None }
+        RequestBody {
+            body,
+            messages: Messages::new(terms),
+            piece: Bytes::new(),
+            decompression: None,
+            timeout: None,
+            stall: StallTimer::default(),
+            held: None,
+        }
     }
 
     /// Called while the call is waiting for input. Returns whether the wait has timed out.
@@ -76,26 +92,49 @@ impl<B> RequestBody<B> {
             return false;
         };
         let timeout = self.timeout.get_or_insert_with(|| Box::pin(sleep(time)));
-        timeout.as_mut().poll(context).is_ready()
+        let has_timed_out = timeout.as_mut().poll(context).is_ready();
+        let Some(permit) = self.messages.terms.permit.as_ref().filter(|_| !self.messages.is_complete())
+        else {
+            return has_timed_out;
+        };
+
+        if has_timed_out {
+            permit
+                .share()
+                .refuse(Exceeded::StalledClient, format_args!("{MESSAGE_TIMEOUT:?} for one message"));
+        }
+        has_timed_out || self.stall.poll(context, permit.share(), || permit.holds_up_others()).is_ready()
     }
 
     /// Returns the next received bytes for the decoder. Ready with `None` when there are none.
     fn poll_received(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
+            if self.messages.reserving.is_some() {
+                // The client is not at fault for this wait.
+                self.timeout = None;
+                ready!(self.messages.poll_memory(context));
+            }
+            match self.held.take() {
+                Some(Received::Plain(bytes)) => return Poll::Ready(Ok(Some(bytes))),
+                Some(Received::Compressed(bytes)) => self.decompression = Some(Decompression::new(bytes)),
+                None => {}
+            }
+
             if let Some(decompression) = &mut self.decompression {
-                let before = decompression.plain.len();
                 let is_whole = decompression.step(self.messages.terms.message_bytes_max)?;
-                self.messages.take_memory(decompression.plain.len() - before)?;
+                self.messages.check_could_fit(decompression.plain.len())?;
                 if !is_whole {
                     context.waker().wake_by_ref();
                     return Poll::Pending;
                 }
                 let plain = framed(&decompression.plain);
                 self.decompression = None;
+                self.messages.shrink_memory(plain.len());
                 return Poll::Ready(Ok(Some(plain)));
             }
+
             let whole = self.messages.whole;
-            let next = self.messages.next(&mut self.piece)?;
+            self.held = self.messages.next(&mut self.piece)?;
             if self.messages.whole != whole {
                 // Restart the timeout for the next message.
                 self.timeout = None;
@@ -103,10 +142,8 @@ impl<B> RequestBody<B> {
                     trace::restart();
                 }
             }
-            match next {
-                Some(Received::Plain(bytes)) => return Poll::Ready(Ok(Some(bytes))),
-                Some(Received::Compressed(bytes)) => self.decompression = Some(Decompression::new(bytes)),
-                None => return Poll::Ready(Ok(None)),
+            if self.held.is_none() && self.messages.reserving.is_none() {
+                return Poll::Ready(Ok(None));
             }
         }
     }
@@ -150,14 +187,20 @@ where
             };
             match frame.into_data() {
                 Ok(_) if is_complete => {}
-                Ok(piece) => this.piece = piece,
+                Ok(piece) => {
+                    this.piece = piece;
+                    this.stall.reset();
+                }
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.piece.is_empty() && self.decompression.is_none() && self.body.is_end_stream()
+        self.piece.is_empty()
+            && self.held.is_none()
+            && self.decompression.is_none()
+            && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -184,11 +227,20 @@ struct Messages {
     whole: u64,
     /// Bytes charged to the permit for the last message.
     counted: usize,
+    /// Set while the last message waits for its memory.
+    reserving: Option<BoxFuture<'static, Loan>>,
 }
 
 impl Messages {
     fn new(terms: Terms) -> Messages {
-        Messages { terms, reader: MessageReader::default(), compressed: None, whole: 0, counted: 0 }
+        Messages {
+            terms,
+            reader: MessageReader::default(),
+            compressed: None,
+            whole: 0,
+            counted: 0,
+            reserving: None,
+        }
     }
 
     /// Whether the message of a unary call is complete.
@@ -208,6 +260,11 @@ impl Messages {
 
     /// Consumes the next part of a body chunk. Returns `None` if the chunk has nothing more for the decoder.
     fn next(&mut self, piece: &mut Bytes) -> Result<Option<Received>, Status> {
+        if self.terms.is_stream && self.reader.is_between() {
+            // The call has finished processing the previous message.
+            self.shrink_memory(0);
+        }
+
         while !piece.is_empty() && !self.is_complete() {
             let (bytes, message_bytes) = match self.reader.step(piece) {
                 // The reader buffers the partial prefix.
@@ -256,24 +313,58 @@ impl Messages {
         };
         let max = self.terms.message_bytes_max;
         if message_bytes > max {
+            if let Some(permit) = &self.terms.permit {
+                permit.share().refuse(Exceeded::RequestBytes, format_args!("{max} bytes in a message"));
+            }
             let text = format!("grpc: received message larger than max ({message_bytes} vs. {max})");
             return Err(Status::resource_exhausted(text));
         }
-        if let Some(permit) = self.terms.permit.as_ref().filter(|_| self.terms.is_stream) {
-            // The call has finished processing the previous message.
-            permit.give(Kind::RequestBytes, std::mem::take(&mut self.counted));
-        }
-        self.take_memory(message_bytes)
+        self.reserve_memory(message_bytes)
     }
 
-    fn take_memory(&mut self, bytes: usize) -> Result<(), Status> {
-        let Some(permit) = &self.terms.permit else { return Ok(()) };
-        if !permit.take(Kind::RequestBytes, bytes) {
-            permit.count_refusal(Kind::RequestBytes);
-            return Err(status::of(NotNow::TooManyRequests));
+    fn check_could_fit(&self, message_bytes: usize) -> Result<(), Status> {
+        match &self.terms.permit {
+            Some(permit) if message_bytes > permit.most(Kind::RequestBytes) => {
+                permit.count_refusal(Kind::RequestBytes);
+                Err(status::of(NotNow::TooManyRequests))
+            }
+            _ => Ok(()),
         }
-        self.counted += bytes;
+    }
+
+    /// Reserves all memory for a message at once: calls that wait while they hold some could wait for each other.
+    fn reserve_memory(&mut self, message_bytes: usize) -> Result<(), Status> {
+        self.check_could_fit(message_bytes)?;
+        let Some(permit) = &self.terms.permit else { return Ok(()) };
+
+        let mut bytes = message_bytes;
+        if self.compressed.is_some() {
+            bytes += self.terms.message_bytes_max.min(message_bytes * GZIP_RATIO_MAX);
+        }
+        if permit.try_reserve(Kind::RequestBytes, bytes) {
+            self.counted = bytes;
+        } else {
+            let permit = permit.clone();
+            self.reserving = Some(Box::pin(async move { permit.reserve(Kind::RequestBytes, bytes).await }));
+        }
         Ok(())
+    }
+
+    fn poll_memory(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(reserving) = &mut self.reserving {
+            let reserved = ready!(reserving.as_mut().poll(context));
+            self.counted = reserved.bytes();
+            self.reserving = None;
+            reserved.keep();
+        }
+        Poll::Ready(())
+    }
+
+    fn shrink_memory(&mut self, bytes: usize) {
+        if let Some(permit) = self.terms.permit.as_ref().filter(|_| self.counted > bytes) {
+            permit.give(Kind::RequestBytes, self.counted - bytes);
+            self.counted = bytes;
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! The front end calls this service directly, because tonic would need each complete message in memory: see
 //! `watch::large`.
+use std::sync::Arc;
+
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bytes::{BufMut, Bytes};
@@ -22,6 +24,7 @@ use super::messages::{self, Handled};
 use super::{convert, leaderless, next_of, status};
 use crate::client::{Client, Piece, WatchRequests, WatchResponses};
 use crate::error::{Error, NotNow};
+use crate::limits::budget::BudgetPermit;
 
 /// The name of the service.
 pub(super) const SERVICE: &str = "etcdserverpb.Watch";
@@ -37,7 +40,12 @@ pub(super) async fn answer(client: &Client, call: &Call, body: Body) -> Handled 
     responses.for_network(call.needs_whole_response);
     let reading = pass_on(asked, requests, client.clone()).boxed();
     let leaderless = leaderless(client, &call.caller).map(|()| Err(status::no_leader())).boxed();
-    let session = Session { beside: [reading, leaderless].into_iter().collect(), responses, burst: 0 };
+    let session = Session {
+        beside: [reading, leaderless].into_iter().collect(),
+        responses,
+        burst: 0,
+        permit: call.caller.place.clone(),
+    };
     Ok(messages::streamed(stream::unfold(session, |mut session| async {
         Some((session.gather().await, session))
     })))
@@ -55,17 +63,19 @@ struct Session {
     responses: WatchResponses,
     /// Responses sent since the requests were last polled.
     burst: u32,
+    permit: Option<Arc<BudgetPermit>>,
 }
 
 impl Session {
     /// Waits for the next response, and returns it together with any others that are ready.
     async fn gather(&mut self) -> Result<Bytes, Status> {
         let mut wire = Vec::new();
-        encode(self.next().await?, &mut wire)?;
+        let first = self.next().await?;
+        encode(first, &mut wire, self.permit.as_ref()).await?;
         while wire.len() < GATHERED_BYTES
             && let Some(piece) = self.next_in_burst()
         {
-            encode(piece, &mut wire)?;
+            encode(piece, &mut wire, self.permit.as_ref()).await?;
         }
         Ok(wire.into())
     }
@@ -96,7 +106,7 @@ impl Session {
 
 /// Encodes a response or response chunk and appends it to `wire`. Protobuf merges concatenated messages, so events can
 /// be appended after the response that they belong to.
-fn encode(piece: Piece, wire: &mut Vec<u8>) -> Result<(), Status> {
+async fn encode(piece: Piece, wire: &mut Vec<u8>, permit: Option<&Arc<BudgetPermit>>) -> Result<(), Status> {
     let (message, to_follow) = match piece {
         Piece::Whole(response) => (convert::watch_response(response), Some(0)),
         Piece::Head(response, bytes) => (convert::watch_response(response), Some(bytes)),
@@ -109,6 +119,13 @@ fn encode(piece: Piece, wire: &mut Vec<u8>) -> Result<(), Status> {
         ),
     };
     let own_bytes = message.encoded_len();
+    // Watchers share an event until it is encoded, so a large one waits for its memory here. The response body charges
+    // the encoded bytes.
+    let _reserved = match permit {
+        Some(permit) if own_bytes > GATHERED_BYTES => Some(Box::pin(permit.borrow_answer(own_bytes)).await),
+        _ => None,
+    };
+
     wire.reserve(PREFIX_BYTES + own_bytes);
     match to_follow.map(|more| own_bytes + more) {
         Some(bytes) if bytes > MESSAGE_BYTES_MAX => {

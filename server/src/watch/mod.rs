@@ -91,13 +91,13 @@ impl Watches {
     ///
     /// # Errors
     /// [`NotNow`] if the member is stopping, has too many watch streams, or has no leader and the caller requires one.
-    pub(crate) fn open(
+    pub(crate) async fn open(
         self: &Arc<Watches>,
         replica: &Arc<Replica>,
         caller: &Caller,
     ) -> Result<WatchStream, NotNow> {
         replica.admit(caller)?;
-        let permit = replica.permit(caller, Kind::WatchStreams)?;
+        let permit = replica.permit(caller, Kind::WatchStreams).await?;
         let stream = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
         WatchStream::open(replica, self, caller, stream, permit)
     }

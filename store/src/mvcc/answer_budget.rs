@@ -108,6 +108,10 @@ impl GroupBudget {
         !self.cut.get()
     }
 
+    pub(crate) fn left(&self) -> usize {
+        self.left.get()
+    }
+
     /// Returns whether the response to the current command was dropped.
     pub(crate) fn cut(&self) -> bool {
         self.cut.get()

@@ -6,7 +6,9 @@
 //! ```text
 //! {"create_request":{…}} ⏎ {"cancel_request":{…}} ⏎ …
 //! ```
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -18,7 +20,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::json_codec::Malformed;
-use crate::error::NotNow;
+use crate::limits::budget::BudgetPermit;
+use crate::limits::stall::StallTimer;
 
 /// The number of bytes that each body may buffer without drawing on the memory pool.
 const FREE_BYTES: usize = 16 << 10;
@@ -31,16 +34,38 @@ const OBJECT_TIME: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct BodyMemory {
     kib: Arc<Semaphore>,
+    kib_max: usize,
+    /// The permit of the call that uses this handle.
+    permit: Option<Arc<BudgetPermit>>,
 }
 
 impl BodyMemory {
     /// Creates a pool of `kib_max` KiB.
     pub fn new(kib_max: usize) -> BodyMemory {
-        BodyMemory { kib: Arc::new(Semaphore::new(kib_max.min(Semaphore::MAX_PERMITS))) }
+        let kib_max = kib_max.min(u32::MAX as usize);
+        BodyMemory { kib: Arc::new(Semaphore::new(kib_max)), kib_max, permit: None }
     }
 
-    fn take(&self, kib: usize) -> Option<OwnedSemaphorePermit> {
-        self.kib.clone().try_acquire_many_owned(u32::try_from(kib).ok()?).ok()
+    /// Returns a handle for one call.
+    pub fn of_call(&self, permit: Option<Arc<BudgetPermit>>) -> BodyMemory {
+        BodyMemory { permit, ..self.clone() }
+    }
+
+    async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let kib = bytes.div_ceil(1024).min(self.kib_max) as u32;
+        self.kib.clone().acquire_many_owned(kib).await.expect("the semaphore is never closed")
+    }
+
+    /// Completes when the call has stood still for too long while others wait for the pool.
+    async fn stalled(&self) {
+        let mut timer = StallTimer::default();
+        // The first call that waits takes whatever is free.
+        let others_wait = || self.kib.available_permits() == 0;
+        poll_fn(|context| match &self.permit {
+            Some(permit) => timer.poll(context, permit.share(), others_wait),
+            None => Poll::Pending,
+        })
+        .await;
     }
 }
 
@@ -51,8 +76,6 @@ pub(super) enum End {
     Gone,
     /// The read timed out.
     Silent,
-    /// Other requests have exhausted the memory pool for request bodies.
-    Crowded,
     /// The next value is not an object.
     Malformed(Malformed),
     /// The object exceeds the size limit; its full length is unknown.
@@ -74,7 +97,6 @@ impl End {
             // stream.
             End::Gone => Status::unavailable("the client disconnected"),
             End::Silent => Status::deadline_exceeded("context deadline exceeded"),
-            End::Crowded => crate::rpc::status::of(NotNow::TooManyRequests),
         }
     }
 }
@@ -120,6 +142,10 @@ impl JsonObjects {
         }
         loop {
             if let Some(value) = self.complete()? {
+                if let Some(taken) = &mut self.taken {
+                    let needed_kib = value.len().saturating_sub(FREE_BYTES).div_ceil(1024);
+                    drop(taken.split(taken.num_permits().saturating_sub(needed_kib)));
+                }
                 return Ok(Some(value));
             }
             if self.buffer.len() > self.bytes_max {
@@ -128,7 +154,7 @@ impl JsonObjects {
             match self.piece().await? {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
-                        self.keep(&data)?;
+                        self.keep(&data).await;
                     }
                 }
                 Some(Err(_)) => return Err(End::Gone),
@@ -145,22 +171,25 @@ impl JsonObjects {
         let until = self.whole_until.or_else(|| Some(Instant::now() + self.patience?));
         match until {
             None => Ok(self.body.frame().await),
-            Some(until) => tokio::time::timeout_at(until, self.body.frame()).await.map_err(|_| End::Silent),
+            Some(until) => tokio::select! {
+                biased;
+                frame = tokio::time::timeout_at(until, self.body.frame()) => frame.map_err(|_| End::Silent),
+                () = self.memory.stalled(), if self.taken.is_some() => Err(End::Silent),
+            },
         }
     }
 
-    fn keep(&mut self, data: &[u8]) -> Result<(), End> {
-        self.buffer.extend_from_slice(data);
-        let taken = self.taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let wanted = self.buffer.len().saturating_sub(FREE_BYTES).div_ceil(1024);
-        if wanted > taken {
-            let more = self.memory.take(wanted - taken).ok_or(End::Crowded)?;
-            match &mut self.taken {
-                Some(taken) => taken.merge(more),
-                None => self.taken = Some(more),
-            }
+    /// Buffers a part of the body. A large object first waits for all the memory that it may need: objects that wait while
+    /// they hold some could wait for each other.
+    async fn keep(&mut self, data: &[u8]) {
+        let received = self.buffer.len() + data.len();
+        if received > FREE_BYTES && self.taken.is_none() {
+            let to_come =
+                http_body::Body::size_hint(&self.body).upper().map_or(usize::MAX, |bytes| bytes as usize);
+            self.taken = Some(self.memory.take(received.saturating_add(to_come).min(self.bytes_max)).await);
+            self.whole_until = None;
         }
-        Ok(())
+        self.buffer.extend_from_slice(data);
     }
 
     fn complete(&mut self) -> Result<Option<Bytes>, End> {
@@ -291,18 +320,17 @@ mod tests {
         let mut slow = JsonObjects::new(unfinished, 1 << 20, None, memory.clone());
         let waiting = tokio::time::timeout(Duration::from_millis(50), slow.next()).await;
         assert!(waiting.is_err(), "it waits for the rest");
-        let mut second = JsonObjects::new(Body::from(long.clone()), 1 << 20, None, memory.clone());
-        assert!(second.next().await.expect("there is memory for two").is_some());
-        let longer = format!("{{\"a\":\"{}\"}}", "x".repeat(60_000));
-        let mut third = JsonObjects::new(Body::from(longer.clone()), 1 << 20, None, memory.clone());
-        let refusal = third.next().await.expect_err("crowded").status(64);
-        assert_eq!(
-            (refusal.code(), refusal.message()),
-            (tonic::Code::ResourceExhausted, "etcdserver: too many requests")
+
+        let mut small = JsonObjects::new(Body::from("{}"), 1 << 20, None, memory.clone());
+        assert!(small.next().await.expect("it needs nothing of the pool").is_some());
+        let mut large = JsonObjects::new(Body::from(long.clone()), 1 << 20, None, memory);
+        let mut large = std::pin::pin!(large.next());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(50), &mut large).await.is_err(),
+            "it waits for memory"
         );
-        drop((slow, second));
-        let mut fourth = JsonObjects::new(Body::from(longer), 1 << 20, None, memory);
-        assert!(fourth.next().await.expect("there is memory again").is_some());
+        drop(slow);
+        assert_eq!(large.await.expect("there is memory again"), Some(long.into()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@
 //! websocket (`Upgrade: websocket`) carries the same lines as text messages.
 //!
 //! Memory: `Gateway::body_bytes_max` limits a single request body, and [`Sizes::bodies_bytes`] limits the total size
-//! of all bodies being read; a request beyond the total fails with "too many requests". A stream holds one message at a
+//! of all bodies being read; a request beyond the total waits. A stream holds one message at a
 //! time.
 mod call;
 pub(super) mod error;
@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::limits::blocking_pool::BlockingPool;
-use crate::limits::budget::Kind;
+use crate::limits::budget::{CallClass, Kind};
 use crate::rpc::framing::take_message;
 use crate::rpc::{Front, status, timeout};
 use call::Answers;
@@ -66,11 +66,11 @@ pub fn parse(path: &str, json: &[u8]) -> Option<Result<Bytes, Malformed>> {
     Some((route.request)(json).map(message))
 }
 
-/// Returns the kind of permit that the RPC at this path requires.
-pub(super) fn kind_of(path: &str) -> Kind {
+/// Returns how the budget counts the RPC at this path.
+pub(super) fn class_of(path: &str) -> CallClass {
     let path = of_today(path);
     let route = ROUTES.iter().find(|route| route.paths.contains(&path.as_ref()));
-    route.map_or(Kind::Requests, |route| crate::rpc::kind_of(route.rpc))
+    route.map_or(Kind::Requests.into(), |route| crate::rpc::class_of(route.rpc))
 }
 
 /// Replaces the legacy path prefix of etcd 3.3 clients with the current prefix.
@@ -171,7 +171,7 @@ impl Gateway {
 
     /// Handles a unary RPC.
     async fn unary(&self, route: &'static Route, context: Context, body: Body) -> Result<Response, Status> {
-        let message = self.message(route, body).await?;
+        let message = self.message(route, &context, body).await?;
         let permit = context.permit.clone();
         let mut answers = self.call(route, context, stream::iter([Ok(message)])).await?;
         let message = answers.next().await?.ok_or_else(|| Status::internal("empty response"))?;
@@ -191,10 +191,10 @@ impl Gateway {
     async fn stream(&self, target: Target, context: Context, body: Body) -> Result<Response, Status> {
         let (route, deadline) = (target.route, context.deadline);
         let answers = if target.streams.of_requests {
-            let requests = self.requests(route, body).await?;
+            let requests = self.requests(route, &context, body).await?;
             self.call(route, context, requests).await?
         } else {
-            let message = self.message(route, body).await?;
+            let message = self.message(route, &context, body).await?;
             self.call(route, context, stream::iter([Ok(message)])).await?
         };
         let mut lines = Lines { route, answers, deadline, pool: self.pool.clone() };
@@ -219,9 +219,13 @@ impl Gateway {
 
     /// Reads the single request of an RPC, which is the first object in the body. As in etcd, an empty body means a
     /// request with no fields set, and any data after the object is ignored.
-    async fn message(&self, route: &'static Route, body: Body) -> Result<Bytes, Status> {
-        let mut objects =
-            JsonObjects::new(body, self.body_bytes_max, Some(BODY_SILENCE), self.memory.clone());
+    async fn message(&self, route: &'static Route, context: &Context, body: Body) -> Result<Bytes, Status> {
+        let mut objects = JsonObjects::new(
+            body,
+            self.body_bytes_max,
+            Some(BODY_SILENCE),
+            self.memory.of_call(context.permit.clone()),
+        );
         let json = objects.next().await.map_err(|end| end.status(self.message_bytes_max))?;
         from_json(route, json.unwrap_or_default(), &self.pool).await?.map_err(refused)
     }
@@ -231,10 +235,12 @@ impl Gateway {
     async fn requests(
         &self,
         route: &'static Route,
+        context: &Context,
         body: Body,
     ) -> Result<impl Stream<Item = Result<Bytes, Status>> + Send + 'static, Status> {
         let bytes_max = self.message_bytes_max;
-        let mut objects = JsonObjects::new(body, self.body_bytes_max, None, self.memory.clone());
+        let mut objects =
+            JsonObjects::new(body, self.body_bytes_max, None, self.memory.of_call(context.permit.clone()));
         let pool = self.pool.clone();
         let first = match objects.next().await.map_err(|end| end.status(bytes_max))? {
             Some(json) => Some(from_json(route, json, &pool).await?.map_err(refused)?),
@@ -345,7 +351,7 @@ mod tests {
     #[test]
     fn streams_take_the_places_of_streams_under_either_root() {
         for root in ["/v3", "/v3beta"] {
-            let kind = |path: &str| kind_of(&format!("{root}{path}"));
+            let kind = |path: &str| class_of(&format!("{root}{path}")).kind;
             assert_eq!(kind("/watch"), Kind::WatchStreams);
             for stream in ["/lease/keepalive", "/election/observe", "/maintenance/snapshot"] {
                 assert_eq!(kind(stream), Kind::OtherStreams, "{stream}");
@@ -354,6 +360,6 @@ mod tests {
                 assert_eq!(kind(request), Kind::Requests, "{request}");
             }
         }
-        assert_eq!(kind_of("/health"), Kind::Requests);
+        assert_eq!(class_of("/health").kind, Kind::Requests);
     }
 }

@@ -1,8 +1,8 @@
 //! Rewrites `:authority` values that HTTP/2 forbids but etcd's clients send.
 //!
 //! etcdctl 3.4 sends `:authority: http://127.0.0.1:2379` for `endpoint status`, and plain gRPC clients send the path of
-//! a unix socket. Go's server accepts any value, but hyper resets the stream. Bramble does not use the value, so this
-//! filter replaces every potentially invalid byte with `-` before hyper reads it. The filter inspects the first request
+//! a unix socket. Go's server accepts any value, but h2 resets the stream. Bramble does not use the value, so this
+//! filter replaces every potentially invalid byte with `-` before h2 reads it. The filter inspects the first request
 //! on a connection, and later requests only if the first had an invalid value.
 //!
 //! The filter needs no HPACK table. A client always sends a new value as a literal, following the static table index of
@@ -17,7 +17,7 @@ use http::uri::Authority;
 use super::frames::{END_HEADERS, FramePart, HEADERS, Head, PADDED, PRIORITY};
 use super::hpack_huffman;
 
-/// hyper's maximum frame size; a larger frame is passed on for hyper to reject.
+/// h2's maximum frame size; a larger frame is passed on for h2 to reject.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// Rewrites invalid `:authority` values in a connection's frames.
@@ -30,7 +30,7 @@ pub(super) struct AuthorityFilter {
 }
 
 impl AuthorityFilter {
-    /// Consumes the next part of a frame, and writes the bytes that hyper may read to `output`. Returns whether the
+    /// Consumes the next part of a frame, and writes the bytes that h2 may read to `output`. Returns whether the
     /// filter is still needed for the rest of the connection.
     pub(super) fn take(&mut self, part: FramePart<'_>, output: &mut Vec<u8>) -> bool {
         match (part, &mut self.request) {
@@ -97,7 +97,7 @@ struct Field {
     text: Vec<u8>,
 }
 
-/// Searches a header block for a literal `:authority` value. Also returns `None` for a malformed block, which hyper
+/// Searches a header block for a literal `:authority` value. Also returns `None` for a malformed block, which h2
 /// rejects.
 fn find_authority(block: &[u8]) -> Option<Field> {
     let mut at = 0;
@@ -198,7 +198,7 @@ mod tests {
         block
     }
 
-    /// What hyper reads of frames that arrive in steps of so many bytes, and whether the filter goes on.
+    /// What h2 reads of frames that arrive in steps of so many bytes, and whether the filter goes on.
     fn through(bytes: &[u8], step: usize) -> (Vec<u8>, bool) {
         let (mut reader, mut output) = (FrameReader::default(), Vec::new());
         let mut filter = Some(AuthorityFilter::default());

@@ -1,18 +1,17 @@
-//! A client's byte stream, between the socket and hyper. All inspection happens in one pass:
+//! A client's byte stream, between the socket and h2 or hyper. All inspection happens in one pass:
 //!
 //! ```text
 //! socket ─► first bytes in time ─► frames ─┬─► flood guard ─► continue, wait, or close with GOAWAY
-//!                                          └─► authority: forbidden names corrected ─► hyper
-//! socket ◄─ GOAWAY between two frames ◄─ frames ◄──────────────────────────────────── hyper
+//!                                          └─► authority: forbidden names corrected ─► h2
+//! socket ◄─ GOAWAY between two frames ◄─ frames ◄──────────────────────────────────── h2
 //! ```
 //!
-//! **First bytes.** hyper waits indefinitely for the bytes that distinguish HTTP/2 from HTTP/1.1, and applies timeouts
-//! only afterwards. This stream therefore enforces a deadline, after which reads fail. The deadline is lifted once the
+//! **First bytes.** Reads fail if the bytes that distinguish HTTP/2 from HTTP/1.1 miss a deadline. It is lifted once the
 //! client has sent at least as many bytes as the HTTP/2 preface, or the server has responded.
 //!
 //! **Backpressure.** While a client is not reading its responses, the server reads at most [`READ_WHILE_BLOCKED_MAX`]
 //! bytes from that client. Otherwise the client could request an unbounded number of responses without a body, which
-//! HTTP/2 flow control does not limit.
+//! HTTP/2 flow control does not limit. If others wait for the memory of such a client, its connection is closed.
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,6 +26,7 @@ use super::flood_guard::FloodGuard;
 use super::frames::{FramePart, FrameReader, HEADERS, PREFACE, goaway};
 use crate::http::connection_limits::SilentConnection;
 use crate::limits::budget::Share;
+use crate::limits::stall::StallTimer;
 
 /// The HTTP/2 error code for a client that generates excessive load.
 const ENHANCE_YOUR_CALM: u32 = 11;
@@ -49,7 +49,7 @@ pub(crate) struct ClientStream<S> {
     last_stream: u32,
     /// `Some` while `:authority` may still need rewriting.
     authority: Option<AuthorityFilter>,
-    /// Rewritten bytes. hyper has not yet read the bytes from offset `given` onward.
+    /// Rewritten bytes. h2 has not yet read the bytes from offset `given` onward.
     corrected: Vec<u8>,
     given: usize,
     outgoing: FrameReader,
@@ -59,6 +59,7 @@ pub(crate) struct ClientStream<S> {
     read_while_blocked: Option<usize>,
     /// The read task, waiting for the socket to become writable again.
     reader: Option<Waker>,
+    stall: StallTimer,
 }
 
 /// Tracks the timeout for the connection's first bytes.
@@ -132,10 +133,11 @@ impl<S> ClientStream<S> {
             end: End::Open,
             read_while_blocked: None,
             reader: None,
+            stall: StallTimer::default(),
         }
     }
 
-    /// Inspects bytes received from the client. While `:authority` may still need rewriting, the bytes that hyper may
+    /// Inspects bytes received from the client. While `:authority` may still need rewriting, the bytes that h2 may
     /// read are written to `corrected`.
     fn received(&mut self, bytes: &[u8]) {
         if let Some(read) = &mut self.read_while_blocked {
@@ -168,15 +170,17 @@ impl<S> ClientStream<S> {
             }
         });
         if corrects && self.authority.is_none() {
-            // hyper reads the rest of this frame header from the socket.
+            // h2 reads the rest of this frame header from the socket.
             self.corrected.extend(self.incoming.partial_head());
         }
-        if let Some(why) = self.guard.violation(now).filter(|_| matches!(self.end, End::Open)) {
+        if matches!(self.end, End::Open)
+            && let Some(why) = self.guard.violation(now, &self.share)
+        {
             self.end = End::Goaway(goaway(self.last_stream, ENHANCE_YOUR_CALM, why));
         }
     }
 
-    /// Handles EOF: passes an incomplete frame on for hyper to reject.
+    /// Handles EOF: passes an incomplete frame on for h2 to reject.
     fn received_end(&mut self) {
         if let Some(filter) = self.authority.take() {
             filter.finish(&mut self.corrected);
@@ -200,16 +204,26 @@ impl<S> ClientStream<S> {
         }
     }
 
-    /// Records whether writes to the socket are blocked.
-    fn note_write(&mut self, written: &Poll<io::Result<usize>>) {
+    /// Records whether writes to the socket are blocked, and fails a write whose client has stalled.
+    fn after_write(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         if written.is_pending() {
             self.read_while_blocked.get_or_insert(0);
-        } else {
-            self.read_while_blocked = None;
-            if let Some(reader) = self.reader.take() {
-                reader.wake();
-            }
+            let stalled = self.stall.poll(context, &self.share, || self.share.holds_up_others());
+            return stalled.map(|()| Err(io::ErrorKind::TimedOut.into()));
         }
+
+        if self.read_while_blocked.take().is_some() {
+            self.share.note_transfer();
+            self.stall.reset();
+        }
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        written
     }
 
     /// Parks the task until a write makes progress.
@@ -220,6 +234,26 @@ impl<S> ClientStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> ClientStream<S> {
+    /// Waits for the first bytes, and returns whether they are HTTP/2's preface. They can still be read afterwards.
+    pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
+        while matches!(self.protocol, Protocol::Preface(_)) && self.authority.is_some() {
+            std::future::poll_fn(|context| self.poll_chunk(context)).await?;
+        }
+        Ok(self.protocol == Protocol::Http2)
+    }
+
+    /// Reads from the socket into `corrected`.
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut chunk = [0; CHUNK_BYTES];
+        let mut chunk = ReadBuf::new(&mut chunk);
+        ready!(self.poll_socket(context, &mut chunk))?;
+        match chunk.filled() {
+            [] => self.received_end(),
+            bytes => self.received(bytes),
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Reads from the socket once backpressure and the flood guard permit it.
     fn poll_socket(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.read_while_blocked.is_some_and(|read| read >= READ_WHILE_BLOCKED_MAX) {
@@ -258,7 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reports EOF to hyper when the client disconnects or [`LINGER`] has passed.
+    /// Reports EOF to h2 when the client disconnects or [`LINGER`] has passed.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let End::Linger(until) = &mut self.end {
             let mut ignored = [0; CHUNK_BYTES];
@@ -306,13 +340,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
                 this.received(&buffer.filled()[before..]);
                 return polled;
             }
-            let mut chunk = [0; CHUNK_BYTES];
-            let mut chunk = ReadBuf::new(&mut chunk);
-            ready!(this.poll_socket(context, &mut chunk))?;
-            match chunk.filled() {
-                [] => this.received_end(),
-                bytes => this.received(bytes),
-            }
+            ready!(this.poll_chunk(context))?;
         }
     }
 }
@@ -335,8 +363,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         if let Poll::Ready(Ok(written)) = written {
             this.sent(std::iter::once(bytes), written);
         }
-        this.note_write(&written);
-        written
+        this.after_write(context, written)
     }
 
     fn poll_write_vectored(
@@ -354,8 +381,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         if let Poll::Ready(Ok(written)) = written {
             this.sent(slices.iter().map(|slice| &**slice), written);
         }
-        this.note_write(&written);
-        written
+        this.after_write(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Limits the HTTP/2 traffic that hyper does not limit. [`super::client_stream`] reports every frame to the guard and
+//! Limits the HTTP/2 traffic that h2 does not limit. [`super::client_stream`] reports every frame to the guard and
 //! follows its decisions.
 //!
 //! **Pings.** A client may ping every `--grpc-keepalive-min-time` while it has a stream open, and every two hours
@@ -6,20 +6,18 @@
 //! the connection with GOAWAY `too_many_pings`. These are exactly grpc-go's rules, because its clients back off only
 //! after this GOAWAY.
 //!
-//! **Fairness.** Some frames cost the client almost nothing to send: settings, priorities, one-byte window updates. The
-//! socket buffer can hold tens of thousands of them, and hyper would process them all before another task runs. The
-//! connection therefore yields after [`TURN_FRAMES`] frames.
-//!
-//! **Rate limit.** Frames without content are rate-limited, as are stream resets, which waste the work done for the
-//! stream. Headers and data frames earn credit against this limit. A client that keeps flooding is disconnected,
-//! because its backlog would keep the server busy for a long time.
+//! **Rate limit.** Frames without content, such as settings, priorities and resets, cost a client almost nothing to send,
+//! so they are rate-limited. Headers and data frames earn credit against this limit. A client that keeps flooding is
+//! disconnected, because its backlog would keep the server busy for a long time.
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::frames::{ACK, DATA, HEADERS, Head, PING, RST_STREAM};
+use super::frames::{ACK, DATA, HEADERS, Head, PING};
+use crate::limits::budget::Share;
+use crate::limits::refusals::Exceeded;
 
 /// Number of pings that may violate the minimum ping interval before the connection is closed.
 const EARLY_PINGS_MAX: u32 = 2;
@@ -27,12 +25,8 @@ const EARLY_PINGS_MAX: u32 = 2;
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 /// The minimum ping interval if the setting is zero. This is gRPC's default, which etcd does not override in that case.
 const DEFAULT_PING_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Number of frames processed before the task yields. Any further frames from the same socket read are still processed.
-const TURN_FRAMES: u32 = 128;
 /// The cost of a frame without content, which limits such frames to 20,000 per second.
 const EMPTY_FRAME_COST: Duration = Duration::from_micros(50);
-/// The cost of a stream reset, which limits resets to 500 per second.
-const RESET_COST: Duration = Duration::from_millis(2);
 /// The rate limit credit that a client earns for each frame with headers or data.
 const CONTENT_CREDIT: Duration = Duration::from_micros(100);
 /// The burst allowance: how far a client may run ahead of the rate limit.
@@ -70,15 +64,26 @@ impl FloodGuard {
 
     /// Records that the socket has no more input for now.
     pub(super) fn paused(&mut self) {
-        (self.pace.turn_frames, self.pace.slowed_down_since) = (0, None);
+        self.pace.slowed_down_since = None;
     }
 
-    /// Returns the GOAWAY debug data if the connection must be closed.
-    pub(super) fn violation(&self, now: Instant) -> Option<&'static [u8]> {
-        match () {
-            () if self.too_many_pings => Some(b"too_many_pings"),
-            () if self.pace.is_exceeded(now) => Some(b"too_many_frames"),
-            () => None,
+    /// If the connection must be closed, counts that and returns the GOAWAY debug data.
+    pub(super) fn violation(&self, now: Instant, share: &Share) -> Option<&'static [u8]> {
+        if self.too_many_pings {
+            let interval = self.pings.interval_min;
+            share.refuse(
+                Exceeded::Pings,
+                format_args!("one in {interval:?}, or in {IDLE_PING_INTERVAL:?} without a call"),
+            );
+            Some(b"too_many_pings")
+        } else if self.pace.is_exceeded(now) {
+            share.refuse(
+                Exceeded::Frames,
+                format_args!("one in {EMPTY_FRAME_COST:?}, for {SLOWED_DOWN_MAX:?}"),
+            );
+            Some(b"too_many_frames")
+        } else {
+            None
         }
     }
 
@@ -123,8 +128,6 @@ impl Pings {
 /// Tracks a client's frame rate.
 #[derive(Debug, Default)]
 struct FrameRate {
-    /// Number of frames started since the task last yielded.
-    turn_frames: u32,
     /// The time by which all frames received so far would have arrived, had they been sent at the permitted rate.
     paid_at: Option<Instant>,
     sleep: Option<Pin<Box<Sleep>>>,
@@ -134,11 +137,9 @@ struct FrameRate {
 
 impl FrameRate {
     fn received(&mut self, kind: u8, now: Instant) {
-        self.turn_frames += 1;
         let paid_at = self.paid_at.unwrap_or(now).max(now);
         self.paid_at = match kind {
             HEADERS | DATA => paid_at.checked_sub(CONTENT_CREDIT),
-            RST_STREAM => Some(paid_at + RESET_COST),
             _ => Some(paid_at + EMPTY_FRAME_COST),
         };
     }
@@ -154,12 +155,7 @@ impl FrameRate {
             ready!(sleep.as_mut().poll(context));
         }
         self.sleep = None;
-        if self.turn_frames < TURN_FRAMES {
-            return Poll::Ready(());
-        }
-        self.turn_frames = 0;
-        context.waker().wake_by_ref();
-        Poll::Pending
+        Poll::Ready(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Parses the HTTP/2 connection preface and frames, to the extent that the server inspects them outside hyper. Only
+//! Parses the HTTP/2 connection preface and frames, to the extent that the server inspects them outside h2. Only
 //! this file depends on their encoding.
 //!
 //! ```text
@@ -12,7 +12,6 @@ const HEAD_BYTES: usize = 9;
 /// Kinds of frames.
 pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
-pub(super) const RST_STREAM: u8 = 3;
 pub(super) const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 /// Flag of PING and SETTINGS: the frame is an acknowledgement.

@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::serve::{self, App, ConnectionContext, Limits, Listener};
+use super::dispatch::App;
+use super::serve::{self, ConnectionContext, Listener};
 use super::socket::{self, Socket, SocketFile};
 use super::unavailable;
 use super::workers::Workers;
 use crate::config::{Config, ListenAddr, ListenUrl, Profile};
 use crate::http::access::Access;
 use crate::http::connection_limits::ConnectionLimits;
+use crate::http::http2::connection::Http2Settings;
 use crate::limits::budget::{Budget, Kind};
 use crate::limits::descriptors::{self, Descriptors};
 use crate::limits::memory::Memory;
@@ -90,7 +92,7 @@ enum Role {
 pub struct Listeners {
     bound: Vec<Bound>,
     identity: Option<Arc<Identity>>,
-    limits: Limits,
+    limits: Http2Settings,
     http_apart: bool,
     descriptors: Descriptors,
 }
@@ -142,12 +144,14 @@ impl Listeners {
                 role,
             }));
         }
-        let limits = Limits {
-            streams_max: config.streams_max,
+        let limits = Http2Settings {
+            streams_max: config
+                .streams_max
+                .min(Memory::streams_max(config.profile, config.memory_max_bytes) as u32),
             ping_interval: config.keepalive_interval,
             ping_timeout: config.keepalive_timeout,
             client_ping_interval_min: config.keepalive_min,
-            connection_window: Memory::within(config.profile, config.memory_max_bytes).connection_window,
+            stream_window: Memory::within(config.profile, config.memory_max_bytes).stream_window(),
         };
         let http_apart = !config.listen_client_http.is_empty();
         Ok(Listeners {

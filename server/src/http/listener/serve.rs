@@ -1,7 +1,7 @@
 //! Accepting and serving connections: gRPC and HTTP/1.1 on one port, with and without TLS.
 //!
 //! ```text
-//! accept ─► connection limits ─► worker ─► TLS ─► write coalescing ─► client stream ─► hyper ─► gRPC, or HTTP
+//! accept ─► connection limits ─► worker ─► TLS ─► write coalescing ─► client stream ─► h2 or hyper ─► dispatch
 //! ```
 //!
 //! Every wait has a timeout. A connection must complete its TLS handshake within [`FIRST_BYTES`], and then send its
@@ -20,11 +20,9 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
-use axum::response::Response;
-use http::{HeaderMap, Request, StatusCode, Version, header};
+use http::{Request, StatusCode};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rustix::net::RecvFlags;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
@@ -32,20 +30,18 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::Service;
 use tracing::{debug, warn};
 
+use super::dispatch::{App, HttpConnection};
 use super::socket::Socket;
 use super::workers::Workers;
 use super::write_coalescing::coalescing;
-use crate::error::NotNow;
-use crate::http::access::Access;
 use crate::http::connection_limits::{Connection, ConnectionLimits, GRACE, OpenConnection, SilentConnection};
-use crate::http::gateway;
 use crate::http::http2::client_stream::ClientStream;
+use crate::http::http2::connection::{self as http2, Http2Settings};
 use crate::http::http2::flood_guard::FloodGuard;
-use crate::http::response_permit::PermitBody;
-use crate::rpc::{Call, Front, Remote, status};
+use crate::limits::refusals::Exceeded;
+use crate::rpc::Remote;
 use crate::tls::{Identity, PeerName};
 
 /// Timeout for the TLS handshake, and again for the first bytes after it.
@@ -61,111 +57,6 @@ const PROBE_HEADER: Duration = Duration::from_secs(1);
 const PROBE: Duration = Duration::from_secs(10);
 /// Timeout for the header of an HTTP/1.1 request, and for the idle time between two requests.
 const HEADER: Duration = Duration::from_secs(30);
-/// Maximum response bytes that hyper buffers per stream, regardless of the client's flow control window.
-const SEND_BUFFER: usize = 64 << 10;
-/// Maximum decompressed size of a request's headers, which is enough for the largest tokens.
-const HEADER_LIST: u32 = 64 << 10;
-/// Two limits on stream resets: streams that a client resets before hyper has accepted them, and streams that hyper
-/// resets because of client errors. Exceeding either limit closes the connection with ENHANCE_YOUR_CALM.
-const RESETS_PENDING: usize = 64;
-const RESETS_CAUSED: usize = 1024;
-
-/// Settings for HTTP/2 connections.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    /// Maximum number of concurrent streams per connection.
-    pub streams_max: u32,
-    /// How often the server pings a connection; zero = never.
-    pub ping_interval: Duration,
-    /// Timeout for a ping acknowledgement.
-    pub ping_timeout: Duration,
-    /// The minimum interval between a client's pings.
-    pub client_ping_interval_min: Duration,
-    /// The receive window: how many unread bytes a client may send per connection. A single stream may use half of the
-    /// window. The window is charged to the budget as part of the connection's cost, because a stream stops reading
-    /// requests while the client is not reading its responses.
-    pub connection_window: u32,
-}
-
-/// The services of one listener. gRPC requests are recognised by their content type; all other requests are served as
-/// HTTP.
-#[derive(Clone)]
-pub(super) struct App {
-    /// The gRPC services, if this listener serves gRPC.
-    pub rpc: Option<Front>,
-    /// The routes for all non-gRPC requests.
-    pub http: Router,
-    /// The remote end of this connection.
-    pub remote: Option<Remote>,
-    /// Access control for HTTP requests. `None` on probe listeners, which accept all requests, as in etcd.
-    pub access: Option<Arc<Access>>,
-    /// Whether the connection uses TLS.
-    pub encrypted: bool,
-}
-
-/// A connection that hyper serves.
-struct HttpConnection {
-    app: App,
-    open: Arc<OpenConnection>,
-    /// The name in the client's certificate.
-    peer: Option<PeerName>,
-}
-
-impl HttpConnection {
-    async fn answer(&self, request: Request<Incoming>) -> Response {
-        // HTTP/1.1 requests must pass the HTTP access checks, because a web page can send this content type, too.
-        let is_grpc = request.version() == Version::HTTP_2 && is_grpc(request.headers());
-        match self.app.rpc.as_ref().filter(|_| is_grpc) {
-            Some(rpc) => self.answer_grpc(rpc, request).await,
-            // Boxed, to keep the future small for the far more frequent gRPC calls.
-            None => Box::pin(self.answer_http(request)).await,
-        }
-    }
-
-    async fn answer_grpc(&self, rpc: &Front, request: Request<Incoming>) -> Response {
-        let call = Call::read(request.uri().path(), request.headers());
-        let Some(permit) = self.open.share().permit(call.kind()) else {
-            return status::of(NotNow::TooManyRequests).into_http();
-        };
-        let call = call.with_source(self.app.remote.clone(), self.peer.as_ref()).with_permit(permit.clone());
-        let response = rpc.answer(call, request).await;
-        response.map(|body| Body::new(PermitBody::new(body, permit)))
-    }
-
-    async fn answer_http(&self, mut request: Request<Incoming>) -> Response {
-        let Some(permit) = self.open.share().permit(gateway::kind_of(request.uri().path())) else {
-            return gateway::error::alone(&status::of(NotNow::TooManyRequests));
-        };
-        let is_upgrade = request.headers().contains_key(header::UPGRADE);
-        let extensions = request.extensions_mut();
-        extensions.insert(permit.clone());
-        if is_upgrade {
-            extensions.insert(self.open.clone());
-        }
-        if let Some(peer) = &self.peer {
-            extensions.insert(peer.clone());
-        }
-        if let Some(remote) = &self.app.remote {
-            extensions.insert(remote.clone());
-        }
-        let cors = match self.app.access.as_ref().map(|access| access.admit(&request, self.app.encrypted)) {
-            Some(Ok(cors)) => Some(cors),
-            Some(Err(refusal)) => return *refusal,
-            None => None,
-        };
-        let Ok(response) = self.app.http.clone().call(request).await;
-        let mut response = response.map(|body| Body::new(PermitBody::new(body, permit)));
-        if let Some(cors) = cors {
-            cors.add_to(&mut response);
-        }
-        response
-    }
-}
-
-pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-}
 
 /// Returns a router without routes, which responds with the same 404 as Go's server.
 pub(super) fn not_found() -> Router {
@@ -175,7 +66,7 @@ pub(super) fn not_found() -> Router {
 
 /// The state that all connections share.
 struct Server {
-    limits: Limits,
+    limits: Http2Settings,
     stop: CancellationToken,
     connections: TaskTracker,
 }
@@ -219,7 +110,12 @@ impl ConnectionContext {
 }
 
 /// Serves all sockets until `stop` is cancelled, then waits for their connections to close.
-pub(super) async fn run(listeners: Vec<Listener>, limits: Limits, workers: Workers, stop: CancellationToken) {
+pub(super) async fn run(
+    listeners: Vec<Listener>,
+    limits: Http2Settings,
+    workers: Workers,
+    stop: CancellationToken,
+) {
     let server = Arc::new(Server { limits, stop, connections: TaskTracker::new() });
     // The accept loops own the workers. A connection must not hold a reference to the workers, because the connection
     // is itself owned by a worker.
@@ -316,6 +212,9 @@ async fn serve_socket<T, S>(
             () = server.stop.cancelled() => return,
             peeked = tokio::time::timeout(FIRST_BYTES, stream.peek_into(&mut first)) => peeked,
         };
+        if peeked.is_err() {
+            counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?}"));
+        }
         if !matches!(peeked, Ok(Ok(1))) {
             return debug!("the client sent nothing");
         }
@@ -376,7 +275,7 @@ where
                 return server.stop.run_until_cancelled(linger(stream)).await.unwrap_or(());
             }
             Ok(Err((error, _))) => return debug!(%error, "TLS handshake failed"),
-            Err(_) => return debug!("TLS handshake timed out"),
+            Err(_) => return counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?} for TLS")),
         },
     };
     let peer = identity.peer_name(stream.get_ref().1);
@@ -420,25 +319,58 @@ async fn serve_http<S>(
             .await
             .unwrap_or(());
     }
-    let builder = protocol(server.limits);
-    let service = hyper::service::service_fn(move |request| {
-        let http = http.clone();
-        // Boxed, because hyper and the runtime move the future several times.
-        Box::pin(async move { Ok::<_, std::convert::Infallible>(http.answer(request).await) })
-    });
+
     let (stream, coalescer) = coalescing(stream);
     let guard = FloodGuard::new(server.limits.client_ping_interval_min);
-    let stream = ClientStream::new(stream, guard, share, FIRST_BYTES, silent);
-    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut stream = ClientStream::new(stream, guard, share, FIRST_BYTES, silent);
+    let connection = pin!(async {
+        match server.stop.run_until_cancelled(stream.is_http2()).await {
+            Some(Ok(true)) => Box::pin(http2::serve(stream, server.limits, http, &server.stop)).await,
+            Some(Ok(false)) => Box::pin(serve_http1(stream, http, &server.stop)).await,
+            Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut => {
+                http.open.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?}"));
+            }
+            Some(Err(error)) => debug!(%error, "connection ended"),
+            None => {}
+        }
+    });
+    let grace_period = async {
+        server.stop.cancelled().await;
+        tokio::time::sleep(GRACE).await;
+    };
+    tokio::select! {
+        biased;
+        () = coalescer.run(connection) => {}
+        () = grace_period => {}
+    }
+}
+
+async fn serve_http1<S>(stream: S, http: Arc<HttpConnection>, stop: &CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let share = http.open.share().clone();
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let http = http.clone();
+        async move { Ok::<_, std::convert::Infallible>(http.answer_http(request.map(Body::new)).await.response) }
+    });
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER);
+
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let ended = tokio::select! {
-        ended = coalescer.run(connection.as_mut()) => ended,
-        () = server.stop.cancelled() => {
+        ended = connection.as_mut() => ended,
+        () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(GRACE, coalescer.run(connection)).await.unwrap_or(Ok(()))
+            connection.await
         }
     };
-    if let Err(error) = ended {
-        debug!(%error, "connection ended");
+    match ended {
+        Err(error) if error.is_timeout() => {
+            share.refuse(Exceeded::Idle, format_args!("{HEADER:?} for a header"))
+        }
+        Err(error) => debug!(%error, "connection ended"),
+        Ok(()) => {}
     }
 }
 
@@ -454,7 +386,9 @@ where
         let http = http.clone();
         async move {
             let response = match request.uri().path().split('/').nth(1) {
-                Some("health" | "livez" | "readyz") => http.answer_http(request).await,
+                Some("health" | "livez" | "readyz") => {
+                    http.answer_http(request.map(Body::new)).await.response
+                }
                 _ => crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n"),
             };
             Ok::<_, std::convert::Infallible>(response)
@@ -463,22 +397,4 @@ where
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(PROBE_HEADER).keep_alive(false);
     let _ = tokio::time::timeout(PROBE, builder.serve_connection(TokioIo::new(stream), service)).await;
-}
-
-fn protocol(limits: Limits) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(limits.streams_max)
-        .initial_stream_window_size(limits.connection_window / 2)
-        .initial_connection_window_size(limits.connection_window)
-        .max_send_buf_size(SEND_BUFFER)
-        .max_header_list_size(HEADER_LIST)
-        .max_pending_accept_reset_streams(RESETS_PENDING)
-        .max_local_error_reset_streams(RESETS_CAUSED)
-        .keep_alive_interval((!limits.ping_interval.is_zero()).then_some(limits.ping_interval))
-        .keep_alive_timeout(limits.ping_timeout);
-    builder
 }

@@ -6,7 +6,7 @@ use http::{StatusCode, header};
 use serde_json::json;
 use tonic::Status;
 
-use super::serve::is_grpc;
+use crate::http::http2::stream::is_grpc;
 
 /// Rejects every request with `reason`, using the gRPC code `Unavailable` or HTTP status 503.
 pub(super) fn routes(reason: &'static str) -> Router {

@@ -1,11 +1,11 @@
 //! Coalesces the writes that a connection makes during one poll of its task into a single system call.
 //!
-//! hyper writes every HTTP/2 response of more than a few bytes separately, and each write costs a system call, a packet
-//! and a client wake-up. This module buffers responses while hyper's task is polled, and writes them when the poll
+//! h2 writes every HTTP/2 response of more than a few bytes separately, and each write costs a system call, a packet
+//! and a client wake-up. This module buffers responses while h2's task is polled, and writes them when the poll
 //! ends:
 //!
 //! ```text
-//!   streams ─► hyper, polled ── writes ─► gathered ── end of the poll, or full ─► system
+//!   streams ─► h2, polled ── writes ─► gathered ── end of the poll, or full ─► system
 //! ```
 //!
 //! An upgraded connection, such as a WebSocket, writes to the socket directly.

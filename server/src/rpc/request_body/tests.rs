@@ -125,8 +125,10 @@ fn messages_take_memory_until_the_next_one_and_no_more_than_there_is() {
     let mut stream = messages(true);
     for content in [vec![1; 1000], vec![2; 10]] {
         let mut piece = Bytes::from(message(0, &content));
-        while stream.next(&mut piece).expect("memory").is_some() {}
-        assert_eq!(permit.taken(Kind::RequestBytes), content.len(), "the one before has been dealt with");
+        while stream.next(&mut piece).expect("memory").is_some() {
+            assert_eq!(permit.taken(Kind::RequestBytes), content.len());
+        }
+        assert_eq!(permit.taken(Kind::RequestBytes), 0, "it has been dealt with");
     }
     let refusal = stream.next(&mut begin(most + 1)).expect_err("not so much");
     assert_eq!((i32::from(refusal.code()), refusal.message()), (8, "etcdserver: too many requests"));
@@ -249,7 +251,7 @@ async fn other_tasks_run_while_a_large_message_is_decompressed() {
 }
 
 #[tokio::test]
-async fn a_decompressed_message_is_counted_as_it_grows() {
+async fn a_decompressed_message_stays_within_its_memory() {
     let budget = Budget::new(Memory::of(Profile::Pi).clients);
     let share = budget.connection().expect("a share");
     let permit = share.permit(Kind::Requests).expect("a permit");

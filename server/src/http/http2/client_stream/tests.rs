@@ -1,6 +1,6 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-use super::super::frames::{ACK, DATA, PING, RST_STREAM};
+use super::super::frames::{ACK, DATA, PING};
 use super::*;
 use crate::config::Profile;
 use crate::http::connection_limits::ConnectionLimits;
@@ -201,28 +201,9 @@ async fn read_slowly(bytes: &[u8]) {
     }
 }
 
+const RST_STREAM: u8 = 3;
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const SOME_DATA: [u8; 10] = [0, 0, 1, DATA, 0, 0, 0, 0, 5, 7];
-
-#[tokio::test(start_paused = true)]
-async fn other_tasks_run_between_many_frames() {
-    for (frames, expected) in [(100, 0..=0), (1280, 6..=10)] {
-        let mut turns = 0;
-        let others = async {
-            loop {
-                tokio::task::yield_now().await;
-                turns += 1;
-            }
-        };
-        let data = SOME_DATA.repeat(frames);
-        tokio::select! {
-            biased;
-            () = read_slowly(&data) => {}
-            () = others => {}
-        }
-        assert!(expected.contains(&turns), "others had {turns} turns during {frames} frames");
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn frames_without_content_are_read_at_a_bounded_rate() {
@@ -232,8 +213,8 @@ async fn frames_without_content_are_read_at_a_bounded_rate() {
         (SETTINGS.repeat(4_000), 0..1),
         (SETTINGS.repeat(25_000), 950..1050),
         (fruitful.repeat(10_000), 0..1),
-        (reset.repeat(100), 0..1),
-        (reset.repeat(625), 950..1050),
+        (reset.repeat(4_000), 0..1),
+        (reset.repeat(25_000), 950..1050),
     ];
     for (frames, expected_ms) in cases {
         let begun = Instant::now();

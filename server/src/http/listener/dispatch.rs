@@ -1,0 +1,112 @@
+//! Admits the requests of a connection, and passes them to the gRPC services or the HTTP routes.
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use http::{HeaderMap, Request, header};
+use tower::Service;
+
+use crate::http::access::Access;
+use crate::http::connection_limits::OpenConnection;
+use crate::http::gateway;
+use crate::http::http2::inbound::InboundBody;
+use crate::http::http2::stream::{CallResponse, Handler, is_grpc};
+use crate::http::response_permit::PermitBody;
+use crate::limits::budget::Share;
+use crate::rpc::{Call, Front, Remote, status};
+use crate::tls::PeerName;
+
+/// The services of one listener. gRPC requests are recognised by their content type; all other requests are served as
+/// HTTP.
+#[derive(Clone)]
+pub(super) struct App {
+    /// The gRPC services, if this listener serves gRPC.
+    pub rpc: Option<Front>,
+    /// The routes for all non-gRPC requests.
+    pub http: Router,
+    /// The remote end of this connection.
+    pub remote: Option<Remote>,
+    /// Access control for HTTP requests. `None` on probe listeners, which accept all requests, as in etcd.
+    pub access: Option<Arc<Access>>,
+    /// Whether the connection uses TLS.
+    pub encrypted: bool,
+}
+
+/// A connection that is being served.
+pub(super) struct HttpConnection {
+    pub app: App,
+    pub open: Arc<OpenConnection>,
+    /// The name in the client's certificate.
+    pub peer: Option<PeerName>,
+}
+
+/// Only HTTP/2 requests are gRPC calls. HTTP/1.1 requests must pass the HTTP access checks, because a web page can send
+/// gRPC's content type, too.
+impl Handler for HttpConnection {
+    fn share(&self) -> &Arc<Share> {
+        self.open.share()
+    }
+
+    async fn answer(&self, request: Request<InboundBody>) -> CallResponse {
+        let Some(rpc) = self.app.rpc.as_ref().filter(|_| is_grpc(request.headers())) else {
+            return Box::pin(self.answer_http(request.map(Body::new))).await;
+        };
+
+        let call = Call::read(request.uri().path(), request.headers());
+        let permit = match call.admitted(self.share(), || header_bytes(request.headers())).await {
+            Ok(permit) => permit,
+            Err(refusal) => return CallResponse { response: refusal.into_http(), permit: None },
+        };
+
+        let call = call.with_source(self.app.remote.clone(), self.peer.as_ref()).with_permit(permit.clone());
+        // Boxed, so that a call that waits for admission is small.
+        let response = Box::pin(rpc.answer(call, request)).await;
+        let response = response.map(|body| Body::new(PermitBody::new(body, permit.clone())));
+        CallResponse { response, permit: Some(permit) }
+    }
+}
+
+impl HttpConnection {
+    pub(super) async fn answer_http(&self, mut request: Request<Body>) -> CallResponse {
+        let class = gateway::class_of(request.uri().path());
+        let headers = request.headers();
+        let permit = match self.share().admit(class, || header_bytes(headers)).await {
+            Ok(permit) => permit,
+            Err(refusal) => {
+                return CallResponse { response: gateway::error::alone(&status::of(refusal)), permit: None };
+            }
+        };
+
+        let is_upgrade = request.headers().contains_key(header::UPGRADE);
+        let extensions = request.extensions_mut();
+        extensions.insert(permit.clone());
+        if is_upgrade {
+            extensions.insert(self.open.clone());
+        }
+        if let Some(peer) = &self.peer {
+            extensions.insert(peer.clone());
+        }
+        if let Some(remote) = &self.app.remote {
+            extensions.insert(remote.clone());
+        }
+
+        // These checks read the extensions.
+        let cors = match self.app.access.as_ref().map(|access| access.admit(&request, self.app.encrypted)) {
+            Some(Ok(cors)) => Some(cors),
+            Some(Err(refusal)) => return CallResponse { response: *refusal, permit: None },
+            None => None,
+        };
+        let Ok(response) = self.app.http.clone().call(request).await;
+        let mut response = response.map(|body| Body::new(PermitBody::new(body, permit.clone())));
+        if let Some(cors) = cors {
+            cors.add_to(&mut response);
+        }
+        CallResponse { response, permit: Some(permit) }
+    }
+}
+
+/// Estimates the memory of a request's headers.
+fn header_bytes(headers: &HeaderMap) -> usize {
+    const ENTRY_BYTES: usize = 128;
+    headers.iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len()).sum()
+}
