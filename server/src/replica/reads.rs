@@ -238,7 +238,7 @@ impl Reads {
     }
 
     /// Waits for response memory, unless the node stops.
-    pub(super) async fn reserve(&self, permit: &Arc<BudgetPermit>, bytes: usize) -> Result<Loan, NotNow> {
+    pub(crate) async fn reserve(&self, permit: &Arc<BudgetPermit>, bytes: usize) -> Result<Loan, NotNow> {
         tokio::select! {
             biased;
             reserved = permit.borrow_answer(bytes) => Ok(reserved),

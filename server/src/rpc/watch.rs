@@ -71,13 +71,17 @@ impl Session {
     async fn gather(&mut self) -> Result<Bytes, Status> {
         let mut wire = Vec::new();
         let first = self.next().await?;
-        encode(first, &mut wire, self.permit.as_ref()).await?;
+        encode(first, &mut wire, self.permit_to_charge()).await?;
         while wire.len() < GATHERED_BYTES
             && let Some(piece) = self.next_in_burst()
         {
-            encode(piece, &mut wire, self.permit.as_ref()).await?;
+            encode(piece, &mut wire, self.permit_to_charge()).await?;
         }
         Ok(wire.into())
+    }
+
+    fn permit_to_charge(&self) -> Option<&Arc<BudgetPermit>> {
+        self.permit.as_ref().filter(|_| !self.responses.was_from_history)
     }
 
     fn next_in_burst(&mut self) -> Option<Piece> {

@@ -20,6 +20,8 @@ use crate::replica::answers::WatchResponse;
 
 /// Size of the events read in one part, in bytes.
 pub(super) const PART_BYTES: usize = 64 << 10;
+/// The memory for reading one part: its only event may have a value and a previous value of the default maximum size.
+pub(super) const READING_BYTES: usize = 3 << 20;
 
 /// How a large revision is delivered to a watcher that did not request fragments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +115,10 @@ impl LargeResponse {
             Phase::Measure { bytes, again, keeps } => {
                 let part_bytes = wire_bytes(&events);
                 *bytes += part_bytes;
-                match keeps.then(|| permit.borrow_spare(part_bytes + size_of_val(&events[..]), 0)).flatten() {
+                match keeps
+                    .then(|| permit.borrow_spare(part_bytes + size_of_val(&events[..]), READING_BYTES))
+                    .flatten()
+                {
                     Some(loan) => {
                         self.kept.push_back((events, loan));
                         again.clone_from(&self.unread);

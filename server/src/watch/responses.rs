@@ -6,7 +6,7 @@ use bramble_store::types::Event;
 use bramble_store::watch::{LargeRevision, StreamId};
 
 use super::Watches;
-use super::large::{Changed, LargeResponse, LargeResponses, PART_BYTES, Piece};
+use super::large::{Changed, LargeResponse, LargeResponses, PART_BYTES, Piece, READING_BYTES};
 use super::outbox::{Outbox, Taken};
 use super::pump::StreamRequest;
 use crate::error::{Error, Refusal};
@@ -26,6 +26,8 @@ pub struct WatchResponses {
     /// The large response that is being sent. No further responses are read from the outbox until this response is
     /// complete.
     large: Option<Box<LargeResponse>>,
+    /// Whether the last piece was read from the history, and so has already waited for its memory.
+    pub(crate) was_from_history: bool,
 }
 
 /// One part of a large revision, as read from the history.
@@ -51,6 +53,7 @@ impl WatchResponses {
             permit,
             form: LargeResponses::Assembled,
             large: None,
+            was_from_history: false,
         }
     }
 
@@ -96,7 +99,10 @@ impl WatchResponses {
             let next = match &self.large {
                 None => self.outbox.next().await.map(|taken| Ok(self.open(taken)))?,
                 Some(large) => {
-                    let (unread, thread) = (large.unread.clone(), self.replica.reads.pool.one().await.ok()?);
+                    let unread = large.unread.clone();
+                    let _reserved =
+                        Box::pin(self.replica.reads.reserve(&self.permit, READING_BYTES)).await.ok()?;
+                    let thread = self.replica.reads.pool.one().await.ok()?;
                     let view = self.replica.view().ok()?;
                     let part = thread.work(move || read_part(unread, &view)).await.ok()?;
                     self.advance(part)
@@ -150,6 +156,7 @@ impl WatchResponses {
         if let Piece::Whole(WatchResponse { events, .. }) | Piece::Events(events) = &piece {
             self.watches.taken_events.inc_by(events.len() as u64);
         }
+        self.was_from_history = self.large.is_some();
         if self.large.as_ref().is_some_and(|large| large.is_sent()) {
             self.end_large(true);
         }

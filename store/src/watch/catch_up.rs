@@ -19,6 +19,10 @@ use super::{History, WatcherId, What};
 use crate::error::Fatal;
 use crate::types::Changes;
 
+/// If revisions are limited, an event above this size is not forced into a queue without room: watchers at different
+/// revisions share no events, so each stream would hold its own.
+const LARGE_EVENT_BYTES: usize = 32 << 10;
+
 /// The first main revision in a window that was not delivered to a watcher, and the reason.
 enum Unsent {
     /// The queue is full.
@@ -163,9 +167,12 @@ impl Hub {
         while !numbers.is_empty() {
             let slice = events.slice(numbers, prev_kv)?;
             let (first, last) = (events.main(numbers[0]), events.main(numbers[numbers.len() - 1]));
-            if stream.has_room_for(slice.bytes, &self.total, &self.options)
-                || (first == last && stream.queue().is_empty())
-            {
+            let has_room = stream.has_room_for(slice.bytes, &self.total, &self.options);
+            let is_large_event = numbers.len() == 1 && slice.bytes > LARGE_EVENT_BYTES;
+            if !has_room && is_large_event && self.revision_bytes_max < usize::MAX {
+                return Ok(Some(Unsent::Large(first, events.subs(numbers))));
+            }
+            if has_room || (first == last && stream.queue().is_empty()) {
                 self.queue(id, self.revision, What::Events(slice.events));
                 break;
             }

@@ -83,7 +83,8 @@ pub(super) struct LargeScan {
 
 impl Hub {
     /// Sets the maximum size, in bytes, of the events that the hub queues for one watcher and one revision. By default
-    /// there is no limit. A single event is always queued. If a limit is set, the caller must also call
+    /// there is no limit. A single event is exempt, unless it is large and its watcher is catching up with a full queue.
+    /// If a limit is set, the caller must also call
     /// [`Hub::take_large`] for ready streams and after each [`Hub::take`].
     pub fn limit_revisions(&mut self, bytes_max: usize) {
         self.revision_bytes_max = bytes_max;
