@@ -7,7 +7,7 @@ use super::{check, file, help, installed, secure};
 
 /// A command line that was split into flags. Their values are not checked yet.
 #[derive(Default)]
-pub struct CommandLine {
+pub struct ServerCommand {
     text: Option<String>,
     asked: Asked,
     command: Subcommand,
@@ -42,7 +42,7 @@ impl InvalidSettings {
     }
 }
 
-impl CommandLine {
+impl ServerCommand {
     /// Splits a whole command line, program name first.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl CommandLine {
     pub fn parse(
         argv: &[String],
         env: impl Iterator<Item = (String, String)>,
-    ) -> Result<CommandLine, InvalidSettings> {
+    ) -> Result<ServerCommand, InvalidSettings> {
         let variables: Vec<_> = env.collect();
         let logs_json = asks_for_json(argv, &variables);
         let invalid = |error| InvalidSettings { errors: vec![error], logs_json };
@@ -58,7 +58,7 @@ impl CommandLine {
         let words = argv.get(1..).unwrap_or_default();
 
         if let Some(text) = installed::asked_for(words).map_err(invalid)? {
-            return Ok(CommandLine { text: Some(text), logs_json, ..CommandLine::default() });
+            return Ok(ServerCommand { text: Some(text), logs_json, ..ServerCommand::default() });
         }
 
         let (command, words) = invited::taken_off(words).map_err(invalid)?;
@@ -69,7 +69,7 @@ impl CommandLine {
             Asked { version: true, .. } => Some(help::version(called_etcd)),
             _ => None,
         };
-        Ok(CommandLine { text, asked, command, flags, variables, called_etcd, logs_json })
+        Ok(ServerCommand { text, asked, command, flags, variables, called_etcd, logs_json })
     }
 
     /// The text to print instead of starting a member, such as the help.

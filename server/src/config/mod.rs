@@ -48,7 +48,7 @@ pub use backups::{BackupSettings, RemoteBackupSettings};
 #[doc(inline)]
 pub use bramble_retention::{BackupPeriods, Retention, RetentionError};
 #[doc(hidden)]
-pub use command_line::{CommandLine, InvalidSettings};
+pub use command_line::{InvalidSettings, ServerCommand};
 pub(crate) use embedded::Overrides;
 pub use error::ConfigError;
 pub(crate) use invited::short_address;

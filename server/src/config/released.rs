@@ -1,7 +1,7 @@
 //! The released functions that read a command line into a [`Config`]. Settings that `Config` lacks do not reach them.
 use std::path::PathBuf;
 
-use super::command_line::CommandLine;
+use super::command_line::ServerCommand;
 use super::error::ConfigError;
 use super::resolved::Settings;
 use super::settings::Config;
@@ -51,7 +51,7 @@ pub fn read_with_extras(
     env: impl Iterator<Item = (String, String)>,
     extras: &mut ConfigExtras,
 ) -> Result<Invocation, ConfigError> {
-    let parsed = CommandLine::parse(argv, env);
+    let parsed = ServerCommand::parse(argv, env);
     let logs_json = parsed.as_ref().map_or_else(|invalid| invalid.logs_json(), |line| line.logs_json);
     *extras = ConfigExtras { logs_json, ..ConfigExtras::default() };
 
@@ -78,11 +78,11 @@ pub fn read_to_check_with_extras(
     env: impl Iterator<Item = (String, String)>,
     extras: &mut ConfigExtras,
 ) -> Option<Checked> {
-    let line = CommandLine::parse(argv, env).ok()?;
+    let line = ServerCommand::parse(argv, env).ok()?;
     (line.only_checks() && line.text().is_none()).then(|| checked(&line, extras))
 }
 
-fn checked(line: &CommandLine, extras: &mut ConfigExtras) -> Checked {
+fn checked(line: &ServerCommand, extras: &mut ConfigExtras) -> Checked {
     let sources = line.sources().map_err(|error| vec![error])?;
     *extras = ConfigExtras {
         etcd_wal_dir: sources.text("wal-dir").map(PathBuf::from),

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_server::config::{
-    CommandLine, Config, InvalidSettings, LogFormat, LogOutput, LogSettings, Notice, Settings,
+    Config, InvalidSettings, LogFormat, LogOutput, LogSettings, Notice, ServerCommand, Settings,
 };
 use bramble_server::node::{Node, StartError};
 use bramble_server::version;
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     limit_arenas();
     bramble_server::enable_heap_trimming();
 
-    CommandLine::parse(&argv, env).and_then(|line| execute(&line)).unwrap_or_else(|invalid| {
+    ServerCommand::parse(&argv, env).and_then(|line| execute(&line)).unwrap_or_else(|invalid| {
         let log =
             LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
         eprint!("{}", logging::error_line(&log, &invalid.first().to_string()));
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     })
 }
 
-fn execute(line: &CommandLine) -> Result<ExitCode, InvalidSettings> {
+fn execute(line: &ServerCommand) -> Result<ExitCode, InvalidSettings> {
     if let Some(text) = line.text() {
         // A closed pipe (`bramble --help | head`) is not an error.
         let _ = std::io::stdout().write_all(text.as_bytes());
