@@ -4,6 +4,8 @@
 //! members --etcd etcd --within /var/tmp --runs 3 --kills 10 --json members.json
 //! ```
 //! Clients use all members. Run nothing else meanwhile: the processes share the machine's CPUs.
+mod leases;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -41,6 +43,9 @@ struct CommandLine {
     /// Size in MiB of the data that a Bramble member fetches again after losing its disk; 0 skips this
     #[arg(long, default_value_t = 0)]
     rebuild_mib: u64,
+    /// Instead of the other scenes, keeps 10,000 leases of 10 s alive over a 20 ms link; use --seconds 20 or more
+    #[arg(long)]
+    leases: bool,
     /// Directory for the data
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     within: PathBuf,
@@ -84,6 +89,10 @@ impl CommandLine {
         for run in 0..self.runs {
             for rival in [Rival::Bramble, Rival::Etcd] {
                 eprintln!("run {} of {}: {}", run + 1, self.runs, rival.name());
+                if self.leases {
+                    self.hold_leases(rival, &programs, &mut report).await?;
+                    continue;
+                }
                 let folder = tempfile::tempdir_in(&self.within)?;
                 let cluster = Cluster::start(rival, &programs, folder.path()).await?;
                 self.scenes(rival, cluster, u64::from(run), &mut report).await?;
@@ -93,6 +102,22 @@ impl CommandLine {
             std::fs::write(path, format!("{:#}\n", report.json()))?;
         }
         Ok(report)
+    }
+
+    async fn hold_leases(
+        &self,
+        rival: Rival,
+        programs: &Programs,
+        report: &mut Report,
+    ) -> Result<(), BenchError> {
+        for (name, after_leader) in [("10,000 leases at the leader", 0), ("10,000 leases at a follower", 1)] {
+            let folder = tempfile::tempdir_in(&self.within)?;
+            let cluster = Cluster::start_apart(rival, programs, folder.path(), leases::ROUND_TRIP).await?;
+            cluster.settled().await?;
+            let at = (cluster.leader().await? + after_leader) % SIZE;
+            report.add(name, rival, leases::hold(&cluster, at, Duration::from_secs(self.seconds)).await?);
+        }
+        Ok(())
     }
 
     async fn scenes(

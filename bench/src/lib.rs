@@ -8,6 +8,7 @@ pub mod load;
 pub mod machine;
 pub mod plot;
 pub mod shape;
+pub mod slow_link;
 pub mod versus;
 
 use bramble_store::codec;

@@ -14,6 +14,7 @@ mod messages;
 mod patroni;
 mod program;
 mod script;
+mod traffic;
 
 /// Returns the server to compare with etcd: Bramble, or another etcd with `BRAMBLE_CLIENTS_SELF=1`. Any
 /// difference between two etcds is a fault of the comparison.

@@ -21,10 +21,12 @@ pub mod samples;
 mod skip;
 #[cfg(test)]
 mod skip_tests;
-pub mod slow_link;
+pub mod small_boards;
 pub mod small_disk;
 pub mod stalls;
 pub mod times;
 pub mod tools;
 pub mod wire;
 pub mod witness;
+
+pub use bramble_bench::slow_link;

@@ -244,6 +244,11 @@ pub fn go_client() -> Option<PathBuf> {
     cached("goclient")
 }
 
+/// Returns the generator of honest traffic (`tests/clients/go/traffic`).
+pub fn traffic() -> Option<PathBuf> {
+    cached("traffic")
+}
+
 /// Returns a Python with the package `etcd3` (`tests/clients/python`).
 pub fn python() -> Option<PathBuf> {
     cached("python/bin/python")

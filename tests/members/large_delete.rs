@@ -3,54 +3,21 @@
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
-use bramble_tests::cgroup::Cgroup;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::many_keys::{self, all_from, count, expect_deletes, fill, remove, watch};
 use bramble_tests::process::Setup;
+use bramble_tests::small_boards::SmallBoards;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use tonic::Code;
 
 use super::{agree, eventually, patient, put, status};
 
-const MEMORY_MAX_MIB: u64 = 128;
-/// The cgroup for which Bramble would choose that limit by itself.
-const CGROUP_BYTES: u64 = 171 << 20;
 const WITHIN: Duration = Duration::from_secs(600);
 
 fn keys() -> usize {
     std::env::var("BRAMBLE_LARGE_KEYS")
         .map_or(80_000, |keys| keys.parse().expect("BRAMBLE_LARGE_KEYS is a number"))
-}
-
-/// Starts members in a cgroup each, where that is possible. The cgroups must outlive them.
-fn limited(members: usize, cgroups: &mut Vec<Cgroup>) -> Cluster {
-    let setup = patient().arg("--profile=pi").arg(format!("--memory-max={MEMORY_MAX_MIB}MiB"));
-    let mut cluster = Cluster::start(&setup, members);
-    for at in 0..members {
-        let Ok(cgroup) = Cgroup::with_memory(CGROUP_BYTES) else {
-            let reason = "memory is measured but not limited: no cgroup can be created";
-            bramble_tests::tools::skip(reason, bramble_tests::tools::PRIVILEGED);
-            break;
-        };
-        cluster.kill(at);
-        cluster.set_setup(&setup.clone().in_cgroup(cgroup.folder()));
-        cluster.restart(at);
-        cgroups.push(cgroup);
-    }
-    cluster.wait_all();
-    cluster
-}
-
-fn assert_within_limit(cluster: &mut Cluster) {
-    for at in cluster.up() {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", cluster.server(at).pid())).expect("it lives");
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("it lives");
-        let peak_mib = peak.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10;
-        println!("member {at}: at most {peak_mib} MiB were resident");
-        assert!(peak_mib <= MEMORY_MAX_MIB, "{peak_mib} MiB were resident");
-    }
 }
 
 /// Waits until the keys are gone. Until then, all of them must be there.
@@ -64,9 +31,9 @@ async fn until_gone(wire: &Wire, keys: usize) {
 }
 
 async fn all_go_at_once(members: usize, by_lease: bool) {
-    let (keys, mut cgroups) = (keys(), Vec::new());
-    let mut cluster = limited(members, &mut cgroups);
-    let urls = cluster.all_endpoints();
+    let keys = keys();
+    let mut boards = SmallBoards::start(patient(), members);
+    let urls = boards.cluster.all_endpoints();
     let wire = Wire::connect(&urls[0]).await;
     let revision = fill(&wire, keys).await + 1;
     agree(&urls).await;
@@ -105,7 +72,7 @@ async fn all_go_at_once(members: usize, by_lease: bool) {
     eventually("the files are small again", is_small).await;
     let ended = stalled.message().await;
     assert!(ended.is_err(), "{:?}", ended.map(|response| response.map(|response| response.events.len())));
-    assert_within_limit(&mut cluster);
+    boards.assert_within_memory();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,16 +87,16 @@ async fn three_members_delete_a_large_prefix() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_returns_more_records_than_fit_into_memory() {
-    let (keys, mut cgroups) = (30_000, Vec::new());
-    let mut cluster = limited(1, &mut cgroups);
-    let wire = Wire::connect(&cluster.all_endpoints()[0]).await;
+    let keys = 30_000;
+    let mut boards = SmallBoards::start(patient(), 1);
+    let wire = Wire::connect(&boards.cluster.all_endpoints()[0]).await;
     let revision = fill(&wire, keys).await + 1;
     let delete = pb::DeleteRangeRequest { prev_kv: true, ..many_keys::delete() };
     let answer = wire.kv().delete_range(delete).await.expect("it is answered").into_inner();
     assert_eq!((answer.deleted, answer.header.map(|header| header.revision)), (keys as i64, Some(revision)));
     let records = answer.prev_kvs.into_iter().map(|kv| (kv.key, kv.value));
     assert!(records.eq((0..keys).map(|number| (many_keys::key(number), many_keys::value(number)))));
-    assert_within_limit(&mut cluster);
+    boards.assert_within_memory();
 }
 
 /// The released version applies the entry as one batch. Each version also opens the files that the other has left.

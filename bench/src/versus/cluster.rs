@@ -38,10 +38,35 @@ impl AsRef<[Running]> for Cluster {
 impl Cluster {
     /// Starts the members in `folder`, and waits until each has answered a linearizable read.
     pub async fn start(rival: Rival, programs: &Programs, folder: &Path) -> Result<Cluster, BenchError> {
+        Cluster::start_apart(rival, programs, folder, Duration::ZERO).await
+    }
+
+    /// Like [`Cluster::start`], with this round-trip time between the members.
+    pub async fn start_apart(
+        rival: Rival,
+        programs: &Programs,
+        folder: &Path,
+        round_trip: Duration,
+    ) -> Result<Cluster, BenchError> {
         let ports = free_ports(2 * SIZE)?;
-        let seat = |at| Seat { name: format!("n{at}"), client_port: ports[at], peer_port: ports[SIZE + at] };
-        let (programs, folder, seats) = (programs.clone(), folder.to_owned(), (0..SIZE).map(seat).collect());
-        let mut cluster = Cluster { rival, programs, folder, seats, members: Vec::new() };
+        let mut seats = Vec::new();
+        for at in 0..SIZE {
+            let peer_port = ports[SIZE + at];
+            let dialled_port = if round_trip.is_zero() {
+                peer_port
+            } else {
+                crate::slow_link::port_before(peer_port, round_trip).await
+            };
+            seats.push(Seat { name: format!("n{at}"), client_port: ports[at], peer_port, dialled_port });
+        }
+
+        let mut cluster = Cluster {
+            rival,
+            programs: programs.clone(),
+            folder: folder.to_owned(),
+            seats,
+            members: Vec::new(),
+        };
         for at in 0..SIZE {
             let member = cluster.spawn(at)?;
             cluster.members.push(member);

@@ -48,6 +48,8 @@ pub(super) struct Seat {
     pub name: String,
     pub client_port: u16,
     pub peer_port: u16,
+    /// The port that the other members dial: `peer_port`, or that of a slow link to it.
+    pub dialled_port: u16,
 }
 
 fn url(programs: &Programs, port: u16) -> String {
@@ -58,14 +60,14 @@ fn url(programs: &Programs, port: u16) -> String {
 fn member_flags(programs: &Programs, data: &Path, own: &Seat, all: &[Seat]) -> Vec<String> {
     let (client, peer) = (url(programs, own.client_port), url(programs, own.peer_port));
     let peers: Vec<_> =
-        all.iter().map(|seat| format!("{}={}", seat.name, url(programs, seat.peer_port))).collect();
+        all.iter().map(|seat| format!("{}={}", seat.name, url(programs, seat.dialled_port))).collect();
     let mut flags = vec![
         format!("--data-dir={}", data.display()),
         format!("--name={}", own.name),
         format!("--listen-client-urls={client}"),
         format!("--advertise-client-urls={client}"),
         format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
+        format!("--initial-advertise-peer-urls={}", url(programs, own.dialled_port)),
         format!("--initial-cluster={}", peers.join(",")),
         "--log-level=error".to_owned(),
     ];
@@ -170,7 +172,12 @@ impl Running {
     /// The server cannot be started, ends at once, or does not answer in time.
     pub async fn start(rival: Rival, programs: &Programs, data: &Path) -> io::Result<Running> {
         let ports = free_ports(2)?;
-        let seats = [Seat { name: "bench".to_owned(), client_port: ports[0], peer_port: ports[1] }];
+        let seats = [Seat {
+            name: "bench".to_owned(),
+            client_port: ports[0],
+            peer_port: ports[1],
+            dialled_port: ports[1],
+        }];
         let mut running = Running::spawn(rival, programs, data, &seats[0], &seats)?;
         running.ready().await?;
         Ok(running)
