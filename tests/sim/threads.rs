@@ -90,12 +90,24 @@ impl Actor {
     }
 }
 
+/// The threads that get no turn, and until when. A process runs one world.
+static HELD: std::sync::Mutex<Option<(&str, tokio::time::Instant)>> = std::sync::Mutex::new(None);
+
+/// Gives the threads with this name, on all members, no turn for some time: as if their next step took that long.
+pub fn hold(name: &'static str, time: Duration) {
+    *HELD.lock().expect("one thread runs at a time") = Some((name, tokio::time::Instant::now() + time));
+}
+
 /// Runs a thread, turn by turn.
 async fn drive(actor: Arc<Actor>, invariants: Arc<Invariants>) {
     let mut woken = true;
     loop {
         if let Some(pause) = invariants.preemption() {
             sleep(pause).await;
+        }
+        let held = *HELD.lock().expect("one thread runs at a time");
+        if let Some((_, until)) = held.filter(|(name, _)| *name == actor.name) {
+            tokio::time::sleep_until(until).await;
         }
         invariants.turn_begins(actor.name, woken);
         let word = actor.turn(woken);

@@ -11,6 +11,7 @@ mod addresses;
 mod disaster;
 mod fault_plan;
 mod heal;
+mod lease_outages;
 mod left_behind;
 mod liveness;
 mod net;

@@ -50,6 +50,7 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
     if needless > 0 {
         world.shared.invariants.violated(format_args!("{needless} elections without failed members"));
     }
+    super::lease_outages::check(&world, &mut rng).await;
     world.order_all(Order::End);
     while world.supervisors.join_next().await.is_some() {}
     world.shared.invariants.report();
