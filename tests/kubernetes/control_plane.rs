@@ -32,6 +32,17 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts all parts. `more` has further flags for the API server.
     pub fn start(program: &Path, endpoints: &str, more: &str) -> ControlPlane {
+        let mut plane = ControlPlane::api_server(program, endpoints, more);
+        // They end when they cannot renew their lease in time, and a busy machine is no fault of the store.
+        let flags = "--kubeconfig=config --secure-port=0 --leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s";
+        plane.run("kube-controller-manager", flags);
+        plane.run("kube-scheduler", flags);
+        plane.run("hollow-node", "node");
+        plane
+    }
+
+    /// Starts only the API server.
+    pub fn api_server(program: &Path, endpoints: &str, more: &str) -> ControlPlane {
         let (dir, port) = (tempfile::tempdir().expect("a temporary directory"), free_port());
         let (url, certs) = (format!("https://127.0.0.1:{port}"), Certs::make(dir.path()));
         let config = json!({
@@ -53,11 +64,6 @@ impl ControlPlane {
         );
         plane.run("kube-apiserver", &flags);
         plane.until("the API server is ready", |plane| plane.call("/readyz", &[]));
-        // They end when they cannot renew their lease in time, and a busy machine is no fault of the store.
-        let flags = "--kubeconfig=config --secure-port=0 --leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s";
-        plane.run("kube-controller-manager", flags);
-        plane.run("kube-scheduler", flags);
-        plane.run("hollow-node", "node");
         plane
     }
 
@@ -69,6 +75,11 @@ impl ControlPlane {
         command.env("KUBE_WATCHCACHE_CONSISTENCY_CHECKER", "true").env("CACHE_CHECK_PERIOD", "10s");
         let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         self.parts.push((part, KilledOnDrop(process.expect("it runs"))));
+    }
+
+    /// Returns what a part has logged.
+    pub fn log(&self, part: &str) -> String {
+        fs::read_to_string(self.dir.path().join(part)).unwrap_or_default()
     }
 
     /// Sends a request with these arguments of curl; `None` unless it succeeds.

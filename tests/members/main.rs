@@ -19,6 +19,7 @@ mod moving;
 mod names;
 mod old_copy;
 mod peer_checks;
+mod pressure;
 mod reachability;
 mod reasons;
 mod secure;
