@@ -38,8 +38,10 @@ impl AsRef<[u8]> for FoundKey {
     }
 }
 
-/// Number of records read at a time between budget checks.
+/// Limits on the records that are read at a time between budget checks. Their size is not known in advance, so it is
+/// assumed to be that of the largest record so far.
 const RECORDS_AT_ONCE: usize = 64;
+const RECORD_BYTES_AT_ONCE: usize = 1 << 20;
 /// Limits on the sample of records used to estimate the size of a response. No estimate is made if the sample exceeds
 /// the byte limit.
 const SAMPLE_KEYS: i64 = 8;
@@ -156,11 +158,16 @@ impl<R: Read> StateView<'_, R> {
             return Ok(Some(found.into_iter().filter_map(|found| found.record).collect()));
         }
         let mut kvs = Vec::with_capacity(found.len());
-        for lot in found.chunks(RECORDS_AT_ONCE) {
+        let mut largest = 1;
+        while kvs.len() < found.len() {
+            // The first lots are small, so that one small record does not hide many large ones.
+            let count = (RECORD_BYTES_AT_ONCE / largest).min(4 * kvs.len()).clamp(1, RECORDS_AT_ONCE);
+            let lot = &found[kvs.len()..found.len().min(kvs.len() + count)];
             let read = records(self.rows, lot.iter().map(|found| &found.version))?;
             if !budget(read.iter().map(KeyValue::memory_bytes).sum()) {
                 return Ok(None);
             }
+            largest = read.iter().map(KeyValue::memory_bytes).fold(largest, usize::max);
             kvs.extend(read);
         }
         Ok(Some(kvs))
