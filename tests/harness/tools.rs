@@ -275,7 +275,7 @@ pub fn kubernetes() -> Option<PathBuf> {
 
 /// Returns the program with Kubernetes' control plane (`tests/kubernetes/plane`).
 pub fn control_plane() -> Option<PathBuf> {
-    cached("control-plane")
+    if require_release_check() { cached("control-plane") } else { None }
 }
 
 /// Returns the folder of a small Debian with systemd: version 13, or the one that `BRAMBLE_DEBIAN` names.
