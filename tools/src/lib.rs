@@ -1,8 +1,8 @@
 //! The library that implements `bramblectl`. The load generators also use its connection code.
 //!
-//! [`commands/etcd`] implements etcdctl's commands; the other modules are specific to Bramble. Commands that connect to members
-//! use etcd's v3 API, so they work with etcd too. `import`, `repair`, `recover`, `log` and the image commands operate
-//! on files.
+//! `commands/etcd` implements etcdctl's commands; the other modules are specific to Bramble. Commands that connect
+//! to members use etcd's v3 API, so they work with etcd too. `import`, `repair`, `recover`, `log` and the image
+//! commands operate on files.
 // Declared first, so that its macros shadow the `std` macros in all other modules.
 #[macro_use]
 mod cli;
