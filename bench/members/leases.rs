@@ -9,6 +9,7 @@ use bramble_proto::etcdserverpb::lease_client::LeaseClient;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
 
 pub const ROUND_TRIP: Duration = Duration::from_millis(20);
 const LEASES: i64 = 10_000;
@@ -20,15 +21,9 @@ const TICKS_PER_RENEWAL: i64 = 7;
 /// Grants and renews the leases through the member `at`.
 pub async fn hold(cluster: &Cluster, at: usize, time: Duration) -> Result<Figures, BenchError> {
     let mut client = LeaseClient::new(cluster.connect(at).await?);
-    let (renewals, requests) = mpsc::unbounded_channel();
-    let mut stream_client = client.clone();
     let mut tasks = JoinSet::new();
-    tasks.spawn(async move {
-        let mut responses =
-            stream_client.lease_keep_alive(UnboundedReceiverStream::new(requests)).await?.into_inner();
-        while responses.message().await?.is_some() {}
-        Ok::<(), tonic::Status>(())
-    });
+    let mut renewals = open_stream(client.clone(), &mut tasks);
+    let mut reopened = 0;
 
     let due = |tick: i64| (1..=LEASES).filter(move |id| id % TICKS_PER_RENEWAL == tick % TICKS_PER_RENEWAL);
     let mut ticks = tokio::time::interval(TICK);
@@ -47,8 +42,13 @@ pub async fn hold(cluster: &Cluster, at: usize, time: Duration) -> Result<Figure
     let begun = Instant::now();
     for tick in (0..).take_while(|_| begun.elapsed() < time) {
         ticks.tick().await;
+        // Like etcd's Go client, open another stream if the server has ended this one.
+        if tasks.try_join_next().is_some() {
+            renewals = open_stream(client.clone(), &mut tasks);
+            reopened += 1;
+        }
         for id in due(tick) {
-            renewals.send(pb::LeaseKeepAliveRequest { id }).map_err(|_| "the keep-alive stream has ended")?;
+            let _ = renewals.send(pb::LeaseKeepAliveRequest { id });
         }
     }
     let cpu_ms_per_s = (cluster.usage()?.cpu_s - cpu_before_s) * 1e3 / begun.elapsed().as_secs_f64();
@@ -57,5 +57,21 @@ pub async fn hold(cluster: &Cluster, at: usize, time: Duration) -> Result<Figure
     Ok(Figures::from([
         ("CPU ms/s of all members", cpu_ms_per_s),
         ("leases lost", LEASES as f64 - alive as f64),
+        ("streams ended", f64::from(reopened)),
     ]))
+}
+
+/// Opens a keep-alive stream. A new task in `tasks` reads its responses until it ends.
+fn open_stream(
+    mut client: LeaseClient<Channel>,
+    tasks: &mut JoinSet<Result<(), tonic::Status>>,
+) -> mpsc::UnboundedSender<pb::LeaseKeepAliveRequest> {
+    let (renewals, requests) = mpsc::unbounded_channel();
+    tasks.spawn(async move {
+        let mut responses =
+            client.lease_keep_alive(UnboundedReceiverStream::new(requests)).await?.into_inner();
+        while responses.message().await?.is_some() {}
+        Ok(())
+    });
+    renewals
 }
