@@ -15,9 +15,11 @@ struct Deployment {
     pi: bool,
     tls: bool,
     auth: bool,
+    /// Whether clients connect only to the leader.
+    at_leader: bool,
 }
 
-const PLAIN_PI: Deployment = Deployment { members: 1, pi: true, tls: false, auth: false };
+const PLAIN_PI: Deployment = Deployment { members: 1, pi: true, tls: false, auth: false, at_leader: false };
 
 /// Returns the generator's output if it fails; `None` if the test is skipped.
 fn play(setup: Setup, deployment: Deployment, seed_offset: u64) -> Option<Result<(), String>> {
@@ -28,6 +30,7 @@ fn play(setup: Setup, deployment: Deployment, seed_offset: u64) -> Option<Result
         format!("-seed={seed}"),
         format!("-rounds={rounds}"),
         format!("-auth={}", deployment.auth),
+        format!("-at-leader={}", deployment.at_leader),
     ]);
 
     // The members share two CPUs with other tests, which must not cause an election.
@@ -71,7 +74,7 @@ fn a_pi_serves_honest_traffic() {
 
 #[test]
 fn three_pis_with_tls_and_auth_serve_honest_traffic() {
-    assert_served(Setup::bramble(), Deployment { members: 3, pi: true, tls: true, auth: true }, 1);
+    assert_served(Setup::bramble(), Deployment { members: 3, tls: true, auth: true, ..PLAIN_PI }, 1);
 }
 
 #[test]
@@ -83,13 +86,13 @@ fn every_deployment_serves_honest_traffic() {
         let [pi, tls, auth, has_peers] = [1, 2, 4, 8].map(|bit| number & bit != 0);
         assert_served(
             Setup::bramble(),
-            Deployment { members: if has_peers { 3 } else { 1 }, pi, tls, auth },
+            Deployment { members: if has_peers { 3 } else { 1 }, pi, tls, auth, at_leader: false },
             2 + number,
         );
     }
 }
 
-/// The generator asks for no more than etcd gives, and finds the faults that it was written for.
+/// The generator asks for no more than etcd's leader gives, and finds the faults that it was written for.
 #[test]
 fn etcd_serves_the_same_traffic_and_version_0_1_0_does_not() {
     if !tools::require_release_check() {
@@ -97,7 +100,7 @@ fn etcd_serves_the_same_traffic_and_version_0_1_0_does_not() {
     }
     let Some((etcd, released)) = Setup::etcd().zip(Release::LAST.server()) else { return };
     assert_served(etcd.clone(), Deployment { pi: false, ..PLAIN_PI }, 0);
-    assert_served(etcd, Deployment { members: 3, pi: false, tls: true, auth: true }, 1);
+    assert_served(etcd, Deployment { members: 3, pi: false, tls: true, auth: true, at_leader: true }, 1);
 
     let Some(served) = play(Setup::bramble_at(&released), PLAIN_PI, 0) else { return };
     let output = served.expect_err("it refuses or disconnects honest clients");

@@ -24,6 +24,7 @@ import (
 
 var (
 	endpoints = flag.String("endpoints", "http://127.0.0.1:2379", "client URLs of an empty cluster")
+	atLeader  = flag.Bool("at-leader", false, "connect only to the leader")
 	seed      = flag.Uint64("seed", 1, "seed of the first round")
 	rounds    = flag.Uint64("rounds", 1, "number of rounds")
 	only      = flag.String("scenes", "", "comma-separated scenes to play; default: all")
@@ -76,6 +77,9 @@ type scene struct {
 func main() {
 	flag.Parse()
 	setup := newScene("setup", *seed, 0)
+	if *atLeader {
+		*endpoints = setup.leaderURL()
+	}
 	if *useAuth {
 		setup.enableAuth()
 	}

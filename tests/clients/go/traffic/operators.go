@@ -2,12 +2,26 @@ package main
 
 import (
 	"io"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 const password = "secret"
+
+func (s *scene) leaderURL() string {
+	leader := ""
+	for range strings.Split(*endpoints, ",") {
+		client := s.connect(link{anonymous: true})
+		status := must(pb.NewMaintenanceClient(client.ActiveConnection()).Status(s.ctx, &pb.StatusRequest{}))(s)
+		if status.Leader == status.Header.MemberId {
+			leader = client.Endpoints()[0]
+		}
+	}
+	s.expect(leader != "", "no endpoint is the leader")
+	return leader
+}
 
 func (s *scene) enableAuth() {
 	client := s.connect(link{anonymous: true})
