@@ -21,7 +21,7 @@ use crate::world::Kind;
 const WITHIN: Duration = Duration::from_secs(60);
 /// A small quota, for a few values of the largest size that a request may have.
 const QUOTA_BYTES: usize = 16 << 20;
-const VALUE_BYTES: usize = 1 << 20;
+const VALUE_BYTES: usize = 256 << 10;
 
 /// Creates a session for a script.
 pub async fn session(setups: &[Setup; 2]) -> Session {
@@ -249,10 +249,12 @@ fn code_of(rpc: &str, outcome: &Outcome) -> String {
 
 /// Returns the error of the first put that is refused.
 async fn fill(side: &mut Side) -> Result<String, String> {
+    // Bramble clears the alarm once 5 % of the quota is free. So the values are smaller than that, and do not compress.
+    let mut rng = Rng::from_seed(1);
     for number in 0..10 * QUOTA_BYTES / VALUE_BYTES {
         let put = pb::PutRequest {
             key: format!("big/{number}").into(),
-            value: vec![b'v'; VALUE_BYTES].into(),
+            value: (0..VALUE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect(),
             ..Default::default()
         };
         let outcome = side.call(&Call::from(Request::Put(put))).await;
