@@ -7,9 +7,10 @@
 //! log/      the ring of segments
 //! engine/   the engine's files. After a leader has sent a snapshot they are in a directory beside it: see
 //!           [`crate::engine::home`]
-//! IMPORT    exists while an import fills the directory: see `unfinished`
-//! REPLACED  exists for ever once a restored directory was ready to replace this one: see `replacement`
-//! REPAIR    exists while a repair replaces damaged files: see `repair`
+//! IMPORT    exists while a restore or import into a blank directory is unfinished: see [`replacement`]
+//! DAMAGE    damage that was found, until a repair or a restore
+//! PEERS     the machines of the cluster; FORMER: those of the replaced store. See [`peers`]
+//! BLANK     exists if the store was created empty, as long as backups of another store may exist
 //! MEDIA     the kind of the storage device, once it was detected: see [`note`]
 //! fixtures/ certificates that the server made itself; they do not count as data
 //! PLACE     the location of the log, if it is not in log/: see [`crate::log_place`]
@@ -23,7 +24,6 @@
 //! WITNESS   how far the witness's record has advanced, so that a rolled-back witness is detected
 //! member/   etcd's files, which are only read, or a restore: see [`member_folder`]
 //! ETCD      which member/ was imported
-//! from-etcd exists while the import of member/ is put in place: see `staged`
 //! aside-1/  data that the member no longer uses: see [`aside`]
 //! ```
 //! Invariants: FORMAT and IDENTITY are created atomically (write under a temporary name, sync, rename, sync the
@@ -37,37 +37,33 @@ use std::sync::Arc;
 use crate::disk::{Disk, LockError, LockGuard, Open};
 
 pub mod aside;
+mod error;
+pub(crate) mod files;
 /// Used by repair, which operates on the engine's files.
 #[cfg(feature = "rocks")]
 pub(crate) mod locked;
-mod look;
 pub mod member_folder;
 #[cfg(feature = "rocks")]
 pub mod member_restore;
 pub mod note;
-#[cfg(feature = "rocks")]
-pub(crate) mod replacement;
-/// Used for the in-place import of etcd's files.
-#[cfg(feature = "rocks")]
-pub(crate) mod staged;
+pub mod peers;
+pub mod replacement;
 pub mod start;
-/// Used by import and restore, which create the engine's files.
-#[cfg(feature = "rocks")]
-pub(crate) mod unfinished;
+mod state;
 
-pub use look::look;
+pub use error::DataDirError;
+pub(crate) use error::failed;
+pub use state::{DirectoryState, Interrupted, look};
 
 /// The data directory format that this version creates, which is also the newest that it can open.
 pub const FORMAT: u32 = 1;
 
-/// A marker file that exists while an import is populating the directory. The other files are incomplete until this
-/// marker is removed.
-pub(crate) const IMPORT: &str = "IMPORT";
-/// A marker file written to the old data directory when its restored replacement is ready. The marker is meaningful
-/// only when it is found in the staging directory next to the data directory.
+/// Marks a blank directory until a restore or import into it has finished.
+const IMPORT: &str = "IMPORT";
+/// Version 0.1.0 marked a store with this file before a restore replaced it.
 const REPLACED: &str = "REPLACED";
-/// A marker file that exists while a repair moves files, so that no process opens a half-repaired directory.
-pub(crate) const REPAIR: &str = "REPAIR";
+/// Version 0.1.0 marked a directory with this file while a repair moved files.
+const REPAIR: &str = "REPAIR";
 
 /// The directory for the certificates that the server generates before it creates any other file.
 const CERTIFICATES: &str = "fixtures";
@@ -92,181 +88,6 @@ impl Ids {
     /// The placeholder IDs of an imported directory that has never been opened. The first process to open it assigns
     /// the real IDs.
     pub const UNCLAIMED: Ids = Ids { cluster: 0, member: 0, instance: 1 };
-}
-
-/// The reason why a data directory could not be opened, and what the user can do about it.
-#[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
-    /// Another process is using the directory.
-    #[error(
-        "the data directory {path} is in use by another process ({holder}): stop that process, or choose \
-         another directory with --data-dir"
-    )]
-    Locked {
-        /** The directory. */
-        path: PathBuf,
-        /** The text that the other process left in LOCK: its process id. */
-        holder: String,
-    },
-    /// The directory was created by a newer version.
-    #[error(
-        "{path}/FORMAT specifies format {found}, but this version supports formats up to {known}: start the \
-         newer bramble that wrote it; if no newer version has run here, the file is damaged"
-    )]
-    Newer {
-        /** The directory. */
-        path: PathBuf,
-        /** Its format. */
-        found: u32,
-        /** The newest format that this version opens. */
-        known: u32,
-    },
-    /// The file system is read-only.
-    #[error(
-        "the data directory {path} is on a read-only file system: remount it read-write; an SD card that \
-         became read-only by itself is worn out and must be replaced"
-    )]
-    ReadOnly {
-        /** The path that could not be written. */
-        path: PathBuf,
-    },
-    /// The file system is full.
-    #[error("no space left for the data directory {path}: free some space and start again; no data was lost")]
-    Full {
-        /** The path that could not be written. */
-        path: PathBuf,
-    },
-    /// The user lacks the required file permissions.
-    #[error(
-        "permission denied on {path}: the data directory must belong to the user that runs bramble \
-         (chown -R <user> <directory>) with mode 0700"
-    )]
-    Permission {
-        /** The path that could not be used. */
-        path: PathBuf,
-    },
-    /// The directory holds etcd's data.
-    #[error(
-        "{path} contains etcd's data (member/): the server imports it at startup if member/ has snap/db and \
-         wal/; otherwise run `bramblectl import {path} --data-dir <another>`, or move member/ away"
-    )]
-    Etcd {
-        /** The directory. */
-        path: PathBuf,
-    },
-    /// The directory does not contain a store, or an unrelated file uses a name that the store needs.
-    #[error(
-        "{path} contains {name}, which does not belong to bramble: choose another directory with \
-         --data-dir, or move that file elsewhere"
-    )]
-    Foreign {
-        /** The directory. */
-        path: PathBuf,
-        /** A name in it that bramble did not make. */
-        name: String,
-    },
-    /// The path is a file.
-    #[error("{path} is not a directory: choose another with --data-dir")]
-    NotADirectory {
-        /** The path. */
-        path: PathBuf,
-    },
-    /// The directory is not empty.
-    #[error("{path} is not empty: it contains {name}; import into an empty or new directory")]
-    NotEmpty {
-        /** The directory. */
-        path: PathBuf,
-        /** A name in it. */
-        name: String,
-    },
-    /// The log is on a partition, so a restore cannot replace it.
-    #[error(
-        "the log of {path} is on a partition (--log-partition), which a restore does not modify: restore \
-         into a new directory"
-    )]
-    LogElsewhere {
-        /** The directory. */
-        path: PathBuf,
-    },
-    /// The log is on a partition, so the data cannot be moved aside.
-    #[error(
-        "the data in {path} is older than the cluster's record of this member, or unknown to the cluster, \
-         and its log is on a partition (--log-partition): start the member with an empty partition and an \
-         empty data directory, and keep the old ones unchanged until it has rejoined the cluster"
-    )]
-    LogNotAside {
-        /** The directory. */
-        path: PathBuf,
-    },
-    /// An unrelated directory occupies the path that a restore needs for its files.
-    #[error(
-        "{path} already exists and was not created by a restore, which needs this name for its own files; \
-         rename it and restore again"
-    )]
-    InTheWay {
-        /** The directory. */
-        path: PathBuf,
-    },
-    /// The system cannot exchange the two directories.
-    #[error(
-        "{path} cannot be replaced atomically ({source}) and is unchanged. If it is a mount point, restore \
-         into a subdirectory; otherwise restore into a new directory"
-    )]
-    NoExchange {
-        /** The directory. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
-    /// An import or a restore was interrupted.
-    #[error(
-        "an import into {path} was interrupted: run the same `bramblectl import` or `bramblectl snapshot \
-         restore` again to start over"
-    )]
-    Unimported {
-        /** The directory. */
-        path: PathBuf,
-    },
-    /// A repair was interrupted.
-    #[error(
-        "a repair of {path} was interrupted: run `bramblectl repair --data-dir {path}` to finish it; no \
-         data was lost"
-    )]
-    Unrepaired {
-        /** The directory. */
-        path: PathBuf,
-    },
-    /// A file in the directory is missing or unreadable.
-    #[error("{path} is damaged: {what}")]
-    Damaged {
-        /** The file. */
-        path: PathBuf,
-        /** The damage. */
-        what: String,
-    },
-    /// Another failure.
-    #[error("cannot {call} {path}: {source}")]
-    Io {
-        /** The call that failed. */
-        call: &'static str,
-        /** Its path. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
-}
-
-fn failed<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> DataDirError + 'a {
-    move |source| {
-        let path = path.to_owned();
-        match source.kind() {
-            io::ErrorKind::ReadOnlyFilesystem => DataDirError::ReadOnly { path },
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DataDirError::Full { path },
-            io::ErrorKind::PermissionDenied => DataDirError::Permission { path },
-            io::ErrorKind::NotADirectory => DataDirError::NotADirectory { path },
-            _ => DataDirError::Io { call, path, source },
-        }
-    }
 }
 
 /// An open, locked data directory.
@@ -299,37 +120,24 @@ impl DataDir {
     ) -> Result<DataDir, DataDirError> {
         make_directories(&*disk, path)?;
         let names = disk.list(path).map_err(failed("list", path))?;
-        refuse_unfit(&*disk, path, &names)?;
+        if !replacement::is_committed(&names) {
+            refuse_unfit(&*disk, path, &names)?;
+        }
         let lock = take_lock(&*disk, path)?;
-        // List the directory again: another process may have created the store before the lock was acquired.
+
+        // List the directory again: another process may have changed it before the lock was acquired.
         let names = disk.list(path).map_err(failed("list", path))?;
-        let has = |name: &str| names.iter().any(|n| n == name);
-        let has_data = if has("FORMAT") || has("IDENTITY") {
-            has("log") || names.iter().any(|name| is_engine(name))
-        } else {
-            has_data_without_ids(&*disk, path, &names)
-        };
         keep_private(&*disk, path, &names)?;
-        if has(IMPORT) {
-            return Err(DataDirError::Unimported { path: path.to_owned() });
+        if replacement::has_leftovers(&names) {
+            replacement::finish(path)?;
         }
-        if has(REPAIR) {
-            return Err(DataDirError::Unrepaired { path: path.to_owned() });
+
+        let state = DirectoryState::inspect(&*disk, path)?;
+        let fresh = state == DirectoryState::Blank;
+        if fresh {
+            write_format(&*disk, path)?;
         }
-        if has("FORMAT") {
-            check_format(&*disk, path)?;
-        } else if has("IDENTITY") || has_data {
-            let what = "the file is missing".to_owned();
-            return Err(DataDirError::Damaged { path: path.join("FORMAT"), what });
-        } else {
-            write_whole(&*disk, path, "FORMAT", &format!("{FORMAT_WORDS}{FORMAT}\n"))?;
-        }
-        let fresh = !has("IDENTITY");
-        if fresh && has_data {
-            let what = "the file is missing".to_owned();
-            return Err(DataDirError::Damaged { path: path.join("IDENTITY"), what });
-        }
-        if fresh || read_identity(&*disk, &path.join("IDENTITY"))? == Ids::UNCLAIMED {
+        if state.ids(path)?.is_none() {
             notes.iter().try_for_each(|(name, body)| note::write(&*disk, path, name, body))?;
             write_whole(&*disk, path, "IDENTITY", &identity_text(new_ids))?;
         }
@@ -422,7 +230,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 22] = [
+    const NAMES: [&str; 26] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -445,12 +253,20 @@ fn is_ours(name: &str) -> bool {
         note::WITNESS,
         note::BOOT,
         note::ETCD,
+        note::DAMAGE,
+        note::BLANK,
+        peers::PEERS,
+        peers::FORMER,
     ];
-    let kept = |(what, number): (&str, &str)| {
-        ["damaged", "old", "aside"].contains(&what) && number.bytes().all(|byte| byte.is_ascii_digit())
-    };
     let whole = name.strip_suffix(".new").unwrap_or(name);
-    NAMES.contains(&whole) || is_engine(name) || name.split_once('-').is_some_and(kept)
+    NAMES.contains(&whole) || is_engine(name) || is_kept(name)
+}
+
+/// Returns whether `name` is that of a directory with replaced files.
+fn is_kept(name: &str) -> bool {
+    name.split_once('-').is_some_and(|(what, number)| {
+        ["damaged", "old", "aside"].contains(&what) && number.bytes().all(|byte| byte.is_ascii_digit())
+    })
 }
 
 /// Rejects a directory that does not contain a store and cannot be used for a new one.
@@ -514,6 +330,15 @@ fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn LockGuard>, DataDir
         LockError::Held { holder } => DataDirError::Locked { path: path.to_owned(), holder },
         LockError::Io(e) => failed("lock", &lock)(e),
     })
+}
+
+fn write_format(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    write_whole(disk, dir, "FORMAT", &format!("{FORMAT_WORDS}{FORMAT}\n"))
+}
+
+pub(crate) fn write_format_and_ids(disk: &dyn Disk, dir: &Path, ids: Ids) -> Result<(), DataDirError> {
+    write_format(disk, dir)?;
+    write_whole(disk, dir, "IDENTITY", &identity_text(ids))
 }
 
 fn check_format(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {

@@ -57,8 +57,9 @@ fn bad_files_and_full_directories_are_refused() {
     write(&vec![7; 32 << 10]);
     assert!(message(&bad, &dir, &["--skip-hash-check"]).contains("not an etcd database"));
     assert!(message(&temp.path().join("absent"), &dir, &[]).contains("cannot open"));
-    assert_eq!(names(&dir), ["LOCK"], "nothing is left of what was refused");
+    assert!(!dir.exists(), "nothing is left of what was refused");
 
+    std::fs::create_dir(&dir).expect("made");
     std::fs::write(dir.join("notes.txt"), "mine").expect("written");
     // A plain copy of the database needs this flag.
     write(&whole[..whole.len() - 32]);

@@ -161,6 +161,10 @@ fn restores_need_neither_hard_links_nor_an_exchange() {
     std::fs::create_dir(dir.join("data/REPAIR.new")).expect("made");
     limited("snapshot restore s.image --data-dir data");
     assert!(revision_of(&dir.join("data")) > 1_000_000_000);
-    assert!(dir.join("data/old-1/engine").is_dir(), "the old store is kept");
-    assert_eq!(names(dir), ["data", "s.image", "snapshot.db", "source"], "nothing else is left");
+    assert!(dir.join("data.old-1/engine").is_dir(), "the old store is kept");
+    assert_eq!(
+        names(dir),
+        ["data", "data.old-1", "s.image", "snapshot.db", "source"],
+        "nothing else is left"
+    );
 }

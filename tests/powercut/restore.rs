@@ -331,13 +331,12 @@ fn a_card_that_fails_or_is_full_keeps_its_store() {
         bench.card.unplug().and_then(|()| bench.card.plug_in()).expect("the file system is whole");
         let found = bench.state(&bench.data());
         assert!(output.status.success() || one_error(&output), "{output:?}");
-        // After the two stores have swapped places, only their folder is synced. If that fails, either of
-        // them may be there.
-        let folder = format!("cannot sync {}: ", bench.card.files().display());
+        // Once the new store is committed, either store may be there after a failure, and the message says so.
+        let folder = "cannot finish installing the new store";
         let is_right = match found {
             State::Whole(0) => !output.status.success(),
             State::Whole(1) => {
-                output.status.success() || String::from_utf8_lossy(&output.stderr).contains(&folder)
+                output.status.success() || String::from_utf8_lossy(&output.stderr).contains(folder)
             }
             _ => false,
         };

@@ -2,8 +2,8 @@
 use std::path::Path;
 
 use super::{
-    DataDirError, FORMAT, FORMAT_WORDS, IMPORT, Ids, check_format, failed, identity_text, ids_of, is_ours,
-    read_identity, refuse_unfit, take_lock, write_whole,
+    DataDirError, DirectoryState, Ids, Interrupted, check_format, failed, ids_of, is_ours, read_identity,
+    take_lock,
 };
 use crate::disk::{Disk, LockGuard};
 
@@ -23,14 +23,22 @@ impl LockedDir {
     /// Same as [`super::DataDir::open`], except that damage to FORMAT or IDENTITY is reported in the fields of the
     /// result.
     pub(crate) fn take(disk: &dyn Disk, path: &Path) -> Result<LockedDir, DataDirError> {
-        let names = disk.list(path).map_err(failed("list", path))?;
-        refuse_unfit(disk, path, &names)?;
-        if let Some(name) = names.first().filter(|_| !names.iter().any(|name| is_ours(name))) {
-            return Err(DataDirError::Foreign { path: path.to_owned(), name: name.clone() });
+        match DirectoryState::inspect(disk, path) {
+            Ok(DirectoryState::Etcd) => return Err(DataDirError::Etcd { path: path.to_owned() }),
+            Ok(DirectoryState::Unfinished(Interrupted::Restore)) => {
+                return Err(DataDirError::Unimported { path: path.to_owned() });
+            }
+            Ok(DirectoryState::Blank) => {
+                let names = disk.list(path).map_err(failed("list", path))?;
+                if let Some(name) = names.first().filter(|_| !names.iter().any(|name| is_ours(name))) {
+                    return Err(DataDirError::Foreign { path: path.to_owned(), name: name.clone() });
+                }
+            }
+            // An unreadable FORMAT or IDENTITY file can be repaired.
+            Ok(_) | Err(DataDirError::Io { .. }) => {}
+            Err(error) => return Err(error),
         }
-        if names.iter().any(|name| name == IMPORT) {
-            return Err(DataDirError::Unimported { path: path.to_owned() });
-        }
+
         let lock = take_lock(disk, path)?;
         LockedDir::read(disk, path, lock)
     }
@@ -61,13 +69,4 @@ pub(crate) fn ids_but_for_a_bit(text: &[u8]) -> Option<Ids> {
         text[bit / 8] ^= 1 << (bit % 8);
         ids
     })
-}
-
-/// Writes FORMAT and IDENTITY into `dir`, durably.
-///
-/// # Errors
-/// As [`super::DataDir::open`].
-pub(crate) fn write_format_and_ids(disk: &dyn Disk, dir: &Path, ids: Ids) -> Result<(), DataDirError> {
-    write_whole(disk, dir, "FORMAT", &format!("{FORMAT_WORDS}{FORMAT}\n"))?;
-    write_whole(disk, dir, "IDENTITY", &identity_text(ids))
 }

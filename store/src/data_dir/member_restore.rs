@@ -1,8 +1,8 @@
 //! Restores into `member/`, as etcdutl does: see [`super::member_folder`].
 use std::path::{Path, PathBuf};
 
+use super::files::remove;
 use super::member_folder::{RESTORED, RESTORING, RestoredCluster, etcd_database, write_readme};
-use super::unfinished::remove;
 use super::{DataDirError, failed, make_directories, note, take_lock};
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, LockGuard};

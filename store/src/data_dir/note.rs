@@ -44,6 +44,28 @@ pub const WITNESS: &str = "WITNESS";
 
 /// The name of the marker file that a server uses to detect that its directory was replaced. The file is never flushed.
 pub const BOOT: &str = "BOOT";
+/// The name of the metadata file that describes damage that a member has found in the store.
+pub const DAMAGE: &str = "DAMAGE";
+/// The name of the marker file of a store that was created empty, although its backup destination may hold data.
+pub const BLANK: &str = "BLANK";
+
+/// Records damage until the store is repaired or replaced.
+///
+/// # Errors
+/// As for [`write()`].
+pub fn record_damage(disk: &dyn Disk, dir: &Path, what: &str) -> Result<(), DataDirError> {
+    const CHARS_MAX: usize = 1000;
+    write(disk, dir, DAMAGE, &format!("{what:.CHARS_MAX$}\n"))
+}
+
+/// Returns the damage that is on record for the store in `dir`.
+pub fn recorded_damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
+    match read(disk, dir, DAMAGE) {
+        Ok(what) => Some(what?.trim_end().to_owned()),
+        Err(error @ DataDirError::Damaged { .. }) => Some(error.to_string()),
+        Err(_) => None,
+    }
+}
 
 /// Returns true if the log of `dir` is on a partition, or if its location is unknown because [`PLACE`] cannot be read.
 /// The file's presence alone is not enough, because repair and recovery also write it when the log is in the data
@@ -62,6 +84,16 @@ pub fn replaces_line(incarnation: u64) -> String {
 pub fn replaced_incarnation(disk: &dyn Disk, dir: &Path) -> Option<u64> {
     let body = read(disk, dir, RESTORED).ok()??;
     body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("replaces ")?, 16).ok())
+}
+
+/// Records that the restored store in `dir`, which has never run, replaces this incarnation.
+pub(crate) fn set_replaced_incarnation(
+    disk: &dyn Disk,
+    dir: &Path,
+    incarnation: u64,
+) -> Result<(), DataDirError> {
+    let of_etcd: String = etcd_lines(disk, dir)?.iter().map(|text| etcd_line(text)).collect();
+    write(disk, dir, RESTORED, &(of_etcd + &replaces_line(incarnation)))
 }
 
 /// Returns a [`RESTORED`] line that describes the source etcd cluster.

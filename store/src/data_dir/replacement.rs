@@ -1,250 +1,370 @@
-//! Replaces a data directory with a restored directory, and retains the old directory.
+//! Replaces the store of a data directory. Restore, import, repair, recovery and setting aside all go through here.
 //!
 //! ```text
-//!   DIR.restoring      filled and synced like any new directory
-//!   DIR/REPLACED       written into the old directory: it marks it as the old one under any name
-//!   DIR ⇄ DIR.restoring    exchanged in one step: a power cut leaves one order or the other
-//!   DIR.old-1          the old directory, which is never removed
+//!   DIR/IMPORT             marks a blank directory first, so that no empty store is created in it
+//!   DIR/replacement.new    filled and synced; removed if the work is interrupted
+//!   DIR/replacement        renamed: from now on the new store counts, and the next process finishes the steps below
+//!   DIR/replacement/old    receives the old store, and becomes DIR/old-1. It is never removed
+//!   DIR/engine, DIR/log, … moved up
 //! ```
-//! After a power failure, the REPLACED marker shows what `DIR.restoring` contains. If the marker is present, the
-//! directory is the old store, and the next restore renames it to `DIR.old-1`. Otherwise it is a restored store that
-//! was never swapped in, and the next restore removes it.
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
+//! The work stays inside the data directory, which may be a mount point and may hold unrelated files.
+mod earlier;
+#[cfg(test)]
+mod tests;
+
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use super::unfinished::{NOTHING, UnfinishedDir};
+use super::files::{self, exists, names, remove, rename, sync};
+use super::peers::{self, PeerNote};
+use super::start::START;
 use super::{
-    DataDirError, IMPORT, REPLACED, failed, is_ours, is_unclaimed, keep_private, note, refuse_unfit,
-    take_lock, write_whole,
+    CERTIFICATES, DataDirError, DirectoryState, IMPORT, Ids, Interrupted, REPLACED, failed, is_engine,
+    is_ours, is_unclaimed, keep_private, make_directories, note, take_lock, write_format_and_ids,
+    write_whole,
 };
-use crate::disk::real::exchange;
-use crate::disk::{self, Disk, LockGuard};
+use crate::disk::real::RealDisk;
+use crate::disk::{self, LockGuard};
 
-/// Whether the target path of a restore holds a store.
-#[derive(Debug)]
-pub(crate) enum Occupied {
-    /// The directory is missing or empty, or an import into it was interrupted.
-    No,
-    /// The directory holds a store.
-    Store,
+const STAGING: &str = "replacement.new";
+const COMMITTED: &str = "replacement";
+const SCRATCH: &str = "scratch";
+/// Holds links to the engine's files while they are examined.
+pub(crate) const EXAMINATION: &str = "repair.new";
+
+/// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
+const STORE_FILES: [&str; 13] = [
+    "FORMAT",
+    "IDENTITY",
+    "log",
+    "incoming.image",
+    note::PLACE,
+    note::JOINED,
+    note::BELONGS,
+    note::RESTORED,
+    note::DAMAGE,
+    note::BLANK,
+    peers::PEERS,
+    START,
+    REPLACED,
+];
+
+/// Why a store is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A command creates a store from a backup or from another database.
+    Restore,
+    /// The member gives up its store, for the one in `member/` or for none.
+    SetAside,
+    /// Only the files that were built are replaced.
+    Repair,
 }
 
-impl Occupied {
-    /// Inspects the directory.
-    ///
-    /// # Errors
-    /// [`DataDirError`]: the directory holds something else, or cannot be read.
-    pub(crate) fn look(disk: &dyn Disk, path: &Path) -> Result<Occupied, DataDirError> {
-        if !disk.exists(path).map_err(failed("check for", path))? {
-            return Ok(Occupied::No);
+impl Purpose {
+    /// The name of the directory for the old files, without its number.
+    fn kept_as(self) -> &'static str {
+        match self {
+            Purpose::Restore => "old",
+            Purpose::SetAside => "aside",
+            Purpose::Repair => "damaged",
         }
-        let names = disk.list(path).map_err(failed("list", path))?;
-        refuse_unfit(disk, path, &names)?;
-        let has = |wanted: &str| names.iter().any(|name| name == wanted);
-        if (has("FORMAT") || has("IDENTITY")) && !has(IMPORT) {
-            Ok(Occupied::Store)
-        } else {
-            Ok(Occupied::No)
-        }
     }
 }
 
-/// What the staging path of a restore currently contains.
-enum Leftover {
-    /// Nothing.
-    Nothing,
-    /// The old store, which an earlier restore replaced.
-    Old,
-    /// The output of an earlier restore that was never swapped in.
-    New,
-    /// Something else.
-    Foreign,
-}
-
-impl Leftover {
-    fn look(disk: &dyn Disk, staging: &Path) -> Result<Leftover, DataDirError> {
-        if !disk.exists(staging).map_err(failed("check for", staging))? {
-            return Ok(Leftover::Nothing);
-        }
-        let names = disk.list(staging).map_err(failed("list", staging))?;
-        let has = |wanted: &str| names.iter().any(|name| name == wanted);
-        // Only a store that was in use has the REPLACED marker. Checking for the marker first ensures that such a store
-        // is never removed.
-        Ok(if has(REPLACED) {
-            Leftover::Old
-        } else if names.iter().all(|name| NOTHING.contains(&name.as_str())) {
-            Leftover::Nothing
-        } else if has(IMPORT) || is_unclaimed(disk, staging) {
-            Leftover::New
-        } else {
-            Leftover::Foreign
-        })
-    }
-}
-
-/// Locks a store that is about to be replaced. Also revokes other users' access now, because the store may never be
-/// opened again.
-///
-/// # Errors
-/// [`DataDirError`]: the directory is in use, the log is on a partition, or an I/O error occurred.
-pub(crate) fn lock_old(disk: &dyn Disk, target: &Path) -> Result<Box<dyn LockGuard>, DataDirError> {
-    let lock = take_lock(disk, target)?;
-    keep_private(disk, target, &disk.list(target).map_err(failed("list", target))?)?;
-    if note::log_is_elsewhere(disk, target) {
-        Err(DataDirError::LogElsewhere { path: target.to_owned() })
-    } else {
-        Ok(lock)
-    }
-}
-
-/// Returns whether a directory can be exchanged with a sibling directory. This is not possible for a mount point, on
-/// some file systems (NFS, FAT, FUSE), or if the directory contains unrelated files, which must not be moved.
-///
-/// # Errors
-/// [`DataDirError`]: the directory cannot be read.
-pub(crate) fn can_exchange(disk: &dyn Disk, target: &Path) -> Result<bool, DataDirError> {
-    let names = disk.list(target).map_err(failed("list", target))?;
-    let target = target.canonicalize().map_err(failed("find", target))?;
-    Ok(names.iter().all(|name| is_ours(name)) && !is_mount_point(&target) && exchanges_beside(&target))
-}
-
-/// Tests the exchange on two empty directories next to `target`. The test also fails if the parent is not writable.
-/// Directories left over from a power failure are reused.
-fn exchanges_beside(target: &Path) -> bool {
-    let [one, other] = [".probe-1", ".probe-2"].map(|suffix| disk::with_suffix(target, suffix));
-    let make = |path: &Path| {
-        fs::create_dir(path).is_ok() || fs::read_dir(path).is_ok_and(|mut names| names.next().is_none())
-    };
-    let works = make(&one) && make(&other) && exchange(&one, &other).is_ok();
-    for path in [one, other] {
-        // A leftover empty directory is harmless.
-        let _ = fs::remove_dir(path);
-    }
-    works
-}
-
-fn is_mount_point(target: &Path) -> bool {
-    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-    let told = statx(CWD, target, AtFlags::empty(), StatxFlags::BASIC_STATS).ok();
-    let told = told.filter(|found| found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT));
-    // Older kernels do not report mount points. On those kernels, compare device numbers instead, although this misses
-    // a bind mount from the same device.
-    let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
-    told.map_or_else(
-        || device(target) != device(parent(target)),
-        |found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT),
-    )
-}
-
-/// A staging directory next to the directory that it will replace.
-pub(crate) struct Replacement {
-    target: PathBuf,
-    staging: PathBuf,
-    unfinished: UnfinishedDir,
-    /// The path of an old store that an earlier restore swapped out, but did not rename before it was interrupted.
-    earlier: Option<PathBuf>,
-    /// Prevents other processes from opening the old store during the restore.
-    _lock: Box<dyn LockGuard>,
+/// A replacement in progress. Dropping it leaves the directory as it was.
+pub struct Replacement {
+    dir: PathBuf,
+    purpose: Purpose,
+    has_created_dir: bool,
+    has_marked_dir: bool,
+    /// Where interrupted replacements, which this one has finished, keep their old files.
+    kept_earlier: Vec<PathBuf>,
+    /// `None` if the caller holds the lock.
+    _lock: Option<Box<dyn LockGuard>>,
 }
 
 impl Replacement {
-    /// Starts a restore, first completing or cleaning up any interrupted restore.
+    /// Locks and marks `dir` for a restore. Call it before any slow work, such as a download.
     ///
     /// # Errors
-    /// [`DataDirError`]: the directory is in use, or an I/O error occurred.
-    pub(crate) fn begin(disk: &dyn Disk, target: &Path) -> Result<Replacement, DataDirError> {
-        let lock = lock_old(disk, target)?;
-        // Follow symbolic links, so that a link to the directory stays a link.
-        let target = target.canonicalize().map_err(failed("find", target))?;
-        let staging = disk::with_suffix(&target, ".restoring");
-        let earlier = match Leftover::look(disk, &staging)? {
-            Leftover::Nothing => None,
-            Leftover::Old => Some(keep(disk, &target, &staging)?),
-            Leftover::New => {
-                UnfinishedDir::take_away(disk, &staging)?;
-                None
+    /// The directory is in use, holds etcd's data, or has its log on a partition.
+    pub fn for_restore(dir: &Path) -> Result<Replacement, DataDirError> {
+        Replacement::for_new_store(dir, |_| Ok(()))
+    }
+
+    /// Like [`Replacement::for_restore`], but never replaces a store.
+    ///
+    /// # Errors
+    /// Also [`DataDirError::NotEmpty`].
+    pub fn for_import(dir: &Path) -> Result<Replacement, DataDirError> {
+        Replacement::for_new_store(dir, |state| {
+            if state.has_store() {
+                return Err(DataDirError::NotEmpty { path: dir.to_owned(), name: "a store".to_owned() });
             }
-            Leftover::Foreign => return Err(DataDirError::InTheWay { path: staging }),
+            Ok(())
+        })
+    }
+
+    fn for_new_store(
+        dir: &Path,
+        check: impl Fn(&DirectoryState) -> Result<(), DataDirError>,
+    ) -> Result<Replacement, DataDirError> {
+        let inspect = || match DirectoryState::inspect(&RealDisk, dir)? {
+            DirectoryState::Etcd => Err(DataDirError::Etcd { path: dir.to_owned() }),
+            state => check(&state).map(|()| state),
         };
-        let unfinished = UnfinishedDir::begin(disk, &staging)?;
-        Ok(Replacement { target, staging, unfinished, earlier, _lock: lock })
+        inspect()?;
+        if note::log_is_elsewhere(&RealDisk, dir) {
+            return Err(DataDirError::LogElsewhere { path: dir.to_owned() });
+        }
+
+        let mut replacement = Replacement::begin(dir, Purpose::Restore)?;
+        // Another process may have changed the directory before it was locked.
+        match inspect()? {
+            DirectoryState::Blank => {
+                replacement.has_marked_dir = true;
+                write_whole(&RealDisk, dir, IMPORT, "")?;
+            }
+            DirectoryState::Unfinished(Interrupted::Restore) => earlier::remove_partial_import(dir)?,
+            _ => {}
+        }
+
+        write_format_and_ids(&RealDisk, &replacement.store_dir(), Ids::UNCLAIMED)?;
+        Ok(replacement)
     }
 
-    /// The path of the directory to restore into.
-    pub(crate) fn path(&self) -> &Path {
-        &self.staging
+    pub(crate) fn begin(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
+        let has_created_dir = !exists(dir)?;
+        make_directories(&RealDisk, dir)?;
+        let lock = take_lock(&RealDisk, dir)?;
+        files::give_to_owner_of(dir, &dir.join("LOCK"));
+
+        let mut replacement = Replacement::begin_locked(dir, purpose)?;
+        replacement.has_created_dir = has_created_dir;
+        replacement._lock = Some(lock);
+        Ok(replacement)
     }
 
-    /// Replaces the old directory with the new one, which the caller has populated and synced. Returns the paths of the
-    /// retained old directories. If an earlier interrupted restore left an old directory, its path comes first.
+    /// Like [`Replacement::begin`], for a caller that holds the lock.
+    pub(crate) fn begin_locked(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
+        let kept_earlier = earlier::finish_exchange(dir)?.into_iter().chain(finish_all(dir)?).collect();
+        if purpose == Purpose::SetAside {
+            earlier::undo_partial_aside(dir)?;
+        }
+        // The old store may never be opened again.
+        keep_private(&RealDisk, dir, &names(dir)?)?;
+
+        let replacement = Replacement {
+            dir: dir.to_owned(),
+            purpose,
+            has_created_dir: false,
+            has_marked_dir: false,
+            kept_earlier,
+            _lock: None,
+        };
+        remove(&replacement.store_dir())?;
+        make_directories(&RealDisk, &replacement.scratch_dir())?;
+        files::give_to_owner_of(dir, &replacement.store_dir());
+        Ok(replacement)
+    }
+
+    /// The directory in which to build and sync the new store.
+    pub fn store_dir(&self) -> PathBuf {
+        self.dir.join(STAGING)
+    }
+
+    /// A private directory for downloads and other temporary files. It is removed even after a power failure.
+    pub fn scratch_dir(&self) -> PathBuf {
+        self.store_dir().join(SCRATCH)
+    }
+
+    /// Installs the new store, and records the cluster that the old one belonged to. Returns the directories that hold
+    /// replaced files, the newest last.
     ///
     /// # Errors
-    /// [`DataDirError`]. After an error, the old directory is normally still in place. If only the rename failed, the
-    /// old directory is next to the new one.
-    pub(crate) fn finish(self, disk: &dyn Disk) -> Result<Vec<PathBuf>, DataDirError> {
-        let (target, staging) = (&self.target, &self.staging);
-        if let Err(error) = self.unfinished.finish(disk).and_then(|()| exchange_dirs(disk, target, staging)) {
-            // If this also fails, the next restore cleans up.
-            let _ = UnfinishedDir::take_away(disk, staging);
-            return Err(error);
+    /// The old store is still in place, unless the message says that the installation could not be finished.
+    pub fn commit(self, former: Option<&PeerNote>) -> Result<Vec<PathBuf>, DataDirError> {
+        let built = self.store_dir();
+        self.commit_from(&built, former)
+    }
+
+    /// Like [`Replacement::commit`], for a store that was built elsewhere in the data directory.
+    pub(crate) fn commit_from(
+        mut self,
+        built: &Path,
+        former: Option<&PeerNote>,
+    ) -> Result<Vec<PathBuf>, DataDirError> {
+        let dir = &self.dir;
+        remove(&self.scratch_dir())?;
+        if let Some(former) = former.filter(|former| **former != PeerNote::default()) {
+            former.write(&RealDisk, built, peers::FORMER)?;
+            if let Some(replaced) = former.incarnation.agreed().filter(|_| is_unclaimed(&RealDisk, built)) {
+                note::set_replaced_incarnation(&RealDisk, built, replaced)?;
+            }
         }
-        let old = keep(disk, target, staging)?;
-        Ok(self.earlier.into_iter().chain([old]).collect())
+
+        let old = built.join(self.purpose.kept_as());
+        make_directories(&RealDisk, &old)?;
+        if self.purpose != Purpose::Repair && exists(&dir.join(CERTIFICATES))? {
+            // Without its settings and certificates, the old store would be served without TLS if it was put back.
+            files::copy(&dir.join(CERTIFICATES), &old.join(CERTIFICATES))?;
+        }
+        files::give_to_owner_of(dir, built);
+        sync(built)?;
+
+        fs::rename(built, dir.join(COMMITTED)).map_err(failed("rename", built))?;
+        self.has_created_dir = false;
+        self.has_marked_dir = false;
+
+        let installed = built.parent().map_or(Ok(()), sync).and_then(|()| install(dir));
+        let kept = installed.map_err(|error| DataDirError::Io {
+            call: "finish installing the new store in",
+            path: dir.clone(),
+            source: io::Error::other(format!("{error}; the next start continues the installation")),
+        })?;
+        Ok(self.kept_earlier.drain(..).chain(kept).collect())
     }
-
-    /// Aborts the restore and removes the files that it created.
-    ///
-    /// # Errors
-    /// [`DataDirError`]; the next restore removes any remaining files.
-    pub(crate) fn clear(self, disk: &dyn Disk) -> Result<(), DataDirError> {
-        drop(self.unfinished);
-        UnfinishedDir::take_away(disk, &self.staging)
-    }
 }
 
-/// Exchanges the two directories. An error means that they were not exchanged.
-fn exchange_dirs(disk: &dyn Disk, target: &Path, staging: &Path) -> Result<(), DataDirError> {
-    write_whole(disk, target, REPLACED, "")?;
-    let parent = parent(target);
-    disk.sync_dir(parent).map_err(failed("sync", parent))?;
-    exchange(target, staging).map_err(|source| DataDirError::NoExchange { path: target.to_owned(), source })
-}
-
-/// Durably renames the old directory to its final name, under which it is retained.
-fn keep(disk: &dyn Disk, target: &Path, staging: &Path) -> Result<PathBuf, DataDirError> {
-    let parent = parent(target);
-    // The exchange must be durable before the old directory is renamed.
-    disk.sync_dir(parent).map_err(failed("sync", parent))?;
-    let old = free_name(disk, target)?;
-    disk.rename(staging, &old).map_err(failed("rename", staging))?;
-    disk.sync_dir(parent).map_err(failed("sync", parent))?;
-    Ok(old)
-}
-
-fn parent(target: &Path) -> &Path {
-    target.parent().unwrap_or(Path::new("/"))
-}
-
-fn free_name(disk: &dyn Disk, target: &Path) -> Result<PathBuf, DataDirError> {
-    for number in 1_u32.. {
-        let old = disk::with_suffix(target, &format!(".old-{number}"));
-        if !disk.exists(&old).map_err(failed("check for", &old))? {
-            return Ok(old);
+impl Drop for Replacement {
+    /// The next replacement removes whatever cannot be removed here.
+    fn drop(&mut self) {
+        let _ = remove(&self.store_dir());
+        if self.has_marked_dir {
+            let _ = remove(&self.dir.join(IMPORT));
+        }
+        if self.has_created_dir {
+            let _ = remove(&self.dir.join("LOCK"));
+            let _ = fs::remove_dir(&self.dir);
         }
     }
-    Err(failed("name", target)(io::ErrorKind::AlreadyExists.into()))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Returns whether a directory with these entries holds a complete store that is not in place yet.
+pub(super) fn is_committed(names: &[String]) -> bool {
+    names.iter().any(|name| name == COMMITTED || name == earlier::IMPORTED)
+}
 
-    #[test]
-    fn mount_points_are_known() {
-        let dir = tempfile::tempdir().expect("a directory");
-        assert!(is_mount_point(Path::new("/proc")) && !is_mount_point(dir.path()));
-        assert!(can_exchange(&crate::disk::real::RealDisk, dir.path()).expect("it can be looked at"));
+/// Returns whether a directory with these entries needs [`finish`].
+pub(super) fn has_leftovers(names: &[String]) -> bool {
+    is_committed(names) || names.iter().any(|name| name == STAGING || name == earlier::IMPORTING)
+}
+
+/// What became of an interrupted replacement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Resumed {
+    /// Whether the new store was complete and is now in place. Otherwise its files were removed.
+    pub is_installed: bool,
+    /// The directory with the old files, if they were moved there now.
+    pub kept_at: Option<PathBuf>,
+}
+
+/// Finishes or discards an interrupted replacement, if there is one.
+///
+/// # Errors
+/// The directory is in use, or an I/O error occurred.
+pub fn resume(dir: &Path) -> Result<Option<Resumed>, DataDirError> {
+    // An unusable directory is reported when it is inspected.
+    if !has_leftovers(&names(dir).unwrap_or_default()) {
+        return Ok(None);
     }
+    let _lock = take_lock(&RealDisk, dir)?;
+    let is_installed = is_committed(&names(dir)?);
+    Ok(Some(Resumed { is_installed, kept_at: finish(dir)? }))
+}
+
+/// Like [`resume`], for a caller that holds the lock. Returns the directory with the old files.
+pub(super) fn finish(dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    for incomplete in [STAGING, earlier::IMPORTING] {
+        // Files that root has left must not keep the service from starting.
+        let _ = remove(&dir.join(incomplete));
+    }
+    if exists(&dir.join(COMMITTED))? { install(dir) } else { earlier::finish_import(dir) }
+}
+
+/// Like [`finish`], and also finishes [`Interrupted::Repair`].
+pub(crate) fn finish_all(dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    let kept = finish(dir)?.or(earlier::finish_repair(dir)?);
+    remove(&dir.join(EXAMINATION))?;
+    Ok(kept)
+}
+
+/// Moves the committed store into place. May be interrupted and repeated at any point.
+fn install(dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    let new = dir.join(COMMITTED);
+    // The process that committed may have been killed before it synced.
+    sync(dir)?;
+
+    let mut kept = None;
+    for purpose in [Purpose::Restore, Purpose::SetAside, Purpose::Repair] {
+        // No new file is moved up while this directory exists, so everything in `dir` is still old.
+        let old = new.join(purpose.kept_as());
+        if exists(&old)? {
+            retire(dir, &new, &old, purpose)?;
+            kept = keep(dir, &old, purpose)?;
+        }
+    }
+
+    remove(&dir.join(IMPORT))?;
+    move_up(&new, dir)?;
+    Ok(kept)
+}
+
+/// Moves the files that the store in `new` replaces from `dir` to `old`.
+fn retire(dir: &Path, new: &Path, old: &Path, purpose: Purpose) -> Result<(), DataDirError> {
+    let built = store_files(new)?;
+    let is_replaced = |name: &String| match purpose {
+        Purpose::Repair => name == note::DAMAGE,
+        Purpose::Restore | Purpose::SetAside => is_engine(name) || STORE_FILES.contains(&name.as_str()),
+    };
+    for name in names(dir)?.iter().filter(|name| built.contains(name) || is_replaced(name)) {
+        rename(&dir.join(name), &old.join(name))?;
+    }
+    Ok(())
+}
+
+/// Gives the old files their final name, unless they hold no data.
+fn keep(dir: &Path, old: &Path, purpose: Purpose) -> Result<Option<PathBuf>, DataDirError> {
+    let has_data = names(old)?.iter().any(|name| name == "IDENTITY" || name == "log" || is_engine(name));
+    if !has_data && purpose != Purpose::Repair {
+        remove(old)?;
+        return sync(&dir.join(COMMITTED)).map(|()| None);
+    }
+
+    // Beside the directory, the old store also survives if the operator removes a restore that was a mistake.
+    if purpose == Purpose::Restore && names(dir)?.iter().all(|name| is_ours(name) || name == COMMITTED) {
+        let beside = files::unused(&sibling(dir, ".old")?);
+        match rename(old, &beside) {
+            // The directory is a mount point, or its parent is not writable.
+            Err(_) if exists(old)? => {}
+            renamed => return renamed.map(|()| Some(beside)),
+        }
+    }
+
+    let inside = files::unused(&dir.join(purpose.kept_as()));
+    rename(old, &inside)?;
+    Ok(Some(inside))
+}
+
+/// Moves the store in `new` into `dir`, and removes `new`.
+fn move_up(new: &Path, dir: &Path) -> Result<(), DataDirError> {
+    for name in store_files(new)? {
+        rename(&new.join(&name), &dir.join(&name))?;
+    }
+    sync(dir)?;
+    remove(new)?;
+    sync(dir)
+}
+
+/// Returns the files of a store that was built in `new`, the engine first.
+fn store_files(new: &Path) -> Result<Vec<String>, DataDirError> {
+    let mut names = names(new)?;
+    names.retain(|name| is_ours(name) && name != "LOCK");
+    names.sort_by_key(|name| !is_engine(name));
+    Ok(names)
+}
+
+fn sibling(dir: &Path, suffix: &str) -> Result<PathBuf, DataDirError> {
+    Ok(disk::with_suffix(&dir.canonicalize().map_err(failed("find", dir))?, suffix))
 }

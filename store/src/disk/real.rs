@@ -16,16 +16,6 @@ use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::{ALIGN, AlignedSlice, Disk, File, LockError, LockGuard, Open};
 
-/// Exchanges two directories. The exchange is atomic even across a power failure.
-///
-/// # Errors
-/// The OS error: some file systems do not support the exchange, and a mount point cannot be moved.
-#[cfg(feature = "rocks")]
-pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<()> {
-    use rustix::fs::{CWD, RenameFlags, renameat_with};
-    Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
-}
-
 /// Creates a directory and any missing parents, accessible only by the owner. Also changes the mode if the directory
 /// already exists.
 ///

@@ -2,9 +2,10 @@
 use std::path::{Path, PathBuf};
 
 use super::rows::{self, Hole, Readable};
-use super::swap_files::{self, failed};
 use super::{Damage, Part, RepairError};
 use crate::codec::rows::parse_rev_row;
+use crate::data_dir::failed;
+use crate::data_dir::replacement::EXAMINATION;
 use crate::disk::{Disk, real::RealDisk};
 use crate::engine::Engine;
 use crate::engine::rocks::{Rocks, files};
@@ -41,7 +42,7 @@ impl EngineReport {
 
 /// Examines the engine through links to its files in a separate directory, so that the data directory is not modified.
 pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
-    let (engine, stage) = (dir.join("engine"), dir.join(swap_files::STAGE));
+    let (engine, stage) = (dir.join("engine"), dir.join(EXAMINATION));
     if !engine.exists() {
         return Ok(EngineReport::empty());
     }

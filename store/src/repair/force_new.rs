@@ -5,11 +5,22 @@
 //! member with the newest entry must therefore form the new cluster, and the other survivors join it as new members.
 //!
 //! As in a repair, the new state is built next to the old state, which is kept.
-use super::{Examination, RepairError, RepairSource, Repaired};
+use super::{Examination, Recovery, RepairError, RepairSource, Repaired};
 use crate::codec::STATE_VERSION;
 use crate::command::Payload;
+use crate::data_dir::peers::PeerNote;
 use crate::members::{self, Members, Peer, Witness};
 use crate::types::LogId;
+
+/// What a recovery leaves unchanged.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct RecoveryOptions {
+    /// Keeps revisions and history even if writes may have been lost.
+    pub keep_revisions: bool,
+    /// Leaves the witness to the old cluster.
+    pub keep_witness: bool,
+}
 
 impl Examination {
     /// Returns the member's newest entry, applied or not. To compare members, compare their [`LogId`]s, which are
@@ -56,7 +67,15 @@ impl Examination {
     ///
     /// # Errors
     /// [`RepairError`]. Either the directory is unchanged, or the next repair completes the operation.
-    pub fn go_on_alone(mut self) -> Result<Repaired, RepairError> {
+    pub fn go_on_alone(self) -> Result<Repaired, RepairError> {
+        self.recover(RecoveryOptions::default())
+    }
+
+    /// Like [`Examination::go_on_alone`], with options.
+    ///
+    /// # Errors
+    /// As for [`Examination::go_on_alone`].
+    pub fn recover(mut self, options: RecoveryOptions) -> Result<Repaired, RepairError> {
         let dir = self.dir.display().to_string();
         if !self.findings.damages.is_empty() {
             return Err(unfit(format!(
@@ -65,6 +84,10 @@ impl Examination {
         }
         let mut members = self.members()?;
         let incarnation = members.recovered(self.chance());
+        let others_had_quorum = members
+            .voters
+            .iter()
+            .any(|voters| 2 * voters.iter().filter(|id| **id != self.ids.member).count() > voters.len());
         let Some(own) = members.peers.remove(&self.ids.member) else {
             return Err(unfit(format!("{dir} has no record of a cluster with this member")));
         };
@@ -72,9 +95,18 @@ impl Examination {
         // prevent the member from voting for itself.
         let instance = self.ids.instance;
         let own = Peer { joining: false, instance, version: STATE_VERSION, incarnation, ..own };
-        self.forced = Some(members::encode(&Members::sole(self.ids.member, own)));
+        let alone = Members::sole(self.ids.member, own);
+
+        let mut former = self.former_cluster();
+        former.witness.take_if(|_| options.keep_witness);
+        let recovery = Recovery {
+            membership: members::encode(&alone),
+            raises_revision: others_had_quorum && !options.keep_revisions,
+            former,
+            current: PeerNote::of(&alone, None, self.ids.member),
+        };
         self.findings.source = RepairSource::Engine;
-        self.repair()
+        self.rebuild(Some(&recovery))
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{RepairError, ids};
 use crate::data_dir::locked::LockedDir;
-use crate::data_dir::{DataDirError, REPAIR};
+use crate::data_dir::{DataDirError, DirectoryState};
 use crate::disk::Disk;
 use crate::disk::real::RealDisk;
 use crate::log::salvage::Salvage;
@@ -24,7 +24,7 @@ impl HeldLog {
     pub fn take(dir: &Path, partition: Option<&Path>) -> Result<HeldLog, RepairError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let locked = LockedDir::take(&*disk, dir)?;
-        if dir.join(REPAIR).exists() {
+        if matches!(DirectoryState::inspect(&*disk, dir), Ok(DirectoryState::Unfinished(_))) {
             return Err(DataDirError::Unrepaired { path: dir.to_owned() }.into());
         }
         let place = LogPlace::look(disk, dir, ids(&locked, dir)?, partition)?;

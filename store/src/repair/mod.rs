@@ -31,7 +31,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::data_dir::files::{remove, sync};
 use crate::data_dir::locked::{self, LockedDir};
+use crate::data_dir::peers::PeerNote;
+use crate::data_dir::replacement::{self, EXAMINATION, Purpose, Replacement};
 use crate::data_dir::{self, DataDirError, Ids};
 use crate::disk::Disk;
 use crate::disk::real::RealDisk;
@@ -46,15 +49,16 @@ use crate::types::LogId;
 
 mod engine;
 mod force_new;
+mod former;
 mod log;
 mod rows;
-pub(crate) mod swap_files;
 
 use engine::{Dropped, EngineReport, open_broken};
+pub use force_new::RecoveryOptions;
+pub use former::former_cluster;
 pub use log::HeldLog;
 pub use rows::Hole;
 use rows::Readable;
-use swap_files::failed;
 
 /// The revision bump applied when data is lost: far more revisions than a log can hold.
 pub const LEAP: i64 = 1_000_000_000;
@@ -197,8 +201,15 @@ pub struct Examination {
     finished: Option<PathBuf>,
     /// The newest membership in the engine.
     membership: Option<Bytes>,
-    /// The membership for the new state, if the existing membership is to be replaced.
-    forced: Option<Bytes>,
+}
+
+/// How a recovery changes the state.
+struct Recovery {
+    membership: Bytes,
+    /// Whether other members may have acknowledged writes that this one lacks.
+    raises_revision: bool,
+    former: PeerNote,
+    current: PeerNote,
 }
 
 impl Examination {
@@ -219,16 +230,17 @@ impl Examination {
     pub fn with_log_on(dir: &Path, partition: Option<&Path>) -> Result<Examination, RepairError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let locked = LockedDir::take(&*disk, dir)?;
-        let finished = swap_files::finish(dir)?;
-        let locked = if finished.is_some() { locked.again(&*disk, dir)? } else { locked };
-        swap_files::clear_stage(dir)?;
+        let finished = replacement::finish_all(dir)?;
+        let locked = locked.again(&*disk, dir)?;
         folders::restore_name(&dir.join("engine"))?;
         let mut damages = labels(&locked, dir);
         let ids = ids(&locked, dir)?;
         let place = LogPlace::look(disk.clone(), dir, ids, partition)?;
         let log = Salvage::read(&place.disk, &place.dir)?;
         damages.extend(log.damage().map(|fatal| log_damage(fatal, dir)));
-        let engine = engine::look_at(dir)?;
+        let engine = engine::look_at(dir);
+        remove(&dir.join(EXAMINATION))?;
+        let engine = engine?;
         damages.extend(disagreement(&log, &engine, dir));
         let mut findings = plan(&log, &engine)?;
         damages.extend(engine.damages);
@@ -238,20 +250,7 @@ impl Examination {
         }
         findings.damages = damages;
         let dir = dir.to_owned();
-        let examination = Examination {
-            dir,
-            disk,
-            locked,
-            ids,
-            log,
-            findings,
-            dropped,
-            finished,
-            membership,
-            forced: None,
-        };
-        swap_files::clear_stage(&examination.dir)?;
-        Ok(examination)
+        Ok(Examination { dir, disk, locked, ids, log, findings, dropped, finished, membership })
     }
 
     /// Returns the result of the examination.
@@ -269,22 +268,35 @@ impl Examination {
     /// # Errors
     /// [`RepairError`]. Either the directory is unchanged, or the next repair completes the operation.
     pub fn repair(self) -> Result<Repaired, RepairError> {
-        let stage = swap_files::clear_stage(&self.dir)?;
-        RealDisk.create_dir(&stage).map_err(failed("create directory", &stage))?;
+        self.rebuild(None)
+    }
+
+    fn rebuild(self, recovery: Option<&Recovery>) -> Result<Repaired, RepairError> {
+        let replacement = Replacement::begin_locked(&self.dir, Purpose::Repair)?;
+        let stage = replacement.store_dir();
+
         if self.locked.format.is_err() || self.locked.ids.is_err() {
-            locked::write_format_and_ids(&*self.disk, &stage, self.ids)?;
+            data_dir::write_format_and_ids(&*self.disk, &stage, self.ids)?;
         }
         let mut revisions = None;
         if self.findings.source != RepairSource::Untouched {
-            revisions = Some(self.build(&stage)?);
+            revisions = Some(self.build(&stage, recovery)?);
         }
-        let kept_at = swap_files::swap(&self.dir, "damaged")?;
+        if let Some(recovery) = recovery {
+            recovery.current.write(&*self.disk, &stage, data_dir::peers::PEERS)?;
+        }
+
+        // A repaired member stays in its cluster, but its witness must not elect it without the lost writes.
+        let former = recovery
+            .map(|recovery| recovery.former.clone())
+            .or_else(|| Some(self.former_cluster()).filter(|former| former.witness.is_some()));
+        let kept_at = replacement.commit(former.as_ref())?.pop().unwrap_or_default();
         let (saved_revision, revision) = revisions.unzip();
         Ok(Repaired { kept_at, saved_revision, revision })
     }
 
     /// Builds the engine and the log in `stage`. Returns the last recovered revision and the revision to continue from.
-    fn build(&self, stage: &Path) -> Result<(i64, i64), RepairError> {
+    fn build(&self, stage: &Path, recovery: Option<&Recovery>) -> Result<(i64, i64), RepairError> {
         let (old, new, staged) =
             (self.dir.join("engine"), stage.join("engine"), stage.join("damaged-engine"));
         let open = || Rocks::open(&new, RocksOptions::default());
@@ -298,7 +310,7 @@ impl Examination {
                 let (rows_left, _) = open_broken(&old, &staged, &self.dropped)?;
                 rows::copy(&rows_left.view(), &engine)?;
                 drop(rows_left);
-                std::fs::remove_dir_all(&staged).map_err(failed("remove", &staged))?;
+                remove(&staged)?;
                 engine
             }
             RepairSource::Engine | RepairSource::Log | RepairSource::Untouched => open()?,
@@ -308,17 +320,17 @@ impl Examination {
             self.replay(&mut writer, replay)?;
         }
         let saved = writer.revision();
-        if !self.findings.loss.is_none() {
+        if !self.findings.loss.is_none() || recovery.is_some_and(|recovery| recovery.raises_revision) {
             writer.raise_revision(self.above(saved)?)?;
         }
-        if let Some(members) = &self.forced {
-            writer.force_membership(members.clone())?;
+        if let Some(recovery) = recovery {
+            writer.force_membership(recovery.membership.clone())?;
         }
         let (applied, revision) = (writer.applied(), writer.revision());
         writer.prepare_flush()?;
         writer.flusher().flush()?;
         drop(writer);
-        swap_files::sync(&new)?;
+        sync(&new)?;
         self.make_log(stage, applied)?;
         log_place::note_directory(&*self.disk, stage)?;
         Ok((saved, revision))
@@ -380,15 +392,6 @@ impl Examination {
             Some(Vote { node, .. }) => Some(Vote { term, node, committed: true }),
             None if self.ids.member == 0 => None,
             None => Some(Vote { term, node: self.ids.member, committed: true }),
-        }
-    }
-}
-
-impl Drop for Examination {
-    fn drop(&mut self) {
-        // Remove only files that the examination created. If this fails, the next examination removes them.
-        if !self.dir.join(data_dir::REPAIR).exists() {
-            let _ = swap_files::clear_stage(&self.dir);
         }
     }
 }

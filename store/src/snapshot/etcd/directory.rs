@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Given, ImportError, Imported, TrailerError, check_trailer, has_trailer, import};
 use crate::data_dir::DataDirError;
-use crate::data_dir::unfinished::UnfinishedDir;
+use crate::data_dir::replacement::Replacement;
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File, Open};
 use crate::snapshot::Source;
@@ -74,23 +74,28 @@ pub fn import_file<S: Source>(
     options: ImportOptions,
     source: impl FnOnce(Arc<dyn File>) -> S,
 ) -> Result<Imported, DirectoryError> {
+    let replacement = Replacement::for_import(dir)?;
+    let imported = build_from_file(file, &replacement.store_dir(), options, source)?;
+    replacement.commit(None)?;
+    Ok(imported)
+}
+
+/// Builds the store of a [`Replacement`] from an etcd snapshot. For `source`, see [`import_file`].
+///
+/// # Errors
+/// The file is damaged, or the store cannot be written.
+pub fn build_from_file<S: Source>(
+    file: &Path,
+    into: &Path,
+    options: ImportOptions,
+    source: impl FnOnce(Arc<dyn File>) -> S,
+) -> Result<Imported, DirectoryError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let source = open_checked(&*disk, file, options.skip_hash_check, source)?;
-    let unfinished = UnfinishedDir::begin(&*disk, dir)?;
-    let made = Bbolt::open(source)
+    Bbolt::open(source)
         .map_err(ImportError::from)
-        .and_then(|source| fill(&disk, dir, |engine| import(source, engine, options.given)));
-    match made {
-        Ok(imported) => {
-            unfinished.finish(&*disk)?;
-            Ok(imported)
-        }
-        Err(source) => {
-            // If this fails, the next import removes the leftover files.
-            let _ = unfinished.clear(&*disk);
-            Err(DirectoryError::Import { path: file.to_owned(), source })
-        }
-    }
+        .and_then(|source| fill(&disk, into, |engine| import(source, engine, options.given)))
+        .map_err(|source| DirectoryError::Import { path: file.to_owned(), source })
 }
 
 /// Verifies the snapshot's trailing SHA-256 checksum. For `source`, see [`import_file`].

@@ -63,6 +63,17 @@ pub struct Given {
     pub raise: i64,
 }
 
+impl Given {
+    /// Adds to the bump, unless revisions are kept.
+    #[must_use]
+    pub fn increased_by(self, revisions: i64) -> Given {
+        match self.raise {
+            0 => self,
+            raise => Given { raise: raise.saturating_add(revisions.max(0)) },
+        }
+    }
+}
+
 /// The result of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Imported {

@@ -19,11 +19,14 @@ use super::replay::import_up_to;
 use super::stamp::{DatabaseChange, ImportStamp};
 use super::{MemberError, Wal};
 use crate::data_dir::member_folder::{RESTORED, RESTORING, etcd_database};
-use crate::data_dir::staged::StoreStage;
-use crate::data_dir::{DataDirError, IMPORT, REPAIR, has_member_data, is_unclaimed, note};
+use crate::data_dir::peers::FORMER;
+use crate::data_dir::replacement::{self, Purpose, Replacement};
+use crate::data_dir::{
+    DataDirError, DirectoryState, Ids, Interrupted, is_unclaimed, note, write_format_and_ids,
+};
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File};
-use crate::repair::Examination;
+use crate::repair::former_cluster;
 use crate::snapshot::bbolt::Bbolt;
 use crate::snapshot::build_store::build_and_write;
 use crate::snapshot::etcd::{Given, ImportError, Imported};
@@ -142,7 +145,7 @@ struct EtcdFiles {
 /// # Errors
 /// [`AdoptError`]. Damage that can only be detected by the import itself is not reported.
 pub fn would_adopt(dir: &Path, wal_dir: Option<&Path>) -> Result<bool, AdoptError> {
-    Ok(StoreStage::is_committed(dir)
+    Ok(DirectoryState::inspect(&RealDisk, dir)? == DirectoryState::Unfinished(Interrupted::Installation)
         || has_restored_store(dir)?
         || matches!(plan(dir, wal_dir)?, AdoptPlan::Import(_)))
 }
@@ -162,32 +165,22 @@ pub fn adopt(
     wal_dir: Option<&Path>,
     describe: impl FnOnce(&Outline, &Imported) -> Result<String, String>,
 ) -> Result<Option<Adopted>, AdoptError> {
-    let mut resumed = None;
-    if StoreStage::is_interrupted(dir) {
-        let stage = StoreStage::lock(&RealDisk, dir)?;
-        let is_committed = StoreStage::is_committed(dir);
-        let aside = stage.install()?;
-        resumed = is_committed.then_some(Adopted { imported: None, aside });
-    }
-    // Do not acquire the lock yet, because examining the old store acquires it too.
+    let resumed = replacement::resume(dir)?.filter(|resumed| resumed.is_installed);
+    let resumed = resumed.map(|resumed| Adopted { imported: None, aside: resumed.kept_at });
+
     if has_restored_store(dir)? {
-        let (replaced, store) = (incarnation(dir), dir.join(RESTORED));
-        let stage = StoreStage::lock(&RealDisk, dir)?;
-        if let Some(replaced) = replaced {
-            let mut body: String =
-                note::etcd_lines(&RealDisk, &store)?.iter().map(|text| note::etcd_line(text)).collect();
-            body.push_str(&note::replaces_line(replaced));
-            note::write(&RealDisk, &store, note::RESTORED, &body)?;
-        }
-        stage.take(&store)?;
-        return Ok(Some(Adopted { imported: None, aside: stage.install()? }));
+        let former = former_cluster(dir);
+        let replacement = Replacement::begin(dir, Purpose::SetAside)?;
+        let aside = replacement.commit_from(&dir.join(RESTORED), Some(&former))?.pop();
+        return Ok(Some(Adopted { imported: None, aside }));
     }
-    let replaced = match plan(dir, wal_dir)? {
+
+    let former = match plan(dir, wal_dir)? {
         AdoptPlan::Nothing => return Ok(resumed),
         AdoptPlan::Note(_) => None,
-        AdoptPlan::Import(_) => incarnation(dir),
+        AdoptPlan::Import(_) => Some(former_cluster(dir)),
     };
-    let stage = StoreStage::lock(&RealDisk, dir)?;
+    let replacement = Replacement::begin(dir, Purpose::SetAside)?;
     // Repeat the check, because another process may have completed the import while holding the lock.
     let files = match plan(dir, wal_dir)? {
         AdoptPlan::Nothing => return Ok(resumed),
@@ -197,16 +190,15 @@ pub fn adopt(
         }
         AdoptPlan::Import(files) => files,
     };
-    let imported = stage.fill(|into| {
-        let imported = files.import(dir, into)?;
-        let unreadable = |why| AdoptError::Members { path: dir.to_owned(), why };
-        let mut body = describe(&files.outline, &imported).map_err(unreadable)?;
-        body.extend(replaced.map(note::replaces_line));
-        note::write(&RealDisk, into, note::RESTORED, &body)?;
-        note::write(&RealDisk, into, note::ETCD, &stamp(dir, into)?.text())?;
-        Ok::<_, AdoptError>(imported)
-    })?;
-    Ok(Some(Adopted { imported: Some(imported), aside: stage.install()? }))
+
+    let into = &replacement.store_dir();
+    write_format_and_ids(&RealDisk, into, Ids::UNCLAIMED)?;
+    let imported = files.import(dir, into)?;
+
+    let unreadable = |why| AdoptError::Members { path: dir.to_owned(), why };
+    note::write(&RealDisk, into, note::RESTORED, &describe(&files.outline, &imported).map_err(unreadable)?)?;
+    note::write(&RealDisk, into, note::ETCD, &stamp(dir, into)?.text())?;
+    Ok(Some(Adopted { imported: Some(imported), aside: replacement.commit(former.as_ref())?.pop() }))
 }
 
 /// Returns whether `member/` holds a restored store that is ready to be installed.
@@ -238,15 +230,12 @@ fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
     if !has_etcd_files(dir) {
         return Ok(AdoptPlan::Nothing);
     }
-    let has = |name: &str| dir.join(name).exists();
-    if has(IMPORT) {
-        return Err(DataDirError::Unimported { path: dir.to_owned() }.into());
-    }
-    if has(REPAIR) {
-        return Err(DataDirError::Unrepaired { path: dir.to_owned() }.into());
+    let state = DirectoryState::inspect(&RealDisk, dir)?;
+    if let DirectoryState::Unfinished(_) = state {
+        state.ids(dir)?;
     }
     // A member that has moved stale data aside has no store until it receives a snapshot.
-    let has_store = has("FORMAT") || has_member_data(&RealDisk, dir) || has(note::BELONGS);
+    let has_store = state.has_store() || [note::BELONGS, FORMER].iter().any(|name| dir.join(name).exists());
     if !has_store {
         return Ok(AdoptPlan::Import(EtcdFiles::open(dir, wal_dir)?));
     }
@@ -304,13 +293,6 @@ fn is_absent(error: io::Error) -> bool {
 fn stamp(dir: &Path, store: &Path) -> Result<ImportStamp, MemberError> {
     let path = etcd_database(dir);
     ImportStamp::read(&path, store).map_err(|source| MemberError::Open { path, source })
-}
-
-/// Returns the incarnation of the store in `dir`. If the store has never run, returns the incarnation that it replaces.
-fn incarnation(dir: &Path) -> Option<u64> {
-    let old = has_member_data(&RealDisk, dir).then(|| Examination::of(dir).ok()).flatten();
-    let own = old.and_then(|old| old.members().ok()?.incarnation().agreed());
-    own.or_else(|| note::replaced_incarnation(&RealDisk, dir))
 }
 
 impl EtcdFiles {

@@ -9,7 +9,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::{Wal, WalError, import_with_log};
 use crate::data_dir::DataDirError;
-use crate::data_dir::unfinished::UnfinishedDir;
+use crate::data_dir::replacement::Replacement;
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File, Open};
 use crate::snapshot::Source;
@@ -73,27 +73,33 @@ pub fn import_member<S: Source>(
     given: Given,
     source: impl FnOnce(Arc<dyn File>) -> S,
 ) -> Result<Imported, MemberError> {
+    let replacement = Replacement::for_import(dir)?;
+    let imported = build_from_member(from, &replacement.store_dir(), given, source)?;
+    replacement.commit(None)?;
+    Ok(imported)
+}
+
+/// Builds the store of a [`Replacement`] from an etcd data directory. For the arguments, see [`import_member`].
+///
+/// # Errors
+/// etcd is running, its files are damaged, or the store cannot be written.
+pub fn build_from_member<S: Source>(
+    from: &Path,
+    into: &Path,
+    given: Given,
+    source: impl FnOnce(Arc<dyn File>) -> S,
+) -> Result<Imported, MemberError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let WalMember { database, log, locks } = WalMember::open(&*disk, from, None)?;
     let wrong = |source| MemberError::Log { path: from.to_owned(), source };
     let log = Wal::of(log).map_err(wrong)?;
-    let unfinished = UnfinishedDir::begin(&*disk, dir)?;
-    let made = build_and_write(&disk, dir, |engine| {
+
+    let made = build_and_write(&disk, into, |engine| {
         let file = Bbolt::open(source(database)).map_err(ImportError::from)?;
         import_with_log(file, &log, engine, given).map(|(imported, writer, _)| (imported, writer))
     });
     drop(locks);
-    match made {
-        Ok(imported) => {
-            unfinished.finish(&*disk)?;
-            Ok(imported)
-        }
-        Err(source) => {
-            // If this fails, the next import removes the leftover files.
-            let _ = unfinished.clear(&*disk);
-            Err(wrong(source))
-        }
-    }
+    made.map_err(wrong)
 }
 
 /// An etcd member's files, and the locks on them.

@@ -3,17 +3,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::in_place::InPlace;
 use super::newest::load_newest;
 use super::{Image, ImageError, ImageExport, ImageLoadError, Label, load};
-use crate::data_dir::replacement::{Occupied, Replacement, can_exchange};
-use crate::data_dir::unfinished::UnfinishedDir;
-use crate::data_dir::{DataDirError, note};
+use crate::data_dir::peers::PeerNote;
+use crate::data_dir::replacement::Replacement;
+use crate::data_dir::{DataDirError, DirectoryState, note};
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File, Open};
 use crate::engine::rocks::{Rocks, RocksOptions};
 use crate::error::ReadError;
-use crate::repair::Examination;
+use crate::repair::former_cluster;
 use crate::snapshot::build_store::fill;
 use crate::snapshot::etcd::{EtcdExport, Given, Imported};
 use crate::snapshot::{Export, ExportError, Source, Step, WriteError};
@@ -127,86 +126,40 @@ pub fn restore_image<S: Source + Sync>(
     dir: &Path,
     options: RestoreOptions,
 ) -> Result<Restored, ImageFileError> {
+    if options.if_empty && DirectoryState::inspect(&RealDisk, dir)?.has_store() {
+        return Ok(Restored::LeftAlone);
+    }
+
+    let former = former_cluster(dir);
+    let replacement = Replacement::for_restore(dir)?;
+    let made = build_from_image(image, from, &replacement.store_dir(), options.given, &former)?;
+    Ok(Restored::Made(made, replacement.commit(Some(&former))?))
+}
+
+/// Builds the store of a [`Replacement`] from an image. Unless revisions are kept, it continues above those of `former`.
+///
+/// # Errors
+/// The image is damaged, or the store cannot be written.
+pub fn build_from_image<S: Source + Sync>(
+    image: &Image<S>,
+    from: &Path,
+    into: &Path,
+    given: Given,
+    former: &PeerNote,
+) -> Result<Imported, ImageFileError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let make = |into: &Path, given: Given, replaced: Option<u64>| {
-        let make = |engine: &Rocks| {
-            if given.raise > 0 { load_newest(image, engine, given) } else { load(image, engine, given) }
-        };
-        let made = fill(&disk, into, make)
-            .map_err(|source| ImageFileError::Load { path: from.to_owned(), source })?;
-        let line = replaced.or_else(|| image.incarnation()).map(note::replaces_line);
-        // An in-place replacement keeps any old file that the new store lacks. The old restore marker file describes
-        // different data, so it must be overwritten.
-        if line.is_some() || dir.join(note::RESTORED).exists() {
-            note::write(&*disk, into, note::RESTORED, &line.unwrap_or_default())?;
-        }
-        Ok::<_, ImageFileError>(made)
+    let given = given.increased_by(former.revision.saturating_sub(image.head().revision));
+
+    let load_into = |engine: &Rocks| {
+        if given.raise > 0 { load_newest(image, engine, given) } else { load(image, engine, given) }
     };
-    match Occupied::look(&*disk, dir)? {
-        Occupied::Store if options.if_empty => Ok(Restored::LeftAlone),
-        Occupied::Store => {
-            let old = Examination::of(dir).ok();
-            let given = beyond(old.as_ref().and_then(highest_revision), image.head().revision, options.given);
-            // A restored store that has never run has no incarnation of its own. In that case, use the incarnation that
-            // it replaced.
-            let replaced = old.and_then(|old| old.members().ok()?.incarnation().agreed());
-            let replaced = replaced.or_else(|| note::replaced_incarnation(&*disk, dir));
-            if !can_exchange(&*disk, dir)? {
-                let in_place = InPlace::begin(&*disk, dir)?;
-                return match make(in_place.path(), given, replaced) {
-                    Ok(made) => Ok(Restored::Made(made, vec![in_place.finish(&*disk)?])),
-                    Err(error) => {
-                        // If this fails, the next restore removes the leftover files.
-                        let _ = in_place.clear();
-                        Err(error)
-                    }
-                };
-            }
-            let replacement = Replacement::begin(&*disk, dir)?;
-            match make(replacement.path(), given, replaced) {
-                Ok(made) => Ok(Restored::Made(made, replacement.finish(&*disk)?)),
-                Err(error) => {
-                    // If this fails, the next restore removes the leftover files.
-                    let _ = replacement.clear(&*disk);
-                    Err(error)
-                }
-            }
-        }
-        Occupied::No => {
-            let unfinished = UnfinishedDir::begin(&*disk, dir)?;
-            match make(dir, options.given, None) {
-                Ok(made) => {
-                    unfinished.finish(&*disk)?;
-                    Ok(Restored::Made(made, Vec::new()))
-                }
-                Err(error) => {
-                    // If this fails, the next restore removes the leftover files.
-                    let _ = unfinished.clear(&*disk);
-                    Err(error)
-                }
-            }
-        }
-    }
-}
+    let made = fill(&disk, into, load_into)
+        .map_err(|source| ImageFileError::Load { path: from.to_owned(), source })?;
 
-/// Returns an upper bound on the examined store's revision, or `None` if the store is too damaged to determine one.
-fn highest_revision(examination: &Examination) -> Option<i64> {
-    let found = examination.findings();
-    let (_, revision) = found.engine.filter(|_| found.damages.is_empty())?;
-    let entries = found.replay.as_ref().map_or(0, |entries| 1 + entries.end() - entries.start());
-    // Each entry creates at most one revision.
-    Some(revision.saturating_add(i64::try_from(entries).unwrap_or(i64::MAX)))
-}
-
-/// If the old store's revision is higher than the image's, adds the difference to the revision bump. This ensures that
-/// no revision seen by clients of the old store is reused for different data, even if the image is old or the store was
-/// restored before.
-fn beyond(highest: Option<i64>, revision: i64, given: Given) -> Given {
-    let already = highest.map_or(0, |highest| highest.saturating_sub(revision).max(0));
-    match given.raise {
-        0 => given,
-        raise => Given { raise: raise.saturating_add(already) },
+    if let Some(origin) = image.incarnation() {
+        note::set_replaced_incarnation(&*disk, into, origin)?;
     }
+    Ok(made)
 }
 
 /// Converts an image to an etcd snapshot. Builds the state in `scratch`, an empty directory.

@@ -25,8 +25,6 @@ mod contents;
 #[cfg(feature = "rocks")]
 mod directory;
 mod export;
-#[cfg(feature = "rocks")]
-mod in_place;
 mod index;
 mod load;
 mod look_up;
@@ -40,8 +38,8 @@ mod replica;
 pub use contents::Table;
 #[cfg(feature = "rocks")]
 pub use directory::{
-    ImageFileError, Proven, RestoreOptions, Restored, export_etcd, open_image, open_image_as, prove_image,
-    restore_image,
+    ImageFileError, Proven, RestoreOptions, Restored, build_from_image, export_etcd, open_image,
+    open_image_as, prove_image, restore_image,
 };
 pub use export::ImageExport;
 pub use load::{ImageLoadError, load};

@@ -1,0 +1,65 @@
+//! Moves, copies and removes whole directory trees, which the `Disk` interface does not cover.
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::{DataDirError, failed, make_directories};
+use crate::disk::real::RealDisk;
+use crate::disk::{self, Disk};
+
+/// Unlike `Path::exists`, does not mistake an error for a missing file.
+pub(crate) fn exists(path: &Path) -> Result<bool, DataDirError> {
+    path.try_exists().map_err(failed("check for", path))
+}
+
+pub(crate) fn names(dir: &Path) -> Result<Vec<String>, DataDirError> {
+    RealDisk.list(dir).map_err(failed("list", dir))
+}
+
+pub(crate) fn sync(path: &Path) -> Result<(), DataDirError> {
+    fs::File::open(path).and_then(|file| file.sync_all()).map_err(failed("sync", path))
+}
+
+/// Renames durably.
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
+    fs::rename(from, to).map_err(failed("rename", from))?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
+}
+
+/// Removes a file or a tree, if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), DataDirError> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(failed("remove", path)),
+    }
+}
+
+/// Copies a file or a tree durably.
+pub(super) fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
+    if from.is_dir() {
+        make_directories(&RealDisk, to)?;
+        names(from)?.iter().try_for_each(|name| copy(&from.join(name), &to.join(name)))?;
+    } else {
+        fs::copy(from, to).map_err(failed("copy", from))?;
+    }
+    sync(to)
+}
+
+/// Gives a tree to the owner of `dir`, because root may work on the directory of a service. If that fails, the server
+/// later reports the file that it cannot open.
+pub(super) fn give_to_owner_of(dir: &Path, path: &Path) {
+    let (Ok(owner), Ok(found)) = (fs::metadata(dir), fs::symlink_metadata(path)) else { return };
+    if found.uid() != owner.uid() {
+        let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
+    }
+    if found.is_dir() {
+        names(path).unwrap_or_default().iter().for_each(|name| give_to_owner_of(dir, &path.join(name)));
+    }
+}
+
+/// Returns the first of `STEM-1`, `STEM-2`, … that does not exist.
+pub(super) fn unused(stem: &Path) -> PathBuf {
+    let mut numbered = (1_u32..).map(|number| disk::with_suffix(stem, &format!("-{number}")));
+    numbered.find(|path| path.symlink_metadata().is_err()).unwrap_or_default()
+}

@@ -1,0 +1,121 @@
+//! Records which machines formed a cluster with this one, so that a member can ask them before it opens its store.
+use std::path::Path;
+
+use super::{DataDirError, SMALL_MAX, note};
+use crate::disk::Disk;
+use crate::members::{Incarnation, Members, Witness};
+
+/// The metadata file that describes the cluster of the current store. The running member keeps it up to date.
+pub const PEERS: &str = "PEERS";
+/// The metadata file that describes the cluster of the store that was replaced last.
+pub const FORMER: &str = "FORMER";
+
+/// Leaves room for the checksum.
+const BODY_BYTES_MAX: usize = SMALL_MAX as usize - 32;
+
+/// A cluster, as one of its members knew it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerNote {
+    /// Unset if the members had not agreed on one.
+    pub incarnation: Incarnation,
+    /// This member's peer URLs.
+    pub own_urls: Vec<String>,
+    /// The peer URLs of each other machine.
+    pub others: Vec<Vec<String>>,
+    /// The number of voting members; 0 if this member is not one of them.
+    pub voters: usize,
+    /// In [`FORMER`], set only as long as the witness has not been fenced.
+    pub witness: Option<Witness>,
+    /// In [`FORMER`], an upper bound on the revisions of the replaced stores; 0 if unknown.
+    pub revision: i64,
+}
+
+impl PeerNote {
+    /// Describes a membership from the point of view of the member `own`.
+    pub fn of(members: &Members, witness: Option<Witness>, own: u64) -> PeerNote {
+        let others = members.peers.iter().filter(|(id, _)| **id != own);
+        let voters = members.peers.keys().filter(|id| members.is_voter(**id));
+        PeerNote {
+            incarnation: members.incarnation(),
+            own_urls: members.peers.get(&own).map(|own| own.peer_urls.clone()).unwrap_or_default(),
+            others: others.map(|(_, peer)| peer.peer_urls.clone()).collect(),
+            voters: if members.is_voter(own) { voters.count() } else { 0 },
+            witness,
+            revision: 0,
+        }
+    }
+
+    /// Returns what [`FORMER`] must say once the store in `dir` is replaced. `known` describes that store's cluster, if
+    /// the caller has read it from the store. Machines of earlier clusters stay on record.
+    pub fn after_replacement(disk: &dyn Disk, dir: &Path, known: Option<PeerNote>) -> PeerNote {
+        let earlier = PeerNote::read(disk, dir, FORMER).unwrap_or_default();
+        let Some(mut former) = known.or_else(|| PeerNote::read(disk, dir, PEERS)) else { return earlier };
+
+        former.add_machines(earlier.others);
+        former.witness = former.witness.or(earlier.witness);
+        former.revision = former.revision.max(earlier.revision);
+        former
+    }
+
+    /// Adds the machines that are not listed yet.
+    pub fn add_machines(&mut self, machines: impl IntoIterator<Item = Vec<String>>) {
+        for urls in machines {
+            let mut listed = self.others.iter().flatten().chain(&self.own_urls);
+            if !listed.any(|url| urls.contains(url)) {
+                self.others.push(urls);
+            }
+        }
+    }
+
+    /// Reads [`PEERS`] or [`FORMER`]. A damaged file counts as missing: running members still compare their clusters.
+    pub fn read(disk: &dyn Disk, dir: &Path, name: &str) -> Option<PeerNote> {
+        let body = note::read(disk, dir, name).ok()??;
+        let number = |hex| u64::from_str_radix(hex, 16).ok();
+        let list = |urls: &str| urls.split(',').map(str::to_owned).collect();
+
+        let mut found = PeerNote::default();
+        for line in body.lines() {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["incarnation", id, replaces] => {
+                    found.incarnation = Incarnation { id: number(id)?, replaces: number(replaces)? }
+                }
+                ["revision", revision] => found.revision = revision.parse().ok()?,
+                ["voters", voters] => found.voters = voters.parse().ok()?,
+                ["own", urls] => found.own_urls = list(urls),
+                ["other", urls] => found.others.push(list(urls)),
+                ["witness", id, address, pin, secret] => {
+                    found.witness = Some(Witness {
+                        id: number(id)?,
+                        address: address.to_owned(),
+                        pin: hex::FromHex::from_hex(pin).ok()?,
+                        secret: hex::FromHex::from_hex(secret).ok()?,
+                    });
+                }
+                _ => {}
+            }
+        }
+        Some(found)
+    }
+
+    /// Writes [`PEERS`] or [`FORMER`]. The machines that were added last are omitted if the file is full.
+    ///
+    /// # Errors
+    /// An I/O error occurred.
+    pub fn write(&self, disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), DataDirError> {
+        let PeerNote { incarnation: Incarnation { id, replaces }, revision, voters, .. } = self;
+        let own = self.own_urls.join(",");
+        let mut body =
+            format!("incarnation {id:x} {replaces:x}\nrevision {revision}\nvoters {voters}\nown {own}\n");
+
+        if let Some(Witness { id, address, pin, secret }) = &self.witness {
+            body += &format!("witness {id:x} {address} {} {}\n", hex::encode(pin), hex::encode(secret));
+        }
+        for line in self.others.iter().map(|urls| format!("other {}\n", urls.join(","))) {
+            if body.len() + line.len() <= BODY_BYTES_MAX {
+                body += &line;
+            }
+        }
+        note::write(disk, dir, name, &body)
+    }
+}
