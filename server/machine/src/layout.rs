@@ -1,6 +1,7 @@
 //! The locations of the files that `bramble init` and `bramble join` create. The server writes these files, and
 //! `bramblectl` reads them.
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The data directory of the service.
@@ -42,4 +43,50 @@ pub fn in_working_directory() -> Vec<PathBuf> {
         .collect();
     found.sort();
     found
+}
+
+/// The user and group that a process runs as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Account {
+    /// The user ID.
+    pub user: u32,
+    /// The group ID.
+    pub group: u32,
+}
+
+/// Returns the account of the service, if the service is installed. After an installation from source or from the
+/// archive, [`SERVICE_DIR`] does not exist until the service first starts.
+pub fn service_account() -> Option<Account> {
+    if let Some(dir) = fs::metadata(SERVICE_DIR).ok().filter(|dir| dir.uid() != 0) {
+        return Some(Account { user: dir.uid(), group: dir.gid() });
+    }
+
+    let has_unit = |prefix| Path::new(prefix).join("systemd/system/bramble.service").exists();
+    if !["/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"].into_iter().any(has_unit) {
+        return None;
+    }
+
+    let accounts = fs::read_to_string("/etc/passwd").ok()?;
+    let mut ids = accounts.lines().find_map(|line| line.strip_prefix("bramble:"))?.split(':').skip(1);
+    Some(Account { user: ids.next()?.parse().ok()?, group: ids.next()?.parse().ok()? })
+}
+
+/// Returns `sudo ` if a printed command for this data directory needs it, and otherwise nothing.
+pub fn sudo(data_dir: &Path) -> &'static str {
+    if data_dir.starts_with("/var/lib") || std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
+}
+
+/// Returns the command line of `bramblectl` that runs `words` on a data directory.
+pub fn command(words: &str, data_dir: &Path) -> String {
+    format!("{}bramblectl {words} --data-dir {}", sudo(data_dir), quoted(&data_dir.to_string_lossy()))
+}
+
+/// Quotes a word for a shell, if necessary.
+pub fn quoted(word: &str) -> String {
+    if word.chars().all(|letter| letter.is_alphanumeric() || "/._-:@=+,%".contains(letter)) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
 }

@@ -6,6 +6,7 @@ pub mod layout;
 pub mod media;
 pub mod memory;
 pub mod size;
+pub mod startup;
 pub mod throttling;
 pub mod writers;
 

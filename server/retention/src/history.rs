@@ -40,6 +40,11 @@ impl History {
         History { timeline: format!("cluster-{}", &hash[..16]), earlier: Vec::new() }
     }
 
+    /// Returns whether the timeline is that of a member without peers.
+    pub fn is_of_single_member(&self) -> bool {
+        self.timeline.starts_with("start-")
+    }
+
     /// Returns the name of the timeline.
     pub fn timeline(&self) -> &str {
         &self.timeline

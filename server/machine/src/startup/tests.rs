@@ -1,0 +1,119 @@
+use bramble_store::data_dir::Ids;
+
+use super::PeerPhase::{Running, Serving, Starting, Waiting};
+use super::*;
+
+const OLD: Incarnation = Incarnation { id: 1, replaces: 0 };
+const UNSTARTED: Incarnation = Incarnation { id: 0, replaces: !1 };
+const RESTORED: Incarnation = Incarnation { id: 2, replaces: !1 };
+const RECOVERED: Incarnation = Incarnation { id: 3, replaces: 1 };
+const RECOVERED_TOO: Incarnation = Incarnation { id: 4, replaces: 1 };
+const UNRELATED: Incarnation = Incarnation { id: 5, replaces: 0 };
+
+/// The old cluster has three voters, and each other one has one.
+fn peer(incarnation: Incarnation, phase: PeerPhase) -> PeerAnswer {
+    PeerAnswer { incarnation, phase, voters: if incarnation == OLD { 3 } else { 1 }, ..PeerAnswer::default() }
+}
+
+fn with_store(incarnation: Incarnation) -> Situation {
+    let member = DirectoryState::Member(Ids { cluster: 1, member: 1, instance: 1 });
+    let state = if incarnation == UNSTARTED { DirectoryState::Restored } else { member };
+    Situation { state, incarnation, backup: Some(7), ..Situation::default() }
+}
+
+#[track_caller]
+fn assert_verdict(situation: &Situation, expected: &str) {
+    let verdict = format!("{:?}", decide(situation));
+    assert!(verdict.starts_with(expected), "{verdict} instead of {expected}: {situation:#?}");
+}
+
+#[test]
+fn one_of_two_related_clusters_serves() {
+    let restored_from =
+        |backup, listing| PeerAnswer { backup: Some(backup), listing, ..peer(RESTORED, Serving) };
+    let cofounder = |peer| PeerAnswer { is_cofounder: true, ..peer };
+
+    for (own, peers, expected) in [
+        (UNSTARTED, vec![], "Serve"),
+        (UNSTARTED, vec![peer(OLD, Running)], "Serve"),
+        (UNSTARTED, vec![peer(OLD, Waiting), peer(OLD, Waiting)], "Serve"),
+        (UNSTARTED, vec![peer(OLD, Running), peer(OLD, Starting)], "Wait"),
+        (UNSTARTED, vec![peer(OLD, Serving)], "Wait"),
+        (UNSTARTED, vec![peer(UNSTARTED, Waiting)], "Serve"),
+        (UNSTARTED, vec![peer(UNSTARTED, Starting)], "Wait"),
+        (UNSTARTED, vec![cofounder(peer(UNSTARTED, Starting))], "Serve"),
+        (UNSTARTED, vec![peer(OLD, Waiting), restored_from(7, Listed::No)], "Join(1)"),
+        (UNSTARTED, vec![restored_from(8, Listed::No)], "Wait"),
+        (UNSTARTED, vec![restored_from(7, Listed::WithOtherData)], "Wait"),
+        (UNSTARTED, vec![cofounder(restored_from(7, Listed::Awaited))], "Serve"),
+        (OLD, vec![peer(UNRELATED, Serving)], "Serve"),
+        (UNSTARTED, vec![cofounder(peer(OLD, Running))], "Wait"),
+        (OLD, vec![peer(UNSTARTED, Waiting)], "Wait"),
+        (OLD, vec![peer(UNSTARTED, Starting)], "Wait"),
+        (OLD, vec![peer(RESTORED, Waiting)], "Wait"),
+        (OLD, vec![peer(RESTORED, Serving), peer(OLD, Running)], "Wait"),
+        (OLD, vec![peer(RESTORED, Serving), peer(OLD, Serving)], "Serve"),
+        (OLD, vec![restored_from(7, Listed::Awaited)], "Join(0)"),
+        (OLD, vec![peer(RECOVERED, Serving)], "Excluded"),
+        (RESTORED, vec![peer(OLD, Serving)], "Wait"),
+        (RESTORED, vec![peer(OLD, Running)], "Serve"),
+        (RECOVERED, vec![peer(OLD, Serving)], "Serve"),
+        (RECOVERED, vec![peer(RECOVERED_TOO, Starting)], "Wait"),
+        (RECOVERED, vec![peer(RECOVERED_TOO, Waiting)], "Serve"),
+    ] {
+        let situation = Situation { peers, ..with_store(own) };
+        assert_verdict(&situation, expected);
+        assert_verdict(&Situation { is_forced: true, ..situation }, "Serve");
+    }
+}
+
+#[test]
+fn a_valid_token_is_never_ignored() {
+    for (token, expected) in [
+        (TokenState::Spent, "Serve"),
+        (TokenState::Related, "JoinByToken"),
+        (TokenState::Unrelated, "Refuse"),
+    ] {
+        assert_verdict(&Situation { token, ..with_store(OLD) }, expected);
+        assert_verdict(&Situation { token, ..with_store(UNSTARTED) }, expected);
+    }
+}
+
+#[test]
+fn a_member_that_set_its_data_aside_never_starts_empty() {
+    for (peers, expected) in [
+        (vec![], "Wait"),
+        (vec![peer(OLD, Serving)], "Join(0)"),
+        (vec![peer(OLD, Serving), peer(RESTORED, Serving)], "Join(1)"),
+    ] {
+        assert_verdict(
+            &Situation { is_set_aside: true, incarnation: OLD, peers, ..Situation::default() },
+            expected,
+        );
+    }
+}
+
+#[test]
+fn a_blank_directory_follows_if_blank() {
+    let single = Lineage { is_of_single_member: true, ..Lineage::default() };
+
+    for (backups, refusing, restoring, restoring_again) in [
+        (Ok(vec![]), "Serve", "Serve", "Refuse"),
+        (Err("no route".to_owned()), "Wait", "Wait", "Wait"),
+        (Ok(vec![single.clone()]), "Refuse", "Restore", "Restore"),
+        (Ok(vec![Lineage::default()]), "Refuse", "Refuse", "Refuse"),
+        (Ok(vec![single.clone(), single]), "Refuse", "Refuse", "Refuse"),
+    ] {
+        let blank = |if_blank| Situation { if_blank, backups: Some(backups.clone()), ..Situation::default() };
+        assert_verdict(&blank(IfBlank::Warn), "Serve");
+        assert_verdict(&blank(IfBlank::Refuse), refusing);
+        assert_verdict(&blank(IfBlank::Restore), restoring);
+
+        let unfinished = |if_blank| Situation {
+            state: DirectoryState::Unfinished(Interrupted::Restore),
+            ..blank(if_blank)
+        };
+        assert_verdict(&unfinished(IfBlank::New), "Refuse");
+        assert_verdict(&unfinished(IfBlank::Restore), restoring_again);
+    }
+}
