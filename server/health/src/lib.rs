@@ -11,8 +11,10 @@ mod facts;
 mod finding;
 mod machine;
 mod network;
+mod observations;
 mod reachability;
 mod storage;
+mod store;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -25,8 +27,10 @@ pub use facts::*;
 pub use finding::{Finding, Severity};
 pub use machine::throttling;
 use network::Network;
+pub use observations::*;
 pub use reachability::why_no_leader;
 pub use storage::{device_setting, emmc_life, flush_time, is_slow};
+pub use store::damage;
 use witness::WitnessViews;
 
 /// What [`assess`] concludes.
@@ -125,6 +129,10 @@ impl Assessment {
 
 /// Evaluates the facts and returns the findings.
 pub fn assess(facts: &Facts) -> Assessment {
+    assess_with(facts, &BTreeMap::new())
+}
+
+fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Assessment {
     let network = Network::of(facts);
     let mut findings: Vec<_> =
         WitnessViews::of(&network).and_then(|witness| witness.headline()).into_iter().collect();
@@ -132,7 +140,9 @@ pub fn assess(facts: &Facts) -> Assessment {
     findings.extend(cluster::check(&network));
     for member in &facts.members {
         let Some(report) = &member.report else { continue };
+        let seen = observations.get(&member.id).cloned().unwrap_or_default();
         let own = [
+            store::check(&member.name, &seen),
             certificates::check(member, report),
             storage::check(facts, member, report),
             machine::check(facts, member, report),
