@@ -20,6 +20,6 @@ pub use cli::{bytes, interruption, jsonl, output, progress, report};
 pub use client::{download, local_member};
 pub use commands::{
     backups, cert, command_line, doctor, etcd, etcdutl_flags, help, import, log, migrate, recover, repair,
-    snapshot, status, wear, witness,
+    set_aside, snapshot, status, wear, witness,
 };
 pub use files::{atomic_file, cluster_record, fixtures, owner, scratch_file};

@@ -11,7 +11,6 @@ use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
-use bramble_tools::fixtures::Fixtures;
 use bramble_tools::owner::Owner;
 use bramble_tools::report::{CommandResult, Failure, Output, done};
 use bramble_tools::{cert, local_member, witness};
@@ -126,6 +125,12 @@ enum Command {
     ///
     /// Shows the state of the member; --single makes it a single-member cluster
     Recover(recover::Recover),
+    /// Moves a member's data to a subdirectory, so that it joins the cluster of its peers
+    SetAside {
+        /// The data directory of a server that is stopped or waiting
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
+    },
     /// Shows the version of this program and of the etcd API that it uses
     Version,
     /// Prints a completion script for a shell
@@ -259,7 +264,7 @@ async fn run_bramble(
         Command::Migrate(migrate) => migrate.run(output).await,
         Command::Cert(verb) => verb.run(connection).await,
         Command::Witness(verb) => verb.run(connection).await,
-        Command::Snapshot(verb) => Fixtures::keep_during(verb.data_dir(), verb.run(connection)).await,
+        Command::Snapshot(verb) => verb.run(connection).await,
         Command::Backup(verb) => verb.run().await,
         Command::Image(command) => command.run(output).await,
         Command::Log(verb) => verb.run(output),
@@ -267,9 +272,12 @@ async fn run_bramble(
             repair::run(&data_dir, log_partition.as_deref(), false).map_err(Into::into).and_then(done)
         }
         Command::Repair { data_dir, log_partition, accept_loss } => {
-            repair::run(&data_dir, log_partition.as_deref(), accept_loss).map_err(Into::into).and_then(done)
+            repair::repair(&data_dir, log_partition.as_deref(), accept_loss)
+                .map_err(Into::into)
+                .and_then(done)
         }
         Command::Recover(recover) => recover.run(),
+        Command::SetAside { data_dir } => bramble_tools::set_aside::run(&data_dir),
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. } => Ok(None),
     };
     let given_back = owner.map_or(Ok(()), |owner| owner.take_back());
@@ -279,7 +287,9 @@ async fn run_bramble(
 /// Returns the data directory that a command writes to.
 fn written_dir(command: &Command) -> Option<&Path> {
     match command {
-        Command::Import { data_dir, .. } | Command::Repair { data_dir, .. } => Some(data_dir),
+        Command::Import { data_dir, .. }
+        | Command::Repair { data_dir, .. }
+        | Command::SetAside { data_dir } => Some(data_dir),
         Command::Snapshot(verb) => verb.data_dir(),
         Command::Recover(recover) => Some(recover.data_dir()),
         _ => None,

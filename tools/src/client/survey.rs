@@ -3,7 +3,8 @@
 //! One endpoint is enough, because that member collects the data from its peers. etcd and older Bramble versions do not
 //! support this; in that case, each member's status is requested from its client URLs.
 use bramble_health::{
-    AlarmFacts, ElectionFacts, Facts, MemberFacts, MemberReport, Resources, Seat, Usage, assess,
+    AlarmFacts, ClusterReport, ElectionFacts, Facts, MemberFacts, MemberReport, Resources, Seat, Usage,
+    assess,
 };
 use bramble_proto::bramblepb::FactsRequest;
 use bramble_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
@@ -29,7 +30,7 @@ pub(crate) enum SurveyError {
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     /// `None` if no endpoint responded.
-    pub(crate) facts: Option<Facts>,
+    pub(crate) facts: Option<ClusterReport>,
     /// The errors of the endpoints that failed to respond.
     pub(crate) failures: Vec<String>,
     /// The endpoints that belong to a different cluster, each with that cluster's id.
@@ -52,7 +53,7 @@ pub(crate) async fn survey(connection: &Connection) -> Survey {
 /// Combines the endpoints' responses, and queries additional members if those responses are insufficient.
 pub(crate) async fn combine(
     connection: &Connection,
-    answers: Vec<(String, Result<Facts, SurveyError>)>,
+    answers: Vec<(String, Result<ClusterReport, SurveyError>)>,
 ) -> Survey {
     let mut survey = Survey::default();
     for (endpoint, answer) in answers {
@@ -72,7 +73,7 @@ pub(crate) async fn combine(
     survey
 }
 
-async fn ask_silent_members(connection: &Connection, facts: &mut Facts) {
+async fn ask_silent_members(connection: &Connection, facts: &mut ClusterReport) {
     let silent = facts.members.iter().filter(|member| member.report.is_none());
     for (url, answer) in ask_all(connection, silent.flat_map(|member| &member.client_urls)).await {
         match answer {
@@ -94,11 +95,14 @@ fn is_shared(facts: &Facts, url: &String) -> bool {
 
 /// Merges in the reports from another endpoint. A member's report about itself takes precedence, because only that
 /// report includes a read probe.
-fn merge(facts: &mut Facts, more: Facts) {
+fn merge(facts: &mut ClusterReport, more: ClusterReport) {
     if facts.observer.is_none() && more.observer.is_some() {
         let earlier = std::mem::replace(facts, more);
         return merge(facts, earlier);
     }
+
+    facts.observations.extend(more.observations);
+    let more = more.facts;
     for theirs in more.members.into_iter().filter(|member| member.report.is_some()) {
         let Some(member) = facts.members.iter_mut().find(|member| member.id == theirs.id) else { continue };
         if member.report.is_none() || more.observer == Some(theirs.id) {
@@ -110,11 +114,11 @@ fn merge(facts: &mut Facts, more: Facts) {
 async fn ask_all(
     connection: &Connection,
     endpoints: impl Iterator<Item = &String>,
-) -> Vec<(String, Result<Facts, SurveyError>)> {
+) -> Vec<(String, Result<ClusterReport, SurveyError>)> {
     join_all(endpoints.map(async |endpoint| (endpoint.clone(), ask(connection, endpoint).await))).await
 }
 
-async fn ask(connection: &Connection, endpoint: &str) -> Result<Facts, SurveyError> {
+async fn ask(connection: &Connection, endpoint: &str) -> Result<ClusterReport, SurveyError> {
     let channel = connection.connect(endpoint).await?;
     let session = Session::over(channel, endpoint, connection).await;
     let session = session.map_err(|failure| SurveyError::Request {
@@ -125,7 +129,7 @@ async fn ask(connection: &Connection, endpoint: &str) -> Result<Facts, SurveyErr
 }
 
 /// Fetches the diagnostic data from one member.
-pub(crate) async fn facts_over(session: &Session) -> Result<Facts, SurveyError> {
+pub(crate) async fn facts_over(session: &Session) -> Result<ClusterReport, SurveyError> {
     let failed = |why: &dyn std::fmt::Display| SurveyError::Request {
         endpoint: session.endpoint().into(),
         reason: why.to_string(),
@@ -133,7 +137,7 @@ pub(crate) async fn facts_over(session: &Session) -> Result<Facts, SurveyError> 
     match session.with_deadline(session.diagnosis().facts(session.request(FactsRequest {}))).await {
         Ok(answer) => serde_json::from_slice(&answer.json).map_err(|error| failed(&error)),
         Err(RequestError::Refused { code: Code::Unimplemented, .. }) => {
-            by_status(session).await.map_err(|error| failed(&error))
+            by_status(session).await.map(ClusterReport::from).map_err(|error| failed(&error))
         }
         Err(error) => Err(failed(&error)),
     }

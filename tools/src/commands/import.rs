@@ -3,10 +3,12 @@
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use bramble_store::data_dir::{has_member_data, member_folder};
+use bramble_machine::layout;
+use bramble_store::data_dir::replacement::Replacement;
+use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
-use bramble_store::snapshot::etcd::{Given, ImportOptions, Imported, import_file};
-use bramble_store::snapshot::etcd_wal::import_member;
+use bramble_store::snapshot::etcd::{Given, ImportOptions, Imported, build_from_file};
+use bramble_store::snapshot::etcd_wal::build_from_member;
 use bramble_store::snapshot::image::MAGIC;
 use bramble_store::types::AlarmKind;
 use serde_json::{Value, json};
@@ -28,6 +30,8 @@ pub const RAISE: i64 = bramble_store::repair::LEAP;
 pub struct ImportReport {
     data_dir: PathBuf,
     pub(crate) imported: Imported,
+    /// The directories with the stores that were replaced.
+    old: Vec<PathBuf>,
 }
 
 /// Options of an import.
@@ -51,53 +55,75 @@ pub async fn run(
     connection: &Connection,
 ) -> Result<ImportReport, Failure> {
     let mut interruption = Interruption::catch(format!("nothing was imported into {}", data_dir.display()))?;
-    let (mut file, mut options) = (source.to_owned(), options);
-    // Keeps the temporary file alive until the import completes.
-    let mut _fetched = None;
-    if let Some(endpoint) = endpoint(source) {
-        let fetched = interruption.run(fetch(connection, &endpoint, data_dir)).await?;
-        (file, options.skip_hash_check) = (fetched.path().to_owned(), false);
-        _fetched = Some(fetched);
-    } else if source.is_dir() {
-        file = kine::find_in(source)?.unwrap_or(file);
-    }
-    if let Some(advice) = no_import_needed(&file, data_dir) {
+    if let Some(advice) = no_import_needed(source, data_dir) {
         return Err(Failure::new(advice));
     }
-    let (dir, work) = (data_dir.to_owned(), (format!("importing {}", source.display()), bytes_of(&file)));
-    let imported =
-        interruption.run_reading(work, move |reading| import(&file, &dir, options, reading)).await?;
-    Ok(ImportReport { data_dir: data_dir.to_owned(), imported })
+
+    let replacement = Replacement::for_import(data_dir)?;
+    let imported = build(source, &replacement, options, connection, &mut interruption).await?;
+    replacement.commit(None)?;
+    Ok(ImportReport::new(data_dir, imported, Vec::new()))
 }
 
-/// Saves the state of a running server to a file next to `data_dir`.
-async fn fetch(connection: &Connection, endpoint: &str, data_dir: &Path) -> Result<ScratchFile, Failure> {
-    match download::fetch(connection, endpoint, data_dir).await {
+/// Builds the store of a replacement from `source`.
+pub(crate) async fn build(
+    source: &Path,
+    replacement: &Replacement,
+    mut options: Options,
+    connection: &Connection,
+    interruption: &mut Interruption,
+) -> Result<Imported, Failure> {
+    let into = replacement.store_dir();
+    let scratch = replacement.scratch_dir().join("source");
+
+    let mut fetched = None;
+    let file = if let Some(endpoint) = endpoint(source) {
+        options.skip_hash_check = false;
+        fetched.insert(interruption.run(fetch(connection, &endpoint, &scratch)).await?).path().to_owned()
+    } else if source.is_dir() {
+        kine::find_in(source)?.unwrap_or_else(|| source.to_owned())
+    } else {
+        source.to_owned()
+    };
+
+    let work = (format!("importing {}", source.display()), bytes_of(&file));
+    interruption.run_reading(work, move |reading| import(&file, &into, &scratch, options, reading)).await
+}
+
+/// Saves the state of a running server to a file next to `scratch`.
+async fn fetch(connection: &Connection, endpoint: &str, scratch: &Path) -> Result<ScratchFile, Failure> {
+    match download::fetch(connection, endpoint, scratch).await {
         Err(DownloadError::Refused { status, .. }) if kine::makes_no_snapshots(&status) => {
-            kine::list(connection, endpoint, data_dir).await
+            kine::list(connection, endpoint, scratch).await
         }
         fetched => Ok(fetched?),
     }
 }
 
-fn import(file: &Path, dir: &Path, options: Options, reading: &ReadMonitor) -> Result<Imported, Failure> {
+fn import(
+    file: &Path,
+    dir: &Path,
+    scratch: &Path,
+    options: Options,
+    reading: &ReadMonitor,
+) -> Result<Imported, Failure> {
     if zipped::is_zip(file) {
-        let unpacked = ScratchFile::beside(dir, ".unzipped")?;
-        let read = |file: &Path| import(file, dir, options, reading);
+        let unpacked = ScratchFile::beside(scratch, ".unzipped")?;
+        let read = |file: &Path| import(file, dir, scratch, options, reading);
         return zipped::with_snapshot(file, unpacked.file(), unpacked.path(), reading, read);
     }
     let (given, skip_hash_check) = (Given { raise: options.raise }, options.skip_hash_check);
     let source = |file| reading.of(file);
     if kine::is_database(file) {
-        let converted = kine::convert(file, dir, given.raise == 0, reading)?;
+        let converted = kine::convert(file, scratch, given.raise == 0, reading)?;
         // The file was just written by this process, so it needs no hash check.
         let options = ImportOptions { given, skip_hash_check: true };
-        return Ok(import_file(converted.path(), dir, options, source)?);
+        return Ok(build_from_file(converted.path(), dir, options, source)?);
     }
     if file.is_dir() {
-        Ok(import_member(file, dir, given, source)?)
+        Ok(build_from_member(file, dir, given, source)?)
     } else {
-        Ok(import_file(file, dir, ImportOptions { given, skip_hash_check }, source)?)
+        Ok(build_from_file(file, dir, ImportOptions { given, skip_hash_check }, source)?)
     }
 }
 
@@ -127,7 +153,7 @@ fn endpoint(source: &Path) -> Option<String> {
 fn no_import_needed(file: &Path, data_dir: &Path) -> Option<String> {
     let shown = file.display();
     if file.is_dir() {
-        let is_own = has_member_data(&RealDisk, file);
+        let is_own = DirectoryState::inspect(&RealDisk, file).is_ok_and(|state| state.has_store());
         return is_own.then(|| {
             format!("{shown} is already a Bramble data directory: start the server with `bramble --data-dir {shown}`")
         });
@@ -162,7 +188,7 @@ impl report::Report for ImportReport {
             lines.push("  authentication is enabled, with the imported users and passwords".into());
         }
         lines.extend(self.left_out().map(|what| format!("  not imported: {what}")));
-        lines.push(format!("Start the server: bramble --data-dir {dir}"));
+        lines.extend(next_steps(&self.data_dir, &self.old));
         lines.join("\n") + "\n"
     }
 
@@ -173,6 +199,7 @@ impl report::Report for ImportReport {
         let alarm = |(member, kind): &(u64, AlarmKind)| json!({ "member": format!("{member:x}"), "alarm": name(*kind) });
         json!({
             "data_dir": self.data_dir,
+            "old": self.old.last(),
             "file_revision": file_revision,
             "revision": revision,
             "compacted": compacted,
@@ -194,10 +221,8 @@ impl report::Report for ImportReport {
 }
 
 impl ImportReport {
-    /// Overrides the data directory shown in the report. Used when the store was created in a subdirectory of the
-    /// server's data directory.
-    pub(crate) fn within(self, data_dir: PathBuf) -> ImportReport {
-        ImportReport { data_dir, ..self }
+    pub(crate) fn new(data_dir: &Path, imported: Imported, old: Vec<PathBuf>) -> ImportReport {
+        ImportReport { data_dir: data_dir.to_owned(), imported, old }
     }
 
     fn left_out(&self) -> impl Iterator<Item = String> {
@@ -216,4 +241,17 @@ fn name(kind: AlarmKind) -> &'static str {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
     }
+}
+
+/// Says where the replaced data is, and how to start the server on the new store.
+pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
+    let moved = |old: &PathBuf| {
+        format!("  the previous data was moved to {}; remove it once the restore is verified", old.display())
+    };
+    let start = if data_dir == Path::new(layout::SERVICE_DIR) && layout::service_account().is_some() {
+        "sudo systemctl start bramble".to_owned()
+    } else {
+        format!("{}bramble --data-dir {}", layout::sudo(data_dir), data_dir.display())
+    };
+    old.iter().map(moved).chain([format!("Start the server: {start}")]).collect()
 }

@@ -11,6 +11,7 @@ pub mod log;
 pub mod migrate;
 pub mod recover;
 pub mod repair;
+pub mod set_aside;
 pub mod snapshot;
 pub mod status;
 pub mod wear;

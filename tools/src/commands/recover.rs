@@ -3,8 +3,9 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use bramble_machine::layout;
 use bramble_store::members::Peer;
-use bramble_store::repair::Examination;
+use bramble_store::repair::{Examination, RecoveryOptions};
 use bramble_store::types::LogId;
 use clap::Args;
 use serde_json::{Value, json};
@@ -31,6 +32,9 @@ pub struct Recover {
     /// Leaves the cluster's witness alone, for a drill on a copy; otherwise --single deletes its record
     #[arg(long, requires = "single")]
     keep_witness: bool,
+    /// Keeps revisions and history, even if the other members may have used the next revisions
+    #[arg(long, requires = "single")]
+    keep_revisions: bool,
 }
 
 /// The member's state, and what was done.
@@ -59,7 +63,7 @@ impl Recover {
     pub fn run(self) -> CommandResult {
         let examination = Examination::with_log_on(&self.data_dir, self.log_partition.as_deref())?;
         let (cluster, newest) = (ClusterRecord::of(&examination, &self.data_dir)?, examination.newest());
-        let Recover { data_dir, log_partition, single, yes, keep_witness } = self;
+        let Recover { data_dir, log_partition, single, yes, keep_witness, keep_revisions } = self;
         let witness = examination.members_and_witness()?.1;
         let voting = witness.as_ref().filter(|witness| cluster.members.is_voter(witness.id));
         let loss = voting.map(|witness| former_witness::describe_loss(witness, &cluster, newest));
@@ -75,9 +79,13 @@ impl Recover {
                 }
                 confirm(&report.cluster.name(), &report.data_dir)?;
             }
-            let done = examination.go_on_alone()?;
+
+            let mut options = RecoveryOptions::default();
+            options.keep_revisions = keep_revisions;
+            options.keep_witness = keep_witness;
+            let done = examination.recover(options)?;
             report.alone = Some((done.kept_at, done.revision));
-            report.witness = witness.as_ref().filter(|_| !keep_witness).map(former_witness::dismiss);
+            report.witness = former_witness::fence(&report.data_dir);
         }
         done(report)
     }
@@ -123,7 +131,7 @@ impl RecoveryReport {
             "If quorum is lost permanently, run this command on each surviving member. Choose the one with the highest",
         );
         line(out, "term and, among equal terms, the highest entry. Recover only that member:");
-        line(out, &format!("  bramblectl recover --data-dir {}{on} --single", self.data_dir.display()));
+        line(out, &format!("  {}{on} --single", layout::command("recover", &self.data_dir)));
     }
 
     /// Writes the instructions to show after conversion to a single-member cluster.

@@ -3,12 +3,13 @@ use std::fmt::Write;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use bramble_machine::layout;
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
 use serde_json::{Value, json};
 
 use crate::cli::report;
 use crate::files::cluster_record::ClusterRecord;
-use crate::files::former_witness::FormerWitness;
+use crate::files::former_witness;
 
 /// The exit code if there is damage that was not repaired.
 pub const DAMAGED: u8 = 3;
@@ -70,10 +71,28 @@ pub fn run(
             cluster,
         });
     }
-    let witness = FormerWitness::examined(&data_dir, Some(&examination));
+
+    let unknown = former_witness::unknown_witness(&data_dir);
     let repaired = examination.repair()?;
-    witness.dismiss();
+    former_witness::fence(&data_dir).or(unknown).iter().for_each(|text| eprintln!("{text}"));
     Ok(RepairReport::Repaired { data_dir, findings, repaired, cluster })
+}
+
+/// Like [`run`], and clears the record of earlier damage if all data is readable now.
+///
+/// # Errors
+/// As for [`run`].
+pub fn repair(
+    data_dir: &Path,
+    log_partition: Option<&Path>,
+    accept_loss: bool,
+) -> Result<RepairReport, RepairError> {
+    let report = run(data_dir, log_partition, accept_loss)?;
+    let path = data_dir.join(bramble_store::data_dir::note::DAMAGE);
+    if matches!(report, RepairReport::Whole { .. }) && path.exists() {
+        std::fs::remove_file(&path).map_err(|source| RepairError::Io { call: "remove", path, source })?;
+    }
+    Ok(report)
 }
 
 impl report::Report for RepairReport {
@@ -224,7 +243,7 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
     if let Some(path) = log_partition {
         line(out, &format!("  cp {} COPY/log-partition", path.display()));
     }
-    line(out, &format!("  bramblectl repair --data-dir {dir}{on} --accept-loss"));
+    line(out, &format!("  {}{on} --accept-loss", layout::command("repair", data_dir)));
 }
 
 /// Returns what to do after a repair.

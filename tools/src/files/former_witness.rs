@@ -1,14 +1,16 @@
 //! The witness of a stopped member whose data is about to be recovered, repaired or replaced. It knows what a recovery
 //! would lose. Afterwards it must stop voting: it could elect the other member, or this one without the writes it lost.
 use std::collections::BTreeSet;
+use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use bramble_health::text::duration;
+use bramble_machine::addresses;
 use bramble_store::data_dir::note;
+use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::members::Witness;
-use bramble_store::repair::Examination;
 use bramble_store::types::LogId;
 use bramble_witness::{
     Denial, LogPosition, Request, Secret, WitnessAction, WitnessDialer, WitnessError, WitnessRecord,
@@ -81,58 +83,49 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
     }
 }
 
-/// What a data directory says about its witness before it is repaired or replaced.
-#[derive(Default)]
-pub(crate) struct FormerWitness {
-    witness: Option<Witness>,
-    /// The id of the record that the member last used, if damage may hide the membership that names its witness.
-    hidden_record: Option<String>,
-}
+/// Fences the witness that a replacement has recorded in `data_dir`, and describes the result. If that fails, the
+/// server tries again at each start.
+pub(crate) fn fence(data_dir: &Path) -> Option<String> {
+    let mut former = PeerNote::read(&RealDisk, data_dir, FORMER)?;
+    let witness = former.witness.take()?;
+    let forget = format!("`bramble-witness forget {:016x}`", witness.id);
+    let address = &witness.address;
 
-impl FormerWitness {
-    /// Examines `data_dir` only if its member has ever had a witness, because that takes long.
-    pub(crate) fn of(data_dir: &Path) -> FormerWitness {
-        if !data_dir.join(note::WITNESS).exists() {
-            return FormerWitness::default();
-        }
-        FormerWitness::examined(data_dir, Examination::of(data_dir).ok().as_ref())
+    if former.own_urls.iter().all(|url| is_of_another_machine(url)) {
+        return Some(format!(
+            "This machine does not have the member's address, so the witness at {address} was left alone. Unless this is \
+             a drill, run {forget} there."
+        ));
     }
 
-    /// `examination` is `None` if the directory cannot be read.
-    pub(crate) fn examined(data_dir: &Path, examination: Option<&Examination>) -> FormerWitness {
-        let found = examination.and_then(|examination| examination.members_and_witness().ok());
-        let is_whole = found.is_some() && examination.is_some_and(|it| it.findings().damages.is_empty());
-        let witness = found.and_then(|(_, witness)| witness);
-        let noted = note::read(&RealDisk, data_dir, note::WITNESS).ok().flatten().unwrap_or_default();
-        let is_found =
-            |id: &str| witness.as_ref().is_some_and(|witness| format!("{:016x}", witness.id) == id);
-        let hidden_record = noted.split_whitespace().next().filter(|id| !is_whole && !is_found(id));
-        FormerWitness { hidden_record: hidden_record.map(str::to_owned), witness }
-    }
-
-    /// Deletes the witness's record, or says how to, on standard error.
-    pub(crate) fn dismiss(&self) {
-        self.witness.iter().for_each(|witness| eprintln!("{}", dismiss(witness)));
-        if let Some(id) = &self.hidden_record {
-            eprintln!(
-                "This member has had a witness, whose address cannot be read from its data. If the cluster still has \
-                 it, it could elect a member of the old cluster, so run `bramble-witness forget {id}` there."
-            );
-        }
-    }
-}
-
-/// Deletes the witness's record, and describes the result.
-pub(crate) fn dismiss(witness: &Witness) -> String {
     let next = "Add a witness again once the cluster has two members.";
-    match ask(witness, WitnessAction::Forget) {
+    Some(match ask(&witness, WitnessAction::Forget) {
         Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => {
+            let _ = former.write(&RealDisk, data_dir, FORMER);
             format!("The witness no longer votes for the old cluster. {next}")
         }
         Err(error) => format!(
-            "The witness at {} could not be told: {error}. It could elect a member of the old cluster, so run `bramble-witness \
-             forget {:016x}` there. {next}",
-            witness.address, witness.id
+            "The witness at {address} could not be told: {error}. It could elect a member of the old cluster, so run \
+             {forget} there. {next}"
         ),
-    }
+    })
+}
+
+fn is_of_another_machine(url: &str) -> bool {
+    let resolved = url.split_once("://").and_then(|(_, address)| address.to_socket_addrs().ok());
+    resolved.is_some_and(|mut all| all.all(|address| addresses::is_missing(address.ip())))
+}
+
+/// Returns advice if the member in `data_dir` has had a witness whose address is not on record. Damage can hide it in a
+/// directory of version 0.1.0.
+pub(crate) fn unknown_witness(data_dir: &Path) -> Option<String> {
+    let noted = note::read(&RealDisk, data_dir, note::WITNESS).ok()??;
+    let id = noted
+        .split_whitespace()
+        .next()
+        .filter(|_| ![PEERS, FORMER].iter().any(|name| data_dir.join(name).exists()))?;
+    Some(format!(
+        "This member has had a witness. If the cluster still has it, it could elect a member of the old cluster, so run \
+         `bramble-witness forget {id}` there."
+    ))
 }

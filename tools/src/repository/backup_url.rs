@@ -24,16 +24,14 @@ impl<'a> BackupUrl<'a> {
 
     /// Returns the URL quoted for a shell.
     pub(super) fn quoted(self) -> String {
-        let is_plain = self.0.chars().all(|letter| letter.is_alphanumeric() || "/:@._-%+=,".contains(letter));
-        if is_plain { self.0.to_owned() } else { format!("'{}'", self.0.replace('\'', r"'\''")) }
+        bramble_machine::layout::quoted(self.0)
     }
 
-    /// Returns the full, shell-quoted URL of a directory, optionally selecting one backup history in it.
-    pub(super) fn quoted_at(self, folder: &str, history: Option<&str>) -> String {
+    /// Returns the full URL of a directory, optionally selecting one backup history in it.
+    pub(super) fn at(self, folder: &str, history: Option<&str>) -> String {
         let others = self.options().filter(|option| !option.starts_with(HISTORY)).map(str::to_owned);
         let options: Vec<_> = others.chain(history.map(|name| format!("{HISTORY}{name}"))).collect();
         let place = format!("{}/{folder}", self.place());
-        BackupUrl(format!("{}?{}", place.trim_end_matches('/'), options.join("&")).trim_end_matches('?'))
-            .quoted()
+        format!("{}?{}", place.trim_end_matches('/'), options.join("&")).trim_end_matches('?').to_owned()
     }
 }

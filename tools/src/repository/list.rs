@@ -1,9 +1,12 @@
 //! Finds the backups at a URL.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bramble_machine::layout::quoted;
 use bramble_retention::History;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
 
+use super::SavedCluster;
 use super::backup_url::BackupUrl;
 use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
@@ -92,6 +95,10 @@ impl Backup {
     /// Returns whether the backup's chunks can be verified without a key.
     pub fn has_checksums(&self) -> bool {
         self.summary.as_ref().is_some_and(|summary| summary.has_checksums)
+    }
+
+    pub(crate) fn keys(&self) -> Option<u64> {
+        self.summary.as_ref().map(|summary| summary.keys)
     }
 
     pub(super) fn descent(&self) -> Option<&Descent> {
@@ -230,36 +237,53 @@ impl BackupList {
         lineages.flatten().map(|backup| (name(backup), backup.revision)).collect()
     }
 
+    /// Describes the newest backup of each lineage, for a server that has no data.
+    pub(crate) fn lineages_json(&self, url: &str, except: Option<SavedCluster>) -> Value {
+        let lineages = lineage::lineages(&self.0, None);
+        let describe = |newest: &Backup| {
+            json!({
+                "url": if lineages.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), newest) },
+                "made_at": newest.made_at(),
+                "revision": newest.revision,
+                "keys": newest.keys(),
+                "single_member": newest.history().is_some_and(History::is_of_single_member),
+            })
+        };
+        let newest = lineages.iter().map(|backups| backups[0]);
+        newest.filter(|newest| except.is_none_or(|own| own.folder() != newest.folder)).map(describe).collect()
+    }
+
     /// Returns an error that lists the backup histories to choose from, newest first.
     fn ambiguity_error(&self, url: BackupUrl<'_>, problem: &str) -> Failure {
         let mut newest: Vec<_> =
             lineage::lineages(&self.0, None).into_iter().map(|backups| backups[0]).collect();
-        newest.sort_by(|a, b| b.cmp(a));
+        // An empty store is most likely that of a blank card.
+        newest.sort_by_key(|backup| (backup.keys() == Some(0), std::cmp::Reverse(*backup)));
         let line = |backup: &&Backup| {
             let keys = backup
                 .summary
                 .as_ref()
                 .map_or("damaged".to_owned(), |summary| format!("{} keys", summary.keys));
-            let url = self.url_of(url, backup);
+            let url = quoted(&self.url_of(url, backup));
             format!("\n  {url}  newest backup: {}, revision {}, {keys}", backup.made_at(), backup.revision)
         };
         let lines: String = newest.iter().map(line).collect();
         Failure::new(format!("{} {problem}; specify one of these URLs:{lines}", url.place()))
     }
 
-    /// Returns the shell-quoted URL of a backup's directory. If the directory holds several timeline histories, the URL
+    /// Returns the URL of a backup's directory. If the directory holds several timeline histories, the URL
     /// selects the one that contains the backup.
     fn url_of(&self, url: BackupUrl<'_>, backup: &Backup) -> String {
         let beside: Vec<_> = self.0.iter().filter(|other| other.folder == backup.folder).cloned().collect();
         let history = (lineage::lineages(&beside, None).len() > 1).then(|| backup.history_name());
-        url.quoted_at(&backup.folder, history.as_deref())
+        url.at(&backup.folder, history.as_deref())
     }
 
     /// Returns the shortest URL at which `backup` is the newest backup, quoted for a shell.
     pub fn shortest_url(&self, storage: &Storage, backup: &Backup) -> String {
         match self.choose(storage.full_url(), Choice::default()) {
             Ok(newest) if newest.path() == backup.path() => storage.quoted(),
-            _ => self.url_of(BackupUrl(storage.full_url()), backup),
+            _ => quoted(&self.url_of(BackupUrl(storage.full_url()), backup)),
         }
     }
 }

@@ -2,7 +2,7 @@
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bramble_health::{CertificateFacts, assess, certificate};
+use bramble_health::{CertificateFacts, certificate};
 use bramble_tls::CertificateUse;
 
 use super::fact::{Fact, Facts};
@@ -26,7 +26,7 @@ pub(super) fn check(survey: &Survey, connection: &Connection) -> Vec<Fact> {
     own_certificates(&mut cluster, connection);
     let Some(facts) = &survey.facts else { return all };
     let (local, shared): (Vec<_>, Vec<_>) =
-        assess(facts).findings.into_iter().partition(|found| found.is_local);
+        facts.assess().findings.into_iter().partition(|found| found.is_local);
     if facts.observer.is_none() {
         cluster.ok(
             "scope",

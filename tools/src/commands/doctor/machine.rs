@@ -8,10 +8,11 @@ use bramble_health::DeviceSetting;
 use bramble_machine::media::others::MINUTE_BYTES;
 use bramble_machine::media::warnings::checks;
 use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, choose};
+use bramble_machine::startup::{Situation, StartVerdict, decide};
 use bramble_machine::throttling::Throttling;
 use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
-use bramble_store::data_dir::{self, DataDirError};
+use bramble_store::data_dir::{DataDirError, DirectoryState, note};
 use bramble_store::disk::Disk;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd_wal::{AdoptError, MemberError, would_adopt};
@@ -277,14 +278,12 @@ fn data(facts: &mut Facts<'_>, dir: &Path) {
 }
 
 fn store(facts: &mut Facts<'_>, dir: &Path) {
-    match data_dir::look(&RealDisk, dir) {
-        Ok(Some(ids)) => {
-            facts.ok(
-                "data",
-                format!("{}: member {:x} of cluster {:x}", dir.display(), ids.member, ids.cluster),
-            );
-        }
-        Ok(None) => facts.ok("data", format!("{}: none yet", dir.display())),
+    if let Some(what) = note::recorded_damage(&RealDisk, dir) {
+        facts.finding(bramble_health::damage(HERE, &what));
+    }
+
+    match Situation::of_directory(&RealDisk, dir) {
+        Ok(situation) => start(facts, &situation),
         // The service's data directory is accessible only to the service user.
         Err(DataDirError::Permission { path }) => facts.look(
             "data",
@@ -311,6 +310,25 @@ fn store(facts: &mut Facts<'_>, dir: &Path) {
             format!("the server was probably run as another user, such as root: stop the member, then run `chown -R \
                  --reference={dir} {dir}`"),
         );
+    }
+}
+
+/// Reports what a start would do, as far as the directory tells.
+fn start(facts: &mut Facts<'_>, situation: &Situation) {
+    let content = match situation.state {
+        DirectoryState::Member(ids) => format!("member {:x} of cluster {:x}", ids.member, ids.cluster),
+        DirectoryState::Blank => "none yet".to_owned(),
+        _ => "restored, and not started yet".to_owned(),
+    };
+    let value = format!("{}: {content}", situation.dir.display());
+
+    match decide(situation) {
+        StartVerdict::Serve => facts.ok("data", value),
+        StartVerdict::Refuse(why) => {
+            let (what, advice) = why.split_once(": ").unwrap_or((&why, "see `bramblectl check`"));
+            facts.bad("data", format!("the member would refuse to start: {what}"), advice);
+        }
+        verdict => facts.look("data", value, format!("unless a peer answers, the member would {verdict}")),
     }
 }
 

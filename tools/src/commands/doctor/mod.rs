@@ -13,7 +13,7 @@ mod machine;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bramble_store::data_dir::has_member_data;
+use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
 use clap::Args;
 
@@ -64,7 +64,10 @@ impl Doctor {
         });
         let survey = if self.is_machine_only { None } else { Some(survey(connection).await) };
         // A refused connection is expected on a machine that has no member yet.
-        let is_unused = |why: &String| why.contains("refused") && !has_member_data(&RealDisk, &data_dir);
+        let is_unused = |why: &String| {
+            why.contains("refused")
+                && !DirectoryState::inspect(&RealDisk, &data_dir).is_ok_and(|state| state.has_run())
+        };
         let survey = survey.filter(|survey| !survey.failures.iter().any(is_unused));
         let has_member = survey.as_ref().is_some_and(|survey| survey.facts.is_some());
         let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member };

@@ -2,6 +2,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use bramble_machine::layout;
 use bramble_proto::bramblepb::{InviteRequest, InviteResponse};
 use bramble_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -120,7 +121,9 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
     }
     let ttl = humantime::format_duration(Duration::from_secs(ttl_s as u64));
     println!("Run this on the new machine within {ttl}; the token can be used once:\n");
-    let lines = peer_urls.iter().map(|url| format!("  bramble join {url} --token {token}\n"));
+    // The new machine is most likely set up like this one.
+    let sudo = if layout::has_settings(layout::SERVICE_DIR.as_ref()) { "sudo " } else { "" };
+    let lines = peer_urls.iter().map(|url| format!("  {sudo}bramble join {url} --token {token}\n"));
     println!("{}", lines.collect::<Vec<_>>().join("\nor, to reach this member at another address:\n\n"));
     println!(
         "The new member copies the data, then becomes a voter. Use the same command for later restarts."

@@ -171,6 +171,9 @@ impl BrambleService {
         if !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_TO") {
             lines += &format!("ETCD_BACKUP_DIR={BACKUP_DIR}\n");
         }
+        if !is_set("ETCD_IF_BLANK") {
+            lines += "ETCD_IF_BLANK=refuse\n";
+        }
         lines
     }
 

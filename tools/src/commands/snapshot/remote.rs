@@ -6,6 +6,7 @@ use bramble_retention::Retention;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::interruption::{Interruption, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -19,6 +20,12 @@ use crate::repository::{
 pub struct ListBackups {
     /// The URL of backups: s3://BUCKET/PATH, gs://…, azblob://…, webdavs://HOST/PATH, sftp://HOST/PATH, file:///PATH
     url: String,
+    /// For the server: prints the newest backup of each lineage as JSON
+    #[arg(long, hide = true)]
+    lineages: bool,
+    /// For the server: omits its own backups
+    #[arg(long, hide = true, requires = "lineages")]
+    except: Option<ClusterArgument>,
 }
 
 /// Arguments of `snapshot fetch`.
@@ -87,6 +94,10 @@ impl ListBackups {
     pub(super) async fn run(&self) -> CommandResult {
         let storage = Storage::open(&self.url)?;
         let backups = BackupList::find(&storage).await?;
+        if self.lineages {
+            println!("{}", backups.lineages_json(&self.url, self.except.map(|ClusterArgument(own)| own)));
+            return Ok(None);
+        }
         done(ListReport { storage, backups })
     }
 }

@@ -63,7 +63,7 @@ pub(super) struct RemoteSave {
 
 /// A cluster id and incarnation, as the server passes them on the command line.
 #[derive(Clone, Copy, Debug)]
-struct ClusterArgument(SavedCluster);
+pub(super) struct ClusterArgument(pub(super) SavedCluster);
 
 impl FromStr for ClusterArgument {
     type Err = &'static str;

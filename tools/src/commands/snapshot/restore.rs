@@ -3,10 +3,13 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use bramble_store::data_dir::member_restore::MemberRestore;
-use bramble_store::data_dir::{has_member_data, is_unclaimed, member_folder};
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::data_dir::replacement::Replacement;
+use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
+use bramble_store::repair::former_cluster;
 use bramble_store::snapshot::etcd::{Given, Imported};
-use bramble_store::snapshot::image::{RestoreOptions, Restored, open_image_as, restore_image};
+use bramble_store::snapshot::image::{Restored, build_from_image, open_image_as};
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
@@ -20,10 +23,10 @@ use crate::client::session::Session;
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::{EtcdutlFlags, stands_in_for_etcd};
 use crate::commands::import::{self, RAISE};
-use crate::files::former_witness::FormerWitness;
+use crate::files::former_witness;
 use crate::files::zipped::is_of_etcd;
 use crate::files::zipped::is_zip;
-use crate::repository::{ImageOrigin, InheritedHistory, url};
+use crate::repository::{ImageOrigin, InheritedHistory};
 
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Args)]
@@ -95,21 +98,28 @@ impl Restore {
         };
         let raise = if self.keep_revisions { 0 } else { self.bump_revision };
         self.etcdutl.check(raise, &data_dir)?;
-        let has_store = || has_member_data(&RealDisk, &data_dir) || is_unclaimed(&RealDisk, &data_dir);
-        let from = &self.origin.file;
-        let is_import = is_of_etcd(from) || is_zip(from);
-        if self.if_empty && (url(from).is_some() || is_import) && has_store() {
+
+        let has_store = DirectoryState::inspect(&RealDisk, &data_dir)?.has_store();
+        if self.if_empty && (has_store || stands_in_for_etcd() && member_folder::has_data(&data_dir)) {
             return done(Outcome { data_dir, restored: Restored::LeftAlone });
         }
+
         if !stands_in_for_etcd() {
-            return self.restore(data_dir.clone(), data_dir, raise, is_import, connection).await;
+            let unknown_witness = former_witness::unknown_witness(&data_dir);
+            let mut former = former_cluster(&data_dir);
+            let named = self.etcdutl.cluster().ok().flatten();
+            former.add_machines(named.into_iter().flat_map(|cluster| cluster.peer_urls.into_iter().skip(1)));
+
+            let report = self.restore(&data_dir, &data_dir, Given { raise }, former, connection).await?;
+            former_witness::fence(&data_dir).or(unknown_witness).iter().for_each(|text| eprintln!("{text}"));
+            return Ok(report);
         }
-        if self.if_empty && (has_store() || member_folder::has_data(&data_dir)) {
-            return done(Outcome { data_dir, restored: Restored::LeftAlone });
-        }
+
+        // The old store is replaced at the next start.
         let cluster = self.etcdutl.cluster()?;
+        let former = former_cluster(&data_dir);
         let member = MemberRestore::begin(&data_dir)?;
-        let result = self.restore(data_dir, member.path(), raise, is_import, connection).await;
+        let result = self.restore(&data_dir, &member.path(), Given { raise }, former, connection).await;
         match result {
             Ok(_) => member.finish(cluster.as_ref())?,
             Err(_) => member.clear(),
@@ -117,43 +127,48 @@ impl Restore {
         result
     }
 
-    /// Creates the store in the directory `into`, for a server that will be started with `data_dir` as its data
-    /// directory.
+    /// Creates the store in the directory `into`, for a server whose data directory is `data_dir`.
     async fn restore(
         &self,
-        data_dir: PathBuf,
-        into: PathBuf,
-        raise: i64,
-        is_import: bool,
+        data_dir: &Path,
+        into: &Path,
+        given: Given,
+        mut former: PeerNote,
         connection: &Connection,
     ) -> CommandResult {
         let from = &self.origin.file;
-        if is_import {
-            let options = import::Options { raise, skip_hash_check: self.skip_hash_check };
-            return done(import::run(from, &into, options, connection).await?.within(data_dir));
-        }
-        let options = RestoreOptions { given: Given { raise }, if_empty: self.if_empty };
         let mut interruption = Interruption::catch(format!("{} is unchanged", data_dir.display()))?;
-        // Download next to the data directory, whose device has enough space for a store; /tmp may not.
-        let beside = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let local = interruption.run(self.origin.local(beside.unwrap_or(Path::new(".")))).await?;
+        let replacement = Replacement::for_restore(into)?;
+
+        if is_of_etcd(from) || is_zip(from) {
+            let options = import::Options {
+                raise: given.increased_by(former.revision).raise,
+                skip_hash_check: self.skip_hash_check,
+            };
+            let imported = import::build(from, &replacement, options, connection, &mut interruption).await?;
+            return done(import::ImportReport::new(data_dir, imported, replacement.commit(Some(&former))?));
+        }
+
+        let local = interruption.run(self.origin.local(&replacement.scratch_dir())).await?;
+        former.revision =
+            local.replaced.iter().map(|(_, revision)| *revision).fold(former.revision, i64::max);
+        let history = InheritedHistory::of(data_dir, &open(local.path())?, &local.replaced);
+
         let work = (format!("restoring {}", from.display()), length(local.path()));
-        let (file, dir) = (local.path().to_owned(), data_dir.clone());
-        // With --keep-revisions, the result is a copy of the cluster and does not supersede any backups.
-        let replaced = (!self.keep_revisions).then(|| local.replaced.clone());
-        let restore = move |reading: &ReadMonitor| {
-            let image = open_image_as(&file, |file| reading.of(file))?;
-            let history = replaced.map(|replaced| InheritedHistory::of(&dir, &image, &replaced));
-            let witness = if options.if_empty { FormerWitness::default() } else { FormerWitness::of(&dir) };
-            let restored = restore_image(&image, &file, &into, options)?;
-            witness.dismiss();
-            if let (Restored::Made(..), Some(history)) = (&restored, history) {
-                history.write(&dir);
-            }
-            Ok(restored)
+        let store_dir = replacement.store_dir();
+        let replaced = former.clone();
+        let build = move |reading: &ReadMonitor| {
+            let image = open_image_as(local.path(), |file| reading.of(file))?;
+            Ok(build_from_image(&image, local.path(), &store_dir, given, &replaced)?)
         };
-        let restored = interruption.run_reading(work, restore).await?;
-        done(Outcome { data_dir, restored })
+        let made = interruption.run_reading(work, build).await?;
+
+        // With --keep-revisions, the result is a copy of the cluster and does not supersede any backups.
+        if !self.keep_revisions {
+            history.write(&replacement.store_dir());
+        }
+        let old = replacement.commit(Some(&former))?;
+        done(Outcome { data_dir: data_dir.to_owned(), restored: Restored::Made(made, old) })
     }
 
     async fn live(&self, path: &Path, connection: &Connection) -> CommandResult {
@@ -217,12 +232,13 @@ fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
     if made.auth_enabled {
         lines.push("  authentication is enabled, with the users and passwords from the image".into());
     }
-    lines.extend(old.iter().map(|old| {
-        format!("  the previous data was moved to {}; remove it once the restore is verified", old.display())
-    }));
-    lines.push(format!("Start the server: bramble --data-dir {}", dir.display()));
+    lines.extend(import::next_steps(dir, old));
     if !bramble_machine::layout::has_settings(dir) {
-        lines.push(format!("Or start a cluster with TLS: bramble init --data-dir {}", dir.display()));
+        lines.push(format!(
+            "Or start a cluster with TLS: {}bramble init --data-dir {}",
+            bramble_machine::layout::sudo(dir),
+            dir.display()
+        ));
     }
     lines.join("\n") + "\n"
 }

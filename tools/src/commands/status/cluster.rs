@@ -1,13 +1,17 @@
 //! Presents the results of the health checks as a table of members, followed by any problems.
 use bramble_health::text::{duration, size, tolerance};
-use bramble_health::{Assessment, Facts, Finding, MemberFacts, MemberRole, MemberState, assess};
+use bramble_health::{Assessment, ClusterReport, Facts, Finding, MemberFacts, MemberRole, MemberState};
 use serde_json::{Value, json};
 
 const HEAD: [&str; 7] = ["NAME", "ID", "ROLE", "STATE", "PEER URL", "DATA", "LAG"];
 
 /// Returns the member table and the overall health assessment.
 pub fn cluster_text(facts: &Facts) -> String {
-    let assessment = assess(facts);
+    text(&facts.clone().into())
+}
+
+pub(super) fn text(facts: &ClusterReport) -> String {
+    let assessment = facts.assess();
     let rows = facts.members.iter().map(|member| row(member, &assessment));
     let rows: Vec<_> = [HEAD.map(str::to_owned)].into_iter().chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
@@ -51,8 +55,8 @@ fn row(member: &MemberFacts, assessment: &Assessment) -> [String; HEAD.len()] {
 }
 
 /// Returns the members and the overall health assessment as JSON.
-pub(super) fn json(facts: &Facts) -> Value {
-    let assessment = assess(facts);
+pub(super) fn json(facts: &ClusterReport) -> Value {
+    let assessment = facts.assess();
     let member = |member: &MemberFacts| {
         let status = &assessment.members[&member.id];
         json!({

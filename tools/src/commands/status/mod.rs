@@ -137,7 +137,7 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
     let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
     match (&survey.facts, output) {
-        (Some(facts), Output::Text) => println!("{}\n", cluster_text(facts)),
+        (Some(facts), Output::Text) => println!("{}\n", cluster::text(facts)),
         (None, _) if statuses.iter().any(Result::is_ok) => {
             eprintln!("Warning: the state of the cluster is unknown: {}", survey.failures.join("; "));
         }
