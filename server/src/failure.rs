@@ -3,16 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bramble_machine::layout;
+use bramble_store::data_dir::note;
+use bramble_store::disk::real::RealDisk;
 use bramble_store::error::Fatal;
 use tokio::sync::watch;
 
 /// Returns the repair advice for a damaged data directory, whose log may be on a separate partition.
 pub(crate) fn advice(data_dir: &Path, log_partition: Option<&Path>) -> String {
-    let dir = data_dir.display();
+    let repair = layout::command("repair", data_dir);
     let on = log_partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
-    format!(
-        "`bramblectl repair --data-dir {dir}{on}` shows what can be salvaged and what must be restored from a backup"
-    )
+    format!("`{repair}{on}` shows what can be salvaged and what must be restored from a backup")
 }
 
 /// The reason why a node stopped unexpectedly.
@@ -33,11 +34,17 @@ pub(crate) struct Failure {
     state: Arc<watch::Sender<Option<NodeFailure>>>,
     data_dir: Arc<Path>,
     log_partition: Option<Arc<Path>>,
+    records_damage: bool,
 }
 
 impl Failure {
     pub(crate) fn new(data_dir: &Path) -> Failure {
-        Failure { state: Arc::new(watch::Sender::new(None)), data_dir: data_dir.into(), log_partition: None }
+        Failure {
+            state: Arc::new(watch::Sender::new(None)),
+            data_dir: data_dir.into(),
+            log_partition: None,
+            records_damage: false,
+        }
     }
 
     /// Adds the log partition to the repair advice.
@@ -48,9 +55,24 @@ impl Failure {
     /// Trips the latch, and adds advice if files are damaged.
     pub(crate) fn trip_fatal(&self, fatal: &Fatal) {
         if fatal.is_damage() {
+            self.record_damage(fatal);
             self.trip(&format_args!("{fatal}; {}", advice(&self.data_dir, self.log_partition.as_deref())))
         } else {
             self.trip(fatal)
+        }
+    }
+
+    /// Makes the latch record damage in the data directory, so that it is still reported after a restart.
+    pub(crate) fn recording_damage(self, records_damage: bool) -> Failure {
+        Failure { records_damage, ..self }
+    }
+
+    fn record_damage(&self, fatal: &Fatal) {
+        if self.records_damage
+            && !self.tripped()
+            && let Err(error) = note::record_damage(&RealDisk, &self.data_dir, &fatal.to_string())
+        {
+            tracing::warn!(%error, "cannot record the damage; it will not be reported after a restart");
         }
     }
 

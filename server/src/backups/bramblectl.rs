@@ -24,7 +24,7 @@ const STDERR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why `bramblectl` produced no result.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BramblectlError {
+pub(crate) enum BramblectlError {
     #[error(
         "{PROGRAM} was not found next to the server or in PATH; install it, or build it with \
          `cargo build --release -p bramble-tools`"

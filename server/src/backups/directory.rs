@@ -247,6 +247,12 @@ impl BackupDir {
         Ok(PartialBackup { directory: self.clone(), path, file, bytes: 0, unsynced: 0, renamed: false })
     }
 
+    /// Records that a backup is of a cluster, so that no blank member restores it by itself.
+    pub(crate) fn mark_peers(&self, name: &Name) -> Result<(), FolderError> {
+        let path = self.dir.join(name.peers_marker());
+        fs::write(&path, "").map_err(|error| self.classify(&path, error))
+    }
+
     /// Checks that the reserved space is still free on a disk that also holds the member's data.
     fn check_free_space(&self) -> Result<(), FolderError> {
         let free = rustix::fs::statvfs(&self.dir).map(|fs| fs.f_bavail.saturating_mul(fs.f_frsize));

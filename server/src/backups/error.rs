@@ -10,7 +10,7 @@ use crate::error::{Error, NotNow};
 
 /// Every variant except `Stopped` is shown in the log and in the backup status.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BackupError {
+pub(crate) enum BackupError {
     #[error("the member is stopping")]
     Stopped,
     #[error("{0}")]

@@ -180,7 +180,15 @@ impl LocalWriter {
         }
         let name = Name { cluster, incarnation, revision: view.revision(), made_at_s };
         let directory = self.backups.directory.clone();
-        let part = self.backups.files.work(move || directory.create_partial()).await??;
+        let has_peers = replica.raft.members().peers.len() > 1;
+        let create = move || {
+            let part = directory.create_partial()?;
+            if has_peers {
+                directory.mark_peers(&name)?;
+            }
+            Ok::<_, super::FolderError>(part)
+        };
+        let part = self.backups.files.work(create).await??;
         let image = self.images.image(view, made_at_s);
         let (made, part) = self.images.make(image, &self.backups.files, Some(part)).await?;
         let part = part.ok_or(BackupError::Stopped)?;

@@ -45,6 +45,11 @@ impl Name {
         (name.to_string() == file).then_some(name)
     }
 
+    /// Returns the name of the empty file that says that this backup's cluster has had several members.
+    pub(super) fn peers_marker(&self) -> String {
+        format!(".{PREFIX}{:016x}-{:016x}.peers", self.cluster, self.incarnation)
+    }
+
     /// Returns the file name of an incomplete backup. The instance id keeps the name unique if several machines share
     /// the directory.
     pub fn part(Ids { cluster, member, instance }: Ids) -> String {

@@ -5,6 +5,10 @@ use crate::config::InitialMember;
 use crate::peer::greeting::SUPPORTED_VERSION;
 use crate::peer::{Address, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question};
 
+/// Follows the secret of a join request that only asks whether the token is valid, and for which cluster. Earlier
+/// versions decline it.
+pub(crate) const CHECK_ONLY: &[u8] = b"?";
+
 /// Why a request to another member produced no usable response. Callers print the message after that member's name or
 /// URL.
 #[derive(Debug, thiserror::Error)]

@@ -87,7 +87,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             respond(PeerResponse::Differs(pb::Ended {}))
         }
         PeerRequest::Join(join) => match join_request::answer(&cluster, join).await {
-            Ok(members) => respond(PeerResponse::Join(members)),
+            Ok(response) => respond(response),
             Err(refusal) => decline(Reason::NotNow, refusal.to_string()),
         },
         PeerRequest::ClientCertificates(theirs) => certificates::answer(&cluster, theirs).await,

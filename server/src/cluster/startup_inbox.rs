@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -27,8 +28,6 @@ pub(crate) struct StartupEvidence {
     pub(crate) identity: Option<pb::Identity>,
     /// Whether another founding member has reported that it holds restored data.
     pub(crate) has_data: bool,
-    /// Instructions for the operator, set when startup cannot continue without operator action.
-    stalled: Option<&'static str>,
 }
 
 impl StartupEvidence {
@@ -46,44 +45,35 @@ impl StartupEvidence {
 }
 
 /// Handles peer requests until the member is running. Clones share their state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct StartupInbox(Arc<StartupState>);
 
+#[derive(Default)]
 struct StartupState {
     /// The member's inbox, set once the member is running.
     member: OnceLock<Inbox>,
-    /// Whether this machine has data to seed a cluster; `None` if it already belongs to one.
-    has_seed_data: Option<bool>,
-    /// The summary of the seed data, once it has been computed.
-    restored: OnceLock<pb::Restored>,
+    /// What this machine says about itself; `None` until it has inspected its data directory.
+    own: Mutex<Option<pb::Identity>>,
     /// The position in etcd's log at which the data was imported, and this member's vote.
     etcd_log: watch::Sender<Option<pb::EtcdLog>>,
     heard: watch::Sender<StartupEvidence>,
+    stalled: watch::Sender<String>,
 }
 
 impl StartupInbox {
-    /// Creates the inbox. `has_seed_data` indicates whether this machine has data to seed a cluster; `None` if it
-    /// already belongs to one.
-    pub(crate) fn new(has_seed_data: Option<bool>) -> StartupInbox {
-        let heard = watch::Sender::new(StartupEvidence::default());
-        StartupInbox(Arc::new(StartupState {
-            member: OnceLock::new(),
-            has_seed_data,
-            restored: OnceLock::new(),
-            etcd_log: watch::Sender::new(None),
-            heard,
-        }))
-    }
-
-    /// Returns the identity that this machine reports until it belongs to a cluster.
+    /// Returns the identity that this machine reports until it runs.
     pub(crate) fn identity(&self) -> pb::Identity {
-        let restored = self.0.restored.get().copied();
-        pb::Identity { has_data: self.0.has_seed_data != Some(false), restored, ..pb::Identity::default() }
+        self.0.own.lock().clone().unwrap_or_default()
     }
 
-    /// Reports this data summary to other founding members from now on.
-    pub(crate) fn set_restored(&self, data: pb::Restored) {
-        let _ = self.0.restored.set(data);
+    /// Reports this identity from now on.
+    pub(crate) fn present(&self, own: pb::Identity) {
+        *self.0.own.lock() = Some(own);
+    }
+
+    /// Tells clients why the member does not serve them.
+    pub(crate) fn set_stalled(&self, why: &str) {
+        self.0.stalled.send_replace(why.to_owned());
     }
 
     /// Reports this log position to the other etcd members from now on. The vote in `log` must already be durable.
@@ -113,7 +103,7 @@ impl StartupInbox {
         if is_contacted && self.wait_for_identity(within).await.is_none() {
             let advice = self.heard().advice();
             tracing::warn!("{advice}");
-            self.0.heard.send_modify(|heard| heard.stalled = Some(advice));
+            self.set_stalled(advice);
         }
         if is_contacted {
             heard.wait_for(|heard| heard.identity.is_some()).await.ok()?.identity.clone()
@@ -122,18 +112,9 @@ impl StartupInbox {
         }
     }
 
-    /// Resolves to the instructions for the operator once startup cannot continue without operator action. Never
-    /// resolves if `inbox` is `None`.
-    pub(crate) async fn stalled(inbox: Option<&StartupInbox>) -> &'static str {
-        if let Some(inbox) = inbox {
-            let mut heard = inbox.0.heard.subscribe();
-            let stalled =
-                heard.wait_for(|heard| heard.stalled.is_some()).await.ok().and_then(|heard| heard.stalled);
-            if let Some(reason) = stalled {
-                return reason;
-            }
-        }
-        std::future::pending().await
+    /// Follows the reason for which the start waits. It is empty at first.
+    pub(crate) fn stalled(&self) -> watch::Receiver<String> {
+        self.0.stalled.subscribe()
     }
 
     /// Waits for a peer to send its membership, but never longer than `within`.
@@ -176,8 +157,8 @@ impl StartupInbox {
             } else if theirs.has_data {
                 self.0.heard.send_modify(|heard| heard.has_data = true);
             }
-            return match self.0.has_seed_data {
-                Some(_) => Answer { say: Some(PeerResponse::Identity(self.identity())) },
+            return match self.0.own.lock().clone() {
+                Some(own) => Answer { say: Some(PeerResponse::Identity(own)) },
                 None => decline(Reason::NotNow, "the member is still starting"),
             };
         }

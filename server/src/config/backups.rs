@@ -1,6 +1,7 @@
 //! The flags for scheduled backups.
 use std::path::PathBuf;
 
+use bramble_machine::startup::IfBlank;
 use bramble_retention::{BackupPeriods, Retention, RetentionError};
 
 use super::error::ConfigError;
@@ -134,5 +135,21 @@ fn kept(sources: &Sources, periods: &BackupPeriods) -> Result<Retention, ConfigE
             given.text.parse().map_err(|error: RetentionError| values::bad(given, error.to_string()))
         }
         None => Ok(Retention { newest: BACKUPS_KEPT, periods: periods.clone() }),
+    }
+}
+
+/// Parses `--if-blank`.
+pub(super) fn if_blank(sources: &Sources, config: &Config) -> Result<Option<IfBlank>, ConfigError> {
+    let Some(word) = sources.text("if-blank") else { return Ok(None) };
+    match word.as_str() {
+        "warn" => Ok(Some(IfBlank::Warn)),
+        "new" => Ok(Some(IfBlank::New)),
+        _ if config.backup.is_none() && config.remote_backup.is_none() => {
+            Err(ConfigError::Contradiction(format!(
+                "--if-blank={word} has nowhere to look for backups: set --backup-schedule, and --backup-dir or --backup-to"
+            )))
+        }
+        "refuse" => Ok(Some(IfBlank::Refuse)),
+        _ => Ok(Some(IfBlank::Restore)),
     }
 }

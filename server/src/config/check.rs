@@ -49,6 +49,7 @@ pub fn settings(sources: &Sources, mut settings: Settings) -> Result<Settings, C
     config.cluster.tls = tls::peer(sources, config, notices)?;
 
     settings.etcd_wal_dir = sources.text("wal-dir").map(PathBuf::from).or(settings.etcd_wal_dir);
+    settings.if_blank = backups::if_blank(sources, &settings)?.unwrap_or(settings.if_blank);
     settings.secure = sources.secure.clone().or(settings.secure);
     Ok(settings)
 }

@@ -2,7 +2,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bramble_store::data_dir::{has_member_data, is_unclaimed, member_folder};
+use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
 
 use super::error::ConfigError;
@@ -12,16 +12,16 @@ use super::sources::{Notice, Sources};
 
 /// Whether a directory holds a Bramble or etcd member's data, which includes the membership.
 pub(super) fn knows_its_cluster(dir: &Path) -> bool {
-    has_member_data(&RealDisk, dir) || member_folder::has_data(dir)
+    state(dir).has_run() || member_folder::has_data(dir)
 }
 
-/// Whether a directory holds Bramble data, including imported or restored data.
-fn has_store(dir: &Path) -> bool {
-    has_member_data(&RealDisk, dir) || is_unclaimed(&RealDisk, dir)
+/// Returns what a directory holds. If it is unusable, the start reports that later.
+pub(super) fn state(dir: &Path) -> DirectoryState {
+    DirectoryState::inspect(&RealDisk, dir).unwrap_or_default()
 }
 
-fn has_any_data(dir: &Path) -> bool {
-    has_store(dir) || knows_its_cluster(dir)
+pub(super) fn has_any_data(dir: &Path) -> bool {
+    state(dir).has_store() || knows_its_cluster(dir)
 }
 
 /// Checks the config file's data directory and `--wal-dir`.
@@ -56,7 +56,7 @@ fn directory_of_file(sources: &Sources, used: &Path, notices: &mut Vec<Notice>) 
     );
     // etcd data in `used` does not show that the directory is in use, because Debian starts etcd once there during
     // package installation.
-    if has_store(used) {
+    if state(used).has_store() {
         notices.push(Notice::Warn(format!("{conflict} too; this member uses {here}")));
         return Ok(());
     }

@@ -1,14 +1,12 @@
 //! `bramble join ADDRESS --token TOKEN`: the command that a user pastes on a new machine.
 //!
 //! The command expands to the flags for joining an etcd cluster, and detects the local address from which the inviting
-//! member is reachable. Explicit flags take precedence. A member with data ignores the token, so the same command also
+//! member is reachable. Explicit flags take precedence. A member with data ignores a spent token, so the same command also
 //! restarts the member.
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use bramble_machine::addresses;
-use bramble_store::data_dir::has_member_data;
-use bramble_store::disk::real::RealDisk;
 
 use super::error::ConfigError;
 use super::invitation::{Invitation, JoinToken};
@@ -115,7 +113,7 @@ pub(super) fn complete(
     let set = |sources: &Sources, name: &str| sources.get(name).map(|given| given.text.clone());
     let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = sources.text("name").unwrap_or(host_name);
-    let has_data = has_member_data(&RealDisk, &check::data_dir(sources, &name, called_etcd));
+    let has_data = super::earlier_data::state(&check::data_dir(sources, &name, called_etcd)).has_store();
     // A member with data does not need to reach the inviting member, whose address may no longer exist, for example
     // after the router was replaced.
     let route = || {

@@ -2,6 +2,8 @@
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
+use bramble_machine::startup::IfBlank;
+
 use super::secure::SecureSetup;
 use super::settings::Config;
 use super::sources::Notice;
@@ -15,6 +17,7 @@ pub struct Settings {
     /// etcd's `--wal-dir`, which an import reads.
     pub(crate) etcd_wal_dir: Option<PathBuf>,
     pub(crate) secure: Option<SecureSetup>,
+    pub(crate) if_blank: IfBlank,
     pub(super) called_etcd: bool,
     pub(super) notices: Vec<Notice>,
 }

@@ -9,15 +9,14 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_machine::{addresses, layout};
 use bramble_store::data_dir::start::START;
-use bramble_store::data_dir::{has_member_data, is_unclaimed, member_folder, note};
-use bramble_store::disk::real::RealDisk;
+use bramble_store::data_dir::{DirectoryState, note};
 use serde::{Deserialize, Serialize};
 
+use super::earlier_data;
 use super::error::ConfigError;
 use super::invited::{CLIENT_PORT, PEER_PORT, Subcommand};
 use super::origin::{Origin, Source};
@@ -65,7 +64,7 @@ pub(super) fn complete(
     let is_asked = matches!(command, Subcommand::Init | Subcommand::Join { client_tls: true, .. });
     let dir = data_dir(sources, is_asked, called_etcd)?;
     let found = read(&dir)?;
-    let is_secure = found.is_some() || layout::has_authority(&dir) && has_member_data(&RealDisk, &dir);
+    let is_secure = found.is_some() || layout::has_authority(&dir) && earlier_data::state(&dir).has_run();
     if found.is_none() && !is_asked {
         if !is_secure {
             return Ok(());
@@ -78,7 +77,11 @@ pub(super) fn complete(
         )));
     }
     check_data(&dir, command, is_secure, &mut sources.notices)?;
+
     let mut saved = found.clone().unwrap_or_default();
+    if saved.flags.contains_key("name") && has_name_of_unit(sources) {
+        sources.unset("name");
+    }
     if is_asked {
         let typed = sources.iter().filter(|(flag, given)| {
             matches!(given.origin.source, Source::Flag | Source::Env) && !NOT_SAVED.contains(&flag.name)
@@ -126,7 +129,11 @@ fn lay_under(sources: &mut Sources, saved: &SavedSettings, dir: &Path) -> Result
 fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<PathBuf, ConfigError> {
     let name = sources.text("name");
     let usual = check::data_dir(sources, name.as_deref().unwrap_or("default"), called_etcd);
-    if sources.text("data-dir").is_some() || called_etcd || usual.exists() {
+    if sources.text("data-dir").is_some()
+        || called_etcd
+        || earlier_data::has_any_data(&usual)
+        || layout::has_settings(&usual)
+    {
         return Ok(usual);
     }
     let here = if name.is_none() { layout::in_working_directory() } else { Vec::new() };
@@ -145,10 +152,17 @@ fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<Path
     }
 }
 
-/// Returns whether the process runs as root on a machine where the package created a directory for the service user.
+/// Returns whether the process runs as root on a machine where the service is installed.
 fn may_act_for_service() -> bool {
-    rustix::process::geteuid().is_root()
-        && std::fs::metadata(layout::SERVICE_DIR).is_ok_and(|dir| dir.uid() != 0)
+    rustix::process::geteuid().is_root() && layout::service_account().is_some()
+}
+
+/// Returns whether `--name` has the default of the systemd unit, which is the machine ID.
+fn has_name_of_unit(sources: &Sources) -> bool {
+    let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    sources
+        .get("name")
+        .is_some_and(|name| name.origin.source == Source::Env && name.text == machine_id.trim())
 }
 
 fn read(dir: &Path) -> Result<Option<SavedSettings>, ConfigError> {
@@ -170,28 +184,22 @@ fn check_data(
     has_settings: bool,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
-    let (has_data, is_restored) = (has_member_data(&RealDisk, dir), is_unclaimed(&RealDisk, dir));
-    let is_etcds = !has_data && !is_restored && member_folder::has_data(dir);
-    let has_joined = dir.join(note::JOINED).exists();
-    let had_peers = has_joined || dir.join(START).exists();
+    let state = earlier_data::state(dir);
+    let has_data = state.has_run();
+    let is_etcds = state == DirectoryState::Etcd;
+    let had_peers = [note::JOINED, START].iter().any(|name| dir.join(name).exists());
+
+    let set_aside = bramble_machine::startup::set_aside(dir);
     let dir = dir.display();
     let refused = |why: String| Err(ConfigError::Contradiction(why));
     match command {
-        Subcommand::Join { .. } if is_restored => refused(format!(
-            "{dir} contains restored data, but a joining member gets all its data from the cluster: start one \
-             restored machine with `bramble init`, and join the others with an empty data directory"
+        Subcommand::Join { .. } if !has_settings && is_etcds => refused(format!(
+            "cannot join: {dir} contains the data of another cluster; choose another directory with --data-dir"
         )),
-        Subcommand::Join { .. } if !has_settings && (has_data || is_etcds) => refused(format!(
-            "cannot join: {dir} contains the data of another cluster; move it away, or choose another directory \
-             with --data-dir"
+        Subcommand::Join { .. } if !has_settings && has_data => refused(format!(
+            "cannot join: {dir} contains the data of another cluster. To keep that data in a subdirectory and join, \
+             run `{set_aside}` and then this command again"
         )),
-        Subcommand::Join { .. } if has_data && !has_joined => {
-            notices.push(Notice::Warn(format!(
-                "the token is ignored: {dir} contains a cluster that was created on this machine. To join another \
-                 cluster, move that directory away"
-            )));
-            Ok(())
-        }
         Subcommand::Init if !has_settings && is_etcds => refused(format!(
             "{dir} contains etcd's data: run `bramblectl import {dir} --data-dir NEW`, then `bramble init \
              --data-dir NEW`"

@@ -199,6 +199,10 @@ impl Sources {
         }
     }
 
+    pub(super) fn unset(&mut self, name: &str) {
+        self.given.remove(name);
+    }
+
     /// Sets a flag that `init` or `join` implies, unless it is already set.
     pub(super) fn derive(&mut self, name: &str, text: &str) {
         if let Some(flag) = table::find(name) {

@@ -198,6 +198,7 @@ pub const FLAGS: &[Flag] = &[
     flag(Disk, "backup-rate", Bytes, "", Honoured, "Bramble only. Upload limit for --backup-to in bytes per second, such as 500KB. Default: no limit."),
     flag(Disk, "backup-check-every", Duration, "0s", Honoured, "Bramble only. Interval between test restores of the newest backup, such as 7d. 0: never."),
     flag(Disk, "backup-keep", List, "5", Honoured, "Bramble only. Scheduled backups to keep: a number, or numbers for last, hourly, daily, weekly, monthly and yearly, such as daily=7,weekly=4,monthly=6. Others are removed after a new one is written and verified."),
+    flag(Disk, "if-blank", Choice(&["warn", "refuse", "restore", "new"]), "warn", Honoured, "Bramble only. What a member without data does before it creates a cluster, if --backup-dir or --backup-to holds backups. `warn`: start empty and report them; `refuse`: exit; `restore`: restore the newest; `new`: start empty."),
     flag(Disk, "quota-backend-bytes", Integer, "0", Honoured, "Database size, excluding the Raft log, at which the member raises the NOSPACE alarm and rejects puts. 0: 2 GiB; negative: no limit. The alarm clears when 5 % of the quota is free again."),
     flag(Disk, "wal-dir", Text, "", Accepted, "Bramble keeps its Raft log in the data directory and reads this directory only to import etcd's data; put --data-dir on the desired device, or see --log-partition"),
     flag(Disk, "snapshot-count", Count, "10000", Accepted, "the Raft log has a fixed size and discards old entries automatically"),

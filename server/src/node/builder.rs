@@ -83,6 +83,12 @@ pub enum StartError {
     /// The open file limit is too low.
     #[error(transparent)]
     Descriptors(#[from] TooFewDescriptors),
+    /// Starting would serve the wrong store.
+    #[error("{0}")]
+    Refused(String),
+    /// The cluster was recovered without this member. Starting it again does not help.
+    #[error("{0}")]
+    Excluded(String),
 }
 
 fn thread_advice(error: &std::io::Error) -> &'static str {
@@ -233,6 +239,15 @@ impl Builder {
         }
     }
 
+    /// Returns what a start would do as far as the data directory and the backups tell. No peer is asked.
+    ///
+    /// # Errors
+    /// The settings are invalid, or the directory cannot be read.
+    #[doc(hidden)]
+    pub async fn verdict(&self) -> Result<bramble_machine::startup::StartVerdict, StartError> {
+        super::check::verdict(&self.resolve()?, &*self.threads).await
+    }
+
     /// Keeps the log on this partition instead of in the data directory.
     pub fn log_partition(mut self, device: impl Into<PathBuf>) -> Self {
         self.settings.log_partition = Some(device.into());
@@ -262,7 +277,7 @@ impl Builder {
     }
 
     /// Joins a cluster using an invitation created by [`Node::invite`](super::Node::invite) or `bramblectl member
-    /// invite`. Ignored once the node has data.
+    /// invite`. Once the node has joined, the same text may be passed at every start.
     pub fn join(mut self, invitation: impl Into<String>) -> Self {
         self.overrides.invitation = Some(invitation.into());
         self

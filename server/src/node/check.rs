@@ -4,17 +4,20 @@ use std::sync::Arc;
 
 use bramble_health::{Severity, certificate};
 use bramble_machine::layout;
+use bramble_machine::startup::{StartVerdict, decide};
 use bramble_store::data_dir;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd_wal::would_adopt;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock};
+use super::{StartError, admission};
 use crate::auth::tokens::Tokens;
 use crate::backups;
 use crate::config::{Config, Settings};
 use crate::http::listener::listen;
 use crate::limits::descriptors::Descriptors;
 use crate::peer::tls::PeerTls;
+use crate::threads::Threads;
 use crate::tls::pki::Pki;
 use crate::tls::{Identity, validities};
 
@@ -66,4 +69,15 @@ fn missing(partition: &Path) -> Option<String> {
             partition.display()
         )
     })
+}
+
+pub(super) async fn verdict(config: &Settings, threads: &dyn Threads) -> Result<StartVerdict, StartError> {
+    let mut situation = admission::local_situation(config, &RealDisk)?;
+    if would_adopt(&config.data_dir, config.etcd_wal_dir.as_deref())? {
+        situation.state = data_dir::DirectoryState::Restored;
+    }
+    if !config.cluster.joining {
+        admission::look_for_backups(&mut situation, config, threads).await;
+    }
+    Ok(decide(&situation))
 }

@@ -22,9 +22,12 @@ use crate::tls::{self, Identity};
 /// Interval between checks of the clock and the machine's addresses.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// Reads the certificates of the client listeners, unless they come from the cluster's CA.
+/// Reads the certificates of the client listeners. Those from the cluster's CA may not exist yet.
 pub(super) fn given(config: &Config) -> Result<Option<Identity>, ListenError> {
-    Ok(config.client_tls.as_ref().filter(|_| !Pki::is_used(config)).map(Identity::open).transpose()?)
+    if Pki::is_used(config) {
+        return Ok(made(config, Pki::open(&config.data_dir).ok().as_ref()).ok().flatten());
+    }
+    Ok(config.client_tls.as_ref().map(Identity::open).transpose()?)
 }
 
 /// Reads the certificates that [`open`] generated.

@@ -6,7 +6,7 @@ use bramble_store::disk::Disk;
 use bramble_store::snapshot::etcd_wal::{Adopted, adopt};
 
 use super::builder::{Builder, StartError, Storage};
-use super::start::panicked;
+use super::open::panicked;
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
 use crate::threads::run_blocking;
 

@@ -24,15 +24,21 @@
 //! # Ok(())
 //! # }
 //! ```
+mod admission;
+mod assemble;
+mod blank_card;
 mod builder;
 mod check;
 mod client_tls;
 mod devices;
 mod etcd_dir;
+mod front;
 mod hints;
 mod mdns;
 mod moving;
+mod open;
 mod parts;
+mod peer_network;
 pub mod seams;
 mod start;
 

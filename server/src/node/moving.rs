@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_machine::addresses;
-use bramble_store::data_dir::has_member_data;
+use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -124,7 +124,9 @@ impl Vanished {
         };
         let mut found: Vec<_> =
             config.advertise_peer.iter().filter_map(|url| vanished(literal(url)?)).collect();
-        found.retain(|_| has_member_data(&RealDisk, &config.data_dir));
+        found.retain(|_| {
+            DirectoryState::inspect(&RealDisk, &config.data_dir).is_ok_and(|state| state.has_run())
+        });
         Vanished(found)
     }
 

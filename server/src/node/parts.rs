@@ -16,6 +16,7 @@ use crate::backups;
 use crate::client::Services;
 use crate::cluster::Cluster;
 use crate::cluster::identity::exchange;
+use crate::cluster::identity::rivals;
 use crate::cluster::membership::{certificates, reconcile};
 use crate::cluster::reachability::hello;
 use crate::cluster::transfer::corruption_check;
@@ -113,6 +114,9 @@ impl Parts {
                 rate,
             )));
         }
+        if backups::blank::has_destination(config) {
+            tasks.push(raft.spawn(super::blank_card::report(cluster.clone())));
+        }
         if let Some(checks) = services.backup_checks.clone() {
             let (folder, remote) = (services.backups.clone(), services.remote_backups.clone());
             tasks.push(raft.spawn(checks.run(replica.clone(), folder, remote)));
@@ -147,6 +151,10 @@ impl Parts {
     pub(super) fn follow_addresses(&mut self, cluster: &Arc<Cluster>, wire: Wire) {
         let raft = &cluster.replica.raft;
         self.tasks.push(raft.spawn(moving::follow(cluster.clone(), wire)));
+        if !cluster.config.cluster.listen.is_empty() {
+            self.tasks.push(raft.spawn(rivals::record_peers(cluster.clone())));
+            self.tasks.push(raft.spawn(rivals::search(cluster.clone())));
+        }
         if mdns::is_used(&cluster.config) {
             self.tasks.push(raft.spawn(mdns::run(cluster.clone())));
         }

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bramble_health::{AlarmFacts, Assessment, assess};
+use bramble_health::{AlarmFacts, Assessment};
 use bramble_store::members::Members;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -244,7 +244,7 @@ async fn take_samples(overview: &Arc<Overview>) {
             count += 1;
         }
         let Ok(facts) = overview.services.facts().await else { return };
-        let assessment = assess(&facts);
+        let assessment = facts.assess();
         log.log(&facts, &assessment);
         *overview.assessment.lock() = Some(assessment);
     }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bramble_health::text::tolerance;
-use bramble_health::{Assessment, Facts, Finding, MemberFacts, Severity, assess};
+use bramble_health::{Assessment, ClusterReport, Facts, Finding, MemberFacts, Severity};
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
 use serde_json::{Value, json};
 
@@ -24,9 +24,10 @@ const PREFIXES_MAX: usize = 10;
 ///
 /// # Errors
 /// The member stops.
-pub(super) fn make(overview: &Overview, facts: &Facts) -> Result<Value, NotNow> {
+pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, NotNow> {
     let Services { replica, watches, wear, .. } = &*overview.services;
-    let (view, assessment) = (replica.view()?, assess(facts));
+    let view = replica.view()?;
+    let assessment = facts.assess();
     let (prefixes_since, top) = match overview.prefixes.lock().front() {
         Some((at, before)) => (Some(at.elapsed().as_secs()), wear.prefixes().top_since(before, PREFIXES_MAX)),
         None => (None, Vec::new()),

@@ -39,7 +39,7 @@ pub fn text(config: &Config, addrs: &[SocketAddr], media: Choice) -> String {
 pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
     // A service's output goes to the journal, which must not contain the token.
     let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
-    let sudo = if setup.runs_as_service || is_service { "sudo " } else { "" };
+    let sudo = if setup.runs_as_service || is_service { "sudo " } else { layout::sudo(&config.data_dir) };
     let dir = &config.data_dir;
     let is_found = dir == Path::new(layout::SERVICE_DIR) || layout::in_working_directory().contains(dir);
     let variable = if is_found { String::new() } else { format!("ETCD_DATA_DIR={} ", dir.display()) };

@@ -1,6 +1,7 @@
 //! `bramble --check-config`: loads the configuration as at startup, and prints any problems.
 use std::process::ExitCode;
 
+use bramble_machine::startup::StartVerdict;
 use bramble_server::config::{Config, InvalidSettings, Notice, Settings};
 use bramble_server::node::Node;
 
@@ -29,8 +30,17 @@ pub fn run(read: Result<Settings, InvalidSettings>) -> ExitCode {
     let mut problems = Node::builder().settings(config.clone()).problems();
     problems.extend(logging::check(&config.log).err().map(|error| error.to_string()));
     if problems.is_empty() {
-        print!("{}", summary(&config));
-        return ExitCode::SUCCESS;
+        match verdict(&config) {
+            Ok(verdict @ StartVerdict::Refuse(_)) => {
+                problems.push(format!("unless a peer has its data, the member would {verdict}"))
+            }
+            Ok(verdict) => {
+                println!("note: judging by its data directory and backups, the member would {verdict}");
+                print!("{}", summary(&config));
+                return ExitCode::SUCCESS;
+            }
+            Err(error) => problems.push(error.to_string()),
+        }
     }
     problems.iter().for_each(|problem| eprintln!("bramble: {problem}"));
     ExitCode::FAILURE
@@ -52,4 +62,9 @@ fn summary(config: &Config) -> String {
         urls(&config.listen_client),
         config.data_dir.display()
     )
+}
+
+fn verdict(config: &Settings) -> Result<StartVerdict, Box<dyn std::error::Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(Node::builder().settings(config.clone()).verdict())?)
 }

@@ -147,6 +147,9 @@ fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
     runtime.shutdown_background();
     match ended {
         Ok(stop) => stop.end(),
+        Err(LaunchError::Start(error)) if matches!(*error, StartError::Excluded(_)) => {
+            fail(config, &error.to_string(), EXCLUDED)
+        }
         Err(error) => fail(config, &error.to_string(), FAILED),
     }
 }

@@ -5,7 +5,7 @@ mod resources;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bramble_health::{AlarmFacts, Facts, MemberFacts, Seat, assess};
+use bramble_health::{AlarmFacts, ClusterReport, Facts, MemberFacts, Seat};
 use bramble_store::types::AlarmKind;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -26,21 +26,21 @@ const READ_WITHIN: Duration = Duration::from_secs(3);
 /// State that is kept between two collections of health facts.
 #[derive(Default)]
 pub(crate) struct Diagnosis {
-    latest: tokio::sync::Mutex<Option<(Instant, Facts)>>,
+    latest: tokio::sync::Mutex<Option<(Instant, ClusterReport)>>,
     /// When each ongoing problem was first detected, keyed by the finding's key.
     first_found: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Client {
     /// See [`Services::facts`].
-    pub(crate) async fn facts(&self) -> Result<Facts, Error> {
+    pub(crate) async fn facts(&self) -> Result<ClusterReport, Error> {
         Ok(self.services.facts().await?)
     }
 }
 
 impl Services {
     /// Requests reports from all members, and attempts a linearizable read, as `/health` does.
-    pub(crate) async fn facts(&self) -> Result<Facts, NotNow> {
+    pub(crate) async fn facts(&self) -> Result<ClusterReport, NotNow> {
         // Requests that arrive while facts are being collected share the result, so that clients cannot amplify the
         // traffic between members.
         let arrived = Instant::now();
@@ -58,8 +58,14 @@ impl Services {
         });
         let (answers, read_error, ()) =
             tokio::join!(join_all(asked), self.try_read(), self.cluster.measuring.refresh());
-        let mut facts = self.own_facts();
-        for (id, report, between_s) in answers {
+
+        let mut facts = ClusterReport::from(self.own_facts());
+        facts.observations.insert(own, health::own_observations(&self.cluster));
+        for (id, full, between_s) in answers {
+            let report = full.map(|full| {
+                facts.observations.extend(full.observations.map(|seen| (id, seen)));
+                full.report
+            });
             let Some(member) = facts.members.iter_mut().find(|member| member.id == id) else { continue };
             let clock_s = report.as_ref().ok().and_then(|report| report.clock_s);
             member.clock_offset_s = clock_s.map(|clock_s| certain_offset_s(clock_s, between_s));
@@ -143,10 +149,10 @@ impl Services {
 
 impl Diagnosis {
     /// Records the current problems, and returns the age of each problem that was already known.
-    fn ongoing_s(&self, facts: &Facts) -> BTreeMap<String, u64> {
+    fn ongoing_s(&self, facts: &ClusterReport) -> BTreeMap<String, u64> {
         let mut first_found = self.first_found.lock();
         let dated = |key: String| (key.clone(), first_found.get(&key).copied().unwrap_or_else(Instant::now));
-        let current = assess(facts).problems().iter().map(|problem| dated(problem.key())).collect();
+        let current = facts.assess().problems().iter().map(|problem| dated(problem.key())).collect();
         *first_found = current;
         first_found.iter().map(|(key, at)| (key.clone(), at.elapsed().as_secs())).collect()
     }

@@ -80,8 +80,7 @@ pub(crate) async fn resolve_placement(
         return Err(JoinError::EtcdPeerUrls { dir, urls: urls.join(",") });
     };
     let voters = etcd.voters();
-    let others: Vec<_> =
-        etcd.peers.iter().filter(|(id, _)| **id != etcd.member).map(|(_, peer)| peer.urls.clone()).collect();
+    let others = etcd.others();
     let (identity, mut warn_at) = (startup.identity(), Instant::now() + election);
     loop {
         let own = pb::EtcdLog {

@@ -4,11 +4,12 @@
 //! If several members survive, use the one with the longest log, which is the most likely to have all committed
 //! entries. The other members rejoin with empty data directories.
 use bramble_store::data_dir::Ids;
+use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
 use bramble_store::log::{Log, Recovered};
-use bramble_store::members::{self, Witness};
+use bramble_store::members;
 use bramble_store::store::Writer;
 
 use super::first_membership;
@@ -18,7 +19,7 @@ use crate::config::Config;
 const BATCH_BYTES: u64 = 4 << 20;
 
 /// Applies the whole log, makes this member the sole member, and restarts the log after the last applied entry.
-/// Returns the old cluster's witness, which must be dismissed.
+/// Returns the cluster that the member has left.
 pub(crate) fn force_new_cluster(
     config: &Config,
     own: Ids,
@@ -27,7 +28,7 @@ pub(crate) fn force_new_cluster(
     writer: &mut Writer<AnyEngine>,
     log: &mut Log,
     recovered: &mut Recovered,
-) -> Result<Option<Witness>, Fatal> {
+) -> Result<Option<PeerNote>, Fatal> {
     let Some(last) = log.last() else { return Ok(None) };
     while writer.applied().is_none_or(|applied| applied.index < last.index) {
         let next = writer.applied().map_or(0, |applied| applied.index + 1);
@@ -54,5 +55,5 @@ pub(crate) fn force_new_cluster(
         entry = applied.index,
         "forced a new single-member cluster; entries that only other members have are discarded"
     );
-    Ok(witness)
+    Ok(Some(PeerNote::of(&known, witness, own.member)))
 }

@@ -62,7 +62,7 @@ pub(crate) async fn resolve_placement(
 /// Returns whether etcd's membership overrides the flags. The flags take precedence if they list several members but
 /// the snapshot was restored as a single member. The same restore may have been run on each machine, and each machine
 /// would otherwise become a separate cluster.
-fn etcd_membership_applies(config: &Config, etcd: &EtcdCluster) -> bool {
+pub(crate) fn etcd_membership_applies(config: &Config, etcd: &EtcdCluster) -> bool {
     let is_one_of_several = etcd.is_restored && !etcd.has_others() && config.others().next().is_some();
     config.cluster.invitation.is_none() && !is_one_of_several
 }

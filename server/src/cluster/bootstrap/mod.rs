@@ -5,4 +5,5 @@ pub(crate) mod force_new;
 mod founding;
 pub(crate) mod join;
 pub(crate) mod join_error;
+pub(crate) mod rejoin;
 pub(crate) mod starting_member;

@@ -66,7 +66,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 }
 
 /// Returns the peers from which this member expects messages but is not receiving any.
-fn unresponsive_peers(cluster: &Cluster, known: &Members) -> Vec<Address> {
+pub(super) fn unresponsive_peers(cluster: &Cluster, known: &Members) -> Vec<Address> {
     if known.peers.is_empty() {
         // This member has joined, but has not heard from a leader yet.
         return cluster.config.others().map(call::address).collect();
@@ -91,7 +91,7 @@ fn lists_member(own: &pb::Identity, other: &Address) -> bool {
 }
 
 /// Sends this member's view of the cluster to a peer, and returns the peer's view.
-async fn exchange(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
+pub(super) async fn exchange(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
     // Allow time for the peer to confirm its membership with its leader first.
     let (raft, within) =
         (&cluster.replica.raft, cluster.contacts.plus_round_trips(cluster.replica.timing.election, 4));
@@ -120,7 +120,7 @@ async fn announce(cluster: &Cluster, other: &Address) {
 }
 
 /// Returns this member's view of its cluster.
-async fn own_identity(cluster: &Cluster) -> pb::Identity {
+pub(crate) async fn own_identity(cluster: &Cluster) -> pb::Identity {
     let replica = &cluster.replica;
     // Without a leader, the read barrier would only time out.
     let confirmed =
@@ -202,6 +202,7 @@ pub(crate) fn stop_as_clone(cluster: &Cluster, who: &str) {
 fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
     let (dir, name, urls) =
         (config.data_dir.components().as_path().display(), &config.name, config.advertise_peer.join(","));
+    let set_aside = bramble_machine::startup::set_aside(&config.data_dir);
     let add_again = format!(
         "Its data remains in {dir}. To add it again, run `bramblectl member add {name} --peer-urls={urls}` on a \
          member, then start this member, which moves its old data to a subdirectory"
@@ -228,7 +229,7 @@ fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
         Verdict::Ambiguous | Verdict::ForeignCluster => format!(
             "two clusters use the same peer URLs: {who} and the data in {dir} belong to different clusters. To keep \
              this data in service, stop the other cluster or correct its peer URLs. To join the other cluster \
-             instead, run `mv {dir} {dir}.old` while this member is stopped, and start it again"
+             instead, run `{set_aside}` while this member is stopped, and start it again"
         ),
     })
 }

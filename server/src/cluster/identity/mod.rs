@@ -2,6 +2,8 @@
 pub(crate) mod boot;
 pub(crate) mod exchange;
 pub(crate) mod outdated;
+pub(crate) mod rivals;
+pub(crate) mod roll_call;
 pub(crate) mod rules;
 #[cfg(test)]
 mod table;

@@ -4,9 +4,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::changes;
+use crate::cluster::call;
+use crate::cluster::identity::exchange;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::invitations::InvitationUse;
 use crate::error::{Error, MembersError};
+use crate::peer::PeerResponse;
 use crate::peer::proto as pb;
 use crate::peer::tls::PeerTls;
 
@@ -33,7 +36,18 @@ pub(crate) enum JoinRefusal {
 ///
 /// # Errors
 /// [`JoinRefusal`]: the machine was not added, or the membership cannot be read.
-pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<pb::Members, JoinRefusal> {
+pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<PeerResponse, JoinRefusal> {
+    if let Some((secret, call::CHECK_ONLY)) = join.secret.split_first_chunk() {
+        if !cluster.invitations.is_unused(
+            u128::from_be_bytes(*secret),
+            &join.peer_urls,
+            cluster.environment.clock.now(),
+        ) {
+            return Err(JoinRefusal::InvalidInvitation);
+        }
+        return Ok(PeerResponse::Identity(exchange::own_identity(cluster).await));
+    }
+
     let secret = <[u8; 16]>::try_from(&join.secret[..]).map_or(0, u128::from_be_bytes);
     let Some(found) = cluster.invitations.redeem(secret, &join.peer_urls, cluster.environment.clock.now())
     else {
@@ -51,7 +65,7 @@ pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<pb::Memb
     let members = changes::linearizable_members(cluster).await;
     let members = members.ok_or(JoinRefusal::NoLeader)?;
     let authority = cluster.config.cluster.tls.as_ref().and_then(PeerTls::authority).unwrap_or_default();
-    Ok(pb::Members { authority: authority.into(), ..members })
+    Ok(PeerResponse::Join(pb::Members { authority: authority.into(), ..members }))
 }
 
 /// Adds the machine as a member. If several machines join at once, each waits until the earlier ones have started.

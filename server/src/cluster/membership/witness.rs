@@ -130,20 +130,27 @@ pub(crate) async fn announce_stop(replica: &Replica) {
     }
 }
 
-/// Deletes the record of a witness that is no longer in the membership, so that it cannot elect a member that has an
-/// older one. Returns its address.
-pub(crate) async fn forget(net: &dyn PeerNet, unused: Option<Witness>) -> Option<String> {
+/// Deletes the record of a witness that is no longer in the membership. Returns its address.
+async fn forget(net: &dyn PeerNet, unused: Option<Witness>) -> Option<String> {
     let unused = unused?;
-    match ask(net, &unused, WitnessAction::Forget, FORGET_TIMEOUT).await {
-        Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => {}
-        Err(error) => tracing::warn!(
-            %error,
-            "cannot delete the record at the former witness; if it still exists, run `bramble-witness forget {:016x}` at {}",
-            unused.id,
-            unused.address
-        ),
-    }
+    fence(net, &unused).await;
     Some(unused.address)
+}
+
+/// Deletes the record at a witness, so that it cannot elect a member of a former cluster. Returns whether it is gone.
+pub(crate) async fn fence(net: &dyn PeerNet, witness: &Witness) -> bool {
+    match ask(net, witness, WitnessAction::Forget, FORGET_TIMEOUT).await {
+        Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => true,
+        Err(error) => {
+            tracing::warn!(
+                %error,
+                "cannot delete the record at the former witness; if it still exists, run `bramble-witness forget {:016x}` at {}",
+                witness.id,
+                witness.address
+            );
+            false
+        }
+    }
 }
 
 async fn ask(

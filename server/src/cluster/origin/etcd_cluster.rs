@@ -81,6 +81,11 @@ impl EtcdCluster {
         !self.peers.keys().eq([&self.member])
     }
 
+    /// Returns the peer URLs of each other member.
+    pub(crate) fn others(&self) -> Vec<Vec<String>> {
+        self.peers.iter().filter(|(id, _)| **id != self.member).map(|(_, peer)| peer.urls.clone()).collect()
+    }
+
     /// Returns the ids of the voters.
     pub(crate) fn voters(&self) -> BTreeSet<u64> {
         self.peers.iter().filter(|(_, peer)| !peer.is_learner).map(|(id, _)| *id).collect()

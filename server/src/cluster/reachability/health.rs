@@ -1,7 +1,10 @@
 //! Members report their health to each other, so that any member can describe the whole cluster.
 use std::time::Duration;
 
-use bramble_health::{DeviceFacts, ElectionFacts, LinkFailure, MemberReport, Resources, Usage, WitnessFacts};
+use bramble_health::{
+    DeviceFacts, ElectionFacts, FullReport, LinkFailure, MemberReport, Observations, Resources, Usage,
+    WitnessFacts,
+};
 use tokio::time::Instant;
 
 use crate::cluster::call::PeerCallError;
@@ -58,6 +61,10 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     }
 }
 
+pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
+    cluster.health.lock().observations.clone()
+}
+
 fn witness_facts(status: WitnessStatus, now_s: u64) -> WitnessFacts {
     let promise = status.record.and_then(|record| record.promise);
     WitnessFacts {
@@ -82,7 +89,10 @@ fn applied(cluster: &Cluster) -> u64 {
 /// Handles a request for this member's report.
 pub(crate) async fn answer(cluster: &Cluster) -> pb::Report {
     cluster.measuring.refresh().await;
-    pb::Report { json: serde_json::to_vec(&own_report(cluster)).unwrap_or_default().into() }
+
+    let mut full = FullReport::from(own_report(cluster));
+    full.observations = Some(own_observations(cluster));
+    pb::Report { json: serde_json::to_vec(&full).unwrap_or_default().into() }
 }
 
 /// Returns the part of the report that earlier versions request.
@@ -106,7 +116,7 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
 }
 
 /// Requests another member's health report.
-pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<MemberReport, PeerCallError> {
+pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullReport, PeerCallError> {
     // The `hello` module keeps probing the unreachable member, so waiting for another timeout here would only delay the
     // response.
     if let Some((.., why)) =
@@ -123,13 +133,13 @@ pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<MemberR
     };
     match answer {
         PeerResponse::Report(report) => Ok(serde_json::from_slice(&report.json).unwrap_or_default()),
-        PeerResponse::Condition(condition) => Ok(report_of(condition)),
+        PeerResponse::Condition(condition) => Ok(report_of(condition).into()),
         PeerResponse::Declined(declined)
             if matches!(declined.reason(), Reason::OtherCluster | Reason::OtherMember) =>
         {
             Err(PeerCallError::Declined(declined.text))
         }
-        _ => Ok(MemberReport::default()),
+        _ => Ok(FullReport::default()),
     }
 }
 

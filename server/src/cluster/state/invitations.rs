@@ -63,6 +63,14 @@ impl Invitations {
         })
     }
 
+    /// Returns whether the invitation would admit the machine with the peer URLs `by` as a new member.
+    pub(crate) fn is_unused(&self, secret: u128, by: &[String], now: Duration) -> bool {
+        let has_room = |open: &OpenInvitation| {
+            open.used_by.len() < open.machines && open.used_by.iter().all(|urls| urls != by)
+        };
+        self.open().iter().any(|open| open.secret == secret && open.expires_at > now && has_room(open))
+    }
+
     /// Makes an invitation usable again after the machine could not be added.
     pub(crate) fn release(&self, secret: u128, by: &[String]) {
         for invitation in self.open().iter_mut().filter(|invitation| invitation.secret == secret) {

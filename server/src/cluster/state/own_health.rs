@@ -2,7 +2,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bramble_health::Resources;
+use bramble_health::{Observations, Resources};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -35,6 +35,7 @@ impl Measuring {
 pub(crate) struct OwnHealth {
     /// See [`Measuring`].
     pub(crate) resources: Resources,
+    pub(crate) observations: Observations,
     pub(crate) leaderless_since: Option<Instant>,
     /// The term of each new leader, and when it was first seen.
     pub(crate) leaders: VecDeque<(u64, Instant)>,

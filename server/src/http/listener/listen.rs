@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::dispatch::App;
@@ -197,22 +198,22 @@ impl Listeners {
     pub(crate) async fn refusing_during<T>(
         &self,
         step: impl Future<Output = T>,
-        stalled: impl Future<Output = &'static str>,
+        mut stalled: watch::Receiver<String>,
     ) -> T {
         let mut step = std::pin::pin!(step);
-        let reason = tokio::select! {
+        tokio::select! {
             biased;
             done = &mut step => return done,
-            reason = stalled, if !self.bound.is_empty() => reason,
-        };
+            Ok(_) = stalled.wait_for(|why| !why.is_empty()), if !self.bound.is_empty() => {}
+        }
         let _refusing = self
-            .refuse(reason)
+            .refuse(stalled)
             .inspect_err(|error| tracing::warn!(%error, "cannot start the temporary listeners that tell clients why startup is blocked"));
         step.await
     }
 
     /// Refuses all requests until the guard is dropped.
-    fn refuse(&self, reason: &'static str) -> io::Result<DropGuard> {
+    fn refuse(&self, reason: watch::Receiver<String>) -> io::Result<DropGuard> {
         let budget =
             Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, self.descriptors.clients));
         let (limits, http) = (ConnectionLimits::new(budget, None), unavailable::routes(reason));

@@ -4,13 +4,14 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use serde_json::json;
+use tokio::sync::watch;
 use tonic::Status;
 
 use crate::http::http2::stream::is_grpc;
 
 /// Rejects every request with `reason`, using the gRPC code `Unavailable` or HTTP status 503.
-pub(super) fn routes(reason: &'static str) -> Router {
-    Router::new().fallback(move |request: Request| async move { answer(&request, reason) })
+pub(super) fn routes(reason: watch::Receiver<String>) -> Router {
+    Router::new().fallback(move |request: Request| async move { answer(&request, &reason.borrow()) })
 }
 
 fn answer(request: &Request, reason: &str) -> Response {

@@ -1,0 +1,84 @@
+//! Asks other machines which cluster they belong to. The question reveals nothing, so it cannot disturb them.
+//!
+//! A member that is still starting answers with an identity that has no log position. Earlier versions read that as
+//! "has data, and is still starting".
+use std::time::Duration;
+
+use bramble_machine::startup::{Listed, PeerAnswer, PeerPhase};
+use bramble_store::members::Incarnation;
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
+
+use super::rules::by_url;
+use crate::cluster::call;
+use crate::peer::{Address, PeerNet, PeerRequest, PeerResponse, proto as pb};
+
+/// Covers a TLS handshake, and the read with which the other member confirms that it has a leader.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The answer of one machine.
+pub(crate) struct Sighting {
+    pub(crate) urls: Vec<String>,
+    pub(crate) identity: pb::Identity,
+}
+
+/// Asks all machines at once, and yields the answers as they arrive.
+pub(crate) fn ask(machines: Vec<Vec<String>>, net: &dyn PeerNet) -> impl Stream<Item = Sighting> + Unpin {
+    let requests: FuturesUnordered<_> = machines.into_iter().map(|urls| ask_one(urls, net)).collect();
+    requests.filter_map(std::future::ready)
+}
+
+async fn ask_one(urls: Vec<String>, net: &dyn PeerNet) -> Option<Sighting> {
+    let to = Address { urls, ..Address::default() };
+    match call::request(&to, PeerRequest::Identify(pb::Identity::default()), ANSWER_TIMEOUT, net).await {
+        Ok(PeerResponse::Identity(identity)) => Some(Sighting { urls: to.urls, identity }),
+        _ => None,
+    }
+}
+
+/// Returns the identity of a member that has a store and does not run yet.
+pub(crate) fn starting(incarnation: Incarnation, voters: usize, phase: PeerPhase) -> pb::Identity {
+    let voter = pb::PeerRow { votes: true, ..pb::PeerRow::default() };
+    pb::Identity {
+        members: Some(pb::Members { members: vec![voter; voters], ..pb::Members::default() }),
+        incarnation: incarnation.id,
+        replaces: incarnation.replaces,
+        current: phase == PeerPhase::Starting,
+        has_data: true,
+        ..pb::Identity::default()
+    }
+}
+
+impl Sighting {
+    /// Interprets the answer for the machine with these peer URLs and this data directory.
+    pub(crate) fn seen_by(&self, own_urls: &[String], own_instance: Option<u64>) -> PeerAnswer {
+        let theirs = &self.identity;
+        let members = theirs.members.clone().unwrap_or_default();
+
+        let mut answer = PeerAnswer::default();
+        answer.urls = self.urls.join(",");
+        answer.backup = theirs.restored.map(|data| data.history);
+        answer.incarnation = Incarnation { id: theirs.incarnation, replaces: theirs.replaces };
+        if answer.incarnation == Incarnation::default() && theirs.restored.is_some() {
+            // The founders of a restored cluster agree on an incarnation only after their first election.
+            answer.incarnation.replaces = Incarnation::UNKNOWN;
+        }
+
+        answer.phase = match (theirs.at, theirs.current) {
+            (None, false) => PeerPhase::Waiting,
+            (None, true) => PeerPhase::Starting,
+            (Some(_), false) => PeerPhase::Running,
+            (Some(_), true) => PeerPhase::Serving,
+        };
+        if by_url(&self.urls, &members).is_none_or(|row| row.votes) {
+            answer.voters = members.members.iter().filter(|row| row.votes).count();
+        }
+
+        answer.listing = match by_url(own_urls, &members) {
+            _ if members.members.iter().any(|row| Some(row.instance) == own_instance) => Listed::WithThisData,
+            Some(row) if row.instance == 0 => Listed::Awaited,
+            Some(_) => Listed::WithOtherData,
+            None => Listed::No,
+        };
+        answer
+    }
+}

@@ -1,0 +1,445 @@
+//! Gathers what [`decide`] needs, and acts on its verdict until the member may open its store.
+//!
+//! ```text
+//!   inspect ─► ask, decide ─► agree on the IDs ─► announce the start ─► ask, decide ─► serve
+//!      ▲            └──────────────── wait, join or restore ────────────────┘
+//!      └──────────────────────────────────────┘
+//! ```
+//! A waiting member does not lock its directory, so the command that it prints can run at once.
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use bramble_machine::startup::{IfBlank, PeerPhase, Situation, StartVerdict, TokenState, decide};
+use bramble_store::data_dir::aside::set_aside_for;
+use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
+use bramble_store::data_dir::{DataDirError, DirectoryState, replacement};
+use bramble_store::disk::Disk;
+use futures_util::StreamExt;
+use tokio::time::{Instant, sleep};
+
+use super::builder::{Builder, StartError, Storage};
+use super::etcd_dir;
+use super::open::read_restored;
+use super::peer_network::PeerNetwork;
+use crate::backups::blank;
+use crate::cluster::bootstrap::{join, rejoin};
+use crate::cluster::identity::outdated;
+use crate::cluster::identity::roll_call::{self, Sighting};
+use crate::cluster::membership::witness;
+use crate::cluster::origin::etcd_cluster::EtcdCluster;
+use crate::cluster::origin::placement::Placement;
+use crate::cluster::origin::restored::Restoration;
+use crate::cluster::startup_inbox::StartupInbox;
+use crate::config::Settings;
+use crate::media::Media;
+use crate::peer::{PeerNet, proto as pb};
+use crate::threads::Threads;
+
+/// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
+const PAUSE: Duration = Duration::from_millis(500);
+const STORAGE_PAUSE: Duration = Duration::from_secs(5);
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Returns the member's IDs once it may serve.
+pub(super) async fn run(
+    builder: &mut Builder,
+    network: &PeerNetwork,
+    inbox: &StartupInbox,
+) -> Result<Placement, StartError> {
+    let configured = builder.settings.cluster.clone();
+    let mut admission = Admission { builder, network, inbox, summary: None, last_wait: None };
+
+    loop {
+        match admission.attempt().await {
+            Ok(Some(place)) => return Ok(place),
+            Ok(None) => {}
+            // The operator is running the command that ends the wait.
+            Err(StartError::DataDir(DataDirError::Locked { .. })) if admission.last_wait.is_some() => {
+                sleep(PAUSE).await
+            }
+            Err(error) => return Err(error.advised(&admission.builder.settings)),
+        }
+        admission.builder.settings.cluster = configured.clone();
+    }
+}
+
+/// Returns the situation as far as the directory and the settings tell it.
+pub(super) fn local_situation(config: &Settings, disk: &dyn Disk) -> Result<Situation, DataDirError> {
+    let mut situation = Situation::of_directory(disk, &config.data_dir)?;
+    situation.is_forced = config.cluster.forced;
+    situation.has_cofounders = config.others().next().is_some();
+    situation.if_blank = config.if_blank;
+    Ok(situation)
+}
+
+/// Adds the backups to the situation of a member that would create a cluster, if they can change the verdict.
+pub(super) async fn look_for_backups(situation: &mut Situation, config: &Settings, threads: &dyn Threads) {
+    if !situation.state.has_store() && matches!(config.if_blank, IfBlank::Refuse | IfBlank::Restore) {
+        situation.backups = Some(blank::find(config, None, threads).await.map_err(|error| error.to_string()));
+    }
+}
+
+/// Fences the witness of a replaced store. A drill on a copy, at another address, leaves it to the original.
+pub(super) async fn fence_witness(builder: &Builder, net: &dyn PeerNet) {
+    let config = &builder.settings;
+    let disk = builder.disk();
+    let Some(mut former) = PeerNote::read(&*disk, &config.data_dir, FORMER) else { return };
+
+    let is_in_place = config.cluster.forced || shares_url(&former.own_urls, &config.advertise_peer);
+    if let Some(witness) = former.witness.take().filter(|_| is_in_place)
+        && witness::fence(net, &witness).await
+    {
+        // If this fails, the next start fences the witness again.
+        let _ = former.write(&*disk, &config.data_dir, FORMER);
+    }
+}
+
+struct Admission<'a> {
+    builder: &'a mut Builder,
+    network: &'a PeerNetwork,
+    inbox: &'a StartupInbox,
+    /// Kept while the member waits, because it takes a scan of all restored data.
+    summary: Option<Summarized>,
+    last_wait: Option<LoggedWait>,
+}
+
+struct Summarized {
+    /// Tells whether another restore has replaced the data since.
+    store: Option<u64>,
+    data: pb::Restored,
+}
+
+struct LoggedWait {
+    why: String,
+    at: Instant,
+}
+
+/// What one attempt has found out.
+struct Evidence {
+    situation: Situation,
+    /// The answers from which `situation.peers` were derived, in the same order.
+    sightings: Vec<Sighting>,
+    /// The other machines of this store's cluster and of its predecessors.
+    known: PeerNote,
+    cofounders: Vec<Vec<String>>,
+    etcd: Option<EtcdCluster>,
+    restored: Option<pb::Restored>,
+}
+
+impl Admission<'_> {
+    /// Returns `None` if the member must decide again.
+    async fn attempt(&mut self) -> Result<Option<Placement>, StartError> {
+        let mut evidence = self.inspect().await?;
+        let inspected = self.store_inode();
+        self.present(&evidence, PeerPhase::Waiting);
+
+        // An ordinary restart asks only once.
+        let is_restart =
+            matches!(evidence.situation.state, DirectoryState::Member(_)) && self.last_wait.is_none();
+        if !is_restart && !self.may_serve(&mut evidence).await? {
+            return Ok(None);
+        }
+
+        let Some(place) = self.place(&mut evidence).await? else { return Ok(None) };
+        if !self.builder.settings.cluster.joining {
+            look_for_backups(&mut evidence.situation, &self.builder.settings, &*self.builder.threads).await;
+        }
+
+        evidence.situation.is_set_aside = false;
+        self.present(&evidence, PeerPhase::Starting);
+        let may_serve = self.may_serve(&mut evidence).await?;
+        Ok((may_serve && self.store_inode() == inspected).then_some(place))
+    }
+
+    /// Finishes pending changes to the data directory, and reads it.
+    async fn inspect(&mut self) -> Result<Evidence, StartError> {
+        let disk = self.builder.disk();
+        let dir = self.builder.settings.data_dir.clone();
+        if matches!(self.builder.storage, Storage::Directory) {
+            match replacement::resume(&dir)? {
+                Some(resumed) if resumed.is_installed => {
+                    tracing::warn!("finished installing a restored or repaired store")
+                }
+                Some(_) => tracing::warn!(
+                    "a restore, import or repair was interrupted, and has not changed the data"
+                ),
+                None => {}
+            }
+        }
+        etcd_dir::import(self.builder).await?;
+        outdated::apply_note(&*disk, &mut self.builder.settings)?;
+        if self.last_wait.is_none() {
+            fence_witness(self.builder, &*self.network.net).await;
+        }
+
+        let config = &self.builder.settings;
+        let mut situation = local_situation(config, &*disk)?;
+        if let DirectoryState::Unfinished(_) = situation.state {
+            look_for_backups(&mut situation, config, &*self.builder.threads).await;
+        }
+
+        let etcd = etcd_dir::origin(&*disk, &dir)?;
+        let cofounders: Vec<_> =
+            match etcd.as_ref().filter(|etcd| join::etcd_membership_applies(config, etcd)) {
+                _ if situation.state.has_run() => Vec::new(),
+                Some(etcd) => etcd.others(),
+                None => config.others().map(|other| other.peer_urls.clone()).collect(),
+            };
+
+        let mut known = PeerNote::read(&*disk, &dir, PEERS).unwrap_or_default();
+        known.own_urls = config.advertise_peer.clone();
+        known.add_machines(PeerNote::read(&*disk, &dir, FORMER).unwrap_or_default().others);
+        known.add_machines(cofounders.clone());
+
+        let mut restored = None;
+        if situation.state == DirectoryState::Restored && self.builder.has_peers() {
+            restored = Some(self.summarize().await?);
+            situation.backup = restored.map(|data| data.history);
+            known.voters = 1;
+        }
+        Ok(Evidence { situation, sightings: Vec::new(), known, cofounders, etcd, restored })
+    }
+
+    /// Changes whenever the store is replaced, because the old one is kept.
+    fn store_inode(&self) -> Option<u64> {
+        self.builder.settings.data_dir.join("IDENTITY").metadata().ok().map(|file| file.ino())
+    }
+
+    async fn summarize(&mut self) -> Result<pb::Restored, StartError> {
+        let store = self.store_inode();
+        if let Some(summary) = self.summary.as_ref().filter(|summary| summary.store == store) {
+            return Ok(summary.data);
+        }
+
+        // Founders must not take this machine for one without data meanwhile.
+        self.network.net.listen(self.inbox.inbox());
+        let data = read_restored(self.builder).await?;
+        self.summary = Some(Summarized { store, data });
+        Ok(data)
+    }
+
+    /// Tells the machines that ask how far this one has come.
+    fn present(&self, evidence: &Evidence, phase: PeerPhase) {
+        let Evidence { situation, known, cofounders, restored, .. } = evidence;
+        self.inbox.present(match situation.state {
+            DirectoryState::Blank if situation.is_set_aside => {
+                roll_call::starting(Default::default(), 0, phase)
+            }
+            DirectoryState::Blank => pb::Identity::default(),
+            DirectoryState::Restored if phase == PeerPhase::Waiting && !cofounders.is_empty() => {
+                pb::Identity {
+                    has_data: true,
+                    restored: *restored,
+                    replaces: situation.incarnation.replaces,
+                    ..pb::Identity::default()
+                }
+            }
+            _ => roll_call::starting(situation.incarnation, known.voters, phase),
+        });
+
+        // Peers dial an invited machine before it has the cluster's CA. Their connections are left pending, not refused.
+        let is_invited = self.builder.settings.cluster.invitation.is_some() && !situation.state.has_store();
+        if self.builder.has_peers() && !(is_invited && self.network.tls.is_some()) {
+            self.network.net.listen(self.inbox.inbox());
+        }
+    }
+
+    /// Asks the peers, and acts on the verdict.
+    async fn may_serve(&mut self, evidence: &mut Evidence) -> Result<bool, StartError> {
+        self.ask(evidence).await;
+        let verdict = decide(&evidence.situation);
+        if verdict == StartVerdict::Serve {
+            return Ok(true);
+        }
+
+        self.present(evidence, PeerPhase::Waiting);
+        match verdict {
+            StartVerdict::Wait(why) => {
+                self.wait(why, if evidence.situation.backups.is_some() { STORAGE_PAUSE } else { PAUSE }).await
+            }
+            StartVerdict::Join(peer) => self.join(&evidence.sightings[peer]).await?,
+            StartVerdict::JoinByToken => self.set_aside(None)?,
+            StartVerdict::Restore(source) => self.restore(&source).await?,
+            StartVerdict::Excluded(why) => return Err(StartError::Excluded(why)),
+            StartVerdict::Refuse(why) => {
+                // Programs tell the states of a directory apart by the type of the error.
+                evidence.situation.state.ids(&evidence.situation.dir)?;
+                return Err(StartError::Refused(why));
+            }
+            other => return Err(StartError::Refused(other.to_string())),
+        }
+        Ok(false)
+    }
+
+    async fn ask(&self, evidence: &mut Evidence) {
+        let situation = &evidence.situation;
+        let has_past = situation.state.has_store() || situation.is_set_aside;
+        if !has_past || self.network.wire.is_none() {
+            return;
+        }
+
+        if evidence.restored.is_some() && evidence.known.others.is_empty() && self.last_wait.is_none() {
+            // A restore onto a blank card knows no peers. If they run, they dial this address.
+            self.inbox.wait_for_identity(PAUSE).await;
+        }
+        if let Some(theirs) = self
+            .inbox
+            .heard()
+            .identity
+            .filter(|_| evidence.restored.is_some())
+            .and_then(|heard| heard.members)
+        {
+            evidence.known.add_machines(theirs.members.into_iter().map(|row| row.peer_urls));
+        }
+
+        let config = &self.builder.settings;
+        let (token, sightings) = tokio::join!(
+            rejoin::check_token(config, situation, &*self.network.net),
+            self.roll_call(evidence)
+        );
+        let Some(sightings) = sightings else { return evidence.known.others.clear() };
+
+        let instance = situation.state.ids(&situation.dir).ok().flatten().map(|ids| ids.instance);
+        let interpret = |seen: &Sighting| {
+            let mut answer = seen.seen_by(&config.advertise_peer, instance);
+            answer.is_cofounder = evidence.cofounders.iter().any(|urls| shares_url(urls, &seen.urls));
+            answer
+        };
+        evidence.situation.peers = sightings.iter().map(interpret).collect();
+        evidence.situation.token = token;
+        evidence.sightings = sightings;
+    }
+
+    /// Returns `None` for a drill on a copy of a directory whose original still runs.
+    async fn roll_call(&self, evidence: &Evidence) -> Option<Vec<Sighting>> {
+        let config = &self.builder.settings;
+        let disk = self.builder.disk();
+        let former = PeerNote::read(&*disk, &config.data_dir, FORMER).unwrap_or_default();
+        let mut machines = evidence.known.clone();
+        machines.add_machines((!former.others.is_empty()).then(|| former.own_urls.clone()));
+
+        let mut sightings = Vec::new();
+        let mut answers = roll_call::ask(machines.others, &*self.network.net);
+        while let Some(seen) = answers.next().await {
+            let theirs = Some(seen.identity.incarnation).filter(|_| seen.identity.at.is_some());
+            let is_original =
+                seen.urls == former.own_urls && theirs.is_some() && theirs == former.incarnation.agreed();
+            if is_original
+                && evidence.situation.state.has_store()
+                && theirs != evidence.situation.incarnation.agreed()
+            {
+                tracing::info!(
+                    original = seen.urls.join(","),
+                    "the member that this directory was copied from still runs; leaving its cluster alone"
+                );
+                let _ = disk.unlink(&config.data_dir.join(FORMER));
+                return None;
+            }
+
+            // Do not wait for a machine that is down if the verdict is certain.
+            let is_own_and_serves = evidence.situation.state.has_run()
+                && seen.identity.current
+                && theirs == Some(evidence.situation.incarnation.id);
+            sightings.push(seen);
+            if is_own_and_serves {
+                break;
+            }
+        }
+        sightings.sort_by(|one, other| one.urls.cmp(&other.urls));
+        Some(sightings)
+    }
+
+    /// Determines the IDs, which may take until other founders have started. Returns `None` if the verdict changes
+    /// meanwhile.
+    async fn place(&mut self, evidence: &mut Evidence) -> Result<Option<Placement>, StartError> {
+        let disk = self.builder.disk();
+        let net = &*self.network.net;
+        let inbox = self.builder.has_peers().then_some(self.inbox);
+        let mut config = self.builder.settings.config.clone();
+
+        if evidence.situation.token == TokenState::Spent
+            && evidence.restored.is_some()
+            && !evidence.known.others.is_empty()
+        {
+            // The token is still in the command line of a member that was restored in place.
+            config.cluster.invitation = None;
+            config.cluster.joining = false;
+        }
+        if let Some((members, authority)) = join::redeem_invitation(&config, &*disk, net, inbox).await? {
+            if let Some(tls) = self.network.tls.as_ref().filter(|_| !authority.is_empty()) {
+                tls.adopt(&authority)?;
+            }
+            config.cluster.initial = members;
+            inbox.iter().for_each(|inbox| net.listen(inbox.inbox()));
+        }
+        if evidence.situation.is_set_aside {
+            self.inbox.present(pb::Identity::default());
+        }
+
+        // The kind of device is not known yet.
+        let patience = config.timing(Media::Ssd).election;
+        let placed =
+            join::resolve_placement(&mut config, evidence.etcd.clone(), &*disk, net, inbox, patience).await;
+        if placed.is_err() && evidence.restored.is_some() && !self.may_serve(evidence).await? {
+            return Ok(None);
+        }
+
+        let mut place = placed?;
+        if evidence.cofounders.is_empty() {
+            // Other machines that were restored from the same backup recognize this cluster by its data.
+            place.restoration = place
+                .restoration
+                .or(evidence.restored.map(|data| Restoration { data, without_data: Vec::new() }));
+        }
+        self.builder.settings.config = config;
+        Ok(Some(place))
+    }
+
+    async fn wait(&mut self, why: String, pause: Duration) {
+        if self.last_wait.as_ref().is_none_or(|last| last.why != why || last.at.elapsed() >= WARN_INTERVAL) {
+            tracing::warn!("waiting: {why}");
+            self.inbox.set_stalled(&why);
+            self.last_wait = Some(LoggedWait { why, at: Instant::now() });
+        }
+        sleep(pause + Duration::from_millis(self.builder.entropy.next_u64() % 500)).await;
+    }
+
+    async fn join(&mut self, peer: &Sighting) -> Result<(), StartError> {
+        let urls = peer.urls.join(",");
+        match rejoin::enlist(&self.builder.settings, peer, self.builder.calendar.now_s(), &*self.network.net)
+            .await
+        {
+            Ok(belongs) => {
+                tracing::info!(peer = urls, "joining the cluster of a former peer");
+                self.set_aside(Some(&belongs))?;
+            }
+            Err(error) => self.wait(format!("cannot join the cluster at {urls}: {error}"), PAUSE).await,
+        }
+        Ok(())
+    }
+
+    fn set_aside(&self, belongs: Option<&str>) -> Result<(), DataDirError> {
+        let disk = self.builder.disk();
+        let dir = &self.builder.settings.data_dir;
+        if let Some(aside) =
+            set_aside_for(&*disk, dir, PeerNote::after_replacement(&*disk, dir, None), belongs)?
+        {
+            tracing::warn!(aside = %aside.display(), "this member copies the data of the cluster that it joins; its own was moved aside");
+        }
+        Ok(())
+    }
+
+    async fn restore(&self, source: &str) -> Result<(), StartError> {
+        tracing::warn!(source, "the data directory is blank; restoring the newest backup");
+        self.inbox.set_stalled("this member is restoring a backup");
+
+        let restored = blank::restore(source, &self.builder.settings.data_dir, &*self.builder.threads).await;
+        restored.map_err(|error| {
+            StartError::Refused(format!("--if-blank=restore: cannot restore {source}: {error}"))
+        })
+    }
+}
+
+fn shares_url(one: &[String], other: &[String]) -> bool {
+    one.iter().any(|url| other.contains(url))
+}

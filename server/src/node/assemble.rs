@@ -1,0 +1,226 @@
+//! Creates the components of a member, and connects them.
+use super::builder::{Builder, StartError, Storage};
+use super::client_tls;
+use super::hints::with_hints;
+use super::open::Opened;
+use super::parts::Parts;
+use crate::auth::passwords::Passwords;
+use crate::auth::tokens::Tokens;
+use crate::backups::{BackupChecks, Timelines};
+use crate::client::health::Diagnosis;
+use crate::client::{OpenSnapshots, Services};
+use crate::cluster::bootstrap::starting_member::{InitialMembership, StartingMember};
+use crate::cluster::identity::boot::{self, SinceLastStart};
+use crate::cluster::origin::etcd_handover::EtcdHandover;
+use crate::cluster::origin::placement::Placement;
+use crate::cluster::startup_inbox::StartupInbox;
+use crate::cluster::transfer::state_transfer;
+use crate::cluster::{Cluster, ClusterParts};
+use crate::config::{InitialMember, Settings};
+use crate::environment::Environment;
+use crate::failure::Failure;
+use crate::lease::{self, Leases};
+use crate::limits::blocking_pool::BlockingPool;
+use crate::limits::budget::Budget;
+use crate::limits::memory::Memory;
+use crate::media::Media;
+use crate::metrics::{Device, Metrics};
+use crate::peer::{PeerNet, Routes};
+use crate::replica::{self, Beginning, Hooks, Lookups, Replica, Setup};
+use crate::threads::{Tasks, Threads};
+use crate::tls::pki::Pki;
+use crate::upkeep::WearObserver;
+use crate::upkeep::quota::Quota;
+use crate::watch::Watches;
+use crate::wear::{self, Wear};
+use crate::{overview, version};
+use bramble_store::data_dir::note;
+use bramble_store::data_dir::start::Starts;
+use bramble_store::snapshot::image::Label;
+use bramble_store::watch::HubOptions;
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// State shared by all components of a member.
+pub(super) struct SharedParts {
+    pub(super) config: Arc<Settings>,
+    pub(super) environment: Environment,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) failure: Failure,
+    /// Limits of the watchers' queues, if the embedder set them.
+    pub(super) watch: Option<HubOptions>,
+    /// See [`super::hints::take_hints`].
+    pub(super) hints: Vec<InitialMember>,
+}
+
+impl SharedParts {
+    pub(super) fn new(builder: Builder, metrics: Arc<Metrics>, hints: Vec<InitialMember>) -> SharedParts {
+        let disk = builder.disk();
+        let Builder { settings, storage, clock, calendar, entropy, threads, watch, .. } = builder;
+        let environment = Environment { clock, calendar, entropy, threads, disk };
+
+        let failure = Failure::new(&settings.data_dir)
+            .with_log_on(settings.log_partition.as_deref())
+            .recording_damage(matches!(storage, Storage::Directory));
+        let config = Arc::new(settings);
+        client_tls::export_expiry_times(&config, &metrics);
+        SharedParts { config, environment, metrics, failure, watch, hints }
+    }
+}
+
+/// The member's cluster membership, and its network endpoints for clients and peers.
+pub(super) struct Contact {
+    pub(super) client_urls: Vec<String>,
+    pub(super) place: Placement,
+    pub(super) startup: Option<StartupInbox>,
+    pub(super) net: Arc<dyn PeerNet>,
+    pub(super) routes: Arc<Routes>,
+    pub(super) tasks: Tasks,
+    pub(super) pki: Option<Arc<Pki>>,
+}
+
+/// Creates and connects the components of a member. Each component is created before its users, and all observers are
+/// registered before any entry is applied.
+pub(super) async fn assemble(
+    shared: &SharedParts,
+    Opened { dir, starts, media, device, memory, backups, earlier, since, .. }: Opened,
+    data: replica::Opened,
+    contact: Contact,
+) -> Result<(Arc<Services>, Arc<overview::Overview>, Parts), StartError> {
+    let SharedParts { config, environment, metrics, failure, .. } = shared;
+    let (ids, choice, client_urls) = (dir.ids(), media.choice, contact.client_urls.clone());
+    let wear = Arc::new(begin_wear(shared, device, choice.kind, data.log.1.note.as_ref()));
+    let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
+    let (lease_clock, piggyback) = lease::new_clock(environment, config, metrics);
+    let quota = Arc::new(Quota::new(config.quota_bytes, environment.disk.clone(), &config.data_dir));
+    let observers = vec![lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()];
+    let hooks = Hooks { observers, piggyback: piggyback.clone(), gate: quota.clone() };
+    // Do this before `parts` owns the directory: if either step fails, the directory lock must outlive the engine.
+    let tokens = Arc::new(Tokens::open(&config.auth.tokens, environment.clock.clone())?);
+    let pools = pools(&*environment.threads).map_err(StartError::Thread)?;
+    let lookups = Lookups::new(&*environment.threads).map_err(StartError::Thread)?;
+    let (reader, hub) = (data.reader.clone(), shared.watch.unwrap_or(memory.watch));
+    let pump = watches.run(environment, config, reader, hub, failure.clone()).map_err(StartError::Thread)?;
+    let mut parts = Parts::new(watches.clone(), pump, dir, environment.threads.clone(), failure.clone());
+    let budget =
+        Budget::with_pool(memory.clients, Memory::pool_bytes(config.profile, config.memory_max_bytes));
+    let setup = Setup {
+        ids,
+        config: config.clone(),
+        environment: environment.clone(),
+        media: choice.kind,
+        memory,
+        tokens,
+        pools,
+        lookups,
+        own_share: budget.in_process(),
+        failure: failure.clone(),
+        metrics: metrics.clone(),
+        wear: wear.clone(),
+    };
+    let restored = contact.place.restoration.as_ref().map(|agreed| agreed.data);
+    let handover = EtcdHandover::of(contact.place.etcd.as_ref());
+    let (routes, pki) = (contact.routes.clone(), contact.pki.clone());
+    let replica = start_replica(setup, &starts, since, data, hooks, contact, &mut parts).await?;
+    let leases = Arc::new(Leases::new(lease_clock, piggyback, replica.clone(), environment.clone()));
+    let cluster = Cluster::new(ClusterParts {
+        replica: replica.clone(),
+        leases: leases.clone(),
+        config: with_hints(config, &shared.hints),
+        environment: environment.clone(),
+        routes,
+        media: choice.kind,
+        pki,
+        starts,
+        client_urls,
+        restored,
+        handover,
+    });
+    cluster.health.lock().observations.damage = note::recorded_damage(&*environment.disk, &config.data_dir);
+
+    let services = Arc::new(Services {
+        replica,
+        watches,
+        leases,
+        cluster: Arc::new(cluster),
+        backups: backups.0,
+        remote_backups: backups.1,
+        backup_checks: BackupChecks::new(config, environment),
+        timelines: Timelines::new(&config.data_dir, environment),
+        wear,
+        passwords: Passwords::new(config.auth.bcrypt_cost),
+        snapshots: OpenSnapshots::default(),
+        budget,
+        config: config.clone(),
+        environment: environment.clone(),
+        media: choice,
+        diagnosis: Diagnosis::default(),
+    });
+    let overview = overview::Overview::new(services.clone(), earlier, media.settings(&config.data_dir));
+    parts.run_tasks(&services, overview.clone(), quota, media);
+    Ok((services, overview, parts))
+}
+
+fn begin_wear(shared: &SharedParts, device: Option<Device>, media: Media, note: Option<&Bytes>) -> Wear {
+    let (metrics, environment) = (&shared.metrics, &shared.environment);
+    let sources = wear::Sources {
+        disk: metrics.disk.clone(),
+        log: metrics.log.clone(),
+        engine: metrics.flushes.clone(),
+        device,
+        clock: environment.clock.clone(),
+        calendar: environment.calendar.clone(),
+    };
+    Wear::begin(sources, wear::Medium { media, endurance_bytes: shared.config.card_endurance_bytes }, note)
+}
+
+/// Creates the pool of threads for large reads, and the single thread for reads of the whole history.
+fn pools(threads: &dyn Threads) -> std::io::Result<(BlockingPool, BlockingPool)> {
+    Ok((BlockingPool::of_this_machine(threads)?, BlockingPool::new(threads, 1)?))
+}
+
+/// Starts the replica according to how the member bootstraps or joins its cluster.
+async fn start_replica(
+    setup: Setup,
+    starts: &Starts,
+    since: Option<SinceLastStart>,
+    mut data: replica::Opened,
+    hooks: Hooks,
+    Contact { client_urls, place, startup, net, tasks, .. }: Contact,
+    parts: &mut Parts,
+) -> Result<Arc<Replica>, StartError> {
+    let (ids, environment) = (setup.ids, &setup.environment);
+    let starting = StartingMember {
+        config: &setup.config,
+        environment,
+        ids,
+        starts,
+        since,
+        client_urls: &client_urls,
+        place: &place,
+        net: &*net,
+        startup,
+        election: setup.config.timing(setup.media).election,
+    };
+    let begun = starting.bootstrap(&mut data.writer, &data.log.1).await?;
+    let label = Label {
+        made_at_s: environment.calendar.now_s(),
+        cluster: ids.cluster,
+        member: ids.member,
+        version: version::BRAMBLE.to_owned(),
+    };
+    let (scans, entropy) = (setup.pools.1.clone(), environment.entropy.clone());
+    let bytes_per_s = setup.media.settings().image_bytes_per_s;
+    let images = state_transfer::snapshot_source(data.reader.clone(), scans, label, entropy, bytes_per_s);
+    let InitialMembership { first, joined, alone } = begun;
+    let beginning = Beginning { first, joined, alone, images, net, tasks };
+    let config = setup.config.clone();
+    let (replica, threads) = replica::start(setup, data, beginning, hooks).await?;
+    if since.is_some() {
+        // Record the boot only after a successful startup: after a failed startup, the next one must also wait for
+        // other members.
+        boot::record(&config.data_dir);
+    }
+    parts.replica = Some(threads);
+    Ok(Arc::new(replica))
+}

@@ -1,0 +1,58 @@
+//! Serves clients on the listeners of a member.
+use crate::client::{Client, Services};
+use crate::config::Config;
+use crate::http::access::Access;
+use crate::http::listener::listen::{Apps, Listeners};
+use crate::{http, overview, rpc};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+pub(super) fn client_urls(config: &Config, listeners: &Listeners) -> Vec<String> {
+    if !config.advertise_client.is_empty() {
+        return config.advertise_client.clone();
+    }
+    let scheme = if config.listen_client.iter().any(|url| url.tls) { "https" } else { "http" };
+    let url = |addr: &SocketAddr| {
+        if addr.ip().is_unspecified() {
+            // Clients cannot connect to an unspecified address such as 0.0.0.0.
+            format!("{scheme}://localhost:{}", addr.port())
+        } else {
+            format!("{scheme}://{addr}")
+        }
+    };
+    let mut urls: Vec<String> = listeners.addrs().iter().map(url).collect();
+    urls.dedup();
+    urls
+}
+
+pub(super) fn serve(
+    services: &Arc<Services>,
+    overview: &Arc<overview::Overview>,
+    listeners: Listeners,
+    bodies_bytes: usize,
+) -> std::io::Result<tokio::task::JoinHandle<()>> {
+    let (config, metrics) = (&services.config, &services.replica.metrics);
+    let client = Client::new(services.clone());
+    let limits = rpc::RpcLimits {
+        request_bytes_max: config.request_bytes_max,
+        txn_ops_max: config.txn_ops_max,
+        slow: rpc::Thresholds { request: config.warn_request, apply: config.warn_apply },
+    };
+    let rpc = rpc::Front::new(client.clone(), limits);
+    let scrapes = http::metrics::routes(metrics.clone());
+    let scrapes = scrapes.merge(http::debug_reports::routes(client.clone()));
+    let mut http = http::routes(client.clone()).merge(scrapes.clone());
+    let mut access = Access::new(&config.cors, &config.host_whitelist);
+    if config.gateway {
+        access = access.with_gateway(client.clone());
+        let sizes = http::gateway::Sizes { message_bytes_max: limits.message_bytes_max(), bodies_bytes };
+        http = http.merge(http::gateway::routes(rpc.clone(), sizes, client.blocking_pool()));
+    }
+    let mut metrics = http::health::probes(client.clone()).merge(scrapes);
+    if config.status_page {
+        http = http.merge(http::routes::status_page::routes(overview, Some(&client)));
+        metrics = metrics.merge(http::routes::status_page::routes(overview, None));
+    }
+    let apps = Apps { rpc, http, metrics, access, budget: services.budget.clone() };
+    listeners.serve(apps, services.replica.stop.clone())
+}

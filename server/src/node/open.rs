@@ -1,0 +1,202 @@
+//! Opens the data directory, the engine and the log.
+use super::builder::{Builder, StartError, Storage};
+use super::devices::{device, devices, log_place};
+use crate::backups::{Backups, RemoteBackups, check};
+use crate::cluster::bootstrap::force_new;
+use crate::cluster::identity::boot::{self, SinceLastStart};
+use crate::cluster::origin::placement::Placement;
+use crate::cluster::origin::restored;
+use crate::limits::budget::{self};
+use crate::limits::memory::{Memory, engine_profile};
+use crate::media::Media;
+use crate::metrics::{ApplyMeter, Device, MeteredDisk, Metrics};
+use crate::overview;
+use crate::peer::proto as pb;
+use crate::replica::{self};
+use crate::threads::run_blocking;
+use crate::upkeep::device_probe::{self, FoundDevice};
+use bramble_store::data_dir::peers::{FORMER, PeerNote};
+use bramble_store::data_dir::start::Starts;
+use bramble_store::data_dir::{DataDir, Ids, note};
+use bramble_store::disk::Disk;
+use bramble_store::engine::home::EngineHome;
+use bramble_store::engine::rocks::RocksOptions;
+use bramble_store::log::Log;
+use bramble_store::members::{self};
+use bramble_store::store;
+use std::sync::Arc;
+
+/// The opened data directory, with the detected device properties and the memory limits.
+pub(super) struct Opened {
+    pub(super) dir: DataDir,
+    pub(super) starts: Starts,
+    pub(super) media: FoundDevice,
+    pub(super) device: Option<Device>,
+    pub(super) memory: Memory,
+    /// Scheduled backups to a directory, and to a URL.
+    pub(super) backups: (Option<Arc<Backups>>, Option<Arc<RemoteBackups>>),
+    /// How an earlier run of this member ended.
+    pub(super) earlier: overview::Earlier,
+    /// How the directory changed since the last startup. `None` = the data is in memory, or peers cannot connect.
+    pub(super) since: Option<SinceLastStart>,
+}
+
+/// Reads the description of this machine's restored data, for comparison with the other initial members.
+pub(super) async fn read_restored(builder: &Builder) -> Result<pb::Restored, StartError> {
+    let config = &builder.settings;
+    let dir = DataDir::open(builder.disk(), &config.data_dir, Ids::UNCLAIMED)?;
+    let memory = Memory::within(config.profile, config.memory_max_bytes);
+    let home = engine_home(builder, &dir, &memory, config.media.unwrap_or_default());
+    let read = run_blocking(&*builder.threads, move || {
+        let _locked = dir;
+        restored::summary(home.open()?)
+    });
+    Ok(read.await.ok_or_else(panicked)??)
+}
+
+pub(super) fn panicked() -> StartError {
+    StartError::Thread(std::io::Error::other("the thread that opens the data directory panicked"))
+}
+
+/// Opens the data directory outside the async threads, because opening blocks.
+pub(super) async fn open_store(
+    builder: Builder,
+    place: Placement,
+    metrics: Arc<Metrics>,
+    apply_meter: ApplyMeter,
+) -> Result<(Opened, replica::Opened, Builder), StartError> {
+    let threads = builder.threads.clone();
+    let opening = run_blocking(&*threads, move || match open(&builder, place, &metrics, apply_meter) {
+        Ok((opened, data)) => Ok((opened, data, builder)),
+        Err(error) => {
+            if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &builder.storage)
+                && fatal.is_damage()
+            {
+                // For the doctor. The next start finds this damage again anyway.
+                let _ = note::record_damage(&*builder.disk(), &builder.settings.data_dir, &fatal.to_string());
+            }
+            Err(error.advised(&builder.settings))
+        }
+    });
+    opening.await.ok_or_else(panicked)?
+}
+
+fn open(
+    builder: &Builder,
+    place: Placement,
+    metrics: &Metrics,
+    apply_meter: ApplyMeter,
+) -> Result<(Opened, replica::Opened), StartError> {
+    let config = &builder.settings;
+    // 0 means that the instance id is unknown.
+    let instance = builder.entropy.next_u64().max(1);
+    let new_ids = Ids { cluster: place.cluster, member: place.member, instance };
+    if let Some(backup) = &config.backup {
+        check(&backup.dir)?;
+    }
+    let disk: Arc<dyn Disk> = Arc::new(MeteredDisk { disk: builder.disk(), meter: metrics.disk.clone() });
+    let has_starts = matches!(builder.storage, Storage::Directory) && builder.has_peers();
+    // `boot::since_last_start` must run before anything is written to the directory.
+    let since = has_starts.then(|| boot::since_last_start(&config.data_dir));
+
+    let mut notes = place.notes(config, &*disk);
+    notes.extend(super::blank_card::marker(config, &*disk));
+    let dir = DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, &notes)?;
+    if dir.fresh() {
+        let path = config.data_dir.display();
+        tracing::info!(%path, "no existing data; creating a new store in this directory");
+    }
+    let starts = if builder.has_peers() {
+        Starts::next(&*disk, &config.data_dir, builder.entropy.next_u64())?
+    } else {
+        Starts::default()
+    };
+    if since == Some(SinceLastStart::Unchanged) {
+        // The START file was changed only by this startup. Record that now, so that the next startup can also skip
+        // waiting for other members if this startup is interrupted.
+        boot::record(&config.data_dir);
+    }
+    let is_given = matches!(builder.storage, Storage::Given { .. });
+    let media = device_probe::find(config, builder.kernel.clone(), &*disk, is_given);
+    let memory = Memory::within(config.profile, config.memory_max_bytes);
+    // The log's location is checked before the engine is created, so that no engine is created in a directory that does
+    // not match the partition.
+    let log_place = log_place(builder, disk, &dir, media.choice.kind)?;
+    let home = engine_home(builder, &dir, &memory, media.choice.kind);
+    let (mut writer, reader) = store::open(home.open()?)?;
+    // Limit the responses for a batch of commands: they are built before the budget can account for their memory.
+    writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
+    writer.keep_changes(memory.feed_bytes);
+    let mut log = Log::open(log_place.disk, &log_place.dir, log_place.options)?;
+    log.1.fits(writer.applied())?;
+    let earlier = match (dir.fresh(), log.0.is_sealed()) {
+        (true, _) => overview::Earlier::None,
+        (false, true) => overview::Earlier::Quiet,
+        (false, false) => overview::Earlier::Sudden,
+    };
+
+    if config.cluster.forced {
+        let left = force_new::force_new_cluster(
+            config,
+            dir.ids(),
+            &starts,
+            builder.entropy.next_u64(),
+            &mut writer,
+            &mut log.0,
+            &mut log.1,
+        )?;
+        PeerNote::after_replacement(&*builder.disk(), dir.path(), left).write(
+            &*builder.disk(),
+            dir.path(),
+            FORMER,
+        )?;
+    }
+    let device = device(builder);
+    let devices = devices(device.as_ref(), config);
+    metrics.add_source(move |scrape| Device::tell(&devices, scrape));
+    if let Some(settings) = media.settings(&config.data_dir) {
+        metrics.add_source(move |scrape| settings.tell(scrape));
+    }
+    if log.1.torn_frames > 0 {
+        tracing::warn!(frames = log.1.torn_frames, "truncated a torn write at the end of the Raft log");
+    }
+    let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
+    let backups = open_backups(builder, dir.ids(), known.incarnation().id)?;
+    let remote = builder.settings.remote_backup.clone();
+    let remote = remote.map(|settings| {
+        RemoteBackups::new(
+            settings,
+            &builder.settings.data_dir,
+            builder.calendar.clone(),
+            builder.threads.clone(),
+        )
+    });
+    let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
+    let data = replica::Opened { writer, home, reader, log, apply_meter };
+    Ok((Opened { dir, starts, media, device, memory, backups, earlier, since }, data))
+}
+
+fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) -> EngineHome {
+    match &builder.storage {
+        Storage::Given { engine, .. } => EngineHome::mem(engine.clone()),
+        Storage::Directory => {
+            let settings = media.settings();
+            let options = RocksOptions {
+                profile: engine_profile(builder.settings.profile),
+                memory: Some(memory.engine),
+                rate_bytes_max: settings.background_bytes_per_s,
+                step_bytes: Some(settings.step_bytes),
+            };
+            EngineHome::rocks(&dir.engine_path(), options)
+        }
+    }
+}
+
+/// Opens the directory for scheduled backups, if one is configured.
+fn open_backups(builder: &Builder, ids: Ids, incarnation: u64) -> Result<Option<Arc<Backups>>, StartError> {
+    let Some(settings) = builder.settings.backup.clone() else { return Ok(None) };
+    let (data_dir, calendar) = (&builder.settings.data_dir, builder.calendar.clone());
+    let periods = builder.settings.backup_periods.clone();
+    let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*builder.threads);
+    Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
+}

@@ -1,0 +1,54 @@
+//! Sets up the transport to the other members.
+use super::builder::{Builder, StartError};
+use crate::config::Config;
+use crate::http::listener::listen::PeerSockets;
+use crate::media::Timing;
+use crate::metrics::Metrics;
+use crate::peer::tls::PeerTls;
+use crate::peer::wire::{self, Wire};
+use crate::peer::{Metered, PeerNet, Routes};
+use crate::threads::Tasks;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// The number of bytes by which a peer message may exceed the maximum request size.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+pub(super) struct PeerNetwork {
+    pub(super) net: Arc<dyn PeerNet>,
+    pub(super) routes: Arc<Routes>,
+    /// `None` in a simulation.
+    pub(super) wire: Option<Wire>,
+    pub(super) tls: Option<PeerTls>,
+}
+
+impl PeerNetwork {
+    pub(super) fn open(
+        builder: &Builder,
+        sockets: PeerSockets,
+        tasks: &Tasks,
+        metrics: &Metrics,
+    ) -> Result<PeerNetwork, StartError> {
+        let tls = builder.settings.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
+        let (transport, wire): (Arc<dyn PeerNet>, _) = match &builder.net {
+            Some(net) => (net.clone(), None),
+            None => {
+                let wire = wire(&builder.settings, sockets, tls.clone(), tasks.handle().clone());
+                (Arc::new(wire.clone()), Some(wire))
+            }
+        };
+
+        let routes = Routes::new(transport);
+        let net = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
+        Ok(PeerNetwork { net, routes, wire, tls })
+    }
+}
+
+/// Creates the peer transport.
+fn wire(config: &Config, sockets: PeerSockets, tls: Option<PeerTls>, tasks: Handle) -> Wire {
+    // The device profile may be detected only later. Without `--media`, the SSD timing applies.
+    let Timing { election, .. } = config.timing(config.media.unwrap_or_default());
+    let timing = wire::Timing { ping: election / 2, silence: election };
+    let bytes_max = MESSAGE_BYTES_MAX + config.request_bytes_max;
+    Wire::new(tasks, sockets.tcp, tls, timing, bytes_max).with_unix_listeners(sockets.unix)
+}
