@@ -3,6 +3,7 @@
 mod backup_checks;
 mod backups;
 mod bad_input;
+mod blank_card;
 mod budget;
 mod clock;
 mod closed_pipe;

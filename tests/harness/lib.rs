@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod history;
 pub mod isolated;
 pub mod kine;
+pub mod machines;
 pub mod many_keys;
 pub mod name_server;
 pub mod networks;

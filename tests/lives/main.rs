@@ -15,6 +15,7 @@
 //! ```
 //! After the word `https` members use certificates that they create themselves.
 //! `BRAMBLE_LIFE="begin1 add2 wipe1" cargo test --release -p bramble-tests --test lives` runs another one.
+mod combinations;
 mod machine;
 mod world;
 

@@ -3,7 +3,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
 
-use super::machines::{Machines, until};
+use bramble_tests::machines::{Machines, until};
 
 /// Runs a test with a cluster of `bramble init`, and with one that has grown by invitation from a member with flags.
 fn for_both_kinds(count: usize, test: impl Fn(Machines)) {

@@ -13,7 +13,6 @@ mod faults;
 mod invited;
 mod large_delete;
 mod listeners;
-mod machines;
 mod mdns;
 mod moving;
 mod names;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use bramble_tests::tools;
 
-use super::machines::{Machines, until};
+use bramble_tests::machines::{Machines, until};
 
 #[test]
 fn three_commands_make_a_cluster_that_serves_only_its_clients() {
@@ -218,6 +218,29 @@ fn root_sets_up_the_service_and_other_users_are_told_to_use_sudo() {
         "--reuid=1235 --regid=1235 --clear-groups /var/lib/bramblectl get k",
     );
     assert!(refused.as_ref().is_err_and(|text| text.contains("with sudo")), "{refused:?}");
+}
+
+#[test]
+fn root_finds_a_service_that_was_installed_from_source() {
+    let Some(mut cluster) = Machines::new(1) else { return };
+    let etc = cluster.home(0).join("etc");
+    fs::create_dir_all(etc.join("systemd/system")).expect("a directory");
+    for (name, text) in [
+        ("systemd/system/bramble.service", ""),
+        ("passwd", "bramble:x:987:986::/:/bin/false\n"),
+        ("machine-id", "0a1b\n"),
+    ] {
+        fs::write(etc.join(name), text).expect("written");
+    }
+
+    cluster.found("init --name=pi-1");
+    assert_eq!(cluster.run(0, "find".as_ref(), "/var/lib/bramble -not -user 987"), Ok(String::new()));
+
+    cluster.environment = vec!["ETCD_NAME=0a1b".into(), "ETCD_DATA_DIR=/var/lib/bramble".into()];
+    cluster.start(0, "");
+    cluster.serves(&[0]);
+    assert!(!cluster.log(0).contains("0a1b\""), "{}", cluster.log(0));
+    assert!(cluster.ctl(0, "member invite").is_ok_and(|text| text.contains("sudo bramble join")));
 }
 
 #[test]

@@ -14,9 +14,9 @@ use bramble_tests::witness::Witness;
 
 use super::change::votes;
 use super::failover::{has_all, write};
-use super::machines::{Machines, until};
 use super::reachability::serves;
 use super::{agree, eventually, here, put, status, votes_again};
+use bramble_tests::machines::{Machines, until};
 
 /// One member goes back to the old version once, as operators do to compare. Another one has lost its data,
 /// so that the versions send each other whole snapshots. The leader is upgraded last.

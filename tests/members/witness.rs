@@ -153,7 +153,7 @@ fn damage_log(dir: &Path, text: &str) {
     panic!("{text} is not in the log");
 }
 
-/// Damage before the witness's entry also takes its address.
+/// Damage before the witness's entry also takes its address, in a directory without the PEERS file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
     let (mut cluster, witness) = (Cluster::start(&Setup::bramble().arg("--media=ssd"), 2), Witness::start());
@@ -164,12 +164,19 @@ async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
     for key in ["After#It", "later", "last"] {
         writes(&urls[1], key).await;
     }
+    until("it has recorded the witness", || {
+        let noted = fs::read_to_string(dir.join("PEERS")).unwrap_or_default();
+        if noted.contains("witness") { Ok(()) } else { Err(noted) }
+    });
     cluster.kill(1);
     cluster.kill(0);
     let on_a_copy = |name: &str, damaged: Option<&str>, command: &[&str]| {
         let copy = dir.with_file_name(name);
         assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
         damaged.iter().for_each(|text| damage_log(&copy, text));
+        if name == "early" {
+            fs::remove_file(copy.join("PEERS")).expect("removed");
+        }
         let run = Command::new(tools::bramblectl()).args(command).arg("--data-dir").arg(&copy).output();
         let run = run.expect("bramblectl runs");
         let told = String::from_utf8_lossy(&run.stderr).into_owned();

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use bramble_tests::networks::Networks;
-use bramble_tests::tools;
+use crate::networks::Networks;
+use crate::tools;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The machines. Dropping them kills their programs.
 pub struct Machines {
     running: Vec<Option<Child>>,
     /// The arguments of each machine's last start.
@@ -19,6 +20,7 @@ pub struct Machines {
     /// The `bramble` that machines start from now on.
     pub server: PathBuf,
     folder: tempfile::TempDir,
+    /// Their network.
     pub networks: Networks,
 }
 
@@ -86,11 +88,13 @@ impl Machines {
         self.folder.path().join(at.to_string())
     }
 
+    /// Returns a command that runs a program on a machine.
     pub fn command(&self, at: usize, program: &Path, words: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.networks.file(at).display())).current_dir(self.home(at));
         let script = format!(
-            r#"mount --bind lib /var/lib && echo b{at} >/proc/sys/kernel/hostname && exec "$0" "$@""#
+            r#"[ ! -d etc ] || mount --bind etc /etc
+            mount --bind lib /var/lib && echo b{at} >/proc/sys/kernel/hostname && exec "$0" "$@""#
         );
         command.args(["unshare", "--mount", "--uts", "sh", "-c", &script, "env", "ETCD_MEDIA=ssd"]);
         command.args(&self.environment).arg(program).args(words.split_whitespace());
@@ -104,6 +108,7 @@ impl Machines {
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 
+    /// Runs `bramblectl` on a machine.
     pub fn ctl(&self, at: usize, words: &str) -> Result<String, String> {
         self.run(at, &tools::bramblectl(), words)
     }
@@ -118,10 +123,12 @@ impl Machines {
         line.clone_into(&mut self.lines[at]);
     }
 
+    /// Starts `bramble` with its last arguments.
     pub fn restart(&mut self, at: usize) {
         self.start(at, &self.lines[at].clone());
     }
 
+    /// Returns whether no member runs on a machine.
     pub fn has_ended(&mut self, at: usize) -> bool {
         self.running[at].as_mut().is_none_or(|child| child.try_wait().is_ok_and(|ended| ended.is_some()))
     }
@@ -132,6 +139,7 @@ impl Machines {
         assert!(Command::new("kill").args([signal, &pid]).status().expect("it runs").success());
     }
 
+    /// Ends a member with SIGKILL.
     pub fn kill(&mut self, at: usize) {
         if let Some(mut child) = self.running[at].take() {
             child.kill().ok();
@@ -151,6 +159,7 @@ impl Machines {
         fs::remove_dir_all(self.data_dir(at)).expect("removed");
     }
 
+    /// Returns the output of a member since its last start.
     pub fn log(&self, at: usize) -> String {
         fs::read_to_string(self.home(at).join("log")).unwrap_or_default()
     }
@@ -167,6 +176,7 @@ impl Machines {
     }
 }
 
+/// Waits for a condition, and panics after a minute.
 pub fn until(what: &str, mut is_done: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_done() {
@@ -175,8 +185,11 @@ pub fn until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-fn join_line(printed: &str) -> String {
-    let line = printed.lines().find_map(|line| line.trim().strip_prefix("bramble join "));
+/// Returns the arguments of the `bramble join` in a text.
+pub fn join_line(printed: &str) -> String {
+    let line = printed
+        .lines()
+        .find_map(|line| line.trim().trim_start_matches("sudo ").strip_prefix("bramble join "));
     format!("join {}", line.expect("a line to paste"))
 }
 

@@ -1,0 +1,112 @@
+//! A member starts on a blank card, or on a damaged one, and never hides that.
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use bramble_tests::machines::until;
+use bramble_tests::process::Setup;
+use bramble_tests::tools;
+use bramble_tests::witness::{bramblectl, until_status_says};
+
+use crate::backups::{backups_when, status};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn refusal(setup: Setup) -> String {
+    let mut server = setup.spawn();
+    assert_eq!(server.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1), "{}", server.log());
+    server.log()
+}
+
+fn offline(words: &str, data_dir: &Path) -> Result<String, String> {
+    bramblectl("http://127.0.0.1:1", &format!("{words} --data-dir {}", data_dir.display()))
+}
+
+#[test]
+fn a_blank_member_looks_for_its_backups() {
+    for flag in ["--backup-dir=", "--backup-to=file://"] {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let [dir, stick, unplugged] = ["data", "stick", "unplugged"].map(|name| scratch.path().join(name));
+        let destination = format!("{flag}{}/backups", stick.display());
+        let plain = Setup::bramble().data_dir(&dir);
+        let member = |if_blank: &str| {
+            plain
+                .clone()
+                .arg("--backup-schedule=@hourly")
+                .arg(&destination)
+                .arg(format!("--if-blank={if_blank}"))
+        };
+        let lose_card = || fs::remove_dir_all(&dir).expect("removed");
+
+        fs::create_dir(&stick).expect("made");
+        bramblectl(&member("refuse").start().url, "put lamp on").expect("without backups, it starts");
+        fs::remove_dir_all(stick.join("backups")).expect("removed");
+        backups_when(&member("refuse").start(), |all| {
+            all["last"].is_object() || all["remote"]["last"].is_object()
+        });
+
+        lose_card();
+        let said = refusal(member("refuse"));
+        assert!(said.contains("(1 keys), run `bramblectl snapshot restore "), "{said}");
+        let mut check = Command::new(tools::bramble());
+        check.args([
+            "--check-config",
+            "--backup-schedule=@hourly",
+            &destination,
+            "--if-blank=refuse",
+            "--data-dir",
+        ]);
+        let checked = check.arg(&dir).output().expect("it runs");
+        assert!(String::from_utf8_lossy(&checked.stderr).contains("would refuse to start"), "{checked:?}");
+
+        for _restart in 0..2 {
+            until_status_says(&member("warn").start().url, "earlier backups that it did not restore");
+        }
+        assert!(!status(&member("new").start(), &[]).contains("earlier backups"));
+
+        lose_card();
+        fs::rename(&stick, &unplugged).expect("moved");
+        let server = member("restore").spawn();
+        until("it waits", || server.log().contains("cannot look for its backups"));
+        fs::rename(&unplugged, &stick).expect("moved");
+        until("it restores", || bramblectl(&server.url, "get lamp").as_deref() == Ok("lamp\non\n"));
+    }
+}
+
+#[test]
+fn damage_is_reported_until_the_store_is_replaced() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let dir = scratch.path().join("data");
+    let image = scratch.path().join("image").display().to_string();
+    let member = Setup::bramble().data_dir(&dir);
+
+    let server = member.clone().start();
+    for key in 0..120_u32 {
+        let value: String = (0..4000_u32)
+            .map(|at| format!("{:08x}", (at + key * 4000).wrapping_mul(2_654_435_761)))
+            .collect();
+        bramblectl(&server.url, &format!("put {key} {value}")).expect("written");
+    }
+    bramblectl(&server.url, &format!("snapshot save {image}")).expect("saved");
+    drop(server);
+
+    // A restore puts all keys into table files.
+    let restore = format!("snapshot restore {image}");
+    offline(&restore, &dir).expect("restored");
+    let files = fs::read_dir(dir.join("engine")).expect("an engine").flatten();
+    let largest = files.max_by_key(|file| file.metadata().expect("a file").len()).expect("a table").path();
+    fs::File::options()
+        .write(true)
+        .open(largest)
+        .and_then(|file| file.write_all_at(&[0, 1, 2, 3], 440_000))
+        .expect("written");
+
+    assert!(refusal(member.clone().arg("--scrub-interval=1s")).contains("bramblectl repair"));
+    assert!(offline("doctor --time=0s", &dir).is_err_and(|said| said.contains("is damaged")));
+    until_status_says(&member.clone().start().url, "is damaged");
+
+    offline(&restore, &dir).expect("restored");
+    assert!(!status(&member.start(), &[]).contains("is damaged"));
+}

@@ -1,0 +1,97 @@
+//! Generated lives: each way to make a cluster, followed by the steps of an operator who makes the usual mistakes, and
+//! who runs whatever command a member prints. A [ledger](ledger) checks what clients see meanwhile.
+//!
+//! `BRAMBLE_STEPS="Init+witness RestoreOne:0 Wipe:1"` runs one life; the numbers are boards.
+mod ledger;
+mod site;
+mod steps;
+
+use std::sync::Mutex;
+
+use bramble_tests::rng::Rng;
+use bramble_tests::tools;
+
+use site::{ORIGINS, Site};
+use steps::STEPS;
+
+/// Lives wait for timeouts most of the time.
+const LIVES_AT_ONCE: usize = 8;
+
+fn named<T: Copy + std::fmt::Debug>(all: &[T], name: &str) -> T {
+    *all.iter().find(|one| format!("{one:?}") == name).unwrap_or_else(|| panic!("{name} is none of {all:?}"))
+}
+
+fn live(life: &str) {
+    let (origin, steps) = life.split_once(' ').expect("an origin and steps");
+    let has_witness = origin.ends_with("+witness");
+    let Some(mut site) = Site::new(named(&ORIGINS, origin.trim_end_matches("+witness")), has_witness) else {
+        return;
+    };
+    site.settle();
+
+    for word in steps.split(' ') {
+        let (step, board) = word.split_once(':').expect("a step and a board");
+        site.take(named(&STEPS, step), board.parse().expect("a number"));
+        site.settle();
+    }
+}
+
+fn live_all(lives: Vec<String>) {
+    let count = lives.len();
+    let queue = Mutex::new(lives);
+    let next = || queue.lock().expect("no panic").pop();
+    let fails = |life: &String| {
+        let thread = std::thread::Builder::new().name(life.clone());
+        std::thread::scope(|scope| {
+            thread.spawn_scoped(scope, || live(life)).expect("a thread").join().is_err()
+        })
+    };
+
+    let failed: Vec<String> = std::thread::scope(|scope| {
+        let work = || std::iter::from_fn(next).filter(fails).collect::<Vec<_>>();
+        let workers: Vec<_> = (0..LIVES_AT_ONCE).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().expect("no panic")).collect()
+    });
+    assert!(
+        failed.is_empty(),
+        "{} of {count} lives failed: BRAMBLE_STEPS=\"{}\"",
+        failed.len(),
+        failed.join(",")
+    );
+}
+
+#[test]
+fn chosen_lives() {
+    let usual = "Init RestoreEverywhere:0 RestoreAndJoin:1,\
+        Flags+witness RestoreByEtcdutl:0 RecoverBehind:1,\
+        Invitation RestoreKilled:0 RestoreWithoutStopping:2";
+    let lives = std::env::var("BRAMBLE_STEPS").unwrap_or_else(|_| usual.to_owned());
+    live_all(lives.split(',').map(str::to_owned).collect());
+}
+
+/// The origins rotate, so that each step meets each origin both first and second.
+#[test]
+fn every_pair_of_steps() {
+    if !tools::require_release_check() {
+        return;
+    }
+    let mut rng = Rng::from_seed(Rng::first_seed());
+    let origins: Vec<_> = ORIGINS
+        .iter()
+        .flat_map(|origin| [(format!("{origin:?}"), 3), (format!("{origin:?}+witness"), 2)])
+        .collect();
+    let shift = rng.below(origins.len());
+
+    let mut lives = Vec::new();
+    for (row, first) in STEPS.iter().enumerate() {
+        for (column, second) in STEPS.iter().enumerate() {
+            let (origin, boards) = &origins[(shift + row + column) % origins.len()];
+            lives.push(format!(
+                "{origin} {first:?}:{} {second:?}:{}",
+                rng.below(*boards),
+                rng.below(*boards)
+            ));
+        }
+    }
+    live_all(lives);
+}

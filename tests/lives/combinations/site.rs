@@ -1,0 +1,200 @@
+//! The boards of one life, their service manager, and an operator who does what the members print.
+use std::time::{Duration, Instant};
+
+use bramble_tests::machines::{Machines, join_line, until};
+use bramble_tests::tools;
+use bramble_tests::witness::Witness;
+
+use super::ledger::Ledger;
+
+pub const DIR: &str = "default.bramble";
+const PATIENCE: Duration = Duration::from_secs(90);
+/// The operator reads the log of a board that has not served for this long.
+const REACTION: Duration = Duration::from_secs(4);
+
+/// How a cluster was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Flags,
+    Invitation,
+    Init,
+    Etcd,
+}
+
+pub const ORIGINS: [Origin; 4] = [Origin::Flags, Origin::Invitation, Origin::Init, Origin::Etcd];
+
+pub struct Site {
+    pub machines: Machines,
+    pub ledger: Ledger,
+    pub boards: Vec<usize>,
+    /// The restore that was run last, for a message that asks to repeat it.
+    pub last_restore: String,
+    pub first_lines: Vec<String>,
+    origin: Origin,
+    witness: Option<Witness>,
+}
+
+impl Site {
+    pub fn new(origin: Origin, has_witness: bool) -> Option<Site> {
+        let machines = Machines::new(3)?;
+        let witness = has_witness.then(|| Witness::start_in(&machines.networks, 2));
+        let boards = if has_witness { vec![0, 1] } else { vec![0, 1, 2] };
+        let mut site = Site {
+            machines,
+            ledger: Ledger::default(),
+            boards,
+            last_restore: String::new(),
+            first_lines: Vec::new(),
+            origin,
+            witness,
+        };
+
+        match origin {
+            Origin::Flags => site.start_founders(),
+            Origin::Etcd => {
+                let bramble = std::mem::replace(&mut site.machines.server, tools::etcd()?);
+                site.start_founders();
+                until("etcd serves", || site.check() == site.boards);
+                site.stop_all();
+                site.machines.server = bramble;
+                site.start_all();
+            }
+            Origin::Invitation | Origin::Init => {
+                let command = if origin == Origin::Init { "init" } else { "" };
+                site.machines.found(&format!("{command} {}", site.flags(0)));
+                site.others(0).into_iter().for_each(|board| site.invite(0, board));
+            }
+        }
+        site.first_lines = site.machines.lines.clone();
+        Some(site)
+    }
+
+    pub fn peer_url(&self, board: usize) -> String {
+        let scheme = if matches!(self.origin, Origin::Flags | Origin::Etcd) { "http" } else { "https" };
+        format!("{scheme}://{}:2380", self.machines.networks.host(board))
+    }
+
+    fn flags(&self, board: usize) -> String {
+        let url = self.peer_url(board);
+        match self.origin {
+            Origin::Init => String::new(),
+            _ => format!(
+                "--name=b{board} --data-dir={DIR} --listen-peer-urls={url} --initial-advertise-peer-urls={url}"
+            ),
+        }
+    }
+
+    fn start_founders(&mut self) {
+        let all: Vec<_> =
+            self.boards.iter().map(|board| format!("b{board}={}", self.peer_url(*board))).collect();
+        for board in self.boards.clone() {
+            self.machines.start(board, &format!("{} --initial-cluster={}", self.flags(board), all.join(",")));
+        }
+    }
+
+    pub fn others(&self, board: usize) -> Vec<usize> {
+        self.boards.iter().copied().filter(|other| *other != board).collect()
+    }
+
+    pub fn stop_all(&mut self) {
+        self.boards.iter().for_each(|board| self.machines.kill(*board));
+    }
+
+    pub fn start_all(&mut self) {
+        for board in &self.boards {
+            if self.machines.has_ended(*board) {
+                self.machines.restart(*board);
+            }
+        }
+    }
+
+    /// Starts one board, and gives it time to serve. Returns whether it does.
+    pub fn start_first(&mut self, board: usize) -> bool {
+        self.machines.restart(board);
+        let begun = Instant::now();
+        while begun.elapsed() < REACTION {
+            if self.check().contains(&board) {
+                return true;
+            }
+            std::thread::sleep(Duration::from_millis(300));
+        }
+        false
+    }
+
+    pub fn invite(&mut self, from: usize, board: usize) {
+        let join = join_line(&self.run(from, "member invite"));
+        self.machines.start(board, &format!("{join} {}", self.flags(board)));
+    }
+
+    pub fn run(&self, board: usize, words: &str) -> String {
+        self.machines.ctl(board, words).unwrap_or_else(|error| panic!("{words} on board {board}: {error}"))
+    }
+
+    /// Returns the boards that serve.
+    pub fn check(&mut self) -> Vec<usize> {
+        let running = self.boards.iter().copied().filter(|board| !self.machines.has_ended(*board)).collect();
+        self.ledger.check(&self.machines, running)
+    }
+
+    /// Does what the members ask for, until all of them serve one store that tolerates a failure.
+    pub fn settle(&mut self) {
+        let begun = Instant::now();
+        let mut looked_at = begun;
+        loop {
+            let serving = self.check();
+            if serving == self.boards && self.is_protected() {
+                return;
+            }
+            assert!(
+                begun.elapsed() < PATIENCE,
+                "only boards {serving:?} serve: {:?}",
+                self.machines.ctl(0, "status")
+            );
+
+            if looked_at.elapsed() > REACTION {
+                for board in self.boards.clone().into_iter().filter(|board| !serving.contains(board)) {
+                    self.follow_advice(board, serving.first().copied());
+                }
+                self.start_all();
+                looked_at = Instant::now();
+            }
+            std::thread::sleep(Duration::from_millis(700));
+        }
+    }
+
+    fn is_protected(&self) -> bool {
+        let status = self.machines.ctl(0, "status").unwrap_or_else(|text| text);
+        if let Some(witness) = self.witness.as_ref().filter(|_| status.contains("bramble-witness")) {
+            // It is refused while a member is still joining.
+            self.machines.ctl(0, &witness.invite()).ok();
+        }
+        status.contains("tolerates 1 failure")
+    }
+
+    pub fn follow_advice(&mut self, board: usize, serving: Option<usize>) {
+        let log = self.machines.log(board);
+        // Advice counts only until the member has moved on.
+        let log = log.rsplit("joining the cluster").next().unwrap_or_default();
+        let printed = log.lines().rev().find_map(|line| {
+            line.split_once("`bramblectl ")?.1.split('`').next().filter(|words| !words.starts_with("recover"))
+        });
+
+        match (printed, serving) {
+            (Some("import"), _) => drop(self.run(board, &self.last_restore)),
+            (Some("member invite"), Some(serving)) => self.invite(serving, board),
+            (Some(words), Some(serving)) if words.starts_with("member add") => {
+                drop(self.machines.ctl(serving, words))
+            }
+            _ if log.lines().last().is_some_and(|line| line.contains("Restart that member")) => {
+                self.others(board).into_iter().for_each(|other| self.machines.restart(other))
+            }
+            (Some(words), _) if words.starts_with("set-aside") => {
+                if log.contains("while this member is stopped") {
+                    self.machines.kill(board);
+                }
+                self.machines.ctl(board, words).ok();
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! What the operator does, mistakes included.
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+
+use bramble_tests::machines::until;
+use bramble_tests::tools;
+
+use super::site::{DIR, Site};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// All boards lose power, and start at once.
+    PowerCut,
+    Wipe,
+    /// An old copy of one data directory is put back.
+    OldCopy,
+    /// The others are stopped, but not wiped, and start after the restored board.
+    RestoreOne,
+    /// The same, but twice, and all boards start at once.
+    RestoreTwice,
+    RestoreEverywhere,
+    RestoreWithoutStopping,
+    /// The others run a new `join` on their old data.
+    RestoreAndJoin,
+    /// All cards are lost, and the restore is killed halfway.
+    RestoreKilled,
+    RestoreByEtcdutl,
+    /// The board that missed the last writes is recovered, and the others return.
+    RecoverBehind,
+    RecoverEverywhere,
+    RecoverWithoutStopping,
+    ForceNewCluster,
+}
+
+pub const STEPS: [Step; 14] = [
+    Step::PowerCut,
+    Step::Wipe,
+    Step::OldCopy,
+    Step::RestoreOne,
+    Step::RestoreTwice,
+    Step::RestoreEverywhere,
+    Step::RestoreWithoutStopping,
+    Step::RestoreAndJoin,
+    Step::RestoreKilled,
+    Step::RestoreByEtcdutl,
+    Step::RecoverBehind,
+    Step::RecoverEverywhere,
+    Step::RecoverWithoutStopping,
+    Step::ForceNewCluster,
+];
+
+impl Site {
+    pub fn take(&mut self, step: Step, board: usize) {
+        match step {
+            Step::PowerCut => self.stop_all(),
+            Step::Wipe => self.machines.wipe(board),
+            Step::OldCopy => self.put_back_old_copy(board),
+            Step::RestoreOne | Step::RestoreAndJoin => {
+                self.back_up_and_stop("");
+                self.restore(board);
+                if self.start_first(board) && step == Step::RestoreAndJoin {
+                    self.others(board).into_iter().for_each(|other| self.invite(board, other));
+                }
+            }
+            Step::RestoreTwice => {
+                self.back_up_and_stop("");
+                self.restore(board);
+                self.restore(board);
+            }
+            Step::RestoreEverywhere => {
+                self.back_up_and_stop("");
+                self.boards.clone().into_iter().for_each(|board| self.restore(board));
+            }
+            Step::RestoreWithoutStopping => {
+                self.ledger.keys = self.back_up("");
+                self.machines.kill(board);
+                self.restore(board);
+            }
+            Step::RestoreKilled => self.kill_a_restore(),
+            Step::RestoreByEtcdutl => self.restore_by_etcdutl(board),
+            Step::RecoverBehind => {
+                self.machines.kill(board);
+                let kept = self.ledger.keys.clone();
+                until("the others continue", || !self.check().is_empty());
+                self.stop_all();
+
+                self.ledger.keys = kept;
+                self.recover(board);
+                until("the recovered board serves", || self.start_first(board));
+            }
+            Step::RecoverEverywhere => {
+                self.stop_all();
+                self.boards.iter().for_each(|board| self.recover(*board));
+            }
+            Step::RecoverWithoutStopping => {
+                self.machines.kill(board);
+                self.recover(board);
+                // The writes that the others accept until then are lost, as the recovery has warned.
+                self.machines.restart(board);
+                until("the recovered board is ready", || self.machines.log(board).contains("ready to serve"));
+            }
+            Step::ForceNewCluster => {
+                self.stop_all();
+                let usual = self.machines.lines[board].clone();
+                self.machines.lines[board] += " --force-new-cluster";
+                until("the forced board serves", || self.start_first(board));
+                self.machines.lines[board] = usual;
+            }
+        }
+        self.start_all();
+    }
+
+    /// Saves a backup that lacks the last writes, and returns its keys.
+    fn back_up(&mut self, options: &str) -> BTreeSet<String> {
+        self.run(0, &format!("snapshot save ../backup {options}"));
+        let saved = self.ledger.keys.clone();
+        self.check();
+        saved
+    }
+
+    fn back_up_and_stop(&mut self, options: &str) {
+        self.ledger.keys = self.back_up(options);
+        self.stop_all();
+    }
+
+    fn restore(&self, board: usize) {
+        self.run(board, &format!("snapshot restore ../backup --data-dir {DIR}"));
+    }
+
+    fn recover(&self, board: usize) {
+        self.run(board, &format!("recover --data-dir {DIR} --single --yes"));
+    }
+
+    fn put_back_old_copy(&mut self, board: usize) {
+        let home = self.machines.home(board);
+        self.machines.kill(board);
+        self.machines.run(board, Path::new("cp"), &format!("-a {DIR} copy")).expect("copied");
+        self.start_all();
+        self.settle();
+
+        self.machines.wipe(board);
+        fs::rename(home.join("copy"), home.join(DIR)).expect("put back");
+    }
+
+    /// The boards get their first command lines again, as from a new image of their cards.
+    fn kill_a_restore(&mut self) {
+        self.back_up_and_stop("");
+        self.boards.iter().for_each(|board| self.machines.wipe(*board));
+        self.machines.lines.clone_from(&self.first_lines);
+        self.last_restore = format!("snapshot restore ../backup --data-dir {DIR}");
+
+        let marker = self.machines.home(0).join(DIR).join("IMPORT");
+        let mut command = self.machines.command(0, &tools::bramblectl(), &self.last_restore);
+        let mut restore = command.stdout(Stdio::null()).spawn().expect("it runs");
+        while !marker.exists() && restore.try_wait().expect("our own child").is_none() {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        restore.kill().ok();
+        restore.wait().expect("our own child");
+
+        // The manual says to begin with the restored board.
+        if !self.start_first(0) {
+            self.follow_advice(0, None);
+            self.start_first(0);
+        }
+    }
+
+    fn restore_by_etcdutl(&mut self, board: usize) {
+        let Some(etcdutl) = tools::etcdutl() else { return };
+        self.back_up_and_stop("--format etcd");
+        // etcd's tool keeps the revisions of the snapshot.
+        self.ledger.revision = 0;
+
+        let url = self.peer_url(board);
+        let restore = format!(
+            "snapshot restore ../backup --data-dir restored --name b --initial-cluster b={url} --initial-advertise-peer-urls {url}"
+        );
+        self.machines.run(board, &etcdutl, &restore).expect("restored");
+
+        let home = self.machines.home(board);
+        fs::remove_dir_all(home.join(DIR).join("member")).ok();
+        fs::rename(home.join("restored/member"), home.join(DIR).join("member")).expect("moved");
+        self.start_first(board);
+    }
+}
