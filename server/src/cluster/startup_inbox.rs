@@ -71,6 +71,11 @@ impl StartupInbox {
         *self.0.own.lock() = Some(own);
     }
 
+    /// Forgets the cluster that a peer has reported, because it may have stopped since.
+    pub(crate) fn forget_identity(&self) {
+        self.0.heard.send_modify(|heard| heard.identity = None);
+    }
+
     /// Tells clients why the member does not serve them.
     pub(crate) fn set_stalled(&self, why: &str) {
         self.0.stalled.send_replace(why.to_owned());

@@ -190,6 +190,9 @@ impl Admission<'_> {
         known.own_urls = config.advertise_peer.clone();
         known.add_machines(PeerNote::read(&*disk, &dir, FORMER).unwrap_or_default().others);
         known.add_machines(cofounders.clone());
+        if known.others.is_empty() {
+            known.add_machines(config.others().map(|other| other.peer_urls.clone()));
+        }
 
         let mut restored = None;
         if situation.state == DirectoryState::Restored && self.builder.has_peers() {
@@ -374,6 +377,10 @@ impl Admission<'_> {
         }
         if evidence.situation.is_set_aside {
             self.inbox.present(pb::Identity::default());
+        }
+
+        if self.last_wait.is_some() {
+            self.inbox.forget_identity();
         }
 
         // The kind of device is not known yet.

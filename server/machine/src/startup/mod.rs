@@ -219,8 +219,13 @@ fn decide_member(situation: &Situation) -> StartVerdict {
 /// created empty at a peer's address has none.
 pub fn is_rival(own: Incarnation, peer: &PeerAnswer) -> bool {
     let theirs = peer.incarnation;
+    if own.agreed().is_none() {
+        // The member stopped in its cluster's first moments, or last ran version 0.1.0.
+        return peer.phase == PeerPhase::Serving && peer.listing == Listed::No && !theirs.is_original();
+    }
+
     let is_own = theirs.id == own.id || peer.listing == Listed::WithThisData;
-    own.agreed().is_some() && (replaces(own, theirs) || !is_own && !theirs.is_original())
+    replaces(own, theirs) || !is_own && !theirs.is_original()
 }
 
 /// Returns whether `later` was restored or recovered from `earlier`.

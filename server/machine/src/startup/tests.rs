@@ -55,6 +55,8 @@ fn one_of_two_related_clusters_serves() {
         (OLD, vec![peer(RESTORED, Serving), peer(OLD, Serving)], "Serve"),
         (OLD, vec![restored_from(7, Listed::Awaited)], "Join(0)"),
         (OLD, vec![peer(RECOVERED, Serving)], "Excluded"),
+        (Incarnation::default(), vec![peer(RECOVERED, Serving)], "Wait"),
+        (Incarnation::default(), vec![restored_from(7, Listed::WithThisData)], "Serve"),
         (RESTORED, vec![peer(OLD, Serving)], "Wait"),
         (RESTORED, vec![peer(OLD, Running)], "Serve"),
         (RECOVERED, vec![peer(OLD, Serving)], "Serve"),

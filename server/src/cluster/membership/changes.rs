@@ -265,7 +265,7 @@ fn check_urls_unused(members: &Members, new: &pb::PeerRow) -> CheckResult {
 fn check_quorum_started(members: &Members, without: Option<u64>, new: usize) -> CheckResult {
     let voters: BTreeMap<_, _> =
         members.peers.iter().filter(|(id, _)| members.votes(**id) && Some(**id) != without).collect();
-    let started = voters.values().filter(|peer| !peer.name.is_empty()).count();
+    let started = voters.values().filter(|peer| peer.instance != 0 || !peer.name.is_empty()).count();
     let all = voters.len() + new;
     // One started member is enough to add a second member. Otherwise a single-member cluster could never grow.
     if started > all / 2 || (started == 1 && all == 2 && new == 1) {
