@@ -186,7 +186,12 @@ impl Site {
                 drop(self.machines.ctl(serving, words))
             }
             _ if log.lines().last().is_some_and(|line| line.contains("Restart that member")) => {
-                self.others(board).into_iter().for_each(|other| self.machines.restart(other))
+                for other in self.others(board) {
+                    if !self.machines.log(other).lines().last().is_some_and(|line| line.contains("set-aside"))
+                    {
+                        self.machines.restart(other);
+                    }
+                }
             }
             (Some(words), _) if words.starts_with("set-aside") => {
                 if log.contains("while this member is stopped") {

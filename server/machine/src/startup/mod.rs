@@ -149,7 +149,9 @@ fn decide_restored(situation: &Situation) -> StartVerdict {
     };
     // Founders compare their data themselves.
     let founds_with = |peer: &PeerAnswer| {
-        let is_founding = peer.phase <= PeerPhase::Starting && peer.incarnation.agreed().is_none();
+        let awaits_first_leader = peer.phase == PeerPhase::Running && peer.voters == 0;
+        let is_founding =
+            (peer.phase <= PeerPhase::Starting || awaits_first_leader) && peer.incarnation.agreed().is_none();
         peer.is_cofounder && (is_founding || peer.listing == Listed::Awaited)
     };
 
