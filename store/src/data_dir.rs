@@ -23,7 +23,8 @@
 //! MOUNTS    the backup directories that are on other devices, so that an unmounted disk is detected
 //! WITNESS   how far the witness's record has advanced, so that a rolled-back witness is detected
 //! member/   etcd's files, which are only read, or a restore: see [`member_folder`]
-//! ETCD      which member/ was imported
+//! ETCD      which member/ was imported, until it has moved to etcd-1/
+//! MEMBER    identifies the placeholder in member/; `proxy` keeps etcd out: see [`etcd_guard`]
 //! aside-1/  data that the member no longer uses: see [`aside`]
 //! ```
 //! Invariants: FORMAT and IDENTITY are created atomically (write under a temporary name, sync, rename, sync the
@@ -38,6 +39,7 @@ use crate::disk::{Disk, LockError, LockGuard, Open};
 
 pub mod aside;
 mod error;
+pub mod etcd_guard;
 pub(crate) mod files;
 /// Used by repair, which operates on the engine's files.
 #[cfg(feature = "rocks")]
@@ -230,7 +232,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 26] = [
+    const NAMES: [&str; 28] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -257,6 +259,8 @@ fn is_ours(name: &str) -> bool {
         note::BLANK,
         peers::PEERS,
         peers::FORMER,
+        etcd_guard::MEMBER,
+        etcd_guard::PROXY,
     ];
     let whole = name.strip_suffix(".new").unwrap_or(name);
     NAMES.contains(&whole) || is_engine(name) || is_kept(name)

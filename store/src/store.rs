@@ -290,7 +290,7 @@ impl<E: Engine> Writer<E> {
     ///
     /// # Errors
     /// `Fatal`.
-    pub(crate) fn begin_behind(&mut self, behind: LogId) -> Result<(), Fatal> {
+    pub fn begin_behind(&mut self, behind: LogId) -> Result<(), Fatal> {
         let meta = StateMeta { applied: Some(behind), ..self.meta.clone() };
         let mut rows = self.staged();
         meta.stage(&mut rows, &self.meta);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use bramble_tests::process::{Server, free_port};
+use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
@@ -44,6 +44,39 @@ fn patroni_fails_over() {
     one.start();
     one.wait("follows", |node| node.is("synchronous"));
     one.wait("has the new row", |node| node.rows() == Some(ROWS + 1));
+}
+
+/// Patroni 4 shuns a server that has a known cluster ID and a lower term, and then demotes its primary.
+#[test]
+fn patroni_stays_primary_when_bramble_takes_the_place_of_etcd() {
+    let (Some(mut programs), Some(etcd), Some(patroni)) =
+        (Programs::find(), Setup::etcd(), tools::patroni_newest())
+    else {
+        return;
+    };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    // The cache may be closed to PostgreSQL's user.
+    let installed = dir.path().join("installed");
+    assert!(Command::new("cp").arg("-r").args([&patroni, &installed]).status().expect("it runs").success());
+    programs.patroni = installed.join("run");
+
+    let data = dir.path().join("etcd");
+    let ports = (free_port(), free_port());
+    let etcd = etcd.data_dir(&data);
+    (0..2).for_each(|_term| drop(etcd.clone().start_on(ports)));
+    let server = etcd.start_on(ports);
+
+    let mut one = Node::new("one", &programs, &server, dir.path());
+    one.start();
+    let log = |node: &Node| std::fs::read_to_string(node.log()).unwrap_or_default();
+    let rounds = |node: &Node| log(node).matches("the leader with the lock").count();
+    one.wait("leads", |node| rounds(node) > 0);
+
+    drop(server);
+    let _server = Setup::bramble().data_dir(&data).start_on(ports);
+    let before = rounds(&one);
+    one.wait("renews its lock", |node| rounds(node) > before + 3 || log(node).contains("emot"));
+    assert!(one.is("primary") && !log(&one).contains("emot"), "{}", log(&one));
 }
 
 /// The paths of Patroni and of PostgreSQL's programs.

@@ -148,6 +148,21 @@ pub fn etcd_old() -> Option<PathBuf> {
     cached(&format!("etcd-{ETCD_OLD_VERSION}"))
 }
 
+/// Returns a directory with Patroni 4, which its file `run` starts.
+pub fn patroni_newest() -> Option<PathBuf> {
+    cached("patroni-4.0.6/run")?.parent().map(Path::to_owned)
+}
+
+/// Returns the directory with the programs of a kubeadm node, in the release check.
+pub fn kubernetes_programs() -> Option<PathBuf> {
+    require_release_check().then(|| cached("kubernetes-1.34.3/bin/runc"))??.parent().map(Path::to_owned)
+}
+
+/// Returns etcd 3.5.16, which leaves promoted members marked as learners in its database.
+pub fn etcd_of_debian() -> Option<PathBuf> {
+    cached("etcd-3.5.16")
+}
+
 /// Returns every etcd, the oldest first.
 pub fn etcds() -> Option<[PathBuf; 4]> {
     let [older, newer] = etcds_of_other_versions()?;

@@ -90,12 +90,20 @@ async fn a_single_etcd_is_continued_and_never_ignored() {
         let server = bramble(&dir).start();
         assert!(get(&server) == "bramble" && !server.log().contains(IMPORTED), "{}", server.log());
         drop(server);
-        assert!(contents(&dir.join("member")) == files, "etcd's files are only read");
 
-        etcd.start().terminate(PATIENCE).expect("it stops");
-        assert_refuses(&mut bramble(&dir).spawn(), "etcd ran on member/ after the import");
-        fs::rename(dir.join("member"), scratch.path().join("member")).expect("moved");
+        assert_refuses(&mut etcd.clone().spawn(), "proxy");
+        assert!(fs::read(dir.join("member/snap/db")).is_err(), "a job that copies the database fails");
         assert_eq!(get(&bramble(&dir).start()), "bramble");
+
+        done(Command::new(tools::bramblectl()).args(["set-aside", "--restore-etcd", "--data-dir"]).arg(&dir));
+        assert!(contents(&dir.join("member")) == files, "etcd's files are unchanged");
+        assert_eq!(get(&etcd.start()), "etcd");
+
+        fs::rename(dir.join("member"), dir.join("aside-1/member")).expect("moved");
+        assert_refuses(
+            &mut bramble(&dir.join("aside-1")).spawn(),
+            "each may have writes that the other lacks",
+        );
     }
 }
 
@@ -148,6 +156,8 @@ async fn each_restored_member_folder_replaces_the_store_once() {
     fs::remove_dir_all(dir.join("member/wal")).expect("removed");
     assert_refuses(&mut bramble(&dir).spawn(), "there is no etcd WAL");
     fs::remove_dir_all(dir.join("member")).expect("removed");
+    assert_refuses(&mut bramble(&dir).spawn(), "was removed or replaced");
+    fs::remove_file(dir.join("MEMBER")).expect("removed");
     assert_eq!(get(&bramble(&dir).start()), "kept");
 }
 
@@ -263,10 +273,11 @@ async fn elected_and_lost(etcd: &Setup) -> (Cluster, [usize; 3]) {
 async fn a_majority_repeats_the_election_and_keeps_the_first_winner_out() {
     let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
     let (mut cluster, [elected, voter, third]) = elected_and_lost(&etcd).await;
-    let (dir, old) = (cluster.dir(voter), cluster.dir(voter).with_extension("old"));
-    fs::rename(&dir, &old).expect("moved");
-    fs::create_dir(&dir).expect("a directory");
-    fs::rename(old.join("member"), dir.join("member")).expect("moved");
+    done(
+        Command::new(tools::bramblectl())
+            .args(["set-aside", "--restore-etcd", "--data-dir"])
+            .arg(cluster.dir(voter)),
+    );
     cluster.restart(voter);
     cluster.restart(third);
     cluster.wait_all();
@@ -367,4 +378,22 @@ async fn one_of_several_members_continues_alone_only_when_forced() {
     cluster.restart(0);
     cluster.wait_all();
     assert_eq!(get(cluster.server(0)), "alone");
+}
+
+#[test]
+fn an_empty_member_that_starts_first_copies_the_data() {
+    let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
+    let mut cluster = Cluster::start(&etcd, 3);
+    (0..3).for_each(|at| put(cluster.server(at), "etcd"));
+    (0..3).for_each(|at| cluster.kill(at));
+
+    cluster.wipe(2);
+    cluster.set_setup(&Setup::bramble());
+    cluster.restart(2);
+    assert_logs(cluster.server(2), "creating a new store");
+
+    cluster.restart(0);
+    cluster.restart(1);
+    cluster.wait_all();
+    assert_eq!(get(cluster.server(2)), "etcd");
 }

@@ -18,6 +18,7 @@ mod interrupted;
 mod kine;
 mod mishaps;
 mod namespaces;
+mod pasts;
 mod refused;
 mod remote;
 mod remote_http;

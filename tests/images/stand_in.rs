@@ -100,3 +100,35 @@ fn the_members_are_those_that_the_restore_was_told() {
     put(cluster.server(0), "together");
     assert_eq!(get(cluster.server(2)), "together");
 }
+
+#[test]
+fn a_runbook_that_takes_member_for_the_data_fails() {
+    let (Some(_), Some(real)) = (tools::etcdctl_newest(), Setup::etcd()) else { return };
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let dir = scratch.path();
+    let etcd = |name| Setup::bramble_at(&linked(&tools::bramble(), dir, "etcd")).data_dir(&dir.join(name));
+    let sh = |script| done(Command::new("sh").current_dir(dir).args(["-ec", script]));
+
+    put(&etcd("data").start(), "first");
+    sh("mkdir new; cp -a data/member new; cp -r data whole");
+    assert_refuses(&mut etcd("new").spawn(), "holds no data");
+    assert_eq!(get(&etcd("whole").start()), "first");
+
+    sh("rm -r data/member");
+    assert_refuses(&mut etcd("data").spawn(), "was removed or replaced");
+    assert_refuses(&mut real.data_dir(&dir.join("data")).spawn(), "roxy");
+    sh("cp -a new/member data");
+    assert_refuses(&mut etcd("data").spawn(), "was removed or replaced");
+    done(Command::new(tools::bramblectl()).current_dir(dir).args(["set-aside", "--data-dir=data"]));
+    assert_eq!(get(&etcd("data").start()), "");
+
+    if tools::require_namespaces() {
+        sh("mkdir -p volume container/member");
+        let mount =
+            format!(r#"cd {} && mount --bind volume container/member && exec "$0" "$@""#, dir.display());
+        assert_refuses(
+            &mut etcd("container").through(&["unshare", "-m", "sh", "-c", &mount]).spawn(),
+            "is a mount point",
+        );
+    }
+}

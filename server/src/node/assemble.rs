@@ -202,7 +202,7 @@ async fn start_replica(
         startup,
         election: setup.config.timing(setup.media).election,
     };
-    let begun = starting.bootstrap(&mut data.writer, &data.log.1).await?;
+    let begun = starting.bootstrap(&mut data.writer, &mut data.log.0, &mut data.log.1).await?;
     let label = Label {
         made_at_s: environment.calendar.now_s(),
         cluster: ids.cluster,

@@ -27,9 +27,12 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
         return Ok(());
     }
     let (dir, wal_dir) = (builder.settings.data_dir.clone(), builder.settings.etcd_wal_dir.clone());
+    let is_forced = builder.settings.cluster.forced;
     let adopting = run_blocking(&*builder.threads, move || {
         adopt(&dir, wal_dir.as_deref(), |outline, imported| {
-            Ok(EtcdCluster::of(outline, imported.revision).map_err(|error| error.to_string())?.lines())
+            Ok(EtcdCluster::of(outline, imported.revision, is_forced)
+                .map_err(|error| error.to_string())?
+                .lines())
         })
     });
     let Some(Adopted { imported, aside, .. }) = adopting.await.ok_or_else(panicked)?? else { return Ok(()) };
@@ -43,7 +46,7 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
             aside = %aside.display(),
             "using the restored or imported data; the previous store was moved aside"
         ),
-        None => tracing::info!(%path, revision, keys, "imported etcd's data; its files are unchanged"),
+        None => tracing::info!(%path, revision, keys, "imported etcd's data"),
         Some(aside) => tracing::warn!(
             %path,
             revision,

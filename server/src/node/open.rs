@@ -6,6 +6,7 @@ use crate::cluster::bootstrap::force_new;
 use crate::cluster::identity::boot::{self, SinceLastStart};
 use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored;
+use crate::config::Settings;
 use crate::limits::budget::{self};
 use crate::limits::memory::{Memory, engine_profile};
 use crate::media::Media;
@@ -17,7 +18,7 @@ use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
 use bramble_store::data_dir::start::Starts;
-use bramble_store::data_dir::{DataDir, Ids, note};
+use bramble_store::data_dir::{DataDir, DataDirError, Ids, etcd_guard, note};
 use bramble_store::disk::Disk;
 use bramble_store::engine::home::EngineHome;
 use bramble_store::engine::rocks::RocksOptions;
@@ -102,6 +103,9 @@ fn open(
     let mut notes = place.notes(config, &*disk);
     notes.extend(super::blank_card::marker(config, &*disk));
     let dir = DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, &notes)?;
+    if matches!(builder.storage, Storage::Directory) {
+        guard_against_etcd(config)?;
+    }
     if dir.fresh() {
         let path = config.data_dir.display();
         tracing::info!(%path, "no existing data; creating a new store in this directory");
@@ -174,6 +178,27 @@ fn open(
     let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
     let data = replica::Opened { writer, home, reader, log, apply_meter };
     Ok((Opened { dir, starts, media, device, memory, backups, earlier, since }, data))
+}
+
+fn guard_against_etcd(config: &Settings) -> Result<(), DataDirError> {
+    let dir = &config.data_dir;
+    if etcd_guard::is_member_mounted(dir) {
+        tracing::error!("{}", etcd_guard::PlaceholderError::MountPoint(dir.clone()));
+    }
+
+    match etcd_guard::install(dir, config.called_etcd()) {
+        Ok(Some(kept)) => tracing::warn!(
+            kept = %kept.display(),
+            "moved etcd's files. member/ holds no data from now on: change jobs that copy it to `etcdctl snapshot save`"
+        ),
+        Ok(None) => {}
+        // A member must be able to start on a full disk, where it accepts no writes.
+        Err(error @ DataDirError::Full { .. }) => {
+            tracing::warn!(%error, "cannot keep etcd from starting on this directory")
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }
 
 fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) -> EngineHome {

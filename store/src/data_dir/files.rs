@@ -3,6 +3,8 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
 use super::{DataDirError, failed, make_directories};
 use crate::disk::real::RealDisk;
 use crate::disk::{self, Disk};
@@ -62,4 +64,15 @@ pub(super) fn give_to_owner_of(dir: &Path, path: &Path) {
 pub(super) fn unused(stem: &Path) -> PathBuf {
     let mut numbered = (1_u32..).map(|number| disk::with_suffix(stem, &format!("-{number}")));
     numbered.find(|path| path.symlink_metadata().is_err()).unwrap_or_default()
+}
+
+/// Returns a string that changes when the file is written or replaced, but not when it is renamed or its owner changes.
+pub(crate) fn identity(path: &Path) -> io::Result<String> {
+    let found = fs::metadata(path)?;
+    let told = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok();
+    let born = match told.filter(|told| told.stx_mask & StatxFlags::BTIME.bits() != 0) {
+        Some(told) => format!("{}.{:09}", told.stx_btime.tv_sec, told.stx_btime.tv_nsec),
+        None => found.ino().to_string(),
+    };
+    Ok(format!("{born} {}.{:09}", found.mtime(), found.mtime_nsec()))
 }

@@ -16,9 +16,9 @@ pub(crate) const RESTORED: &str = "member/restored";
 pub(crate) const RESTORING: &str = "member/restored.new";
 const README: &str = "README";
 const README_TEXT: &str = "\
-Bramble keeps its store next to this directory: removing or copying member/ does not remove or copy the data.
-To restore, replace member/ with one created by `etcdutl snapshot restore`, and start the server.
-The old store is moved to ../aside-1.
+This directory holds no data, and a copy of it is no backup: use `etcdctl snapshot save`.
+Bramble keeps its store next to it. To restore, replace member/ with one created by `etcdutl snapshot restore`, and start
+the server. The old store is moved to ../aside-1.
 ";
 
 /// Returns the path of etcd's database in a data directory.
@@ -44,9 +44,10 @@ pub(super) fn write_readme(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirErr
     write_whole(disk, &dir.join("member"), README, README_TEXT)
 }
 
-/// Returns whether `member/` holds nothing but its README.
+/// Returns whether `member/` holds nothing but the files that Bramble leaves there.
 pub(super) fn is_placeholder(disk: &dyn Disk, dir: &Path) -> bool {
-    disk.list(&dir.join("member")).is_ok_and(|names| names == [README])
+    let is_own = |name: &String| name == README || name == "snap" && dir.join("member/snap").is_file();
+    disk.list(&dir.join("member")).is_ok_and(|names| !names.is_empty() && names.iter().all(is_own))
 }
 
 /// The target cluster of a restore, as passed to `etcdutl snapshot restore`.

@@ -306,7 +306,7 @@ fn install(dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
         }
     }
 
-    remove(&dir.join(IMPORT))?;
+    [IMPORT, super::etcd_guard::MEMBER].iter().try_for_each(|marker| remove(&dir.join(marker)))?;
     move_up(&new, dir)?;
     Ok(kept)
 }

@@ -13,8 +13,6 @@ use bramble_server::config::{
 };
 use bramble_server::node::{Node, StartError};
 use bramble_server::version;
-use bramble_store::data_dir::member_folder;
-use bramble_store::disk::real::RealDisk;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -188,11 +186,6 @@ async fn live(config: &Settings) -> Result<Stop, LaunchError> {
         started = starting => started.map_err(|error| LaunchError::Start(Box::new(error)))?,
         stop = stops.next() => return Ok(stop),
     };
-    if config.called_etcd()
-        && let Err(error) = member_folder::leave_placeholder(&RealDisk, &config.data_dir)
-    {
-        warn!(%error, "cannot create member/ in the data directory; etcd runbooks that expect it may fail");
-    }
     let stop = tokio::select! {
         // Exit the process here. Returning would close the engine, which waits for its threads.
         why = node.failure() => fail(config, &why.reason, if why.excluded { EXCLUDED } else { FAILED }),

@@ -25,7 +25,8 @@ use super::founding::{self, RETRY_PAUSE, WARN_INTERVAL};
 use super::join_error::JoinError;
 use crate::cluster::call;
 use crate::cluster::identity::rules::by_url;
-use crate::cluster::origin::etcd_cluster::{EtcdCluster, EtcdPeer};
+use crate::cluster::origin::etcd_cluster::EtcdCluster;
+use crate::cluster::origin::etcd_members::EtcdPeer;
 use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
@@ -107,6 +108,7 @@ pub(crate) async fn resolve_placement(
             }
         }
         running.extend(startup.heard().identity.map(|theirs| (theirs, "another member".to_owned())));
+        running.retain(|(theirs, _)| !is_empty_founder(theirs));
         // A member that joined without data does not know which data seeded the cluster.
         if let Some((theirs, peer_name)) =
             running.into_iter().min_by_key(|(theirs, _)| theirs.restored.is_none())
@@ -140,8 +142,8 @@ pub(crate) async fn resolve_placement(
                     term,
                     index,
                     "waiting for the member that this member voted for: start it. If it is permanently lost, remove \
-                     its data and repeat the election: on each waiting member, stop Bramble, move member/ into an \
-                     empty data directory and start Bramble there"
+                     its data and repeat the election: on each waiting member, stop Bramble, run `bramblectl \
+                     set-aside --restore-etcd --data-dir DIR` and start Bramble again"
                 ),
                 None => tracing::warn!(
                     missing,
@@ -194,6 +196,12 @@ fn absent_candidate(own: &pb::EtcdLog, others: &[pb::EtcdLog]) -> Option<u64> {
     let holder = |vote: &u64| others.iter().find(|log| log.member == *vote).map(|log| log.vote);
     let votes = std::iter::successors(Some(own.vote), holder);
     votes.take(others.len() + 1).last().filter(|vote| *vote != 0 && holder(vote).is_none())
+}
+
+/// Returns whether a peer has started without data and has never had a leader. It is no cluster to join: it will copy
+/// the data of the member that is elected here.
+fn is_empty_founder(theirs: &pb::Identity) -> bool {
+    theirs.at.is_some_and(|at| at.index == 0) && !theirs.current && !theirs.has_data && theirs.revision <= 1
 }
 
 /// Returns why two logs cannot be compared, if they cannot.

@@ -7,7 +7,7 @@ use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDirError, Ids, note};
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
-use bramble_store::log::Recovered;
+use bramble_store::log::{Log, Recovered, Vote};
 use bramble_store::members::{self, Incarnation, Members};
 use bramble_store::store::Writer;
 use bramble_store::types::LogId;
@@ -59,7 +59,8 @@ impl StartingMember<'_> {
     pub(crate) async fn bootstrap(
         self,
         writer: &mut Writer<AnyEngine>,
-        log: &Recovered,
+        log: &mut Log,
+        recovered: &mut Recovered,
     ) -> Result<InitialMembership, BootstrapError> {
         let StartingMember { config, environment, ids, starts, .. } = self;
         let is_imported = writer.applied().is_some() && writer.membership().is_none();
@@ -82,9 +83,12 @@ impl StartingMember<'_> {
         // The leader's snapshot will replace the data of this member.
         let is_superseded = is_imported && (lost_election || without_data.contains(&config.name));
         if is_imported && !is_superseded {
+            if let Some(etcd) = &self.place.etcd {
+                continue_after(etcd.last, ids.member, writer, log, recovered)?;
+            }
             write_imported_membership(writer, &first)?;
         }
-        let is_new = writer.applied().is_none() && log.last.is_none() && log.vote.is_none();
+        let is_new = writer.applied().is_none() && recovered.last.is_none() && recovered.vote.is_none();
         let mut joined = note::read(disk, dir, note::JOINED).map_or(true, |note| note.is_some());
         let first = if is_new && !joined {
             first_membership::bootstrap_membership(config, ids, first, self.net, self.election).await
@@ -117,6 +121,23 @@ impl StartingMember<'_> {
         });
         Ok(InitialMembership { first, joined, alone })
     }
+}
+
+/// Continues etcd's term and log index. The cluster ID is kept, and clients such as Patroni take a lower term for a
+/// stale member. Only the founder does this; the others receive its state.
+fn continue_after(
+    last: LogId,
+    own: u64,
+    writer: &mut Writer<AnyEngine>,
+    log: &mut Log,
+    recovered: &mut Recovered,
+) -> Result<(), Fatal> {
+    let vote = Vote { term: last.term, node: own, committed: false };
+    log.save_vote(vote);
+    log.flush()?;
+    recovered.vote = Some(vote);
+
+    writer.begin_behind(last)
 }
 
 /// Writes the initial membership into imported data.

@@ -9,10 +9,10 @@ use bramble_store::data_dir::member_folder::RestoredCluster;
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
 use bramble_store::members::{Members, Peer};
-use bramble_store::snapshot::etcd_wal::{MemberChange, Outline};
+use bramble_store::snapshot::etcd_wal::Outline;
 use bramble_store::types::LogId;
-use serde_json::Value;
 
+use super::etcd_members::{self, EtcdMemberError, EtcdPeer};
 use super::ids;
 
 /// The etcd cluster as recorded in one member's files.
@@ -31,33 +31,21 @@ pub(crate) struct EtcdCluster {
     pub(crate) peers: BTreeMap<u64, EtcdPeer>,
 }
 
-/// A member of etcd's cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EtcdPeer {
-    pub(crate) urls: Vec<String>,
-    pub(crate) is_learner: bool,
-}
-
-/// Why a member record in etcd's files is invalid.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum EtcdMemberError {
-    #[error("member {id:x}: {error}")]
-    Json { id: u64, error: serde_json::Error },
-    #[error("member {id:x} has no peer URL")]
-    NoPeerUrl { id: u64 },
-}
-
 impl EtcdCluster {
     /// Builds the cluster description from the summary that the store extracted from etcd's files. `revision` is the
     /// last imported revision.
     ///
     /// # Errors
     /// [`EtcdMemberError`]: a member record is invalid.
-    pub(crate) fn of(outline: &Outline, revision: i64) -> Result<EtcdCluster, EtcdMemberError> {
+    pub(crate) fn of(
+        outline: &Outline,
+        revision: i64,
+        is_forced: bool,
+    ) -> Result<EtcdCluster, EtcdMemberError> {
         let &Outline { cluster, member, last, committed, is_restored, .. } = outline;
         // Each entry creates at most one revision.
         let committed_revision = revision.saturating_sub_unsigned(last.index.saturating_sub(committed));
-        let peers = peers_after(&outline.changes)?;
+        let peers = etcd_members::replay(&outline.raft, if is_forced { last.index } else { committed })?;
         Ok(EtcdCluster { cluster, member, last, committed_revision, is_restored, vote: 0, peers })
     }
 
@@ -173,38 +161,6 @@ fn parse(own: &str, peers: &[String]) -> Option<EtcdCluster> {
     })
 }
 
-/// Replays the membership changes. Like etcd, skips changes that are invalid for the membership at that point.
-fn peers_after(changes: &[MemberChange]) -> Result<BTreeMap<u64, EtcdPeer>, EtcdMemberError> {
-    let mut peers = BTreeMap::<u64, EtcdPeer>::new();
-    for change in changes {
-        let (id, json, adds) = match change {
-            MemberChange::Add(id, json) => (*id, json, true),
-            MemberChange::Update(id, json) => (*id, json, false),
-            MemberChange::Remove(id) => {
-                peers.remove(id);
-                continue;
-            }
-        };
-        let record: Value =
-            serde_json::from_slice(json).map_err(|error| EtcdMemberError::Json { id, error })?;
-        let urls = record["peerURLs"].as_array().into_iter().flatten();
-        let urls: Vec<String> = urls.filter_map(Value::as_str).map(str::to_owned).collect();
-        let promotes = record["isPromote"] == true;
-        if urls.is_empty() && !promotes {
-            return Err(EtcdMemberError::NoPeerUrl { id });
-        }
-        match peers.get_mut(&id) {
-            Some(peer) if promotes => peer.is_learner = false,
-            Some(peer) if !adds => peer.urls = urls,
-            None if adds && !promotes => {
-                peers.insert(id, EtcdPeer { urls, is_learner: record["isLearner"] == true });
-            }
-            _ => {}
-        }
-    }
-    Ok(peers)
-}
-
 #[cfg(test)]
 mod tests {
     use bramble_store::disk::sim::SimDisk;
@@ -212,22 +168,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn membership_changes_are_replayed_and_persisted() {
-        let changes = [
-            MemberChange::Add(1, br#"{"id":1,"peerURLs":["http://a"],"name":"a"}"#.into()),
-            MemberChange::Add(2, br#"{"id":2,"peerURLs":["http://b"],"isLearner":true}"#.into()),
-            MemberChange::Add(3, br#"{"id":3,"peerURLs":["http://c"]}"#.into()),
-            MemberChange::Add(4, br#"{"id":4,"peerURLs":["http://d"],"isLearner":true}"#.into()),
-            MemberChange::Add(2, br#"{"id":2,"peerURLs":null,"isPromote":true}"#.into()),
-            MemberChange::Update(1, br#"{"id":1,"peerURLs":["http://e","http://f"]}"#.into()),
-            MemberChange::Remove(3),
-        ];
-        let peers = peers_after(&changes).expect("readable");
-        let found: Vec<_> =
-            peers.iter().map(|(id, peer)| (*id, peer.urls.join(" "), peer.is_learner)).collect();
-        let expected = [(1, "http://e http://f", false), (2, "http://b", false), (4, "http://d", true)];
-        assert_eq!(found, expected.map(|(id, urls, is_learner)| (id, urls.to_owned(), is_learner)));
-
+    fn the_description_is_persisted() {
+        let peers =
+            [(1, EtcdPeer { urls: vec!["http://e".into(), "http://f".into()], is_learner: true })].into();
         let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
         disk.create_dir(dir).expect("a directory");
         assert_eq!(EtcdCluster::noted(&disk, dir).expect("no note"), None);

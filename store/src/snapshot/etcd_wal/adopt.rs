@@ -18,6 +18,7 @@ use super::outline::Outline;
 use super::replay::import_up_to;
 use super::stamp::{DatabaseChange, ImportStamp};
 use super::{MemberError, Wal};
+use crate::data_dir::etcd_guard::{self, PlaceholderError};
 use crate::data_dir::member_folder::{RESTORED, RESTORING, etcd_database};
 use crate::data_dir::peers::FORMER;
 use crate::data_dir::replacement::{self, Purpose, Replacement};
@@ -52,8 +53,8 @@ pub enum AdoptError {
     /// The directory contains both a store and different etcd data; an operator must choose between them.
     #[error(
         "{path} contains both a Bramble store and different etcd data in member/: {why}. To continue with \
-         Bramble's store, move member/ out of the directory; to continue with etcd's data, move member/ \
-         into an empty data directory"
+         Bramble's store, move member/ out of the directory and remove the file MEMBER; to continue with \
+         etcd's data, move member/ into an empty data directory"
     )]
     Conflict {
         /** The directory. */
@@ -103,7 +104,7 @@ pub enum AdoptError {
     },
     /// The members of etcd's cluster cannot be read.
     #[error(
-        "cannot read the etcd cluster's membership in {path}/member: {why}; save a snapshot of that etcd \
+        "cannot read the etcd cluster's membership in {path}/member: {why}; or save a snapshot of that etcd \
          and restore it"
     )]
     Members {
@@ -112,6 +113,13 @@ pub enum AdoptError {
         /** The reason. */
         why: String,
     },
+    /// `member/` was treated as if it held the data.
+    #[error(transparent)]
+    Placeholder(
+        #[doc(hidden)]
+        #[from]
+        PlaceholderError,
+    ),
 }
 
 /// The result of [`adopt`].
@@ -227,6 +235,7 @@ fn has_restored_store(dir: &Path) -> Result<bool, AdoptError> {
 }
 
 fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
+    etcd_guard::check(dir, has_etcd_files(dir))?;
     if !has_etcd_files(dir) {
         return Ok(AdoptPlan::Nothing);
     }
@@ -286,6 +295,17 @@ fn has_log(folder: &Path) -> bool {
     }
 }
 
+/// Returns the contents of the readable `*.snap` files. Without a needed one, the log is reported as incomplete.
+fn snapshot_files(dir: &Path) -> Vec<Vec<u8>> {
+    let folder = dir.join("member/snap");
+    let names = RealDisk.list(&folder).unwrap_or_default();
+    names
+        .iter()
+        .filter(|name| name.ends_with(".snap"))
+        .filter_map(|name| std::fs::read(folder.join(name)).ok())
+        .collect()
+}
+
 fn is_absent(error: io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
@@ -308,7 +328,7 @@ impl EtcdFiles {
         let WalMember { database, log, locks } = WalMember::open(&RealDisk, dir, wal_dir)?;
         let wrong = |source| MemberError::Log { path: dir.to_owned(), source };
         let log = Wal::of(log).map_err(wrong)?;
-        let outline = Outline::read(database.clone(), &log).map_err(wrong)?;
+        let outline = Outline::with_snapshots(database.clone(), &log, &snapshot_files(dir)).map_err(wrong)?;
         Ok(Box::new(EtcdFiles { database, log, outline, _locks: locks }))
     }
 

@@ -157,6 +157,16 @@ impl<S: Source> Wal<S> {
         self.entries(&self.survey(index)?, each).map(drop)
     }
 
+    /// Calls `each` with the content of every snapshot record.
+    pub(super) fn each_snapshot(&self, mut each: impl FnMut(&[u8])) -> Result<(), WalError> {
+        self.walk(self.files[0].first.saturating_sub(1), |_, record| {
+            if record.kind == RecordKind::Snapshot {
+                each(&record.data);
+            }
+            Ok(())
+        })
+    }
+
     /// Finds the end of the log, given that the entries up to `held` were applied to the database.
     pub(super) fn end(&self, held: u64) -> Result<WalEnd, WalError> {
         let mut survey = self.survey(held)?;

@@ -15,7 +15,7 @@
 //! - `request`, `txn`, `auth`: convert entries into the store's own commands;
 //! - `replay`: imports the database and the log into an engine;
 //! - `member`: opens and locks the directory;
-//! - `outline`: reads the members and the end of the log;
+//! - `outline`, `raft_record`: read the members and the end of the log;
 //! - `adopt`, `stamp`: import in place at server startup.
 //!
 //! The import treats its input as untrusted and never guesses. It rejects anything that it cannot replay with
@@ -28,6 +28,7 @@ mod log;
 #[cfg(feature = "rocks")]
 mod member;
 mod outline;
+mod raft_record;
 mod record;
 mod replay;
 mod request;
@@ -42,7 +43,8 @@ pub use adopt::{AdoptError, Adopted, adopt, would_adopt};
 pub use log::Wal;
 #[cfg(feature = "rocks")]
 pub use member::{MemberError, build_from_member, import_member};
-pub use outline::{MemberChange, Outline};
+pub use outline::Outline;
+pub use raft_record::{MemberChange, RaftRecord};
 pub use replay::import_with_log;
 
 use super::etcd::ImportError;

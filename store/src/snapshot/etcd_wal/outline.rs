@@ -1,6 +1,6 @@
 //! Reads the cluster membership and the end of the log from the files of one etcd member.
-use super::fields::{Field, for_known};
 use super::log::WalEnd;
+use super::raft_record::{MemberChange, RaftRecord, changes_after};
 use super::{Wal, WalError};
 use crate::snapshot::Source;
 use crate::snapshot::bbolt::Bbolt;
@@ -23,18 +23,10 @@ pub struct Outline {
     /// Whether the files were created by `etcdutl snapshot restore`, and no leader has written to them since.
     pub is_restored: bool,
     /// The ordered membership changes that turn an empty cluster into the membership as of the last entry.
+    /// They start from the database's members, which etcd 3.5.1 to 3.5.19 do not keep up to date.
     pub changes: Vec<MemberChange>,
-}
-
-/// A membership change for the member with this id. The bytes are etcd's JSON description of the member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MemberChange {
-    /// The member is added, or promoted if the description indicates a promotion.
-    Add(u64, Vec<u8>),
-    /// The member's peer URLs are updated.
-    Update(u64, Vec<u8>),
-    /// It is removed.
-    Remove(u64),
+    /// The membership according to Raft.
+    pub raft: RaftRecord,
 }
 
 impl Outline {
@@ -43,44 +35,28 @@ impl Outline {
     /// # Errors
     /// [`WalError`].
     pub fn read<S: Source, L: Source>(database: S, log: &Wal<L>) -> Result<Outline, WalError> {
+        Outline::with_snapshots(database, log, &[])
+    }
+
+    /// Like [`Outline::read`], with the contents of the `*.snap` files.
+    pub(super) fn with_snapshots<S: Source, L: Source>(
+        database: S,
+        log: &Wal<L>,
+        snapshots: &[Vec<u8>],
+    ) -> Result<Outline, WalError> {
         let (stored, held) = members_and_position(Bbolt::open(database).map_err(ImportError::from)?)?;
         let end = log.end(held)?;
         // A restore writes a snapshot in term 1. A newly bootstrapped cluster has no snapshot in that term, and elects
         // its first leader in term 2.
         let is_restored = end.last.term == 1 && end.has_snapshot;
+        let raft = RaftRecord::read(log, snapshots, &stored, held, end.committed)?;
+
         // After a restore, the log lists all members, whereas the database may still contain the members of the old
         // cluster.
         let (stored, after) = if is_restored { (Vec::new(), 0) } else { (stored, held) };
         let mut changes: Vec<_> = stored.into_iter().map(|(id, json)| MemberChange::Add(id, json)).collect();
-        log.each_after(after, |entry| {
-            if let Some(data) = entry.change() {
-                let unreadable = || WalError::entry(entry.index, "cannot decode a membership change");
-                changes.push(change_of(data).ok_or_else(unreadable)?);
-            }
-            Ok(())
-        })?;
+        changes.extend(changes_after(log, after)?.into_values());
         let WalEnd { cluster, member, last, committed, .. } = end;
-        Ok(Outline { cluster, member, last, committed, is_restored, changes })
-    }
-}
-
-/// Decodes Raft's `ConfChange`.
-fn change_of(data: &[u8]) -> Option<MemberChange> {
-    let (mut kind, mut id, mut json) = (0, 0, Vec::new());
-    for_known(data, |number, field| {
-        match (number, field) {
-            (1, Field::Number(_)) => {}
-            (2, Field::Number(number)) => kind = number,
-            (3, Field::Number(number)) => id = number,
-            (4, Field::Bytes(bytes)) => json = bytes.to_vec(),
-            _ => return None,
-        }
-        Some(())
-    })?;
-    match kind {
-        0 | 3 => Some(MemberChange::Add(id, json)),
-        1 => Some(MemberChange::Remove(id)),
-        2 => Some(MemberChange::Update(id, json)),
-        _ => None,
+        Ok(Outline { cluster, member, last, committed, is_restored, changes, raft })
     }
 }

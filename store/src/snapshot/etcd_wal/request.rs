@@ -6,7 +6,7 @@
 //! | 7 compaction, 8 grant, 10 alarm, 11 checkpoint | applied without a check of permissions, as in etcd |
 //! | 3 range, 1012 to 1107 reads and log-ins | change nothing |
 //! | 1300 to 1302, 9900 versions and names of members | belong to the old cluster: ignored |
-//! | 2, and requests of the v2 API | ignored if members describe themselves with them, otherwise refused |
+//! | 2, and requests of the v2 API | ignored if they only read, or describe a member, otherwise refused |
 use bytes::Bytes;
 
 use super::fields::{Field, for_known};
@@ -250,5 +250,10 @@ fn v2(data: &[u8]) -> Result<Option<Command>, BadRequest> {
     }
     let of_members =
         path == "/0/version" || (path.starts_with("/0/members/") && path.ends_with("/attributes"));
-    if method == "PUT" && of_members { Ok(None) } else { Err(BadRequest::V2 { method, path }) }
+    // etcd 3.4 logs a read for each probe of /health.
+    if method == "QGET" || method == "PUT" && of_members {
+        Ok(None)
+    } else {
+        Err(BadRequest::V2 { method, path })
+    }
 }

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use crate::data_dir::files::identity;
 
 /// Number of leading bytes to fingerprint, which covers both meta pages at any page size. Each commit changes one meta
 /// page, and etcd commits at startup.
@@ -81,17 +81,6 @@ impl ImportStamp {
             DatabaseChange::Unclear
         }
     }
-}
-
-/// Returns a string that changes when the file is written or replaced, but not when it is renamed or its owner changes.
-fn identity(path: &Path) -> io::Result<String> {
-    let found = fs::metadata(path)?;
-    let told = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok();
-    let born = match told.filter(|told| told.stx_mask & StatxFlags::BTIME.bits() != 0) {
-        Some(told) => format!("{}.{:09}", told.stx_btime.tv_sec, told.stx_btime.tv_nsec),
-        None => found.ino().to_string(),
-    };
-    Ok(format!("{born} {}.{:09}", found.mtime(), found.mtime_nsec()))
 }
 
 #[cfg(test)]
