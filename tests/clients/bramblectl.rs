@@ -19,7 +19,9 @@ use bramble_tests::certs::Certs;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::tools;
 
+use crate::etcd_names::Renamed;
 use crate::etcdctl::{Session, must_be_equal, script_of};
+use crate::script::Step;
 
 #[test]
 fn keys() {
@@ -92,21 +94,32 @@ fn certificates() {
     }
 }
 
-/// Returns bramblectl's answers, which must equal etcdctl's; nothing if a program is missing.
+/// Compares the program with `model` as bramblectl, and with the newest etcdctl under that name. Returns bramblectl's
+/// answers; nothing if a program is missing.
 fn same_as(model: Option<PathBuf>, setup: Setup, script: &str) -> Vec<String> {
-    let Some(model) = model else { return Vec::new() };
-    let setup = setup.in_memory().arg("--bcrypt-cost=4");
+    let (Some(model), Some(newest)) = (model, tools::etcdctl_newest()) else { return Vec::new() };
     let mut steps = script_of(script);
-    // bramblectl has no locks.
+    // The keys of locks contain random lease IDs.
     steps.retain(|step| !step.line.starts_with("lock "));
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| compare(&newest, &Renamed::to("etcdctl").path, setup.clone(), &steps));
+        compare(&model, &tools::bramblectl(), setup.clone(), &steps)
+    })
+}
+
+pub fn compare(model: &Path, ours: &Path, setup: Setup, steps: &[Step]) -> Vec<String> {
+    let setup = setup.in_memory().arg("--bcrypt-cost=4");
     let ports = (free_port(), free_port());
     let answers = |program| {
         let server = setup.clone().start_on(ports);
-        let answers = Session::new(program, setup.clone(), server).with_columns().answers(&steps);
+        let answers = Session::new(program, setup.clone(), server).with_columns().answers(steps);
         answers.into_iter().map(|answer| comparable(&answer)).collect::<Vec<_>>()
     };
-    let (expected, found) = (answers(&model), answers(&tools::bramblectl()));
-    must_be_equal(&steps, ("etcdctl", &expected), ("bramblectl", &found));
+
+    let expected = answers(model);
+    let found = answers(ours);
+    must_be_equal(steps, ("etcdctl", &expected), ("bramblectl", &found));
     found
 }
 
@@ -145,8 +158,9 @@ fn without_cause(line: &str) -> String {
 /// Removes the padding from the first column of a table. It is as wide as the longest id, and an added member's id is
 /// random.
 fn without_width_of_ids(line: &str) -> String {
-    match line.splitn(3, ['|', '+']).collect::<Vec<_>>()[..] {
-        ["", id, rest] => format!("{}|{rest}", id.trim_matches([' ', '-'])),
+    match line.splitn(3, ['|', '+', '│', '┌', '┬', '├', '┼', '└', '┴']).collect::<Vec<_>>()[..]
+    {
+        ["", id, rest] => format!("{}|{rest}", id.trim_matches([' ', '-', '─'])),
         _ => line.into(),
     }
 }

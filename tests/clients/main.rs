@@ -5,6 +5,7 @@ use bramble_tests::process::Setup;
 mod bramblectl;
 mod bramblectl_manual;
 mod bramblectl_words;
+mod etcd_names;
 mod etcdctl;
 mod gateway;
 mod go;

@@ -7,13 +7,15 @@ extern crate bramble_tools;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
 use bramble_tools::owner::Owner;
+use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, done};
-use bramble_tools::{cert, local_member, witness};
+use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
 use bramble_tools::{command_line, doctor, help, import, log, migrate, recover, repair, snapshot, status};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -21,6 +23,8 @@ use clap_complete::Shell;
 
 /// The version of etcd's API, as `etcdctl version` prints it.
 const API_VERSION: &str = "3.7";
+/// The version of etcd's tools that the program stands in for.
+const ETCD_VERSION: &str = "3.7.4";
 
 /// Administers Bramble members. Uses etcd's v3 API, so it works with etcd members too.
 #[derive(Parser)]
@@ -31,6 +35,8 @@ struct CommandLine {
     command: Command,
     #[command(flatten)]
     connection: Connection,
+    #[command(flatten)]
+    call_options: CallOptions,
     /// Output format
     #[arg(
         short,
@@ -130,6 +136,9 @@ enum Command {
         /// The data directory of a server that is stopped or waiting
         #[arg(long, env = "ETCD_DATA_DIR")]
         data_dir: PathBuf,
+        /// Also puts back etcd's files as they were before the import, so that etcd can start on them
+        #[arg(long)]
+        restore_etcd: bool,
     },
     /// Shows the version of this program and of the etcd API that it uses
     Version,
@@ -157,13 +166,20 @@ async fn parse_and_run() -> ExitCode {
     // TLS connections use the process-wide crypto provider. Installation cannot fail, because no provider has been
     // installed yet.
     let _ = bramble_tls::provider().install_default();
-    let program = help::with_flag_groups(command_line::with_etcdctl_flags(CommandLine::command()));
+
+    let program = etcd_only::with_commands(CommandLine::command());
+    let program = help::with_flag_groups(command_line::with_etcdctl_flags(program));
     let program = help::with_command_groups(program);
     let words = behind_the_command(&program, std::env::args_os().collect());
     let matches = match program.try_get_matches_from(words) {
         Ok(matches) => matches,
         Err(error) => return command_line::print_error(&error),
     };
+
+    if let Some(result) = etcd_only::run(&matches) {
+        let format = matches.get_one("output").copied().unwrap_or(Format::Simple);
+        return output_of(format).map_or_else(|code| code, |output| finish(result, output, format));
+    }
     match CommandLine::from_arg_matches(&matches) {
         Ok(mut line) => {
             if connects(&line.command)
@@ -209,6 +225,7 @@ fn connects(command: &Command) -> bool {
 }
 
 async fn run(line: CommandLine, has_endpoints: bool) -> ExitCode {
+    line.call_options.install();
     match line.command {
         Command::Etcd(verb) => etcd(&verb, &line.connection, line.output, line.hex).await,
         Command::Completion { shell } => {
@@ -229,7 +246,11 @@ async fn run(line: CommandLine, has_endpoints: bool) -> ExitCode {
             }
         }
         Command::Version => {
-            println!("bramblectl version: {}\nAPI version: {API_VERSION}", env!("CARGO_PKG_VERSION"));
+            match etcd_name() {
+                Some(name) => println!("{name} version: {ETCD_VERSION}"),
+                None => println!("bramblectl version: {}", env!("CARGO_PKG_VERSION")),
+            }
+            println!("API version: {API_VERSION}");
             ExitCode::SUCCESS
         }
         // Checks the output format before the command does anything.
@@ -277,7 +298,8 @@ async fn run_bramble(
                 .and_then(done)
         }
         Command::Recover(recover) => recover.run(),
-        Command::SetAside { data_dir } => bramble_tools::set_aside::run(&data_dir),
+        Command::SetAside { data_dir, restore_etcd: false } => set_aside::run(&data_dir),
+        Command::SetAside { data_dir, restore_etcd: true } => set_aside::restore_etcd(&data_dir),
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. } => Ok(None),
     };
     let given_back = owner.map_or(Ok(()), |owner| owner.take_back());
@@ -289,7 +311,7 @@ fn written_dir(command: &Command) -> Option<&Path> {
     match command {
         Command::Import { data_dir, .. }
         | Command::Repair { data_dir, .. }
-        | Command::SetAside { data_dir } => Some(data_dir),
+        | Command::SetAside { data_dir, .. } => Some(data_dir),
         Command::Snapshot(verb) => verb.data_dir(),
         Command::Recover(recover) => Some(recover.data_dir()),
         _ => None,

@@ -43,7 +43,7 @@ pub fn settings(sources: &Sources, mut settings: Settings) -> Result<Settings, C
     auth::read(sources, &mut config.auth, notices)?;
     http(sources, config)?;
     config.client_tls = tls::client(sources, config, notices)?;
-    config.log = log::settings(sources)?;
+    config.log = log::settings(sources, *called_etcd)?;
     gates::read(sources, config, notices)?;
     cluster::check(sources, config, notices)?;
     config.cluster.tls = tls::peer(sources, config, notices)?;

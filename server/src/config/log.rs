@@ -26,7 +26,7 @@ impl Default for Rotation {
     }
 }
 
-pub(super) fn settings(sources: &Sources) -> Result<LogSettings, ConfigError> {
+pub(super) fn settings(sources: &Sources, called_etcd: bool) -> Result<LogSettings, ConfigError> {
     let level = match sources.text("log-level").as_deref() {
         Some("debug") => LogLevel::Debug,
         Some("warn") => LogLevel::Warn,
@@ -37,7 +37,7 @@ pub(super) fn settings(sources: &Sources) -> Result<LogSettings, ConfigError> {
     let format = match sources.text("log-format").as_deref() {
         Some("json") => Some(LogFormat::Json),
         Some("console") => Some(LogFormat::Console),
-        _ => None,
+        _ => called_etcd.then_some(LogFormat::Json),
     };
     let outputs = outputs(sources);
     let rotation = rotation(sources, &outputs)?;

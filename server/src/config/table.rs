@@ -246,7 +246,7 @@ pub const FLAGS: &[Flag] = &[
     flag(Security, "bcrypt-cost", Count, "10", Honoured, "bcrypt cost for new passwords, 4 to 31. Each step doubles the time."),
     flag(Log, "logger", Choice(&["zap"]), "zap", Honoured, "Key names in JSON log lines. `zap` is the only value."),
     flag(Log, "log-level", Choice(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal", ""]), "info", Honoured, "Minimum log level."),
-    flag(Log, "log-format", Choice(&["json", "console"]), "", Honoured, "Log format. Default: console on a terminal, json elsewhere. `json` also suppresses the startup banner."),
+    flag(Log, "log-format", Choice(&["json", "console"]), "", Honoured, "Log format. Default: console on a terminal, json elsewhere and under the name `etcd`. `json` also suppresses the startup banner."),
     flag(Log, "log-outputs", List, "default", Honoured, "`stderr`, `stdout` or files, to which the log is appended. `default` is stderr."),
     flag(Log, "enable-log-rotation", Bool, "false", Honoured, "Rotates the log file. --log-outputs must name one file."),
     flag(Log, "log-rotation-config-json", Text, r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#, Honoured, "`maxsize`: MiB at which the file is rotated. `maxage`, `maxbackups`: maximum age in days and maximum number of rotated files, 0: unlimited. `localtime`: use local time in their names. `compress`: gzip them."),

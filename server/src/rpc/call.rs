@@ -206,12 +206,11 @@ impl<'a> CallHeader<'a> {
         }
     }
 
-    /// Returns the auth token verbatim. A `Bearer ` prefix is not stripped, because the etcd version that Bramble
-    /// reports does not strip it (only newer versions do). etcd's `token` header takes precedence over `authorization`.
+    /// Returns the auth token, without a `Bearer ` prefix. etcd's `token` header takes precedence over `authorization`.
     /// A token that is not UTF-8 is rejected as unknown.
     fn token(&self) -> Option<String> {
-        let token = self.token.or(self.authorization)?;
-        Some(String::from_utf8_lossy(token.as_bytes()).into_owned())
+        let token = self.token.or(self.authorization)?.as_bytes();
+        Some(String::from_utf8_lossy(token.strip_prefix(b"Bearer ").unwrap_or(token)).into_owned())
     }
 }
 
@@ -246,7 +245,7 @@ mod tests {
         assert_eq!(identity(&[("authorization", b"abc.2")], ann), token("abc.2"));
         let both: [(&str, &[u8]); 2] = [("authorization", b"abc.2"), ("token", b"abc.1")];
         assert_eq!(identity(&both, None), token("abc.1"), "etcd's header counts before HTTP's");
-        assert_eq!(identity(&[("authorization", b"Bearer abc.2")], None), token("Bearer abc.2"), "as it is");
+        assert_eq!(identity(&[("authorization", b"Bearer abc.2")], None), token("abc.2"));
         assert_eq!(identity(&[("token", b"")], ann), token(""), "an empty token is one, and a bad one");
         assert_eq!(identity(&[("token", b"\xff")], ann), token("\u{fffd}"));
     }

@@ -9,5 +9,7 @@ pub(crate) mod duration;
 pub(crate) mod format;
 pub mod interruption;
 pub mod jsonl;
+pub(crate) mod password;
+pub mod program_name;
 pub mod progress;
 pub mod report;

@@ -1,5 +1,6 @@
 //! Connects to members: endpoints, TLS and timeouts, with etcdctl's flags.
 pub(crate) mod any_certificate;
+mod call_options;
 mod cause;
 mod dial;
 pub mod download;
@@ -26,6 +27,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::cli::boolean::parse_bool;
 use crate::cli::duration;
 use crate::client::any_certificate::AnyCertificate;
+pub use call_options::CallOptions;
 pub(crate) use cause::Cause;
 pub use cause::reason;
 use dial::{Dialer, MemberAddress, Tls};
@@ -234,12 +236,13 @@ impl Connection {
     }
 
     fn url(&self, endpoint: &str) -> String {
-        let named = self.cacert.is_some() || self.cert.is_some() || !self.insecure_transport;
-        match (endpoint.contains("://"), named) {
-            (true, _) => endpoint.into(),
-            (false, true) => format!("https://{endpoint}"),
-            (false, false) => format!("http://{endpoint}"),
-        }
+        let uses_tls = self.cacert.is_some() || self.cert.is_some() || !self.insecure_transport;
+        let default_scheme = if uses_tls { "https" } else { "http" };
+        let (scheme, address) = endpoint.split_once("://").unwrap_or((default_scheme, endpoint));
+
+        // As in Go, `:2379` means this machine.
+        let host = if address.starts_with(':') { "localhost" } else { "" };
+        format!("{scheme}://{host}{address}")
     }
 
     fn identity(&self) -> Result<Option<CertifiedKey>, ConnectError> {

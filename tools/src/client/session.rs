@@ -25,6 +25,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::CallOptions;
 use super::download::SILENCE_MAX;
 use super::failure::{CallFailure, RequestError};
 use crate::client::{Cause, ConnectError, Connection, Secret, answered};
@@ -75,6 +76,9 @@ impl Session {
         if let Some((name, password)) = user {
             let refused = |error| CallFailure::new(CallFailure::CONNECTION, error);
             self.token = self.log_in(name, password).await.map_err(refused)?;
+        } else if let Some(Secret(token)) = &CallOptions::get().auth_jwt_token {
+            let invalid = |_| CallFailure::arguments("--auth-jwt-token is not ASCII");
+            self.token = Some(token.parse().map_err(invalid)?);
         }
         Ok(self)
     }
@@ -135,9 +139,13 @@ impl Session {
         answered(SILENCE_MAX.max(self.timeout), call).await
     }
 
-    /// Returns the KV client, with no limit on the response size.
+    /// Returns the KV client. By default, it has no size limits.
     pub fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+        let options = CallOptions::get();
+        let limit = |bytes| if bytes == 0 { usize::MAX } else { bytes };
+        KvClient::new(self.channel.clone())
+            .max_encoding_message_size(limit(options.max_request_bytes))
+            .max_decoding_message_size(limit(options.max_recv_bytes))
     }
 
     /// Returns the client for leases.
@@ -271,7 +279,7 @@ pub(crate) fn credentials(connection: &Connection) -> Result<Option<(String, Str
         (None, None) => {
             let refused =
                 |error| CallFailure::new(CallFailure::ERROR, format!("cannot ask for the password: {error}"));
-            (user.clone(), rpassword::prompt_password("Password: ").map_err(refused)?)
+            (user.clone(), crate::cli::password::prompt("Password: ").map_err(refused)?)
         }
     };
     // As with etcdctl, an empty name or password means no login.

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use bramble_store::data_dir::member_folder::RestoredCluster;
+use clap::Arg;
 use clap::{Args, Command};
 
 use super::command_line::USAGE_ERROR;
@@ -34,12 +35,6 @@ pub struct EtcdutlFlags {
     /// Ignored
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
-}
-
-/// Returns whether the program was started under the name `etcdutl` or `etcdctl`.
-pub(crate) fn stands_in_for_etcd() -> bool {
-    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-    program.ends_with("etcdutl") || program.ends_with("etcdctl")
 }
 
 impl EtcdutlFlags {
@@ -108,43 +103,54 @@ impl EtcdutlFlags {
     }
 }
 
-/// Reorders the arguments so that flags given before `snapshot restore` follow it. etcd's tools accept flags in any
-/// position, and the Kubernetes documentation uses `etcdutl --data-dir DIR snapshot restore FILE`. `program` is the
-/// definition of the whole command line, and `words` starts with the program name.
+/// Moves the flags of a subcommand behind it. etcd's tools accept flags in any position, and the Kubernetes
+/// documentation uses `etcdutl --data-dir DIR snapshot restore FILE`. `program` is the definition of the whole command
+/// line, and `words` starts with the program name.
 pub fn behind_the_command(program: &Command, words: Vec<OsString>) -> Vec<OsString> {
-    let restore =
-        program.find_subcommand("snapshot").and_then(|snapshot| snapshot.find_subcommand("restore"));
-    let Some(restore) = restore else { return words };
-    let takes_next_word = |flag: &str| {
-        let mut known = program.get_arguments().chain(restore.get_arguments());
-        let is_it = |arg: &&clap::Arg| {
-            let longs = arg.get_long_and_visible_aliases().unwrap_or_default().into_iter();
-            let shorts = arg.get_short_and_visible_aliases().unwrap_or_default().into_iter();
-            longs
-                .map(|long| format!("--{long}"))
-                .chain(shorts.map(|short| format!("-{short}")))
-                .any(|one| one == flag)
-        };
-        known.find(is_it).is_some_and(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
-    };
-    let (mut rest, mut flags) = (words.iter().skip(1), Vec::new());
-    let command = ["snapshot", "restore"];
-    for wanted in command {
-        loop {
-            let Some(word) = rest.next() else { return words };
-            let text = word.to_string_lossy();
-            if text == wanted {
-                break;
-            }
-            if !text.starts_with('-') || text == "--" {
-                return words;
-            }
+    let mut rest = words.iter();
+    let mut ordered: Vec<_> = rest.next().into_iter().collect();
+    let mut flags = Vec::new();
+
+    let mut command = program;
+    while command.has_subcommands() {
+        let Some(word) = rest.next() else { return words };
+        let text = word.to_string_lossy();
+        if let Some(subcommand) = subcommand(command, &text) {
+            ordered.push(word);
+            command = subcommand;
+        } else if text.starts_with('-') && !["--", "-V", "--version"].contains(&&*text) {
             flags.push(word);
-            if takes_next_word(&text) {
+            if takes_next_word(program, &text) {
                 flags.extend(rest.next());
             }
+        } else {
+            return words;
         }
     }
-    let name = words.iter().take(1).cloned();
-    name.chain(command.map(OsString::from)).chain(flags.into_iter().chain(rest).cloned()).collect()
+    ordered.into_iter().chain(flags).chain(rest).cloned().collect()
+}
+
+/// Finds a subcommand by its name or an abbreviation.
+fn subcommand<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
+    command
+        .find_subcommand(word)
+        .or_else(|| command.get_subcommands().find(|one| one.get_name().starts_with(word)))
+}
+
+/// Some flags take a value in one command and none in another, like `--prefix`. Those need `=` before the command.
+fn takes_next_word(program: &Command, flag: &str) -> bool {
+    let definitions = definitions(program, flag);
+    !definitions.is_empty()
+        && definitions.iter().all(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
+}
+
+fn definitions<'a>(command: &'a Command, flag: &str) -> Vec<&'a Arg> {
+    let is_named = |arg: &&Arg| {
+        let longs = arg.get_long_and_visible_aliases().into_iter().flatten().map(|long| format!("--{long}"));
+        let shorts =
+            arg.get_short_and_visible_aliases().into_iter().flatten().map(|short| format!("-{short}"));
+        longs.chain(shorts).any(|name| name == flag)
+    };
+    let nested = command.get_subcommands().flat_map(|subcommand| definitions(subcommand, flag));
+    command.get_arguments().filter(is_named).chain(nested).collect()
 }

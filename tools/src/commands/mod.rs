@@ -4,6 +4,7 @@ pub mod cert;
 pub mod command_line;
 pub mod doctor;
 pub mod etcd;
+pub mod etcd_only;
 pub mod etcdutl_flags;
 pub mod help;
 pub mod import;

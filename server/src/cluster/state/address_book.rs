@@ -187,6 +187,13 @@ impl AddressBook {
             _ => probe.process.is_some_and(|process| self.has_moved(id, process, now)),
         };
         if let Some(contact) = self.contacts.get_mut(&id).filter(|_| is_accepted && is_newest) {
+            if contact.round_trips.is_empty() {
+                // Entry points of etcd's container images wait for these words.
+                tracing::info!(
+                    "remote-peer-id" = format!("{id:x}"),
+                    "established TCP streaming connection with remote peer"
+                );
+            }
             if contact.round_trips.len() == ROUND_TRIPS_KEPT {
                 contact.round_trips.pop_front();
             }

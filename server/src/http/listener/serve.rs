@@ -55,8 +55,9 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// whole connection.
 const PROBE_HEADER: Duration = Duration::from_secs(1);
 const PROBE: Duration = Duration::from_secs(10);
-/// Timeout for the header of an HTTP/1.1 request, and for the idle time between two requests.
-const HEADER: Duration = Duration::from_secs(30);
+/// Timeout for the header of an HTTP/1.1 request, and for the idle time between two requests. As in etcd, it
+/// outlasts the 90 s for which Go's client keeps an idle connection.
+const HEADER: Duration = Duration::from_secs(300);
 
 /// Returns a router without routes, which responds with the same 404 as Go's server.
 pub(super) fn not_found() -> Router {

@@ -49,6 +49,9 @@ pub struct Get {
     /// Prints values without keys (with -w simple)
     #[arg(long)]
     print_value_only: bool,
+    /// Accepted and ignored: the output is the same
+    #[arg(long = "stream", hide = true)]
+    _stream: bool,
     /// Only keys created at this revision or later
     #[arg(long, default_value_t = 0, value_parser = number, allow_negative_numbers = true)]
     min_create_rev: i64,
@@ -94,11 +97,7 @@ impl Get {
             let both = "`--keys-only` and `--count-only` cannot be set at the same time, choose one";
             return Err(CallFailure::arguments(both));
         }
-        let serializable = match self.consistency.as_str() {
-            "s" => true,
-            "l" => false,
-            other => return Err(feature(format!("unknown consistency flag {other:?}"))),
-        };
+        let serializable = is_serializable(&self.consistency)?;
         let (key, range_end) = self.range(bytes(first))?;
         Ok(RangeRequest {
             key,
@@ -139,6 +138,15 @@ impl Get {
             "VERSION" => Ok(SortTarget::Version),
             _ => Err(feature(format!("bad sort target {}", self.sort_by))),
         }
+    }
+}
+
+/// Parses `--consistency`.
+pub(super) fn is_serializable(consistency: &str) -> Result<bool, CallFailure> {
+    match consistency {
+        "s" => Ok(true),
+        "l" => Ok(false),
+        other => Err(feature(format!("unknown consistency flag {other:?}"))),
     }
 }
 

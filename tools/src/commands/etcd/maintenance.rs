@@ -1,5 +1,6 @@
 //! `alarm`, `defrag`, `move-leader`, `downgrade`.
 use std::ffi::OsString;
+use std::time::Instant;
 
 use bramble_proto::etcdserverpb::alarm_request::AlarmAction;
 use bramble_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -12,6 +13,8 @@ use super::endpoint::{endpoints, status_of};
 use super::member_name::resolve;
 use super::print::Answer;
 use super::{CallFailure, Ctl};
+use crate::cli::duration;
+use crate::cli::program_name::stands_in_for_etcd;
 use crate::client::Connection;
 use crate::client::session::Session;
 
@@ -76,10 +79,22 @@ impl Defrag {
     pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
         let mut failed = false;
         for endpoint in endpoints(ctl, self.cluster).await? {
-            match defragment(ctl.connection, &endpoint).await {
-                Ok(()) => ctl.say(&format!("Finished defragmenting etcd member[{endpoint}]"))?,
+            let begun = Instant::now();
+            let result = defragment(ctl.connection, &endpoint).await;
+            let took = if stands_in_for_etcd() {
+                format!(". took {}", duration::text(begun.elapsed()))
+            } else {
+                String::new()
+            };
+
+            match result {
+                Ok(()) => ctl.say(&format!("Finished defragmenting etcd member[{endpoint}]{took}"))?,
                 Err(failure) => {
-                    eprintln!("Failed to defragment etcd member[{endpoint}] ({})", failure.why()?);
+                    let stop = if took.is_empty() { "" } else { "." };
+                    eprintln!(
+                        "Failed to defragment etcd member[{endpoint}]{took}{stop} ({})",
+                        failure.why()?
+                    );
                     failed = true;
                 }
             }

@@ -11,6 +11,7 @@ use bramble_proto::etcdserverpb::{
 use serde_json::json;
 
 use super::arguments::text;
+use super::kv::is_serializable;
 use super::member_name::resolve;
 use super::print::Answer;
 use super::{CallFailure, Ctl};
@@ -26,7 +27,11 @@ pub struct MemberArguments {
 #[derive(Debug, clap::Subcommand)]
 enum MemberCommand {
     /// Lists all members
-    List,
+    List {
+        /// l: linearizable; s: serializable (works without a quorum, and may be stale)
+        #[arg(long, default_value = "l")]
+        consistency: String,
+    },
     /// Adds a member, and prints the settings to start it with
     Add {
         /// The new member's name
@@ -74,7 +79,7 @@ enum MemberCommand {
 impl MemberArguments {
     pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
         match &self.command {
-            MemberCommand::List => list(ctl).await,
+            MemberCommand::List { consistency } => list(ctl, consistency).await,
             MemberCommand::Add { words, peer_urls, learner } => add(ctl, words, peer_urls, *learner).await,
             MemberCommand::Invite { ttl } => invite(ctl, *ttl).await,
             MemberCommand::Leave => leave(ctl).await,
@@ -85,9 +90,10 @@ impl MemberArguments {
     }
 }
 
-async fn list(ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+async fn list(ctl: &Ctl<'_>, consistency: &str) -> Result<(), CallFailure> {
+    let linearizable = !is_serializable(consistency)?;
     let session = ctl.session().await?;
-    let request = session.request(MemberListRequest { linearizable: true });
+    let request = session.request(MemberListRequest { linearizable });
     let response = session.with_deadline(session.cluster().member_list(request)).await?;
     ctl.print(&Answer::Members(response))
 }

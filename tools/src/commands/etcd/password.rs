@@ -10,7 +10,7 @@ use super::CallFailure;
 pub fn asked(user: &str) -> Result<String, CallFailure> {
     let ask = |prompt: String| {
         let failed = |error| CallFailure::arguments(format!("failed to ask password: {error}"));
-        rpassword::prompt_password(prompt).map_err(failed)
+        crate::cli::password::prompt(&prompt).map_err(failed)
     };
     let first = ask(format!("Password of {user}: "))?;
     if first.is_empty() {

@@ -13,7 +13,9 @@ use tonic::{Code, Status};
 use super::remote_save::RemoteSave;
 use super::{format_totals, of_file};
 use crate::cli::bytes::human;
+use crate::cli::format::Format;
 use crate::cli::interruption::{Interruption, ReadMonitor};
+use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::progress::Progress;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
@@ -48,9 +50,17 @@ pub enum SaveFormat {
 struct Saved {
     path: PathBuf,
     endpoint: String,
-    bytes: u64,
+    download: Download,
     /// The revision and totals of an image; `None` for an etcd snapshot.
     image: Option<(i64, Totals)>,
+}
+
+#[derive(Debug)]
+struct Download {
+    bytes: u64,
+    format: SaveFormat,
+    /// The storage version that the server reports with an etcd snapshot; else empty.
+    version: String,
 }
 
 impl Save {
@@ -59,7 +69,8 @@ impl Save {
             return self.remote.run(url, connection).await;
         }
         self.remote.reject_for_file()?;
-        done(save(&self.file, self.format, connection).await?)
+        let format = self.format.or(stands_in_for_etcd().then_some(SaveFormat::Etcd));
+        done(save(&self.file, format, connection).await?)
     }
 }
 
@@ -78,30 +89,31 @@ async fn save(file: &Path, format: Option<SaveFormat>, connection: &Connection) 
     // Creates the file first, so that an unusable path fails before the download.
     let mut target = AtomicFile::create(file)?;
     let fetched = interruption.run(fetch(connection, format, &mut target));
-    let (endpoint, bytes, format) = fetched.await?;
+    let (endpoint, download) = fetched.await?;
+    let Download { bytes, format, .. } = download;
     target.sync()?;
     let part = target.part().to_owned();
     let work = (format!("verifying {}", file.display()), bytes);
     let image = interruption.run_reading(work, move |reading| check(&part, format, reading)).await?;
     target.finish()?;
-    Ok(Saved { path: file.to_owned(), endpoint, bytes, image })
+    Ok(Saved { path: file.to_owned(), endpoint, download, image })
 }
 
 async fn fetch(
     connection: &Connection,
     format: Option<SaveFormat>,
     target: &mut AtomicFile,
-) -> Result<(String, u64, SaveFormat), Failure> {
+) -> Result<(String, Download), Failure> {
     let session = Session::open(connection, &connection.endpoints).await?;
     let imaged = match format {
         Some(SaveFormat::Etcd) => None,
         format => image(&session, target, format.is_some()).await?,
     };
-    let (bytes, format) = match imaged {
-        Some(bytes) => (bytes, SaveFormat::Image),
-        None => (snapshot(&session, target).await?, SaveFormat::Etcd),
+    let download = match imaged {
+        Some(bytes) => Download { bytes, format: SaveFormat::Image, version: String::new() },
+        None => snapshot(&session, target).await?,
     };
-    Ok((session.endpoint().to_owned(), bytes, format))
+    Ok((session.endpoint().to_owned(), download))
 }
 
 /// Downloads an image. If the member does not support images, returns `None`, or fails if `required` is set.
@@ -121,21 +133,24 @@ async fn image(session: &Session, target: &mut AtomicFile, required: bool) -> Re
     Ok(Some(bytes))
 }
 
-async fn snapshot(session: &Session, target: &mut AtomicFile) -> Result<u64, Failure> {
+async fn snapshot(session: &Session, target: &mut AtomicFile) -> Result<Download, Failure> {
     let endpoint = session.endpoint();
     let asked = session.step(session.maintenance().snapshot(session.request(SnapshotRequest {}))).await;
     let mut parts = asked.map_err(|status| refused(endpoint, &status))?.into_inner();
-    let (mut progress, mut bytes) = (None, 0);
+
+    let mut progress = None;
+    let mut download = Download { bytes: 0, format: SaveFormat::Etcd, version: String::new() };
     while let Some(part) = session.step(parts.message()).await.map_err(|status| refused(endpoint, &status))? {
         let length = part.blob.len() as u64;
         let progress = progress.get_or_insert_with(|| {
             Progress::with_length(format!("saving {endpoint}"), part.remaining_bytes + length)
         });
         target.write_all(&part.blob).map_err(|error| target.failed(error))?;
-        bytes += length;
+        download.bytes += length;
+        download.version = part.version;
         progress.add(length);
     }
-    Ok(bytes)
+    Ok(download)
 }
 
 pub(super) fn refused(endpoint: &str, status: &Status) -> Failure {
@@ -170,7 +185,7 @@ fn check(part: &Path, format: SaveFormat, reading: &ReadMonitor) -> Result<Optio
 
 impl Report for Saved {
     fn text(&self) -> String {
-        let (path, bytes) = (self.path.display(), human(self.bytes));
+        let (path, bytes) = (self.path.display(), human(self.download.bytes));
         match &self.image {
             Some((revision, totals)) => format!(
                 "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: bramblectl snapshot restore {path} --data-dir DIR\n",
@@ -184,12 +199,20 @@ impl Report for Saved {
         }
     }
 
+    fn as_in_etcd(&self, _: Format) -> Option<String> {
+        let mut text = format!("Snapshot saved at {}\n", self.path.display());
+        if !self.download.version.is_empty() {
+            text += &format!("Server version {}\n", self.download.version);
+        }
+        stands_in_for_etcd().then_some(text)
+    }
+
     fn json(&self) -> Value {
         json!({
             "file": self.path,
             "endpoint": self.endpoint,
             "format": if self.image.is_some() { "image" } else { "etcd" },
-            "bytes": self.bytes,
+            "bytes": self.download.bytes,
             "revision": self.image.as_ref().map(|(revision, _)| revision),
             "keys": self.image.as_ref().map(|(_, totals)| totals.keys),
         })

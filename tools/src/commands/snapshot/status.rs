@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{OnDisk, format_totals, made_at, open};
 use crate::cli::bytes;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::etcd::print::{Format, draw, size};
 use crate::files::zipped;
@@ -59,6 +60,9 @@ impl EtcdutlStatus<'_> {
             Format::Fields => Some(format!(
                 "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {keys}\n\"Size\" : {bytes}\n\"Version\" : {version}\n"
             )),
+            Format::Simple if stands_in_for_etcd() => {
+                Some(format!("{hash:x}, {revision}, {keys}, {}, {version}\n", size(bytes)))
+            }
             Format::Simple | Format::Json | Format::Protobuf => None,
         }
     }

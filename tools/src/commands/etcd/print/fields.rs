@@ -12,12 +12,15 @@ use bramble_proto::mvccpb::event::EventType;
 use bytes::Bytes;
 
 use super::Answer;
+use super::Digits;
 use super::answer::{EndpointResponse, Health};
 use super::go::{list, quoted};
+use crate::cli::program_name::stands_in_for_etcd;
 
 /// Formats a response; returns `None` if etcdctl does not support this format for it.
-pub fn print(answer: &Answer) -> Option<Vec<u8>> {
-    let mut fields = Fields(String::new());
+pub fn print(answer: &Answer, digits: Digits) -> Option<Vec<u8>> {
+    let mut fields =
+        Fields { out: String::new(), has_hex_ids: digits == Digits::Hex && stands_in_for_etcd() };
     match answer {
         Answer::Get(response) | Answer::Values(response) => fields.range(response),
         Answer::Put(response) => fields.put(response),
@@ -30,7 +33,7 @@ pub fn print(answer: &Answer) -> Option<Vec<u8>> {
         Answer::TimeToLive { response, keys } => fields.time_to_live(response, keys.as_deref()),
         Answer::Leases(response) => {
             fields.header(response.header);
-            response.leases.iter().for_each(|lease| fields.field("ID", lease.id));
+            response.leases.iter().for_each(|lease| fields.lease_id("ID", lease.id));
         }
         Answer::Members(response) => fields.members(response),
         Answer::Health(endpoints) => endpoints.iter().for_each(|health| fields.health(health)),
@@ -44,7 +47,7 @@ pub fn print(answer: &Answer) -> Option<Vec<u8>> {
             fields.header(response.header);
             let roles: String =
                 response.roles.iter().map(|role| format!(" {}", quoted(role.as_bytes()))).collect();
-            fields.0.push_str(&format!("\"Roles\" :{roles}\n"));
+            fields.out.push_str(&format!("\"Roles\" :{roles}\n"));
         }
         Answer::Grants { response, .. } => fields.header(response.header),
         Answer::Revokes { response, .. } => fields.header(response.header),
@@ -63,29 +66,49 @@ pub fn print(answer: &Answer) -> Option<Vec<u8>> {
         | Answer::Users(_)
         | Answer::Auth(_) => return None,
     }
-    Some(fields.0.into_bytes())
+    Some(fields.out.into_bytes())
 }
 
-struct Fields(String);
+struct Fields {
+    out: String,
+    has_hex_ids: bool,
+}
 
 impl Fields {
     fn field(&mut self, name: &str, value: impl Display) {
-        self.0.push_str(&format!("\"{name}\" : {value}\n"));
+        self.out.push_str(&format!("\"{name}\" : {value}\n"));
     }
 
     fn text(&mut self, name: &str, value: impl AsRef<[u8]>) {
         self.field(name, quoted(value.as_ref()));
     }
 
+    fn id(&mut self, name: &str, id: u64) {
+        self.field(name, if self.has_hex_ids { format!("{id:x}") } else { id.to_string() });
+    }
+
+    fn lease_id(&mut self, name: &str, id: i64) {
+        self.field(name, if self.has_hex_ids { format!("{id:016x}") } else { id.to_string() });
+    }
+
+    /// Writes a field that only etcdctl 3.7 has.
+    fn newer(&mut self, name: &str, value: impl Display) {
+        if stands_in_for_etcd() {
+            self.field(name, value);
+        }
+    }
+
     fn end(&mut self) {
-        self.0.push('\n');
+        self.out.push('\n');
     }
 
     fn header(&mut self, header: Option<ResponseHeader>) {
         let header = header.unwrap_or_default();
-        self.field("ClusterID", header.cluster_id);
-        self.field("MemberID", header.member_id);
-        self.field("Revision", header.revision);
+        self.id("ClusterID", header.cluster_id);
+        self.id("MemberID", header.member_id);
+        if header.revision > 0 || !stands_in_for_etcd() {
+            self.field("Revision", header.revision);
+        }
         self.field("RaftTerm", header.raft_term);
     }
 
@@ -95,7 +118,7 @@ impl Fields {
         self.field(&format!("{before}ModRevision"), kv.mod_revision);
         self.field(&format!("{before}Version"), kv.version);
         self.text(&format!("{before}Value"), &kv.value);
-        self.field(&format!("{before}Lease"), kv.lease);
+        self.lease_id(&format!("{before}Lease"), kv.lease);
     }
 
     fn range(&mut self, response: &RangeResponse) {
@@ -140,7 +163,7 @@ impl Fields {
 
     fn lease(&mut self, header: Option<ResponseHeader>, id: i64, ttl: i64) {
         self.header(header);
-        self.field("ID", id);
+        self.lease_id("ID", id);
         self.field("TTL", ttl);
     }
 
@@ -153,7 +176,7 @@ impl Fields {
     fn members(&mut self, response: &MemberListResponse) {
         self.header(response.header);
         for member in &response.members {
-            self.field("ID", member.id);
+            self.id("ID", member.id);
             self.text("Name", &member.name);
             member.peer_ur_ls.iter().for_each(|url| self.text("PeerURL", url));
             member.client_ur_ls.iter().for_each(|url| self.text("ClientURL", url));
@@ -174,14 +197,23 @@ impl Fields {
         let status = &endpoint.response;
         self.header(status.header);
         self.text("Version", &status.version);
+        self.newer("StorageVersion", quoted(status.storage_version.as_bytes()));
         self.field("DBSize", status.db_size);
+        self.newer("DBSizeInUse", status.db_size_in_use);
+        self.newer("DBSizeQuota", status.db_size_quota);
         self.field("Leader", status.leader);
         self.field("IsLearner", status.is_learner);
         self.field("RaftIndex", status.raft_index);
-        self.field("RaftTerm", status.raft_term);
+        if !stands_in_for_etcd() {
+            self.field("RaftTerm", status.raft_term);
+        }
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", list(&status.errors));
         self.text("Endpoint", &endpoint.endpoint);
+
+        let downgrade = status.downgrade_info.clone().unwrap_or_default();
+        self.newer("DowngradeTargetVersion", quoted(downgrade.target_version.as_bytes()));
+        self.newer("DowngradeEnabled", downgrade.enabled);
         self.end();
     }
 
@@ -189,13 +221,14 @@ impl Fields {
         self.header(endpoint.response.header);
         self.text("Endpoint", &endpoint.endpoint);
         self.field("Hash", endpoint.response.hash);
+        self.newer("HashRevision", endpoint.response.hash_revision);
         self.end();
     }
 
     fn alarms(&mut self, response: &AlarmResponse) {
         self.header(response.header);
         for alarm in &response.alarms {
-            self.field("MemberID", alarm.member_id);
+            self.id("MemberID", alarm.member_id);
             self.field("AlarmType", alarm.alarm().as_str_name());
             self.end();
         }

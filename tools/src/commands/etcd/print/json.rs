@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::answer::{EndpointResponse, Health};
 use super::{Answer, Digits};
+use crate::cli::program_name::stands_in_for_etcd;
 
 /// Formats a response as one line of JSON.
 pub fn print(answer: &Answer, digits: Digits) -> Option<Vec<u8>> {
@@ -21,6 +22,9 @@ pub fn print(answer: &Answer, digits: Digits) -> Option<Vec<u8>> {
 }
 
 fn value(answer: &Answer, digits: Digits) -> String {
+    let ids = if stands_in_for_etcd() { digits } else { Digits::Plain };
+    let changed = |header, members| membership(header, None, members, ids);
+
     match answer {
         Answer::Get(response) | Answer::Values(response) => range(response),
         Answer::Put(response) => put(response),
@@ -41,16 +45,15 @@ fn value(answer: &Answer, digits: Digits) -> String {
         }
         Answer::Revoke { response, .. } => answered(response.header).end(),
         Answer::MemberAdd { response, .. } => {
-            let added = response.member.as_ref().map(member);
-            answered(response.header).some("member", added).list("members", &response.members, member).end()
+            membership(response.header, response.member.as_ref(), &response.members, ids)
         }
         Answer::MemberRemove { response, .. } => changed(response.header, &response.members),
         Answer::MemberUpdate { response, .. } => changed(response.header, &response.members),
         Answer::MemberPromote { response, .. } => changed(response.header, &response.members),
-        Answer::Members(response) => match digits {
-            Digits::Plain => changed(response.header, &response.members),
-            Digits::Hex => members_in_hex(response),
-        },
+        Answer::Members(response) if digits == Digits::Hex && !stands_in_for_etcd() => {
+            members_in_hex(response)
+        }
+        Answer::Members(response) => changed(response.header, &response.members),
         Answer::Health(endpoints) => array(endpoints.iter().map(health)),
         Answer::Status(responses) => array(responses.iter().map(status)),
         Answer::Hash(responses) => array(responses.iter().map(hash)),
@@ -97,8 +100,16 @@ impl Object {
 
     /// Starts an object with the header's fields.
     fn of(header: Option<ResponseHeader>) -> Object {
+        Object::with_ids(header, Digits::Plain)
+    }
+
+    fn with_ids(header: Option<ResponseHeader>, digits: Digits) -> Object {
         let header = header.unwrap_or_default();
-        let ids = Object::new().number("cluster_id", header.cluster_id).number("member_id", header.member_id);
+        let ids = Object::new().id("cluster_id", header.cluster_id, digits).id(
+            "member_id",
+            header.member_id,
+            digits,
+        );
         ids.number("revision", header.revision).number("raft_term", header.raft_term)
     }
 
@@ -118,6 +129,18 @@ impl Object {
     fn number<N: Default + PartialEq + ToString>(self, name: &str, number: N) -> Object {
         let there = number != N::default();
         self.some(name, there.then(|| number.to_string()))
+    }
+
+    fn id(self, name: &str, id: u64, digits: Digits) -> Object {
+        match digits {
+            Digits::Plain => self.number(name, id),
+            Digits::Hex => self.text(name, &format!("{id:x}")),
+        }
+    }
+
+    /// Adds fields that only etcdctl 3.7 has.
+    fn newer(self, add: impl FnOnce(Object) -> Object) -> Object {
+        if stands_in_for_etcd() { add(self) } else { self }
     }
 
     fn truth(self, name: &str, truth: bool) -> Object {
@@ -237,18 +260,27 @@ fn time_to_live(response: &LeaseTimeToLiveResponse, keys: Option<&[Bytes]>) -> S
     times.always("keys", keys.unwrap_or_else(|| "null".into())).end()
 }
 
-fn member(member: &Member) -> String {
-    let named = Object::new().number("ID", member.id).text("name", &member.name);
+fn member(member: &Member, ids: Digits) -> String {
+    let named = Object::new().id("ID", member.id, ids).text("name", &member.name);
     let named = named.list("peerURLs", &member.peer_ur_ls, |url| quoted(url));
     let named = named.list("clientURLs", &member.client_ur_ls, |url| quoted(url));
     named.truth("isLearner", member.is_learner).end()
 }
 
-fn changed(header: Option<ResponseHeader>, members: &[Member]) -> String {
-    answered(header).list("members", members, member).end()
+fn membership(
+    header: Option<ResponseHeader>,
+    added: Option<&Member>,
+    members: &[Member],
+    ids: Digits,
+) -> String {
+    Object::new()
+        .always("header", Object::with_ids(header, ids).end())
+        .some("member", added.map(|added| member(added, ids)))
+        .list("members", members, |one| member(one, ids))
+        .end()
 }
 
-/// etcdctl uses different field names when it prints ids in hexadecimal.
+/// etcdctl 3.5 uses different field names when it prints ids in hexadecimal.
 fn members_in_hex(response: &MemberListResponse) -> String {
     let hex = |id: u64| format!("\"{id:x}\"");
     let urls = |urls: &[String]| match urls {
@@ -280,12 +312,22 @@ fn status(endpoint: &EndpointResponse<StatusResponse>) -> String {
         raft.number("raftTerm", status.raft_term).number("raftAppliedIndex", status.raft_applied_index);
     let whole = raft.list("errors", &status.errors, |error| quoted(error));
     let whole = whole.number("dbSizeInUse", status.db_size_in_use).truth("isLearner", status.is_learner);
+    let downgrade = status.downgrade_info.as_ref().map(|info| {
+        Object::new().truth("enabled", info.enabled).text("targetVersion", &info.target_version).end()
+    });
+    let whole = whole.newer(|whole| {
+        whole
+            .text("storageVersion", &status.storage_version)
+            .number("dbSizeQuota", status.db_size_quota)
+            .some("downgradeInfo", downgrade)
+    });
     Object::new().always("Endpoint", quoted(&endpoint.endpoint)).always("Status", whole.end()).end()
 }
 
 fn hash(endpoint: &EndpointResponse<HashKvResponse>) -> String {
     let hash = answered(endpoint.response.header).number("hash", endpoint.response.hash);
-    let hash = hash.number("compact_revision", endpoint.response.compact_revision).end();
+    let hash = hash.number("compact_revision", endpoint.response.compact_revision);
+    let hash = hash.newer(|hash| hash.number("hash_revision", endpoint.response.hash_revision)).end();
     Object::new().always("Endpoint", quoted(&endpoint.endpoint)).always("HashKV", hash).end()
 }
 
@@ -312,7 +354,7 @@ mod tests {
         let learner =
             Member { id: 7, is_learner: true, peer_ur_ls: vec!["http://a:1".into()], ..Member::default() };
         let encoded = r#"{"ID":7,"peerURLs":["http://a:1"],"isLearner":true}"#;
-        assert_eq!(member(&learner), encoded);
+        assert_eq!(member(&learner, Digits::Plain), encoded);
         let listed = MemberListResponse { members: vec![learner], ..MemberListResponse::default() };
         let hex = r#"{"header":{"cluster_id":"0","member_id":"0","raft_term":0},"members":[{"ID":"7","name":"","peerURLs":["http://a:1"],"clientURLS":null}]}"#;
         assert_eq!(members_in_hex(&listed), hex);

@@ -59,7 +59,7 @@ impl Printer {
     pub(super) fn print(self, answer: &Answer) -> Result<(), CallFailure> {
         let printed = match self.format {
             Format::Simple => Some(simple::print(answer, self.digits)),
-            Format::Fields => fields::print(answer),
+            Format::Fields => fields::print(answer, self.digits),
             Format::Json => json::print(answer, self.digits),
             Format::Protobuf => protobuf::print(answer),
             Format::Table => table::print(answer),

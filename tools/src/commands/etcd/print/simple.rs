@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::table::{hash_row, member_rows, status_row};
 use super::{Answer, Digits};
+use crate::cli::program_name::stands_in_for_etcd;
 use crate::commands::etcd::arguments::{OPEN_END, prefix_end};
 
 /// Formats a response.
@@ -55,7 +56,9 @@ impl SimpleLines {
             Answer::MemberAdd { response, name, peer_urls } => {
                 let cluster = response.header.unwrap_or_default().cluster_id;
                 let id = response.member.as_ref().map_or(0, |member| member.id);
-                self.line(format!("Member {id:16x} added to cluster {cluster:16x}\n"));
+                let is_learner = response.member.as_ref().is_some_and(|member| member.is_learner);
+                let role = if is_learner && stands_in_for_etcd() { " as learner" } else { "" };
+                self.line(format!("Member {id:16x} added{role} to cluster {cluster:16x}\n"));
                 self.environment(&response.members, id, name, peer_urls);
             }
             Answer::MemberRemove { member, response } => {
@@ -193,6 +196,10 @@ impl SimpleLines {
 
     fn role(&mut self, role: &str, permissions: &[Permission]) {
         self.line(format!("Role {role}"));
+        if stands_in_for_etcd() && role == "root" && permissions.is_empty() {
+            return self.line("KV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>");
+        }
+
         self.line("KV Read:");
         permissions.iter().filter(|one| one.perm_type() != Type::Write).for_each(|one| self.permission(one));
         self.line("KV Write:");
@@ -207,7 +214,7 @@ impl SimpleLines {
             return self.line(text);
         }
         text.extend(range(key, range_end));
-        if prefix_end(key) == range_end {
+        if prefix_end(key) == range_end && !(stands_in_for_etcd() && key.is_empty()) {
             text.extend([b" (prefix ", key.as_ref(), b")"].concat());
         }
         self.line(text);
@@ -236,5 +243,6 @@ fn alarm_text(alarm: &AlarmMember) -> String {
         AlarmType::None => String::new(),
         other => format!("alarm:{} ", other.as_str_name()),
     };
-    member + &kind
+    let text = member + &kind;
+    if stands_in_for_etcd() { text.trim_end().into() } else { text }
 }

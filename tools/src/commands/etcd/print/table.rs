@@ -1,12 +1,13 @@
-//! The `table` format: draws tables of members and endpoints with `+`, `-` and `|`.
+//! The `table` format: draws tables of members and endpoints.
 //!
 //! A cell of more than 30 characters is wrapped into lines of similar length; a word that exceeds this width widens its
-//! column. This is etcdctl's layout, which existing table crates do not support.
+//! column. This is etcdctl 3.5's layout, which existing table crates do not support.
 use bramble_proto::etcdserverpb::{HashKvResponse, MemberListResponse, StatusResponse};
 
 use super::Answer;
 use super::answer::{EndpointResponse, Health};
 use super::go::size;
+use crate::cli::program_name::stands_in_for_etcd;
 
 /// The width at which a cell is wrapped.
 const WIDTH: usize = 30;
@@ -15,18 +16,34 @@ const TOO_LONG: usize = 100_000;
 
 const MEMBERS: &[&str] = &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 const HEALTH: &[&str] = &["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
-const HASH: &[&str] = &["ENDPOINT", "HASH"];
+const HASH: &[&str] = &["ENDPOINT", "HASH", "HASH REVISION"];
 const STATUS: &[&str] = &[
     "ENDPOINT",
     "ID",
     "VERSION",
+    "STORAGE VERSION",
     "DB SIZE",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
     "IS LEADER",
     "IS LEARNER",
     "RAFT TERM",
     "RAFT INDEX",
     "RAFT APPLIED INDEX",
     "ERRORS",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
+];
+/// The columns that only etcdctl 3.7 has.
+const NEWER_COLUMNS: &[&str] = &[
+    "HASH REVISION",
+    "STORAGE VERSION",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
 ];
 
 /// Formats a response; returns `None` if etcdctl does not support table output for it.
@@ -38,7 +55,13 @@ pub fn print(answer: &Answer) -> Option<Vec<u8>> {
         Answer::Hash(responses) => (HASH, responses.iter().map(hash_row).collect()),
         _ => return None,
     };
-    Some(draw(head, &rows).into_bytes())
+    Some(draw(&shown(head, head.to_vec()), &rows).into_bytes())
+}
+
+/// Drops the cells of the columns that the program does not print under its present name.
+fn shown<T>(head: &[&str], cells: Vec<T>) -> Vec<T> {
+    let is_shown = |title| stands_in_for_etcd() || !NEWER_COLUMNS.contains(title);
+    head.iter().zip(cells).filter_map(|(title, cell)| is_shown(title).then_some(cell)).collect()
 }
 
 /// Returns one row per member.
@@ -61,23 +84,34 @@ pub fn member_rows(response: &MemberListResponse) -> Vec<Vec<String>> {
 pub fn status_row(endpoint: &EndpointResponse<StatusResponse>) -> Vec<String> {
     let status = &endpoint.response;
     let member = status.header.unwrap_or_default().member_id;
-    vec![
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    let percent_in_use = (status.db_size_in_use * 100).checked_div(status.db_size).unwrap_or(100);
+
+    let cells = vec![
         endpoint.endpoint.clone(),
         format!("{member:x}"),
         status.version.clone(),
+        status.storage_version.clone(),
         size(status.db_size.unsigned_abs()),
+        size(status.db_size_in_use.unsigned_abs()),
+        format!("{}%", 100 - percent_in_use),
+        size(status.db_size_quota.unsigned_abs()),
         (status.leader == member).to_string(),
         status.is_learner.to_string(),
         status.raft_term.to_string(),
         status.raft_index.to_string(),
         status.raft_applied_index.to_string(),
         status.errors.join(", "),
-    ]
+        downgrade.target_version,
+        downgrade.enabled.to_string(),
+    ];
+    shown(STATUS, cells)
 }
 
 /// Returns the row for a member's hash.
 pub fn hash_row(endpoint: &EndpointResponse<HashKvResponse>) -> Vec<String> {
-    vec![endpoint.endpoint.clone(), endpoint.response.hash.to_string()]
+    let HashKvResponse { hash, hash_revision, .. } = endpoint.response;
+    shown(HASH, vec![endpoint.endpoint.clone(), hash.to_string(), hash_revision.to_string()])
 }
 
 fn health_row(health: &Health) -> Vec<String> {
@@ -85,6 +119,32 @@ fn health_row(health: &Health) -> Vec<String> {
 }
 
 pub(crate) fn draw(head: &[&str], rows: &[Vec<String>]) -> String {
+    if stands_in_for_etcd() { draw_with_lines(head, rows) } else { draw_in_ascii(head, rows) }
+}
+
+/// The layout of etcdctl 3.7, which does not wrap cells.
+fn draw_with_lines(head: &[&str], rows: &[Vec<String>]) -> String {
+    let width = |column: usize| {
+        rows.iter().map(|row| letters(row[column].trim())).fold(letters(head[column]), usize::max)
+    };
+    let widths: Vec<_> = (0..head.len()).map(width).collect();
+    let dashes: Vec<_> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
+
+    let titles: String =
+        head.iter().zip(&widths).map(|(title, width)| format!(" {title:^width$} │")).collect();
+    let mut table = format!("┌{}┐\n│{titles}\n", dashes.join("┬"));
+    if !rows.is_empty() {
+        table += &format!("├{}┤\n", dashes.join("┼"));
+    }
+    for row in rows {
+        let cells: String =
+            row.iter().zip(&widths).map(|(cell, width)| format!(" {:>width$} │", cell.trim())).collect();
+        table += &format!("│{cells}\n");
+    }
+    table + &format!("└{}┘\n", dashes.join("┴"))
+}
+
+fn draw_in_ascii(head: &[&str], rows: &[Vec<String>]) -> String {
     let broken: Vec<Vec<Vec<String>>> =
         rows.iter().map(|row| row.iter().map(|cell| broken(cell)).collect()).collect();
     // A wrapped cell is at least as wide as the wrap width.
