@@ -121,8 +121,12 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
             Err(why) => session.failed(IDLE, &column, &why),
         }
     }
-    let complete =
-        async |site: &mut Site, ()| site.plane.complete(site.column.variant == WITH_ELECTIONS).await;
+    let complete = async |site: &mut Site, ()| {
+        let elections = site.column.variant == WITH_ELECTIONS;
+        // A single k3s server holds a lease of its own on any etcd endpoint, but none on SQLite.
+        let k3s_lease = !elections && site.column.rival == Rival::Bramble;
+        site.plane.complete(elections, k3s_lease).await
+    };
     let sites = each(session, sites, complete).await;
     let sites = settle(session, sites).await;
     let sites = each(session, sites, async |site, ()| site.read().await).await;

@@ -59,7 +59,7 @@ impl Plane {
     }
 
     /// Waits until the API server is ready, and starts the other parts.
-    pub async fn complete(&mut self, elections: bool) -> Result<(), BenchError> {
+    pub async fn complete(&mut self, elections: bool, k3s_lease: bool) -> Result<(), BenchError> {
         let begun = Instant::now();
         loop {
             let mut probe = tokio::process::Command::from(self.command("kubectl"));
@@ -76,7 +76,7 @@ impl Plane {
         let flags = ["--kubeconfig=config", "--secure-port=0", &format!("--leader-elect={elections}")];
         self.spawn("kube-controller-manager", &flags)?;
         self.spawn("kube-scheduler", &flags)?;
-        self.spawn("hollow-node", &[NODE])
+        self.spawn("hollow-node", &[NODE, &format!("--k3s-lease={k3s_lease}")])
     }
 
     fn command(&self, part: &str) -> Command {

@@ -25,6 +25,11 @@ const DATA_DIR: &str = "/var/lib/rancher/k3s";
 const DROP_IN: &str = "zz-bramble.yaml";
 /// The prefix of the drop-in line that records the previous datastore.
 const ORIGIN: &str = "# --back returns to: ";
+const SLOW_ELECTION: &str = "\
+# k3s renews a lease of its own every 2 s. Remove these lines before you add a second server.
+[Service]
+Environment=CATTLE_ELECTION_RETRY_PERIOD=60s CATTLE_ELECTION_RENEW_DEADLINE=150s CATTLE_ELECTION_LEASE_DURATION=180s
+";
 const MANUAL: &str = "k3s.md in Bramble's manual";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +97,27 @@ pub(super) enum UnsupportedK3s {
     PendingConversion,
     #[error("k3s has no datastore on this machine: run the command on the server, after its first start")]
     NoDatastore,
+    #[error(
+        "k3s {version} cannot use a datastore on a unix socket: upgrade to 1.33.10, 1.34.6, 1.35.3 or later first"
+    )]
+    TooOld { version: String },
+    #[error(
+        "`k3s --version` prints no version, so it is unknown whether k3s can use Bramble's socket: see {}",
+        MANUAL
+    )]
+    UnknownVersion,
+}
+
+/// Checks the output of `k3s --version` for a release that includes kine 0.14.13, which added `unix://` endpoints.
+fn check_version(output: &str) -> Result<(), UnsupportedK3s> {
+    let version = output.split([' ', '+', '-', '\n']).nth(2).unwrap_or_default().trim_start_matches('v');
+    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
+    let [major, minor, patch] = numbers[..] else { return Err(UnsupportedK3s::UnknownVersion) };
+
+    match (major, minor, patch) {
+        (1, 33, 10..) | (1, 34, 6..) | (1, 35, 3..) | (1, 36.., _) | (2.., ..) => Ok(()),
+        _ => Err(UnsupportedK3s::TooOld { version: version.into() }),
+    }
 }
 
 fn detect(facts: &K3sFacts) -> Result<Backend, UnsupportedK3s> {
@@ -247,7 +273,13 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
     if back != (backend == Backend::Bramble) {
         return Ok(None);
     }
+
     program::require("k3s")?;
+    if !back {
+        let output = supervisor.run(&Invocation::of(&["k3s", "--version"])).await?;
+        check_version(&String::from_utf8_lossy(&output))?;
+    }
+
     let bramble = BrambleService::gather(supervisor).await?;
     let is_active = supervisor.unit_is("is-active", UNIT).await?;
     let mut procedure = Procedure {
@@ -295,7 +327,7 @@ fn plan_there(
     };
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("systemctl", "stop", UNIT, Some("start"))]);
-    actions.extend(bramble.take_over(old, UNIT)?);
+    actions.extend(bramble.take_over(old, UNIT, SLOW_ELECTION)?);
     let text = drop_in_text(from);
     actions
         .push(Action::configure(&config.drop_in, "use Bramble, without leader elections", |_| Some(text))?);
@@ -416,5 +448,19 @@ mod tests {
         let text = "cluster-init: true\ndisable: [a]\nserver:\n\"data-dir\": '/old'\ndata-dir: /d # disk\n";
         let read = vec![pair("cluster-init", "true"), pair("data-dir", "/d"), pair("server", "")];
         assert_eq!(scalars(text), Ok(read));
+    }
+
+    #[test]
+    fn only_releases_that_know_unix_sockets_are_migrated() {
+        let check = |version| {
+            check_version(&format!("k3s version v{version}+k3s1 (0123abcd)\ngo version go1.25.7\n"))
+        };
+        for version in ["1.33.10", "1.34.6", "1.35.3", "1.36.0-rc1"] {
+            assert_eq!(check(version), Ok(()));
+        }
+        for version in ["1.32.13", "1.33.9", "1.34.5", "1.35.2"] {
+            assert_eq!(check(version), Err(UnsupportedK3s::TooOld { version: version.into() }));
+        }
+        assert_eq!(check("dev"), Err(UnsupportedK3s::UnknownVersion));
     }
 }

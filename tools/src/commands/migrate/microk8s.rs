@@ -9,6 +9,7 @@ use super::{Distribution, Procedure, files, unit};
 use crate::cli::report::Failure;
 
 const SNAP_DATA: &str = "/var/snap/microk8s/current";
+const SNAP_MANIFEST: &str = "/snap/microk8s/current/meta/snap.yaml";
 const KUBELITE: &str = "microk8s.daemon-kubelite";
 const KUBELITE_UNIT: &str = "snap.microk8s.daemon-kubelite";
 const DQLITE: &str = "microk8s.daemon-k8s-dqlite";
@@ -32,6 +33,7 @@ struct Microk8sFacts {
     /// The number of dqlite members or the number of Kubernetes nodes, whichever is greater.
     nodes: usize,
     is_worker: bool,
+    is_strictly_confined: bool,
     /// Whether dqlite is disabled, in which case a different server is listening on its socket.
     is_dqlite_disabled: bool,
 }
@@ -51,12 +53,18 @@ enum UnsupportedMicrok8s {
     ExternalDatastore { endpoint: String },
     #[error("{}/{} has no --etcd-servers: is MicroK8s installed, and 1.23 or newer?", SNAP_DATA, ARGUMENTS)]
     NoEndpoint,
+    #[error(
+        "this snap has strict confinement, so it cannot reach Bramble's socket: use TCP, as in \"Several nodes\" in {}",
+        MANUAL
+    )]
+    StrictConfinement,
 }
 
 /// Returns the endpoint of dqlite; `None` if Bramble is the datastore.
 fn detect(facts: &Microk8sFacts) -> Result<Option<&str>, UnsupportedMicrok8s> {
     match facts.endpoint.as_deref() {
         Some(ENDPOINT) => Ok(None),
+        _ if facts.is_strictly_confined => Err(UnsupportedMicrok8s::StrictConfinement),
         _ if facts.is_worker || facts.nodes > 1 => Err(UnsupportedMicrok8s::SeveralNodes),
         Some(endpoint) if endpoint.contains("/kine.sock") && !facts.is_dqlite_disabled => Ok(Some(endpoint)),
         Some(endpoint) => Err(UnsupportedMicrok8s::ExternalDatastore { endpoint: endpoint.into() }),
@@ -92,8 +100,10 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
     let kubectl = Invocation::of(&["microk8s", "kubectl"]);
     let nodes = KubeApi { kubectl: &kubectl, supervisor }.nodes().await;
     let members = text("var/kubernetes/backend/cluster.yaml")?.matches("Address:").count();
+    let manifest = files::read(Path::new(SNAP_MANIFEST))?.unwrap_or_default();
     let facts = Microk8sFacts {
         endpoint: endpoint(&text(ARGUMENTS)?),
+        is_strictly_confined: manifest.lines().any(|line| line.trim_end() == "confinement: strict"),
         nodes: members.max(*nodes.as_ref().unwrap_or(&0)),
         is_worker: path("var/lock/clustered.lock").exists(),
         is_dqlite_disabled: path(NO_DQLITE).exists(),
@@ -141,7 +151,7 @@ fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService)
         text(ARGUMENTS)?.lines().rfind(|line| is_endpoint_line(line)).map(|line| format!("{line}\n"));
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("snap", "stop", KUBELITE, Some("start"))]);
-    actions.extend(bramble.take_over(OldStore::Dqlite(dqlite.into()), KUBELITE_UNIT)?);
+    actions.extend(bramble.take_over(OldStore::Dqlite(dqlite.into()), KUBELITE_UNIT, "")?);
     actions.extend(edit_elections("disable leader election", |text| files::with_block(text, NO_ELECTIONS))?);
     actions.push(Action::configure(&path(EARLIER), "save the current endpoint for --back", |_| earlier)?);
     *switch = actions.len();
@@ -217,5 +227,15 @@ mod tests {
                 (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{facts:?}"),
             }
         }
+    }
+
+    #[test]
+    fn a_strict_snap_is_refused() {
+        let facts = Microk8sFacts {
+            endpoint: endpoint(DEFAULT_LINE),
+            is_strictly_confined: true,
+            ..Microk8sFacts::default()
+        };
+        assert!(matches!(detect(&facts), Err(UnsupportedMicrok8s::StrictConfinement)));
     }
 }

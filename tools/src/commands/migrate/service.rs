@@ -100,7 +100,13 @@ impl BrambleService {
     }
 
     /// Returns the actions that import the data, start Bramble, and make the systemd unit `client` start after Bramble.
-    pub(super) fn take_over(&self, from: OldStore, client: &str) -> Result<Vec<Action>, Failure> {
+    /// `client_settings` are further lines for that unit.
+    pub(super) fn take_over(
+        &self,
+        from: OldStore,
+        client: &str,
+        client_settings: &str,
+    ) -> Result<Vec<Action>, Failure> {
         // With Requires=, each restart of Bramble would restart the client, too.
         let order =
             "# Written by `bramblectl migrate`.\n[Unit]\nWants=bramble.service\nAfter=bramble.service\n";
@@ -110,7 +116,9 @@ impl BrambleService {
             Action::control("systemctl", "start", UNIT, Some("stop")),
             Action::CompareKeys { with: from },
             Action::control("systemctl", "enable", UNIT, (!self.is_enabled).then_some("disable")),
-            Action::configure(&unit::drop_in(client, UNIT), "start after Bramble", |_| Some(order.into()))?,
+            Action::configure(&unit::drop_in(client, UNIT), "start after Bramble", |_| {
+                Some(format!("{order}{client_settings}"))
+            })?,
         ])
     }
 
