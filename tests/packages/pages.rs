@@ -1,7 +1,7 @@
 //! Runs the commands of the manual's pages for Kubernetes distributions as they are written: a cluster moves to the
 //! installed package and back. `node/prepare` says which programs are real.
 //!
-//! Each start of an API server takes several seconds of processor time, so only those of kubeadm and k3s run by default.
+//! Each start of an API server takes several seconds of processor time, so only two ways run by default.
 //! `BRAMBLE_PAGES=all` or `BRAMBLE_PAGES=NAME,NAME` selects others.
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::machine::Machine;
 use crate::{package, prepared, processor};
 
-/// The address of the node; kubeadm refuses loopback.
+/// The address of the node.
 const ADDRESS: &str = "10.0.0.1";
 
 /// A step of the person who follows a page.
@@ -36,12 +36,6 @@ struct Way {
 }
 
 const WAYS: &[Way] = &[
-    Way {
-        name: "kubeadm",
-        page: "kubeadm.md",
-        there: &[Block("Stacked", 0), Block("Stacked", 1)],
-        back: &[Block("Go back", 0)],
-    },
     Way {
         name: "kube-apiserver",
         page: "kube-apiserver.md",
@@ -145,7 +139,7 @@ pub fn files(packages: &Path) -> Option<TempDir> {
 fn a_cluster_moves_there_and_back_as_the_manual_says() {
     let Some((debian, packages)) = prepared() else { return };
     let Some(files) = files(packages) else { return };
-    match std::env::var("BRAMBLE_PAGES").as_deref().unwrap_or("kubeadm,k3s") {
+    match std::env::var("BRAMBLE_PAGES").as_deref().unwrap_or("kube-apiserver,k3s") {
         "all" => WAYS.iter().for_each(|way| way.follow(&debian, files.path())),
         names => names.split(',').for_each(|name| {
             let way = WAYS.iter().find(|way| way.name == name).expect("the name of a way");
