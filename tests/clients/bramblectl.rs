@@ -7,7 +7,8 @@
 //! |---|---|
 //! | ids that a server chooses (leases, added members), terms, times | `mask.rs` |
 //! | the program's name, and the help after an error in the command line | this file |
-//! | the reason why bramblectl could not reach an endpoint, and etcdctl's line about its version 3.6 | this file |
+//! | the reason why bramblectl could not reach an endpoint, and etcdctl's warning before it deletes a range | this file |
+//! | a space in an alarm, which Go's protobuf library adds in some builds | this file |
 //! | bramblectl's list of the members after an unknown ID or name | this file |
 //! | lines of etcdctl's log | `etcdctl.rs` |
 //! | the order of members and the width of their column, which depend on their ids | this file |
@@ -125,7 +126,7 @@ pub fn compare(model: &Path, ours: &Path, setup: Setup, steps: &[Step]) -> Vec<S
 
 /// Removes the allowed differences from an answer.
 fn comparable(answer: &str) -> String {
-    let answer = answer.replace("\"bramblectl\"", "\"etcdctl\"");
+    let answer = answer.replace("\"bramblectl\"", "\"etcdctl\"").replace("  alarm:", " alarm:");
     let with_help =
         ["USAGE:", "Usage:", "--help' for usage", "try '--help'"].iter().any(|mark| answer.contains(mark));
     if with_help {
@@ -136,6 +137,7 @@ fn comparable(answer: &str) -> String {
     let lists_members = answer.contains("no member has the ID or name");
     let own = |line: &&str| {
         line.starts_with("In etcd v3.6, the operation will be suspended")
+            || line.ends_with("flag to avoid the delay.")
             || lists_members && (line.starts_with("no member has ") || line.starts_with(' '))
     };
     let mut lines: Vec<String> =

@@ -62,8 +62,8 @@ pub(super) fn replay(raft: &RaftRecord, committed: u64) -> Result<EtcdPeers, Etc
 fn at_snapshot(raft: &RaftRecord) -> Result<EtcdPeers, EtcdMemberError> {
     let v2_store: Value = serde_json::from_slice(&raft.v2_store).unwrap_or_default();
     let peer = |id: &u64| {
-        let path = format!("/Root/Children/0/Children/members/Children/{id:x}/Children/raftAttributes/Value");
-        let in_snapshot = v2_store.pointer(&path).and_then(Value::as_str).map(str::as_bytes);
+        let path = format!("/Children/0/Children/members/Children/{id:x}/Children/raftAttributes/Value");
+        let in_snapshot = v2_store["Root"].pointer(&path).and_then(Value::as_str).map(str::as_bytes);
         // A member that is in neither place has been removed since.
         let json = in_snapshot.or(raft.stored.get(id).map(Vec::as_slice)).unwrap_or(b"{}");
 
