@@ -6,6 +6,7 @@
 //! address          where the server listens
 //! invitation-HASH  one per invitation, named by the SHA-256 of its secret
 //! record-ID        one per cluster: see `records`
+//! record-ID.spare-N  space for its next versions
 //! ```
 use std::fs::{DirBuilder, File, TryLockError};
 use std::net::SocketAddr;

@@ -93,18 +93,33 @@ pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<Loaded<T>>
 
 /// Replaces a file durably. The file belongs to the owner of its directory, even if root writes it.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> Result<(), DirectoryError> {
-    let (new, folder) = (path.with_extension("new"), parent(path));
+    let new = path.with_extension("new");
+    // A file left by a crash is not reused, so that no two versions have the same inode and creation time.
+    let _ = fs::remove_file(&new);
+    store_through(&new, path, value)
+}
+
+/// Like [`store`], but writes into `new`, which may exist if it has never been named `path`.
+pub(crate) fn store_through(new: &Path, path: &Path, value: &impl Serialize) -> Result<(), DirectoryError> {
+    let folder = parent(path);
     let written = || {
-        // A file left by a crash is not reused, so that no two versions have the same inode and creation time.
-        let _ = fs::remove_file(&new);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .custom_flags(OFlags::NOFOLLOW.bits() as i32)
+            .mode(0o600)
+            .open(new)?;
         if rustix::process::geteuid().is_root() {
             // A file system without owners refuses this, and does not need it.
             let _ = fchown(&file, Some(fs::metadata(folder)?.uid()), None);
         }
-        file.write_all(sealed(&serde_json::to_string(&stamp(&file, value)?)?).as_bytes())?;
+
+        let text = sealed(&serde_json::to_string(&stamp(&file, value)?)?);
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
         file.sync_all()?;
-        fs::rename(&new, path)
+        fs::rename(new, path)
     };
     written().map_err(failed(path))?;
     sync_folder(folder)

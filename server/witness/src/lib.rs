@@ -12,6 +12,7 @@ mod link;
 mod protocol;
 mod record;
 mod records;
+mod reserve;
 mod serve;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ mod token;
 pub use directory::Directory;
 pub use files::DirectoryError;
 pub use link::{WitnessDialer, WitnessError};
-pub use protocol::{Denial, Reply, Request, WitnessAction};
+pub use protocol::{Denial, Readiness, Reply, Request, WitnessAction};
 pub use record::{LogPosition, Promise, WitnessRecord};
 pub use records::Listed;
 pub use serve::serve;

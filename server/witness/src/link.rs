@@ -14,6 +14,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::identity::{NAME, client_config};
 use crate::protocol::{self, Denial, Reply, Request};
+use crate::protocol::{FullReply, Readiness};
 use crate::token::Pin;
 
 /// The delay between the connection attempts to two addresses.
@@ -62,6 +63,7 @@ struct LastContact {
     /// Tried before the name is resolved, because the name server may run on the member that has failed.
     remote: SocketAddr,
     idle: Option<TlsStream<TcpStream>>,
+    readiness: Readiness,
 }
 
 impl WitnessDialer {
@@ -92,17 +94,23 @@ impl WitnessDialer {
         let silent = |_| WitnessError::Unreachable(format!("no answer within {within:?}"));
         let (stream, response) = timeout(within, asked).await.map_err(silent)??;
         if let Ok(remote) = stream.get_ref().0.peer_addr() {
+            let readiness = response.map(|full| full.readiness).unwrap_or_default();
             let idle = response.is_ok().then_some(stream);
-            *self.0.lock() = Some(LastContact { address: address.to_owned(), pin, remote, idle });
+            *self.0.lock() = Some(LastContact { address: address.to_owned(), pin, remote, idle, readiness });
         }
-        Ok(response?)
+        Ok(response?.reply)
+    }
+
+    /// Returns what the witness said about its disk in its last reply.
+    pub fn readiness(&self) -> Readiness {
+        self.0.lock().as_ref().map(|last| last.readiness).unwrap_or_default()
     }
 }
 
 async fn exchange(
     mut stream: TlsStream<TcpStream>,
     request: Request,
-) -> Result<(TlsStream<TcpStream>, Result<Reply, Denial>), WitnessError> {
+) -> Result<(TlsStream<TcpStream>, Result<FullReply, Denial>), WitnessError> {
     protocol::send(&mut stream, &request).await?;
     let response = protocol::receive(&mut stream).await?.unwrap_or(Err(Denial::Unsupported));
     Ok((stream, response))

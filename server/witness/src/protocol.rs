@@ -54,6 +54,26 @@ pub struct Reply {
     pub record: WitnessRecord,
 }
 
+/// Whether the witness could record a vote in time. Version 0.1.0 does not tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Readiness {
+    /// Whether its disk is read-only, or too full to renew the space that is reserved for the record.
+    pub lacks_space: bool,
+    /// How long its last write took.
+    pub write_ms: u64,
+}
+
+/// A [`Reply`] as it is sent.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FullReply {
+    #[serde(flatten)]
+    pub(crate) reply: Reply,
+    #[serde(default)]
+    pub(crate) readiness: Readiness,
+}
+
 /// Why the witness does not serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]

@@ -8,6 +8,7 @@ use crate::directory::Directory;
 use crate::files::{self, DirectoryError};
 use crate::protocol::{Denial, Reply, Request, WitnessAction};
 use crate::record::WitnessRecord;
+use crate::reserve;
 
 const RECORD: &str = "record-";
 /// The maximum number of records.
@@ -33,7 +34,7 @@ pub struct Listed {
 }
 
 impl Directory {
-    fn record_path(&self, id: u64) -> PathBuf {
+    pub(crate) fn record_path(&self, id: u64) -> PathBuf {
         self.path.join(format!("{RECORD}{id:016x}"))
     }
 
@@ -68,11 +69,14 @@ impl Directory {
         };
         let (record, reply) = file.record.after(request.seen, request.action);
         if request.action == WitnessAction::Forget {
-            files::remove(&path)?;
+            self.forget(request.id)?;
             return Ok(Ok(Reply { granted: true, record }));
         }
         if record != file.record {
-            files::store(&path, &RecordFile { record, ..file })?;
+            let Some(spare) = reserve::next(&path) else {
+                return Ok(reply.map(|_| Reply { granted: false, record: file.record }));
+            };
+            files::store_through(&spare, &path, &RecordFile { record, ..file })?;
         }
         Ok(reply)
     }
@@ -97,6 +101,7 @@ impl Directory {
     /// # Errors
     /// The file cannot be removed.
     pub fn forget(&self, id: u64) -> Result<(), DirectoryError> {
+        reserve::remove(&self.record_path(id));
         files::remove(&self.record_path(id))
     }
 }

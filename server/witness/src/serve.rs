@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
@@ -15,7 +16,9 @@ use tokio_rustls::TlsAcceptor;
 use crate::directory::Directory;
 use crate::files::DirectoryError;
 use crate::protocol::{self, Denial, Reply, Request, WitnessAction};
+use crate::protocol::{FullReply, Readiness};
 use crate::records::RECORDS_MAX;
+use crate::reserve;
 
 /// The time for the TLS handshake, and for the first request after it.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +34,18 @@ const SPARE_DESCRIPTORS: u64 = 32;
 /// The number of locks over which the records are spread, so that one cluster's flush rarely delays another cluster.
 const LOCKS: usize = 64;
 
+/// After a write that took this long, the disk is timed again at once, and then at each interval until it is fast.
+const SLOW_WRITE: Duration = Duration::from_millis(500);
+const RETIME_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Default)]
+struct LastWrite {
+    took: Duration,
+    rehearsed_at: Option<Instant>,
+}
+
 struct Server {
+    last_write: Mutex<LastWrite>,
     directory: Directory,
     tls: TlsAcceptor,
     locks: [Mutex<()>; LOCKS],
@@ -48,7 +62,15 @@ pub async fn serve(directory: Directory, listener: TcpListener, report: fn(&str)
         Err(error) => return error,
     };
     let (locks, has_failed) = (std::array::from_fn(|_| Mutex::new(())), AtomicBool::new(false));
-    let server = Arc::new(Server { directory, tls, locks, admitting: Mutex::new(()), has_failed, report });
+    let server = Arc::new(Server {
+        last_write: Mutex::default(),
+        directory,
+        tls,
+        locks,
+        admitting: Mutex::new(()),
+        has_failed,
+        report,
+    });
     let descriptors =
         getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(SPARE_DESCRIPTORS);
     let connections_max = descriptors.min(CONNECTIONS_MAX as u64) as usize;
@@ -110,18 +132,45 @@ impl Server {
     }
 
     /// Returns `None` after a failed write: the record that is read then may not be durable.
-    fn execute(&self, request: Request) -> Option<Result<Result<Reply, Denial>, DirectoryError>> {
+    fn execute(&self, request: Request) -> Option<Result<Result<FullReply, Denial>, DirectoryError>> {
         let _admitting = matches!(request.action, WitnessAction::Admit { .. }).then(|| self.admitting.lock());
         let _record = self.locks[(request.id % LOCKS as u64) as usize].lock();
         if self.has_failed.load(Ordering::SeqCst) {
             return None;
         }
+
+        let begun = Instant::now();
         let executed = self.directory.execute(request);
         self.has_failed.fetch_or(executed.is_err(), Ordering::SeqCst);
         if let (Ok(Ok(Reply { granted: true, .. })), Some(event)) = (&executed, event(request.action)) {
+            *self.last_write.lock() = LastWrite { took: begun.elapsed(), rehearsed_at: None };
             (self.report)(&format!("record {:016x}: {event}", request.id));
         }
-        Some(executed)
+        Some(
+            executed.map(|response| {
+                response.map(|reply| FullReply { reply, readiness: self.readiness(request) })
+            }),
+        )
+    }
+
+    fn readiness(&self, request: Request) -> Readiness {
+        if request.action == WitnessAction::Forget {
+            return Readiness::default();
+        }
+        let record = self.directory.record_path(request.id);
+
+        let last = *self.last_write.lock();
+        let is_due =
+            last.took >= SLOW_WRITE && last.rehearsed_at.is_none_or(|at| at.elapsed() >= RETIME_INTERVAL);
+        let begun = Instant::now();
+        if is_due && request.action == WitnessAction::Read && reserve::rehearse(&record).is_ok() {
+            *self.last_write.lock() = LastWrite { took: begun.elapsed(), rehearsed_at: Some(begun) };
+        }
+
+        Readiness {
+            lacks_space: !reserve::replenish(&record),
+            write_ms: self.last_write.lock().took.as_millis() as u64,
+        }
     }
 }
 

@@ -137,7 +137,9 @@ async fn a_rollback_that_one_member_notices_stops_votes_for_the_other() {
 #[tokio::test]
 async fn a_failed_write_is_not_answered_and_ends_the_witness() {
     let witness = Running::new().await;
-    fs::create_dir(witness.record().with_extension("new")).expect("an obstacle");
+    let spare = witness.record().with_extension("spare-0");
+    fs::remove_file(&spare).expect("removed");
+    fs::create_dir_all(spare.join("full")).expect("an obstacle");
     assert!(matches!(witness.ask(PROMISE).await, Err(WitnessError::Unreachable(_))));
     assert!(matches!(witness.server.await, Ok(DirectoryError::Io { .. })));
 }
@@ -162,4 +164,23 @@ fn the_formats_are_pinned() {
     assert_eq!(request.expect("JSON"), expected);
     let expected = r#"{"Ok":{"granted":true,"record":{"generation":1,"term":2,"voted_for":1,"counter":1,"floor":{"term":2,"index":9},"promise":{"term":2,"holder":1,"since_s":5},"is_stale":false}}}"#;
     assert_eq!(serde_json::to_string(&WitnessRecord::default().after(0, PROMISE).1).expect("JSON"), expected);
+}
+
+#[tokio::test]
+async fn without_space_it_says_so_and_refuses_changes() {
+    let witness = Running::new().await;
+    assert!(!witness.link.readiness().lacks_space);
+    let spares = [0, 1, 2, 3].map(|number| witness.record().with_extension(format!("spare-{number}")));
+    for spare in &spares {
+        fs::remove_file(spare)
+            .and_then(|()| std::os::unix::fs::symlink("/dev/full", spare))
+            .expect("replaced");
+    }
+
+    assert_eq!(witness.ask(PROMISE).await, Ok(false));
+    assert!(witness.link.readiness().lacks_space);
+
+    spares.iter().try_for_each(fs::remove_file).expect("removed");
+    assert_eq!(witness.ask(PROMISE).await, Ok(true));
+    assert!(!witness.link.readiness().lacks_space);
 }
