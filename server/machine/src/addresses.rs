@@ -8,6 +8,22 @@ use if_addrs::IfAddr;
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
+/// How the names of the interfaces begin that container runtimes, CNI plugins and libvirt create.
+const CONTAINER_INTERFACES: [&str; 12] = [
+    "docker",
+    "podman",
+    "cni",
+    "flannel",
+    "cali",
+    "vxlan.calico",
+    "cilium",
+    "kube-",
+    "lxcbr",
+    "lxdbr",
+    "incusbr",
+    "virbr",
+];
+
 /// A network interface address and its prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InterfaceAddress {
@@ -43,6 +59,21 @@ pub fn all() -> io::Result<Vec<InterfaceAddress>> {
     Ok(usable.map(address).collect())
 }
 
+/// Returns whether `ip` belongs to a network of this machine's containers, which other machines cannot reach.
+pub fn is_of_containers(ip: IpAddr) -> bool {
+    // Docker names further networks after their IDs. OpenWrt's `br-lan` is a real network.
+    let is_docker_network = |name: &str| {
+        name.strip_prefix("br-").is_some_and(|id| id.len() == 12 && u64::from_str_radix(id, 16).is_ok())
+    };
+    let is_internal = |name: &str| {
+        is_docker_network(name) || CONTAINER_INTERFACES.iter().any(|prefix| name.starts_with(prefix))
+    };
+    if_addrs::get_if_addrs()
+        .unwrap_or_default()
+        .iter()
+        .any(|interface| interface.ip() == ip && is_internal(&interface.name))
+}
+
 /// Returns [`all`] as human-readable text.
 pub fn listed() -> String {
     match all() {
@@ -71,7 +102,8 @@ pub fn towards(other: IpAddr) -> io::Result<IpAddr> {
 /// Returns this machine's primary address: the default route's source address, or else the machine's only address. IPv4
 /// is preferred.
 pub fn primary() -> Option<IpAddr> {
-    let all = all().unwrap_or_default();
+    let mut all = all().unwrap_or_default();
+    all.retain(|own| !is_of_containers(own.ip));
     ELSEWHERE.into_iter().find_map(|elsewhere| {
         let routed = towards(elsewhere).ok().filter(|ip| is_usable(*ip));
         let mut of_family = all.iter().map(|own| own.ip).filter(|ip| ip.is_ipv4() == elsewhere.is_ipv4());

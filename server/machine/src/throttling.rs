@@ -79,10 +79,17 @@ impl Throttling {
 
     /// Finds only file-based sources, because a member must not run external programs to detect throttling.
     pub fn find_files() -> Throttling {
-        let firmware = FIRMWARE.iter().map(PathBuf::from).find(|path| path.exists()).map(Firmware::File);
         let sensors = entries("/sys/class/hwmon", "hwmon").into_iter();
         let of_voltage =
             sensors.filter(|folder| word(&folder.join("name")).as_deref() == Some(VOLTAGE_SENSOR));
+        let voltage: Vec<_> = of_voltage.map(|folder| folder.join("in0_lcrit_alarm")).collect();
+        // A kernel that has the sensor logs a deprecation trace when the firmware's file is read.
+        let firmware = FIRMWARE
+            .iter()
+            .map(PathBuf::from)
+            .find(|path| voltage.is_empty() && path.exists())
+            .map(Firmware::File);
+
         let cools_processors =
             |folder: &PathBuf| word(&folder.join("type")).is_some_and(|kind| kind.contains("cpu"));
         let cooling = entries("/sys/class/thermal", "cooling_device").into_iter().filter(cools_processors);
@@ -91,7 +98,7 @@ impl Throttling {
         let zones = entries("/sys/class/thermal", "thermal_zone").into_iter();
         Throttling {
             firmware,
-            voltage: of_voltage.map(|folder| folder.join("in0_lcrit_alarm")).collect(),
+            voltage,
             cooling: cooling.map(|folder| folder.join("cur_state")).collect(),
             counts: counts.filter(|path| path.exists()).collect(),
             temperatures: zones.map(|zone| zone.join("temp")).collect(),
@@ -120,6 +127,16 @@ impl Throttling {
         let khz = number(Path::new("/sys/devices/system/cpu/cpu0/cpufreq/scaling_cur_freq"));
         let thousandth = |value: Option<u64>| value.map(|value| value as f64 / 1e3);
         Vitals { celsius: thousandth(millidegrees), mhz: thousandth(khz) }
+    }
+
+    /// Returns whether the supply voltage is too low now; `None` without a sensor.
+    pub fn is_voltage_low(&self) -> Option<bool> {
+        self.voltage.iter().map(|path| number(path) > Some(0)).max()
+    }
+
+    /// Returns whether a reading includes the undervoltage events since boot. The sensor shows each for only 2 s.
+    pub fn remembers_undervoltage(&self) -> bool {
+        self.firmware.as_ref().and_then(Firmware::bits).is_some()
     }
 
     /// Reads all sources.

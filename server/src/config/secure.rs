@@ -257,13 +257,14 @@ fn peer_urls(
 
 /// Chooses the address of this machine. `earlier` is the address chosen at the last startup.
 fn own_ip(command: &Subcommand, earlier: Option<IpAddr>) -> Result<IpAddr, ConfigError> {
-    let kept = earlier.filter(|ip| !addresses::is_missing(*ip));
+    let trusted = earlier.filter(|ip| !addresses::is_of_containers(*ip));
+    let kept = trusted.filter(|ip| !addresses::is_missing(*ip));
     let routed = || match command {
         Subcommand::Join { invitation, .. } => own_address::towards(&invitation.address).ok(),
         Subcommand::Init | Subcommand::Start => None,
     };
     let in_same_network = || {
-        let earlier = earlier?;
+        let earlier = trusted?;
         addresses::all().ok()?.into_iter().find(|own| own.is_neighbour(earlier)).map(|own| own.ip)
     };
     // If the network is down, the member starts with its old address and switches once the machine is assigned a new

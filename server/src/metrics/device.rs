@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use super::families::{Kind, Scrape};
 pub(crate) use crate::media::EmmcLife;
-use crate::media::kernel::number;
+use crate::media::Kernel;
 
 /// The kernel counts in sectors of this size for every device.
 const SECTOR_BYTES: u64 = 512;
@@ -51,7 +51,7 @@ pub(crate) struct DeviceWork {
 impl Device {
     /// Returns the device that holds `path`, or `path` itself if it is a device.
     pub(crate) fn under(path: &Path) -> Option<Device> {
-        let (major, minor) = number(path)?;
+        let (major, minor) = Kernel::default().device_number(path)?;
         let link = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
         let mut folder = fs::canonicalize(link).ok()?;
         if folder.join("partition").exists() {

@@ -107,6 +107,9 @@ pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_d
     let name = device.as_ref().map_or("unknown", |device| &device.name);
     let (kind, source) = (choice.kind.word(), choice.source.word());
     tracing::info!(kind, source, device = name, "using device profile");
+    if kernel.mount(dir).is_some_and(|mount| mount.is_in_memory()) {
+        tracing::info!("the data directory is in RAM, so a reboot loses the data");
+    }
     for warning in warnings::warnings(choice.kind, device.as_ref(), kernel.mount(dir).as_ref()) {
         tracing::warn!("{warning}");
     }

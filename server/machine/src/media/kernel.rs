@@ -26,12 +26,38 @@ impl Kernel {
 
     /// Returns the block device that holds `path`.
     pub fn device(&self, path: &Path) -> Option<BlockDevice> {
-        BlockDevice::find(&self.root.join("sys"), number(path)?)
+        BlockDevice::find(&self.root.join("sys"), self.device_number(path)?)
     }
 
-    /// Returns the mount that holds `path`.
+    /// Returns the number of the block device that takes the writes to `path`.
+    pub fn device_number(&self, path: &Path) -> Option<(u32, u32)> {
+        // Overlays and btrfs have anonymous numbers, whose major number is 0.
+        let own = number(path)?;
+        let is_real = |(major, _): &(u32, u32)| *major != 0;
+        let below = || {
+            let mount = self.mount(path)?;
+            [mount.source, mount.point]
+                .iter()
+                .filter(|name| name.starts_with('/'))
+                .filter_map(|name| number(name.as_ref()))
+                .find(is_real)
+        };
+        Some(own).filter(is_real).or_else(below).or(Some(own))
+    }
+
+    /// Returns the mount that takes the writes to `path`. That of an overlay is its upper layer, if it is visible.
     pub fn mount(&self, path: &Path) -> Option<Mount> {
-        Mount::find(&self.process("mountinfo")?, number(path)?)
+        let mountinfo = self.process("mountinfo")?;
+        let holding = |path: &Path| {
+            Mount::find(&mountinfo, number(path)?)
+                .or_else(|| Mount::containing(&mountinfo, &path.canonicalize().ok()?))
+        };
+
+        let mount = holding(path)?;
+        let Some(upper) = mount.upper_dir() else { return Some(mount) };
+        let mut layer = holding(upper.as_ref()).unwrap_or(mount);
+        layer.is_upper_layer = true;
+        Some(layer)
     }
 
     /// Returns the bytes that this process has written to devices.

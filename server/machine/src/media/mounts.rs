@@ -5,6 +5,8 @@
 //!      device number                    type source    file system's options
 //! ```
 
+use std::path::Path;
+
 /// A mounted file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mount {
@@ -14,21 +16,49 @@ pub struct Mount {
     pub file_system: String,
     /// The superblock options, as opposed to the per-mount options.
     options: Vec<String>,
+    /// The device number, as `MAJOR:MINOR`.
+    number: String,
+    /// What was mounted, such as `/dev/sda1`.
+    pub(super) source: String,
+    /// Whether it was found as the writable layer of an overlay.
+    pub(super) is_upper_layer: bool,
 }
 
 impl Mount {
     /// Finds the file system with this device number in the text of `mountinfo`.
     pub fn find(mountinfo: &str, (major, minor): (u32, u32)) -> Option<Mount> {
         let number = format!("{major}:{minor}");
-        mountinfo.lines().find_map(|line| {
-            let (place, kind) = line.split_once(" - ")?;
-            let place: Vec<&str> = place.split(' ').collect();
-            let mut kind = kind.split(' ');
-            let file_system = kind.next()?.to_owned();
-            let options = kind.nth(1)?.split(',').map(str::to_owned).collect();
-            let [_, _, device, _, point, ..] = place[..] else { return None };
-            (device == number).then(|| Mount { point: point.to_owned(), file_system, options })
-        })
+        mountinfo.lines().filter_map(Mount::parse).find(|mount| mount.number == number)
+    }
+
+    /// Finds the innermost mount that contains a canonical path. A btrfs subvolume has a device number that no mount has.
+    pub(super) fn containing(mountinfo: &str, path: &Path) -> Option<Mount> {
+        let outer = mountinfo.lines().filter_map(Mount::parse).filter(|mount| path.starts_with(&mount.point));
+        outer.max_by_key(|mount| mount.point.len())
+    }
+
+    fn parse(line: &str) -> Option<Mount> {
+        let fields =
+            |text: &str| text.split(' ').map(|field| field.replace("\\040", " ")).collect::<Vec<_>>();
+        let (place, kind) = line.split_once(" - ")?;
+        let [_, _, number, _, point] = fields(place).first_chunk()?.clone();
+        let [file_system, source, options] = fields(kind).first_chunk()?.clone();
+
+        let options = options.split(',').map(str::to_owned).collect();
+        Some(Mount { point, file_system, options, number, source, is_upper_layer: false })
+    }
+
+    /// Returns the directory that takes the writes of an overlay.
+    pub(super) fn upper_dir(&self) -> Option<&str> {
+        self.options.iter().find_map(|option| option.strip_prefix("upperdir="))
+    }
+
+    /// Returns whether a reboot loses the content.
+    pub fn is_in_memory(&self) -> bool {
+        // Before Bookworm, raspi-config mounts its tmpfs in the initramfs, where it cannot be seen afterwards.
+        matches!(self.file_system.as_str(), "tmpfs" | "ramfs")
+            || self.source.starts_with("/dev/zram")
+            || self.upper_dir() == Some("/upper/data")
     }
 
     /// Returns the options of the file system, separated by commas.

@@ -5,12 +5,15 @@
 use super::mounts::Mount;
 use super::{BlockDevice, Media};
 
+const OVERLAY_IN_MEMORY: &str = "the data directory is on an overlay that keeps all changes in RAM: a reboot loses the \
+    data; save a snapshot, and restore it on a writable partition, or after turning the overlay off in raspi-config";
+
 /// A device or mount setting that is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// Whether flushes reach the device.
     Barriers,
-    /// Whether data is written only once, rather than also to the journal.
+    /// Whether data is written only once, rather than also to a journal or with new metadata.
     Journal,
     /// Whether the partition is aligned to the device's erase blocks.
     Alignment,
@@ -35,7 +38,16 @@ pub fn checks(
     mount: Option<&Mount>,
 ) -> Vec<(Check, Option<String>)> {
     let of_mount = mount.map(|mount| {
-        [(Check::Barriers, without_barriers(mount, device)), (Check::Journal, journaled_data(mount))]
+        if mount.is_in_memory() && mount.is_upper_layer {
+            vec![(Check::Barriers, Some(OVERLAY_IN_MEMORY.to_owned()))]
+        } else if mount.is_in_memory() || mount.file_system == "overlay" {
+            Vec::new()
+        } else {
+            vec![
+                (Check::Barriers, without_barriers(mount, device)),
+                (Check::Journal, journaled_data(mount).or_else(|| copy_on_write(mount))),
+            ]
+        }
     });
     let partition = device.filter(|device| device.partition.is_some());
     let alignment = partition.map(|device| (Check::Alignment, misaligned(media, device)));
@@ -79,6 +91,12 @@ fn journaled_data(mount: &Mount) -> Option<String> {
              disabled; remove {option} from /etc/fstab (or run `tune2fs -o ^journal_data DEVICE`) and reboot"
         )
     })
+}
+
+fn copy_on_write(mount: &Mount) -> Option<String> {
+    let Mount { point, file_system, .. } = mount;
+    matches!(file_system.as_str(), "btrfs" | "zfs" | "bcachefs").then(|| format!("{point} ({file_system}) is a copy-on-write file system: each flush also writes its metadata, which \
+             multiplies the wear; move the data directory to ext4, or the log to a --log-partition"))
 }
 
 fn misaligned(media: Media, device: &BlockDevice) -> Option<String> {
@@ -153,5 +171,25 @@ mod tests {
         let said = warnings(Media::Ssd, None, Some(&mounted("rw,data=journal")));
         assert!(said.len() == 1 && said[0].contains("twice"), "{said:?}");
         assert!(warnings(Media::Ssd, None, Some(&mounted("rw,data=writeback"))).is_empty());
+    }
+
+    #[test]
+    fn overlays_and_subvolumes_are_resolved() {
+        let root = tempfile::tempdir().expect("a directory");
+        let at = root.path().canonicalize().expect("it exists");
+        for name in ["proc/self", "overlay", "ram", "pool"] {
+            std::fs::create_dir_all(at.join(name)).expect("created");
+        }
+        let mounts = "1 0 0:9001 / @/overlay rw - overlay root rw,upperdir=@/ram\n\
+                      2 0 0:9002 / @/ram rw - tmpfs none rw\n\
+                      3 0 0:9003 / @/pool rw - btrfs /dev/none rw\n";
+        std::fs::write(at.join("proc/self/mountinfo"), mounts.replace('@', &at.to_string_lossy()))
+            .expect("written");
+
+        let warned = |name| {
+            warnings(Media::Ssd, None, crate::media::Kernel::at(&at).mount(&at.join(name)).as_ref()).concat()
+        };
+        assert!(warned("overlay").contains("a reboot loses"));
+        assert!(warned("pool").contains("copy-on-write"));
     }
 }
