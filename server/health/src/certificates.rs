@@ -2,6 +2,7 @@
 use crate::facts::{CertificateFacts, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
 use crate::machine::{is_clock_set, year};
+use crate::network::Network;
 use crate::text::duration;
 
 /// How long before expiry a certificate should be renewed.
@@ -14,6 +15,34 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport) -> Vec<Finding>
     // An unset clock produces the same finding for every certificate file.
     found.dedup();
     found
+}
+
+/// Checks the client certificates that the cluster has issued. One that expired long ago is no longer in use.
+pub(crate) fn issued(network: &Network<'_>) -> Vec<Finding> {
+    let own =
+        |id| Some((network.observations.get(&id)?, network.facts.member(id)?.report.as_ref()?.clock_s?));
+    let Some((seen, clock_s)) = network.facts.observer.and_then(own) else { return Vec::new() };
+
+    let finding = |(name, until_s): (&String, &u64)| {
+        let state = match until_s.checked_sub(clock_s) {
+            Some(left_s) => format!("expires in {}", duration(left_s)),
+            None => "has expired".to_owned(),
+        };
+        let advice = format!(
+            "Replace it with `bramblectl cert issue {name}`, or run `bramblectl cert revoke {name}` if it is unused."
+        );
+        Finding::new(
+            Severity::Warning,
+            "issued certificate",
+            format!("The client certificate of {name} {state}"),
+            advice,
+        )
+    };
+    seen.issued_until_s
+        .iter()
+        .filter(|(_, until_s)| until_s.abs_diff(clock_s) < RENEWAL_S)
+        .map(finding)
+        .collect()
 }
 
 /// Checks a certificate on the machine `name` against that machine's current time, `clock_s`.

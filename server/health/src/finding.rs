@@ -59,6 +59,16 @@ impl Finding {
         Finding::new(Severity::Ok, check, value, "")
     }
 
+    /// Builds the result of a check that could not be made. `advice` says how to find out.
+    pub(crate) fn unknown(check: &'static str, why: impl Into<String>, advice: &str) -> Finding {
+        Finding::new(Severity::Ok, check, why, advice)
+    }
+
+    /// Returns whether the check could not be made. Its severity is then [`Severity::Ok`], because it raises no alert.
+    pub fn is_unknown(&self) -> bool {
+        self.severity == Severity::Ok && !self.advice.is_empty()
+    }
+
     pub(crate) fn new(
         severity: Severity,
         check: &'static str,

@@ -12,6 +12,7 @@ mod finding;
 mod machine;
 mod network;
 mod observations;
+mod outcomes;
 mod reachability;
 mod storage;
 mod store;
@@ -133,11 +134,13 @@ pub fn assess(facts: &Facts) -> Assessment {
 }
 
 fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Assessment {
-    let network = Network::of(facts);
+    let network = Network::of(facts, observations);
     let mut findings: Vec<_> =
         WitnessViews::of(&network).and_then(|witness| witness.headline()).into_iter().collect();
+    findings.extend(storage::withdrawn(&network));
     findings.extend(reachability::check(&network));
     findings.extend(cluster::check(&network));
+    findings.extend(certificates::issued(&network));
     for member in &facts.members {
         let Some(report) = &member.report else { continue };
         let seen = observations.get(&member.id).cloned().unwrap_or_default();
@@ -148,6 +151,8 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
             machine::check(facts, member, report),
             reachability::round_trips(facts, member, report),
             backups::check(member, report),
+            outcomes::check(&member.name, &seen),
+            outcomes::unreported(&network, member, report),
         ];
         findings.extend(own.into_iter().flatten().map(|found| found.in_section_of(member.id)));
     }

@@ -102,6 +102,12 @@ pub fn throttling(name: &str, reasons: &[String], celsius: Option<f64>) -> Findi
     } else if celsius >= Some(HOT_CELSIUS) {
         let text = format!("The CPU of {name} is about to be throttled{heat}");
         Finding::new(Severity::Warning, "throttling", text, "Cool the board.")
+    } else if celsius.is_none() {
+        Finding::unknown(
+            "throttling",
+            "none reported, and the machine has no temperature sensor",
+            "A virtual machine's host may know.",
+        )
     } else {
         Finding::ok("throttling", format!("none reported{heat}"))
     }

@@ -1,4 +1,7 @@
 //! Combines the members' reports: liveness, connectivity, the leader, and which members can serve clients.
+use std::collections::BTreeMap;
+
+use crate::Observations;
 use crate::facts::{Facts, Link, LinkFailure, MemberFacts};
 use crate::witness::WitnessViews;
 
@@ -13,6 +16,7 @@ const VOTERS_SEARCHED_MAX: usize = 9;
 
 pub(crate) struct Network<'a> {
     pub(crate) facts: &'a Facts,
+    pub(crate) observations: &'a BTreeMap<u64, Observations>,
     pub(crate) leader: Option<&'a MemberFacts>,
 }
 
@@ -22,13 +26,13 @@ pub(crate) fn link<'a>(from: &'a MemberFacts, to: &MemberFacts) -> Option<&'a Li
 }
 
 impl<'a> Network<'a> {
-    pub(crate) fn of(facts: &'a Facts) -> Network<'a> {
+    pub(crate) fn of(facts: &'a Facts, observations: &'a BTreeMap<u64, Observations>) -> Network<'a> {
         let election = |member: &'a MemberFacts| member.report.as_ref()?.election.as_ref();
         let claims = facts.members.iter().filter_map(|member| {
             let known = election(member)?;
             Some((known.term, facts.member(known.leader?)?))
         });
-        let network = Network { facts, leader: None };
+        let network = Network { facts, observations, leader: None };
         // Followers briefly keep reporting a leader that has stopped or stepped down. A client that cannot query the
         // leader has to rely on their reports.
         let leader = claims.max_by_key(|(term, _)| *term).filter(|(term, leader)| {
@@ -36,7 +40,7 @@ impl<'a> Network<'a> {
                 election(leader).is_some_and(|own| own.term >= *term && own.leader != Some(leader.id));
             !denies && (network.is_running(leader) || facts.observer.is_none())
         });
-        Network { facts, leader: leader.map(|(_, leader)| leader) }
+        Network { facts, observations, leader: leader.map(|(_, leader)| leader) }
     }
 
     fn links_to(&self, member: &'a MemberFacts) -> impl Iterator<Item = (&'a MemberFacts, &'a Link)> {
@@ -110,7 +114,10 @@ impl<'a> Network<'a> {
         if let Some(witness) = WitnessViews::voting(self) {
             return Some(witness.tolerated_failures());
         }
-        let up: Vec<_> = self.facts.voters().filter(|voter| self.is_running(voter)).collect();
+        let replicates =
+            |voter: &MemberFacts| voter.report.as_ref().is_none_or(|report| report.read_error.is_none());
+        let up: Vec<_> =
+            self.facts.voters().filter(|voter| self.is_running(voter) && replicates(voter)).collect();
         if self.facts.observer.is_none() && up.len() < self.facts.voters().count() {
             return None;
         }

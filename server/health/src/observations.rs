@@ -75,4 +75,80 @@ pub struct Observations {
     pub rivals: Vec<String>,
     /// Set if its store was created empty although there were backups: their dates and restore commands.
     pub unrestored_backups: Option<String>,
+    /// Whether it has stopped replicating because its disk is full.
+    pub is_withdrawn: bool,
+    /// The failures of its clients that have lasted, and have not ended.
+    pub client_failures: Vec<ClientFailure>,
+    /// Why its attempts to connect to peers fail, by member ID.
+    pub link_causes: BTreeMap<u64, LinkCause>,
+    /// Why the witness could not vote in time, although it answers.
+    pub witness_obstacle: Option<WitnessObstacle>,
+    /// Its starts after a crash or power loss in the last ten minutes.
+    pub unclean_starts: usize,
+    /// The changes of its address in the last ten minutes.
+    pub address_changes: usize,
+    /// The undervoltage events of the last hour; `None` without a sensor.
+    pub undervoltages: Option<usize>,
+    /// For each name that the cluster has issued a certificate to, the last expiry in Unix time.
+    pub issued_until_s: BTreeMap<String, u64>,
+}
+
+/// A series of failures of one kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ClientFailure {
+    /// What the clients got.
+    pub kind: FailureKind,
+    /// The number of requests or connections.
+    pub count: u64,
+    /// Seconds since the first.
+    pub for_s: u64,
+    /// Describes a recent one.
+    pub example: String,
+}
+
+/// How a client's request or connection failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// Either side refused the TLS handshake.
+    Handshake,
+    /// The login failed, or the user lacks the permission.
+    Denied,
+    /// The token is not valid, and nobody has logged in since.
+    InvalidToken,
+    /// The client gave up waiting.
+    Timeout,
+    /// The member returned an error that is not the client's fault.
+    #[default]
+    #[serde(other)]
+    Error,
+}
+
+/// Why a member cannot connect to a peer, most specific first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LinkCause {
+    /// The peer's certificate is from another CA.
+    UnknownAuthority,
+    /// One side refused the other's certificate for another reason.
+    Certificate,
+    /// The network, or the peer is down.
+    #[serde(other)]
+    Other,
+}
+
+/// What keeps a running witness from voting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WitnessObstacle {
+    /// Its last write took longer than an election waits.
+    SlowDisk,
+    /// Its disk is full or read-only.
+    #[serde(other)]
+    CannotWrite,
 }

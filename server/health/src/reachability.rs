@@ -1,4 +1,5 @@
 //! Checks for members that are down, and for connection problems between running members.
+use crate::LinkCause;
 use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::{Network, link};
@@ -35,9 +36,27 @@ fn without_urls(reason: &str, member: &MemberFacts) -> String {
     member.peer_urls.iter().fold(reason, |reason, url| reason.replace(&format!("{url}: "), ""))
 }
 
-/// Returns whether the address accepted the connection but the TLS handshake failed.
-fn is_about_tls(reason: &str) -> bool {
-    ["certificate", "authority", "TLS alert", "fatal alert"].iter().any(|word| reason.contains(word))
+/// Returns the most specific cause of the failed connections to `member`.
+fn cause(network: &Network<'_>, member: &MemberFacts) -> LinkCause {
+    let cause = |(from, failure): (&MemberFacts, LinkFailure)| {
+        let reported = network.observations.get(&from.id).and_then(|seen| seen.link_causes.get(&member.id));
+        reported.copied().unwrap_or_else(|| cause_in_text(&failure.reason))
+    };
+    failures_to(network, member).into_iter().map(cause).min().unwrap_or(LinkCause::Other)
+}
+
+/// Version 0.1.0 reports only a message, and so does a connection that fails after it was established.
+fn cause_in_text(reason: &str) -> LinkCause {
+    if reason.contains("authority that is not trusted") {
+        LinkCause::UnknownAuthority
+    } else if ["certificate", "authority", "TLS alert", "fatal alert"]
+        .iter()
+        .any(|word| reason.contains(word))
+    {
+        LinkCause::Certificate
+    } else {
+        LinkCause::Other
+    }
 }
 
 fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
@@ -72,7 +91,7 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     let since_s = failures.iter().map(|(_, failure)| failure.for_s as u64).max();
     let reason =
         failures.first().map_or_else(|| "no answer".to_owned(), |(_, it)| without_urls(&it.reason, member));
-    let mut advice = if is_about_tls(&reason) {
+    let mut advice = if cause(network, member) != LinkCause::Other {
         "The process at that address has no valid certificate for this cluster. If the member has lost its data, it \
          is waiting for an invitation: run `bramblectl member invite`, and start it with the printed command. \
          Otherwise check its peer certificate and both clocks."
@@ -86,7 +105,7 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     }
     let severity = if is_needed { Severity::Outage } else { Severity::Fault };
     // A member that has lost its data presents a certificate from a newly generated CA.
-    let text = if reason.contains("authority that is not trusted") {
+    let text = if cause(network, member) == LinkCause::UnknownAuthority {
         format!(
             "{name} ({urls}) may be waiting for an invitation: its certificate is not signed by this cluster's CA"
         )
@@ -123,7 +142,7 @@ fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
         "{sources} cannot connect to {name} ({}), which is running: {reason}",
         member.peer_urls.join(",")
     );
-    let advice = if is_about_tls(&reason) {
+    let advice = if cause(network, member) != LinkCause::Other {
         "Check the peer certificates and the clocks of these members.".to_owned()
     } else {
         format!("Check the firewall of {name} and of {sources}, and that {name} listens at that address.")
@@ -168,7 +187,8 @@ pub(crate) fn round_trips(facts: &Facts, member: &MemberFacts, report: &MemberRe
 /// Explains why the observer has no usable leader; `None` if it has one. Uses only the observer's own report.
 pub fn why_no_leader(facts: &Facts) -> Option<String> {
     let own = facts.member(facts.observer?)?;
-    let network = Network::of(facts);
+    let observations = Default::default();
+    let network = Network::of(facts, &observations);
     let cause = |other: &MemberFacts| {
         let why = match (network.failure(own, other), network.failure(other, own)) {
             (Some(failure), _) => format!("cannot be reached: {}", without_urls(&failure.reason, other)),

@@ -1,6 +1,7 @@
 //! Checks a member's storage device: latency, settings, space and wear.
 use crate::facts::{DeviceFacts, DeviceSetting, Facts, MemberFacts, MemberReport, Resources};
 use crate::finding::{Finding, Severity};
+use crate::network::Network;
 use crate::text::{device, latency, size};
 
 /// Thresholds for the p99 flush latency, matching the alert rules.
@@ -29,6 +30,25 @@ const OTHER_WRITERS_AFTER_S: u64 = 3600;
 pub(crate) const SLOW_DEVICE: &str =
     "Stop other programs that write to it, or replace it. Check the kernel log for I/O errors.";
 const WORN: &str = "Keep backups on another device, and replace this one soon.";
+
+pub(crate) fn withdrawn(network: &Network<'_>) -> Vec<Finding> {
+    let finding = |id: u64| {
+        Finding::new(
+            Severity::Outage,
+            "disk full",
+            format!(
+                "The disk of {} is full, so the other members continue without it",
+                network.facts.name(id)
+            ),
+            format!(
+                "Free up disk space. It catches up and serves again once {} is free.",
+                size(FREE_BYTES_AGAIN)
+            ),
+        )
+        .about(id)
+    };
+    network.observations.iter().filter(|(_, seen)| seen.is_withdrawn).map(|(id, _)| finding(*id)).collect()
+}
 
 pub(crate) fn is_stalled(report: &MemberReport) -> bool {
     report.log_wait_s >= STALL_S
@@ -69,8 +89,16 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
         let text = format!("{subject} is slow: one write has taken {} so far", latency(report.log_wait_s));
         found.push(Finding::new(Severity::Outage, "log", text, &slow_advice));
     }
-    let (severity, value) = slowness(own).unwrap_or((Severity::Ok, "too few flushes to measure".to_owned()));
-    found.push(Finding::graded(severity, "flush time", value, format!("{subject} is slow"), &slow_advice));
+    found.push(match slowness(own) {
+        Some((severity, value)) => {
+            Finding::graded(severity, "flush time", value, format!("{subject} is slow"), &slow_advice)
+        }
+        None => Finding::unknown(
+            "flush time",
+            "too few flushes to measure",
+            "`bramblectl doctor` on that machine measures it.",
+        ),
+    });
     found.extend(own.settings.iter().filter_map(|setting| device_setting(name, setting)));
     // The NOSPACE alarm already reports this.
     if !facts.alarms.iter().any(|alarm| alarm.member == member.id && !alarm.is_corrupt) {
@@ -117,7 +145,7 @@ fn space(name: &str, resources: &Resources) -> impl Iterator<Item = Finding> {
             "free space",
             format!("{} free", size(free)),
             format!("The disk of {name} is nearly full"),
-            "Free up disk space. Below 64 MiB, puts are refused.",
+            "Free up disk space. Below 64 MiB, it stops accepting writes.",
         )
     });
     quota.into_iter().chain(free)

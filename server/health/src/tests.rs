@@ -343,3 +343,33 @@ fn a_witness_tolerates_a_failure_only_while_either_member_could_use_it() {
         Some(("copies", Some(600)))
     );
 }
+
+#[test]
+fn observations_are_findings() {
+    type Observe = fn(&mut Observations);
+    let rows: [(Observe, &[&str]); 9] = [
+        (|seen| seen.is_withdrawn = true, &["disk full"]),
+        (|seen| seen.client_failures.push(ClientFailure::default()), &["errors"]),
+        (|seen| seen.unclean_starts = 1, &[]),
+        (|seen| seen.unclean_starts = 4, &["unclean restarts"]),
+        (|seen| seen.address_changes = 4, &["address changes"]),
+        (|seen| seen.undervoltages = Some(0), &[]),
+        (|seen| seen.undervoltages = Some(1), &["power supply"]),
+        (|seen| seen.issued_until_s = [("k3s".into(), NOW_S + 31 * DAY_S)].into(), &[]),
+        (|seen| seen.issued_until_s = [("k3s".into(), NOW_S + 29 * DAY_S)].into(), &["issued certificate"]),
+    ];
+    for (observe, expected) in rows {
+        let mut cluster = ClusterReport::from(healthy(3));
+        observe(cluster.observations.entry(1).or_default());
+        let found: Vec<_> = cluster.assess().problems().iter().map(|problem| problem.check).collect();
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn a_reported_cause_counts_whatever_the_message_says() {
+    let mut cluster = ClusterReport::from(healthy(3));
+    stop(&mut cluster, 3);
+    cluster.observations.entry(1).or_default().link_causes.insert(3, LinkCause::UnknownAuthority);
+    assert!(cluster.assess().problems().iter().any(|problem| problem.text.contains("invitation")));
+}

@@ -1,4 +1,5 @@
 //! Checks a cluster of two members and a witness: whether the witness is usable, and how many copies the writes have.
+use crate::WitnessObstacle;
 use crate::facts::{MemberFacts, WitnessFacts};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
@@ -33,6 +34,10 @@ impl<'a> WitnessViews<'a> {
         WitnessViews::of(network).filter(|witness| witness.newest.is_voter)
     }
 
+    fn obstacle(&self) -> Option<WitnessObstacle> {
+        self.network.observations.values().find_map(|seen| seen.witness_obstacle)
+    }
+
     fn serving(&self) -> usize {
         self.network.facts.voters().filter(|voter| self.network.serves(voter)).count()
     }
@@ -42,7 +47,11 @@ impl<'a> WitnessViews<'a> {
         let usable =
             self.views.iter().filter(|(_, view)| view.has_answered && view.failure.is_none()).count();
         usize::from(
-            self.serving() == 2 && usable == 2 && self.newest.holder.is_none() && !self.newest.is_alone,
+            self.serving() == 2
+                && usable == 2
+                && self.obstacle().is_none()
+                && self.newest.holder.is_none()
+                && !self.newest.is_alone,
         )
     }
 
@@ -141,7 +150,18 @@ impl<'a> WitnessViews<'a> {
             .filter_map(|(member, view)| Some((&member.name, view.is_lost, view.failure.as_ref()?)))
             .collect();
         let Some((_, is_lost, failure)) = failing.iter().max_by_key(|(_, is_lost, _)| *is_lost) else {
-            return Finding::ok("witness", address);
+            let why = match self.obstacle() {
+                None => return Finding::ok("witness", address),
+                Some(WitnessObstacle::CannotWrite) => "full or read-only",
+                Some(WitnessObstacle::SlowDisk) => "too slow",
+            };
+            let text = format!("The witness at {address} may be unable to vote: its disk is {why}");
+            return Finding::new(
+                Severity::Warning,
+                "witness",
+                text,
+                "Fix that disk. Until then, the loss of one member can stop writes.",
+            );
         };
         let next = if self.newest.is_alone {
             ""

@@ -202,6 +202,14 @@ impl Connection {
         connected(&self.dialer(endpoint)?, endpoint).await
     }
 
+    /// Returns why a connection to an endpoint fails.
+    pub(crate) async fn probe(&self, endpoint: &str) -> Option<Cause> {
+        match self.dialer(endpoint) {
+            Ok(dialer) => dialer.channel(Instant::now() + dialer.within).await.err(),
+            Err(error) => Some(Cause::Unreachable(error.to_string())),
+        }
+    }
+
     /// Validates the endpoint, and loads the certificates needed to connect to it.
     pub(crate) fn dialer(&self, endpoint: &str) -> Result<Dialer, ConnectError> {
         let url = self.url(endpoint);

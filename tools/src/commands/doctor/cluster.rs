@@ -4,13 +4,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bramble_health::{CertificateFacts, certificate};
 use bramble_tls::CertificateUse;
+use futures_util::future::join_all;
 
+use super::client_urls::try_client_urls;
 use super::fact::{Fact, Facts};
 use crate::client::Connection;
 use crate::client::survey::Survey;
 
 /// Returns the check results for the cluster, followed by the results for each member.
-pub(super) fn check(survey: &Survey, connection: &Connection) -> Vec<Fact> {
+pub(super) async fn check(survey: &Survey, connection: &Connection) -> Vec<Fact> {
     let mut all = Vec::new();
     let mut cluster = Facts::new("the cluster", &mut all);
     for why in &survey.failures {
@@ -28,13 +30,14 @@ pub(super) fn check(survey: &Survey, connection: &Connection) -> Vec<Fact> {
     let (local, shared): (Vec<_>, Vec<_>) =
         facts.assess().findings.into_iter().partition(|found| found.is_local);
     if facts.observer.is_none() {
-        cluster.ok(
-            "scope",
-            "only basic member status is available: etcd and earlier versions of Bramble report no diagnostics",
+        cluster.unknown("scope",
+            "only basic member status is available: etcd and earlier versions of Bramble report no diagnostics", "run `bramblectl doctor` on each machine"
         );
     }
     shared.into_iter().for_each(|found| cluster.finding(found));
-    for member in &facts.members {
+
+    let tried = join_all(facts.members.iter().map(|member| try_client_urls(member, connection))).await;
+    for (member, urls) in facts.members.iter().zip(tried) {
         let url =
             member.peer_urls.iter().chain(&member.client_urls).next().map_or("no address", String::as_str);
         let mut section = Facts::new(format!("{} at {url}", member.name), &mut all);
@@ -42,6 +45,7 @@ pub(super) fn check(survey: &Survey, connection: &Connection) -> Vec<Fact> {
             .iter()
             .filter(|found| found.member == Some(member.id))
             .for_each(|found| section.finding(found.clone()));
+        urls.into_iter().for_each(|url| url.report(&mut section));
     }
     all
 }

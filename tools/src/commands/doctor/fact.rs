@@ -40,8 +40,15 @@ pub struct Fact {
     pub value: String,
     /// Whether the result needs attention.
     pub state: Verdict,
-    /// The recommended action, unless the verdict is ok.
+    /// The recommended action, unless the check has passed.
     pub advice: Option<String>,
+}
+
+impl Fact {
+    /// Returns whether the check could not be made. Its verdict is then [`Verdict::Ok`], which keeps the exit code 0.
+    pub fn is_unknown(&self) -> bool {
+        self.state == Verdict::Ok && self.advice.is_some()
+    }
 }
 
 /// The threshold at which each verdict applies.
@@ -66,6 +73,10 @@ impl<'a> Facts<'a> {
         self.add(Verdict::Ok, name, value, None::<String>);
     }
 
+    pub(super) fn unknown(&mut self, name: &'static str, why: impl Into<String>, advice: impl Into<String>) {
+        self.add(Verdict::Ok, name, why, Some(advice));
+    }
+
     pub(super) fn look(&mut self, name: &'static str, value: impl Into<String>, advice: impl Into<String>) {
         self.add(Verdict::Look, name, value, Some(advice));
     }
@@ -76,6 +87,10 @@ impl<'a> Facts<'a> {
 
     /// Adds a finding from the cluster health checks.
     pub(super) fn finding(&mut self, finding: Finding) {
+        if finding.is_unknown() {
+            return self.unknown(finding.check, finding.text, finding.advice);
+        }
+
         let Finding { check, severity, text, advice, since_s, .. } = finding;
         let since = since_s.filter(|s| *s > 0).map(|s| format!(" (for {})", duration(s))).unwrap_or_default();
         match severity {
@@ -142,6 +157,10 @@ impl Report for Checkup {
                 about = &fact.about;
                 let _ = writeln!(text, "{about}");
             }
+            if let Some(advice) = fact.advice.as_ref().filter(|_| fact.is_unknown()) {
+                let _ = writeln!(text, "  ?     {:<width$}  unknown: {} ({advice})", fact.name, fact.value);
+                continue;
+            }
             let _ = writeln!(text, "  {:<4}  {:<width$}  {}", fact.state.word(), fact.name, fact.value);
             if let Some(advice) = &fact.advice {
                 let _ = writeln!(text, "        {:<width$}  → {advice}", "");
@@ -153,6 +172,10 @@ impl Report for Checkup {
             (0, bad) => format!("{bad} bad"),
             (look, bad) => format!("{bad} bad, {look} to look at"),
         };
+        let unknown = self.facts.iter().filter(|fact| fact.is_unknown()).count();
+        if unknown > 0 {
+            let _ = writeln!(text, "{unknown} unknown, which could not be checked; of the rest:");
+        }
         text + &summary + "\n"
     }
 
@@ -163,6 +186,7 @@ impl Report for Checkup {
                 "fact": fact.name,
                 "value": fact.value,
                 "state": fact.state.word(),
+                "unknown": fact.is_unknown(),
                 "advice": fact.advice,
             })
         };

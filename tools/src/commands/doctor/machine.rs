@@ -86,15 +86,17 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
     let mount = kernel.mount(&existing(&place.data_dir));
     let file_system = mount.as_ref().map_or("", |mount| &mount.file_system);
     match device {
-        _ if file_system == "tmpfs" || file_system == "ramfs" => facts.bad(
+        _ if mount.as_ref().is_some_and(|mount| mount.is_in_memory()) => facts.bad(
             "card",
             format!("memory ({file_system})"),
             "a reboot loses all data: choose a directory on a disk with --data-dir",
         ),
         Some(device) => facts.ok("card", format!("{}: {choice}", device.name)),
-        None => {
-            facts.ok("card", format!("the kernel reports no block device for this {file_system} file system"))
-        }
+        None => facts.unknown(
+            "card",
+            format!("the kernel reports no block device for this {file_system} file system"),
+            "in a container, put the data directory on a volume",
+        ),
     }
     for (check, problem) in checks(choice.kind, device, mount.as_ref()) {
         let setting = DeviceSetting { name: check.word().to_owned(), problem };
@@ -173,12 +175,13 @@ fn life(facts: &mut Facts<'_>, device: Option<&BlockDevice>) {
             facts.finding(bramble_health::emmc_life("The eMMC of this machine", life.used_tenths()))
         }
         None if device.card_type.is_some() => {
-            facts.ok(
+            facts.unknown(
                 "life left",
-                "SD cards do not report wear; `bramblectl status` shows how much the member has written",
+                "SD cards do not report wear",
+                "`bramblectl status` shows how much the member has written",
             );
         }
-        None => facts.ok("life left", "not reported by the kernel; try `smartctl -a`"),
+        None => facts.unknown("life left", "not reported by the kernel", "try `smartctl -a`"),
     }
 }
 
@@ -203,6 +206,13 @@ fn machine(facts: &mut Facts<'_>) {
     let sensors = Throttling::find();
     let reasons: Vec<_> = sensors.look().since_boot().into_iter().map(str::to_owned).collect();
     facts.finding(bramble_health::throttling(HERE, &reasons, sensors.vitals().celsius));
+    if sensors.is_voltage_low() == Some(false) && !sensors.remembers_undervoltage() {
+        facts.unknown(
+            "power supply",
+            "sufficient now; the kernel does not keep earlier sags",
+            "a running member counts them",
+        );
+    }
 }
 
 fn wall_clock(facts: &mut Facts<'_>, now: SystemTime, synchronised: Option<bool>) {
@@ -215,7 +225,9 @@ fn wall_clock(facts: &mut Facts<'_>, now: SystemTime, synchronised: Option<bool>
         }
         Some(false) => facts.look("clock", format!("{time}, not synchronised"), advice),
         Some(true) => facts.ok("clock", format!("{time}, synchronised")),
-        None => facts.ok("clock", format!("{time}; synchronisation status unknown")),
+        None => {
+            facts.unknown("clock", format!("{time}; synchronisation status unknown"), "run `timedatectl`")
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 //!   survey ─► bramble_health::assess ─► cluster ──┴► facts ─► text or JSON, exit code
 //! ```
 //! The command changes nothing. To benchmark the device, it writes an unlinked 1 MiB temporary file.
+mod client_urls;
 mod cluster;
 mod fact;
 mod flush_time;
@@ -19,6 +20,7 @@ use clap::Args;
 
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Cause;
 use crate::client::Connection;
 use crate::client::survey::{survey, with_password};
 pub use fact::{Checkup, Fact, Verdict};
@@ -56,24 +58,28 @@ impl Doctor {
     pub async fn run(self, connection: &Connection, has_endpoints: bool) -> CommandResult {
         let connection = &with_password(connection)?;
         if has_endpoints {
-            return done(Checkup { facts: cluster::check(&survey(connection).await, connection) });
+            return done(Checkup { facts: cluster::check(&survey(connection).await, connection).await });
         }
         let data_dir = self.data_dir.unwrap_or_else(|| {
             let here = Path::new(DEFAULT_DIR);
             if !here.exists() && Path::new(SERVICE_DIR).exists() { SERVICE_DIR.into() } else { here.into() }
         });
-        let survey = if self.is_machine_only { None } else { Some(survey(connection).await) };
-        // A refused connection is expected on a machine that has no member yet.
-        let is_unused = |why: &String| {
-            why.contains("refused")
-                && !DirectoryState::inspect(&RealDisk, &data_dir).is_ok_and(|state| state.has_run())
-        };
-        let survey = survey.filter(|survey| !survey.failures.iter().any(is_unused));
+        let checks_cluster = !self.is_machine_only && expects_member(&data_dir, connection).await;
+        let survey = if checks_cluster { Some(survey(connection).await) } else { None };
         let has_member = survey.as_ref().is_some_and(|survey| survey.facts.is_some());
         let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member };
         let checked = tokio::task::spawn_blocking(move || machine::check(&place)).await;
         let mut facts = checked.map_err(|error| Failure::new(error.to_string()))?;
-        facts.extend(survey.iter().flat_map(|survey| cluster::check(survey, connection)));
+        if let Some(survey) = &survey {
+            facts.extend(cluster::check(survey, connection).await);
+        }
         done(Checkup { facts })
     }
+}
+
+/// A refused connection is expected on a machine that has no member yet.
+async fn expects_member(data_dir: &Path, connection: &Connection) -> bool {
+    let Some(endpoint) = connection.endpoints.first() else { return false };
+    DirectoryState::inspect(&RealDisk, data_dir).is_ok_and(|state| state.has_run())
+        || !matches!(connection.probe(endpoint).await, Some(Cause::NothingListens(_)))
 }

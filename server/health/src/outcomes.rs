@@ -1,0 +1,89 @@
+//! Judges what has happened to a member and its clients, whether or not another check knows the cause.
+use crate::network::Network;
+use crate::{ClientFailure, FailureKind, Finding, MemberFacts, MemberReport, Observations, Severity};
+
+/// This many crashes or address changes in ten minutes are a problem.
+const REPEATS: f64 = 4.0;
+
+pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
+    let repeated = |check, count: usize, problem: String, advice| {
+        let severity = Severity::of(count as f64, [REPEATS, f64::INFINITY]);
+        (count > 0)
+            .then(|| Finding::graded(severity, check, format!("{count} in the last 10 min"), problem, advice))
+    };
+    let events = [
+        repeated(
+            "unclean restarts",
+            seen.unclean_starts,
+            format!("{name} keeps restarting without a clean shutdown"),
+            "Check its power supply, its log, and the kernel log for the OOM killer.",
+        ),
+        repeated(
+            "address changes",
+            seen.address_changes,
+            format!("The address of {name} keeps changing"),
+            "Reserve an address for that machine in the DHCP server.",
+        ),
+        seen.undervoltages.map(|count| undervoltage(name, count)),
+    ];
+    events
+        .into_iter()
+        .flatten()
+        .chain(seen.client_failures.iter().map(|failure| clients(name, failure)))
+        .collect()
+}
+
+fn undervoltage(name: &str, count: usize) -> Finding {
+    Finding::graded(
+        if count == 0 { Severity::Ok } else { Severity::Warning },
+        "power supply",
+        format!("{count} sags in the last hour"),
+        format!("The supply voltage of {name} was too low"),
+        "Use the board's recommended power supply and a short cable. Undervoltage can corrupt SD cards.",
+    )
+}
+
+fn clients(name: &str, failure: &ClientFailure) -> Finding {
+    let found = |check, problem: &str, advice: &str| {
+        let text =
+            format!("Clients of {name} {problem}: {} times, such as {}", failure.count, failure.example);
+        Finding::new(Severity::Fault, check, text, advice).since(Some(failure.for_s))
+    };
+    let unexplained = "If no other finding explains this, check that member's log, and that large packets pass between \
+        the machines (MTU).";
+
+    match failure.kind {
+        FailureKind::Handshake => found(
+            "handshakes",
+            "keep failing the TLS handshake",
+            "Check that client's certificate, the CA that it trusts, and the clocks of both machines.",
+        ),
+        FailureKind::Denied => found(
+            "logins",
+            "keep being denied access",
+            "Check their passwords and roles. With authentication enabled, a client with a certificate needs a user with \
+             its common name: see `bramblectl user add`.",
+        ),
+        FailureKind::InvalidToken => found(
+            "tokens",
+            "keep using an invalid token",
+            "Restart those clients, so that they log in again.",
+        ),
+        FailureKind::Timeout => found("timeouts", "keep timing out", unexplained),
+        FailureKind::Error => found("errors", "keep getting errors", unexplained),
+    }
+}
+
+/// Reports a member that answers its peer, but without a report.
+pub(crate) fn unreported(network: &Network<'_>, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
+    if network.observations.is_empty() || !report.version.is_empty() {
+        return Vec::new();
+    }
+    let text = format!("The health of {} is unknown: it sent no report", member.name);
+    vec![Finding::new(
+        Severity::Warning,
+        "report",
+        text,
+        "It may be starting or stopping. Otherwise check its log.",
+    )]
+}
