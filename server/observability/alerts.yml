@@ -202,6 +202,23 @@ groups:
           summary: The latest backup of {{ $labels.instance }} failed its check.
           description: The backup may not be restorable. bramblectl status says why, and what to do.
 
+  - name: bramble-health
+    rules:
+      - alert: BrambleUnhealthy
+        expr: max without (instance, severity) (bramble_health_findings{severity=~"fault|outage"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The health check "{{ $labels.check }}" of {{ $labels.job }} fails.
+          description: The status page and bramblectl doctor say why, and what to do.
+
+      - alert: BrambleIssuedCertificateExpires
+        expr: max without (instance) (bramble_issued_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The client certificate of {{ $labels.name }} expires within 30 days, or has expired.
+          description: Replace it with bramblectl cert issue, or revoke it if it is unused.
+
   - name: bramble-device
     rules:
       - alert: BrambleCardWear

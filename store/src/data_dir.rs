@@ -10,7 +10,8 @@
 //! IMPORT    exists while a restore or import into a blank directory is unfinished: see [`replacement`]
 //! DAMAGE    damage that was found, until a repair or a restore
 //! PEERS     the machines of the cluster; FORMER: those of the replaced store. See [`peers`]
-//! BLANK     exists if the store was created empty, as long as backups of another store may exist
+//! CRASHES   the times of recent unclean starts
+//! BLANK    exists if the store was created empty, as long as backups of another store may exist
 //! MEDIA     the kind of the storage device, once it was detected: see [`note`]
 //! fixtures/ certificates that the server made itself; they do not count as data
 //! PLACE     the location of the log, if it is not in log/: see [`crate::log_place`]
@@ -232,7 +233,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 28] = [
+    const NAMES: [&str; 29] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -257,6 +258,7 @@ fn is_ours(name: &str) -> bool {
         note::ETCD,
         note::DAMAGE,
         note::BLANK,
+        note::CRASHES,
         peers::PEERS,
         peers::FORMER,
         etcd_guard::MEMBER,

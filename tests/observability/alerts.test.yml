@@ -402,3 +402,27 @@ tests:
             exp_annotations:
               summary: a has no recent backup.
               description: The latest backup is 2h 18m 0s old, more than two periods of --backup-schedule.
+
+  - name: a lasting fault, and a certificate with 30 days and 5 minutes left
+    interval: 1m
+    input_series:
+      - {series: 'bramble_health_findings{job="bramble", instance="a", check="logins", severity="fault"}', values: '1x20'}
+      - {series: 'bramble_health_findings{job="bramble", instance="a", check="lag", severity="warning"}', values: '1x20'}
+      - {series: 'bramble_issued_certificate_expiry_timestamp_seconds{job="bramble", instance="a", name="k3s"}', values: '2592300x20'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BrambleUnhealthy}
+      - {eval_time: 4m, alertname: BrambleIssuedCertificateExpires}
+      - eval_time: 7m
+        alertname: BrambleUnhealthy
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble, check: logins}
+            exp_annotations:
+              summary: The health check "logins" of bramble fails.
+              description: The status page and bramblectl doctor say why, and what to do.
+      - eval_time: 7m
+        alertname: BrambleIssuedCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble, name: k3s}
+            exp_annotations:
+              summary: The client certificate of k3s expires within 30 days, or has expired.
+              description: Replace it with bramblectl cert issue, or revoke it if it is unused.

@@ -80,13 +80,14 @@ const MUST_FIND: &[(&str, &str)] = &[
     ("BrambleLogRingFull", r#"bramble_log_used_bytes{job=~".*(bramble|etcd).*"} / bramble_log_ring_bytes"#),
 ];
 
-/// The number of alerts in `alerts.yml`: etcd's fifteen, the wear of the device, the log's ring, and three for
-/// backups.
-const ALERTS: usize = 22;
+/// The number of alerts in `alerts.yml`.
+const ALERTS: usize = 24;
 
 /// Alerts whose expression finds nothing on a single member, without a visible block device, or without
 /// scheduled backups. `alerts.test.yml` tests them.
 const MAY_FIND_NOTHING: &[&str] = &[
+    "BrambleUnhealthy",
+    "BrambleIssuedCertificateExpires",
     "BrambleOneCopy",
     "BrambleWitnessUnusable",
     "BrambleSlowPeers",

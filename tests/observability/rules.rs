@@ -71,6 +71,8 @@ const BY_OURS: &[(&str, Moves)] = &[
 const OF_THE_DEVICE: &str = "bramble_device_written_bytes_total";
 /// This metric exists while the cluster has a problem; `tests/members` checks it.
 const OF_PROBLEMS: &str = "bramble_health_findings";
+/// This metric exists once the cluster has issued a certificate.
+const OF_ISSUED: &str = "bramble_issued_certificate_expiry_timestamp_seconds";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
@@ -136,7 +138,8 @@ fn whatever_our_rules_and_our_dashboard_read_is_known_here() {
     let read: BTreeSet<String> = texts.into_iter().flat_map(|text| names(&text.expect("a file"))).collect();
     let moved = BY_ETCDS.iter().chain(BY_OURS).map(|(name, _)| *name);
     let base = |name: &str| name.trim_end_matches("_bucket").to_owned();
-    let known: BTreeSet<String> = moved.chain([OF_THE_DEVICE, OF_PROBLEMS]).map(str::to_owned).collect();
+    let known: BTreeSet<String> =
+        moved.chain([OF_THE_DEVICE, OF_ISSUED, OF_PROBLEMS]).map(str::to_owned).collect();
     for name in &read {
         assert!(known.contains(name) || OF_PEERS.contains(&base(name).as_str()), "{name} is not known");
     }

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_health::BackupTarget;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -106,6 +107,15 @@ impl BackupChecks {
             });
         }
         all
+    }
+
+    /// Adds the result of the latest check at `place`.
+    pub(crate) fn added_to(&self, place: &str, mut target: BackupTarget) -> BackupTarget {
+        if let Some(Some(result)) = self.results.lock().get(place) {
+            target.checked_s = Some(self.environment.calendar.now_s().saturating_sub(result.at_s));
+            target.check_error = result.outcome.as_ref().err().cloned();
+        }
+        target
     }
 
     /// Reports the results as metrics.

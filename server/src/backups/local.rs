@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bramble_health::BackupTarget;
 use bramble_retention::{BackupPeriods, Retention};
 use bramble_store::data_dir::Ids;
 use bramble_store::seams::Clock;
@@ -87,6 +88,10 @@ impl Backups {
     /// Returns the status of backups as JSON.
     pub(crate) fn json(&self) -> Value {
         self.status.json(self.calendar.now_s())
+    }
+
+    pub(crate) fn facts(&self) -> BackupTarget {
+        self.status.facts(self.calendar.now_s())
     }
 
     /// Reports the status of backups as metrics.

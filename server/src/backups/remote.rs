@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_health::BackupTarget;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -102,14 +103,27 @@ impl RemoteBackups {
     /// Returns warnings about risky settings.
     fn setting_warnings(&self) -> impl Iterator<Item = &'static str> {
         let plaintext = "the backups are not encrypted: --backup-encrypt-to is empty or not set";
-        let beside = "the backups are on the same device as the data and would be lost with it";
+
+        self.settings.encrypt_to.is_empty().then_some(plaintext).into_iter().chain(self.device_warning())
+    }
+
+    fn device_warning(&self) -> Option<&'static str> {
         let is_beside = self.mount.as_ref().is_some_and(Mount::is_beside_data);
-        self.settings
-            .encrypt_to
-            .is_empty()
-            .then_some(plaintext)
-            .into_iter()
-            .chain(is_beside.then_some(beside))
+        is_beside.then_some("the backups are on the same device as the data and would be lost with it")
+    }
+
+    /// Omits that the backups are unencrypted, which may be intended.
+    pub(crate) fn facts(&self) -> BackupTarget {
+        let state = self.state.lock();
+        let unpruned = state.prune_error.iter().map(|why| format!("old backups were not removed: {why}"));
+        let found = state.last.iter().flat_map(|(sent, _)| sent.warnings.clone());
+        BackupTarget {
+            place: self.settings.place().to_string(),
+            period_s: u64::MAX,
+            error: state.results.error().map(ToString::to_string),
+            warnings: unpruned.chain(self.device_warning().map(str::to_owned)).chain(found).collect(),
+            ..BackupTarget::default()
+        }
     }
 
     /// Returns the URL of this history's backups, once at least one such backup is known to exist.

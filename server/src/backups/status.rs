@@ -1,6 +1,7 @@
 //! The status of local backups, for metrics and `/debug/backups`.
 use std::time::Duration;
 
+use bramble_health::BackupTarget;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -132,6 +133,18 @@ impl BackupStatus {
             "error": state.results.error(),
             "outcomes": state.results.json(),
         })
+    }
+
+    pub(crate) fn facts(&self, now_s: u64) -> BackupTarget {
+        let state = self.state.lock();
+        let last = state.last.as_ref().filter(|_| now_s >= CLOCK_IS_SET_FROM_S);
+        BackupTarget {
+            place: self.settings.dir.display().to_string(),
+            age_s: last.map(|last| now_s.saturating_sub(last.current_at_s)),
+            period_s: self.period_s,
+            error: state.results.error().map(ToString::to_string),
+            ..BackupTarget::default()
+        }
     }
 
     /// Writes the metrics.

@@ -99,7 +99,7 @@ impl Client {
     pub(crate) fn serves_as_voter(&self) -> Result<(), Error> {
         if !self.replica().raft.has_vote() {
             Err(NotNow::Learner.into())
-        } else if self.services.cluster.awaited_from_etcd().is_some() {
+        } else if self.replica().raft.is_withdrawn() || self.services.cluster.awaited_from_etcd().is_some() {
             Err(NotNow::NoLeader.into())
         } else {
             Ok(())

@@ -140,7 +140,8 @@ impl Client {
     /// the leader.
     ///
     /// # Errors
-    /// `NotNow::NotLeading` if this member is not the leader; `NotNow::BadTransferee` if `target` is not a voter;
+    /// `NotNow::NotLeading` if this member is not the leader; `NotNow::BadTransferee` if `target` is not a voter, is
+    /// unreachable or lags behind;
     /// [`NotNow`].
     pub async fn move_leader(&self, caller: &Caller, target: u64) -> Result<(), Error> {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
@@ -153,7 +154,7 @@ impl Client {
         if target == self.replica().ids.member {
             Ok(())
         } else {
-            leadership::transfer(self.replica(), target, "an operator moved the leadership").await
+            leadership::transfer_if_fit(self.replica(), target, "an operator moved the leadership").await
         }
     }
 }

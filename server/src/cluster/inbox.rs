@@ -205,6 +205,12 @@ fn validate(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) -> Result
     }
     check(cluster.replica.ids, greeting)?;
     check_incarnation(cluster, greeting, ask)?;
+    if cluster.replica.raft.is_withdrawn()
+        && matches!(ask, PeerRequest::Append(_) | PeerRequest::Image(_) | PeerRequest::Handover(_))
+    {
+        return Err(declined(Reason::NotNow, "the member's disk is full"));
+    }
+
     let is_member = greeting.from != 0;
     if matches!(ask, PeerRequest::Directory(_) | PeerRequest::Join(_) | PeerRequest::ClientCertificates(_))
         || is_member && matches!(ask, PeerRequest::Change(_))

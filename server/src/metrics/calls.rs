@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bramble_health::FailureKind;
 use bramble_proto::{METHODS, Method};
 use prometheus::{Histogram, HistogramVec, IntCounterVec};
 use tonic::Code;
 
+use super::client_failures::ClientFailures;
 use super::families::{Kind, Scrape};
 use super::register::Register;
 use super::seconds;
@@ -38,6 +40,9 @@ const CODES: [(Code, &str); 17] = [
 /// The latency histogram's bucket bounds in seconds, which are Go's defaults.
 const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
+/// A client that cancels a call sooner has not waited for it.
+const GAVE_UP_AFTER: Duration = Duration::from_millis(400);
+
 /// Counts all RPCs that this member receives.
 pub struct CallMeter {
     seconds: HistogramVec,
@@ -47,6 +52,7 @@ pub struct CallMeter {
     received_bytes: AtomicU64,
     versions: ClientVersions,
     stream_failures: IntCounterVec,
+    pub(crate) failures: ClientFailures,
 }
 
 /// The counters for one method.
@@ -91,6 +97,7 @@ impl CallMeter {
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             versions: ClientVersions::default(),
+            failures: ClientFailures::default(),
             stream_failures: register.counters(
                 "etcd_network_server_stream_failures_total",
                 "Streams that failed for a reason other than a client disconnect.",
@@ -125,6 +132,15 @@ impl CallMeter {
     pub(crate) fn handled(&self, method: MethodId, code: Code, took: Duration) {
         self.methods[method.0].handled[code as usize].fetch_add(1, Ordering::Relaxed);
         self.handling(method).observe(seconds(took));
+
+        let method = &METHODS[method.0];
+        if let Some(kind) = failure_kind(method, code, took) {
+            self.failures.record(kind, || {
+                format!("a {} request that ended with {}", method.method, CODES[code as usize].1)
+            });
+        } else if method.method == "Authenticate" {
+            self.failures.record_login();
+        }
     }
 
     /// Exports latency histograms for all methods, including methods that were never called.
@@ -182,6 +198,23 @@ impl CallMeter {
             self.received_bytes.load(Ordering::Relaxed),
         );
         self.versions.tell(scrape);
+    }
+}
+
+/// Returns `None` for success, for a mistake in the request, and for the usual ways to end a stream or a long wait.
+fn failure_kind(method: &Method, code: Code, took: Duration) -> Option<FailureKind> {
+    match code {
+        Code::PermissionDenied => Some(FailureKind::Denied),
+        Code::InvalidArgument if method.method == "Authenticate" => Some(FailureKind::Denied),
+        Code::Unauthenticated => Some(FailureKind::InvalidToken),
+        Code::Unavailable | Code::ResourceExhausted | Code::Internal | Code::DataLoss => {
+            Some(FailureKind::Error)
+        }
+        Code::DeadlineExceeded | Code::Cancelled if took >= GAVE_UP_AFTER => {
+            let may_wait = method.server_streaming || matches!(method.method, "Lock" | "Campaign");
+            (!may_wait).then_some(FailureKind::Timeout)
+        }
+        _ => None,
     }
 }
 

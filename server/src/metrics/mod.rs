@@ -14,6 +14,7 @@
 mod apply;
 mod by_op;
 mod calls;
+mod client_failures;
 mod defrag;
 mod device;
 mod disk;

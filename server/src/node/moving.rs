@@ -248,15 +248,18 @@ impl MovingUrl {
     /// advertised address has changed.
     fn check(&mut self, cluster: &Cluster, wire: &Wire) -> bool {
         let is_alone = follows_alone(cluster) && cluster.replica.raft.members().peers.len() == 1;
-        let (old, is_unreached) = (self.advertised, is_alone || cluster.contacts.is_isolated());
+        let old = self.advertised;
+        let is_unreached = is_alone || cluster.contacts.is_isolated() || is_wrong_guess(cluster, old);
+        let is_usable = |ip| !addresses::is_missing(ip) && !is_wrong_guess(cluster, ip);
+
         let change = decide(AddressFacts {
             binding: self.binding,
             has_moved: self.has_moved(),
-            has_configured: !addresses::is_missing(self.configured.ip())
+            has_configured: is_usable(self.configured.ip())
                 || cluster
                     .contacts
                     .is_reached_at(&cluster.config.advertise_peer[self.at], self.advertised_at),
-            has_advertised: !addresses::is_missing(old),
+            has_advertised: is_usable(old),
             is_unreached,
             source: is_unreached.then(|| source(cluster, old)).flatten(),
         });
@@ -291,6 +294,7 @@ impl MovingUrl {
         self.advertised = new.unwrap_or(old);
         if self.advertised != old {
             self.advertised_at = Instant::now();
+            cluster.health.lock().address_changes.record(Duration::ZERO);
         }
         self.advertised != old
     }
@@ -309,6 +313,16 @@ impl MovingUrl {
         self.siblings.push(ip);
         Ok(())
     }
+}
+
+/// An address that the member has chosen itself is a guess until the membership lists it, which requires that a peer
+/// has reached it. A guess is wrong if the peers are reached from another address.
+fn is_wrong_guess(cluster: &Cluster, ip: IpAddr) -> bool {
+    let Some(own) = cluster.replica.raft.peer(cluster.replica.ids.member) else { return false };
+    let is_confirmed = own.peer_urls.iter().filter_map(|url| literal(url)).any(|listed| listed.ip() == ip);
+    cluster.config.peer_address_is_derived
+        && !is_confirmed
+        && source(cluster, ip).is_some_and(|source| source != ip)
 }
 
 /// Returns the local source address used to reach peers, preferring the same address family as `old`.

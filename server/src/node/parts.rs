@@ -19,6 +19,7 @@ use crate::cluster::identity::exchange;
 use crate::cluster::identity::rivals;
 use crate::cluster::membership::{certificates, reconcile};
 use crate::cluster::reachability::hello;
+use crate::cluster::reachability::withdrawal;
 use crate::cluster::transfer::corruption_check;
 use crate::failure::Failure;
 use crate::overview::{self, Overview};
@@ -89,6 +90,7 @@ impl Parts {
             raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),
             raft.spawn(quota::keep(replica.clone(), quota.clone())),
+            raft.spawn(withdrawal::run(cluster.clone(), quota.clone())),
             raft.spawn(abandon_on_failure(services.clone())),
         ];
         if let Some(pki) = &cluster.pki {
@@ -150,6 +152,7 @@ impl Parts {
     /// Starts the tasks that depend on the machine's real network. Call it after [`Parts::run_tasks`].
     pub(super) fn follow_addresses(&mut self, cluster: &Arc<Cluster>, wire: Wire) {
         let raft = &cluster.replica.raft;
+        cluster.health.lock().wire = Some(wire.clone());
         self.tasks.push(raft.spawn(moving::follow(cluster.clone(), wire)));
         if !cluster.config.cluster.listen.is_empty() {
             self.tasks.push(raft.spawn(rivals::record_peers(cluster.clone())));

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use bramble_health::{Assessment, Facts, Finding, Severity, why_no_leader};
 
+use crate::cluster::Cluster;
 use crate::metrics::{Kind, Scrape};
 
 /// How long a problem must persist before it is logged. Elections, startups and joins finish within this time.
@@ -84,6 +85,25 @@ fn ended(problem: &Finding) {
     } else {
         tracing::info!(check, member, "health check passes again");
     }
+}
+
+pub(super) fn tell_observations(cluster: &Cluster, scrape: &mut Scrape) {
+    if let Some(sags) = &cluster.health.lock().undervoltages {
+        scrape.counter(
+            "bramble_power_sags_total",
+            "Undervoltage events since startup, on a board with a sensor.",
+            sags.total,
+        );
+    }
+
+    let expiries = cluster.pki.as_ref().map(|pki| pki.registry.expiries()).unwrap_or_default();
+    scrape.family(
+        Kind::Gauge,
+        "bramble_issued_certificate_expiry_timestamp_seconds",
+        "Unix time at which the last unrevoked client certificate issued to each name expires.",
+        &["name"],
+        expiries.iter().map(|(name, until_s)| ([name.as_str()], *until_s as f64)),
+    );
 }
 
 /// Writes the metrics of the latest assessment.

@@ -5,6 +5,7 @@
 //!            └► facts ─► findings ─► log, metrics
 //! a request  ─► facts ─► findings ─► JSON                                   at most one in two seconds
 //! ```
+mod board;
 mod changes;
 mod findings;
 mod report;
@@ -39,8 +40,8 @@ const PREFIXES_MAX: usize = 6;
 pub(crate) struct Overview {
     services: Arc<Services>,
     begun: Instant,
-    /// Whether this member started without data.
-    is_new: bool,
+    /// How the previous run ended.
+    earlier: Earlier,
     sensors: Mutex<Sensors>,
     /// The findings of the latest sample.
     assessment: Mutex<Option<Assessment>>,
@@ -77,7 +78,7 @@ impl Overview {
         let overview = Arc::new(Overview {
             services,
             begun: Instant::now(),
-            is_new: earlier == Earlier::None,
+            earlier,
             sensors: Mutex::new(Sensors::new(settings)),
             assessment: Mutex::default(),
             prefixes: Mutex::default(),
@@ -86,7 +87,9 @@ impl Overview {
         });
         let weak = Arc::downgrade(&overview);
         overview.services.replica.metrics.add_source(move |scrape| {
-            if let Some(assessment) = weak.upgrade().and_then(|overview| overview.assessment.lock().clone()) {
+            let Some(overview) = weak.upgrade() else { return };
+            findings::tell_observations(&overview.services.cluster, scrape);
+            if let Some(assessment) = overview.assessment.lock().clone() {
                 findings::tell(&assessment, scrape);
             }
         });
@@ -142,7 +145,7 @@ impl Overview {
         match sampled.as_ref() {
             Some(before) if !before.members.peers.is_empty() => self.note_changes(before, &now),
             // Alarms that a new member received from its peers may be old; only its own alarms are new events.
-            _ if self.is_new => self.note_own_alarms(&now),
+            _ if self.earlier == Earlier::None => self.note_own_alarms(&now),
             // Just after startup, this member may not have applied a membership yet.
             _ => {}
         }
@@ -208,6 +211,7 @@ pub(crate) async fn run(overview: Arc<Overview>) {
         () = follow_elections(&overview.services) => {}
         () = measure_on_request(&overview) => {}
         () = take_samples(&overview) => {}
+        () = board::watch(&overview.services.cluster, overview.earlier) => {}
     }
 }
 
@@ -232,12 +236,26 @@ async fn measure_on_request(overview: &Arc<Overview>) {
     }
 }
 
+/// Keeps peers from reporting a failure that has ended. Never returns.
+async fn repeat_failed_read(services: &Services) {
+    while services.cluster.health.lock().read_error.is_some() {
+        tokio::time::sleep(services.replica.timing.heartbeat).await;
+        services.probe_read().await;
+    }
+    std::future::pending().await
+}
+
 async fn take_samples(overview: &Arc<Overview>) {
     let (replica, mut log, mut count) = (&overview.services.replica, FindingsLog::default(), 0);
     let mut due = interval(SAMPLE_EVERY);
     due.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
-        due.tick().await;
+        tokio::select! {
+            biased;
+            _ = due.tick() => {}
+            () = repeat_failed_read(&overview.services) => {}
+        }
+
         let this = overview.clone();
         // If no thread is free, the member is busy with reads. The next sample then also covers this interval.
         if replica.reads.run(replica.deadline(), move || this.sample(count)).await.is_ok() {

@@ -145,6 +145,15 @@ impl Wire {
         &self.0.addrs
     }
 
+    /// Returns why the last attempt to connect to these URLs failed, if it did.
+    pub(crate) fn dial_failure(&self, urls: Vec<String>) -> Option<bramble_health::LinkCause> {
+        self.0.destinations.dial_failure(urls)
+    }
+
+    pub(crate) fn witness_readiness(&self) -> bramble_witness::Readiness {
+        self.0.witness.readiness()
+    }
+
     /// Serves an additional listener, as soon as `listen` has provided the inbox.
     pub(crate) fn add_listener(&self, listener: TcpListener, tls: bool) {
         self.serve(tls, move || PeerSocket::tcp(listener));

@@ -123,7 +123,7 @@ pub struct Consensus {
     raft: Raft<TypeConfig, StateMachine>,
     metrics: Metrics,
     pub(super) applied: Arc<AppliedState>,
-    eligibility: Arc<Eligibility>,
+    pub(super) eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
     pub(super) witness: Arc<WitnessState>,
     pub(super) log: Arc<SharedLog>,

@@ -8,6 +8,8 @@
 //! A member that lost its disk receives the whole log again, including the memberships from before the loss. Without
 //! this check it would elect itself under the first membership, and acknowledge writes that no other member has.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bramble_store::data_dir::Ids;
 use bramble_store::types::LogId;
 use openraft::Membership;
@@ -23,13 +25,15 @@ pub(super) struct Eligibility {
     joined: bool,
     /// Memberships in log order: the log id of each, and whether it lists this member's instance.
     known: Mutex<KnownMemberships>,
+    /// Whether the member neither accepts entries nor campaigns, because its disk is full. It still votes.
+    pub(super) is_withdrawn: AtomicBool,
 }
 
 type KnownMemberships = Vec<(Option<LogId>, bool)>;
 
 impl Eligibility {
     pub(super) fn new(ids: Ids, joined: bool) -> Eligibility {
-        Eligibility { ids, joined, known: Mutex::default() }
+        Eligibility { ids, joined, known: Mutex::default(), is_withdrawn: AtomicBool::new(false) }
     }
 
     fn lists_this_instance(&self, membership: &Membership<u64, RaftNode>) -> bool {
@@ -70,6 +74,10 @@ impl Eligibility {
             membership.log_id().as_ref().map(types::log_id),
             self.lists_this_instance(membership.membership()),
         )];
+    }
+
+    pub(super) fn may_campaign(&self) -> bool {
+        self.is_eligible() && !self.is_withdrawn.load(Ordering::Relaxed)
     }
 
     /// Returns whether this member may vote, according to its local log.

@@ -1,5 +1,6 @@
 //! Handles Raft messages from other members.
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use super::backlog::AppendWindow;
@@ -22,6 +23,15 @@ use crate::peer::{Answer, PeerRequest, PeerResponse};
 type RunningRaft = Raft<TypeConfig, StateMachine>;
 
 impl Consensus {
+    /// Stops or resumes accepting entries and campaigning.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.eligibility.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.eligibility.is_withdrawn.load(Ordering::Relaxed)
+    }
+
     /// Handles a unary request. Requests that are not Raft messages are rejected.
     pub async fn answer(&self, request: PeerRequest) -> Answer {
         let result = match request {
@@ -58,6 +68,9 @@ impl Consensus {
         let (elections, decode_error) = (self.elections.clone(), Arc::new(OnceLock::new()));
         let rejection = decode_error.clone();
         let window = AppendWindow::new(self.log.clone());
+        let eligibility = self.eligibility.clone();
+        let appends = appends
+            .take_while(move |_| std::future::ready(!eligibility.is_withdrawn.load(Ordering::Relaxed)));
         let admitted = appends.then({
             let window = window.clone();
             move |append| window.clone().admit(append)

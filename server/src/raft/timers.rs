@@ -24,6 +24,9 @@ use super::witness::WitnessState;
 /// would stop the followers that it can still reach from voting, and the other members may need those votes to elect a
 /// new leader.
 const STEP_DOWN_AFTER: u32 = 2;
+/// Number of election timeouts without a commit after which a leader that is not needed for a quorum steps down. Its
+/// link may pass heartbeats and drop entries.
+const STUCK_AFTER: u32 = 5;
 /// Maximum backoff of a candidate that keeps losing, in election timeouts.
 const BACKOFF_MAX: u32 = 3;
 /// No member has this id.
@@ -50,6 +53,16 @@ pub(super) fn is_sole_voter(metrics: &RaftMetrics<TypeConfig>) -> bool {
 /// Returns whether a quorum has acknowledged a message that this leader sent in the last `within`.
 pub(super) fn has_quorum(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
     is_sole_voter(metrics) || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < within)
+}
+
+/// Returns whether entries await their commit, and the other voters that respond within `within` are a quorum.
+fn is_replaceable_and_waiting(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
+    let last_ack = |id: &u64| *metrics.heartbeat.as_ref()?.get(id)?;
+    let responds = |id: &&u64| **id != metrics.id && last_ack(id).is_some_and(|at| at.elapsed() < within);
+    let voters = metrics.membership_config.membership().get_joint_config();
+
+    metrics.last_log_index > metrics.local_committed.map(|id| id.index)
+        && voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
 }
 
 /// Drives heartbeats and elections. See the module documentation.
@@ -84,6 +97,8 @@ impl Timers {
         // The time without a quorum is counted in heartbeat intervals, so that a process pause is not mistaken for a
         // lost quorum.
         let mut without_quorum = Duration::ZERO;
+        let mut without_commit = Duration::ZERO;
+        let mut committed = None;
         while let Some(has_quorum) = self
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))
         {
@@ -91,9 +106,31 @@ impl Timers {
             if without_quorum >= self.election * STEP_DOWN_AFTER + self.witness.time_for_promise() {
                 self.step_down().await;
             }
+
+            let is_stuck = self.with_metrics(|now| {
+                let before = std::mem::replace(&mut committed, now.local_committed);
+                before == committed && is_replaceable_and_waiting(now, self.election * 2)
+            });
+            without_commit = if is_stuck { without_commit + self.heartbeat } else { Duration::ZERO };
+            if without_commit >= self.election * STUCK_AFTER {
+                return self.make_way().await;
+            }
+
             let _ = self.raft.trigger().heartbeat().await;
             self.single.until_replicated().await;
             sleep(self.heartbeat - self.slack).await;
+        }
+    }
+
+    /// Steps down and lets the others campaign first, because this member's longer log would win again.
+    async fn make_way(&self) {
+        tracing::warn!("the followers respond, but do not acknowledge entries; stepping down");
+        let begun = Instant::now();
+        // The vote is never durable on a disk that hangs.
+        let _ = tokio::time::timeout(self.election, self.step_down()).await;
+
+        while begun.elapsed() < self.elections.leader_contact.elapsed().min(self.election * BACKOFF_MAX) {
+            sleep(self.heartbeat).await;
         }
     }
 
@@ -102,7 +139,7 @@ impl Timers {
         let term = self.with_metrics(|now| now.current_term) + 1;
         let last_log_id = Some(RaftLogId::new_term_index(term, 0));
         let ballot =
-            VoteRequest { vote: RaftVote::new(term, NO_MEMBER), last_log_id, leadership_transfer: false };
+            VoteRequest { vote: RaftVote::new(term, NO_MEMBER), last_log_id, leadership_transfer: true };
         let _ = self.raft.vote(ballot).await;
     }
 
@@ -136,7 +173,7 @@ impl Timers {
                 continue;
             }
             // A sole voter wins as soon as its vote is durable, so do not restart its election.
-            if self.eligibility.is_eligible() && !(is_alone && state == ServerState::Candidate) {
+            if self.eligibility.may_campaign() && !(is_alone && state == ServerState::Candidate) {
                 let _ = self.raft.trigger().elect(true).await;
             }
             (retry_at, timeout) = (self.retry_at(), self.election + self.jitter());

@@ -9,11 +9,14 @@
 //! Nearly all RPCs are KV requests. These are dispatched directly to their service; other RPCs go through tonic and its
 //! router.
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::{BoxError, Router};
+use bramble_health::FailureKind;
+use bramble_store::error::Refusal;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -72,6 +75,19 @@ impl Front {
     pub fn new(client: Client, limits: RpcLimits) -> Front {
         let (keys, others) = (KvService::new(client.clone(), limits.txn_ops_max), others(&client));
         Front(Services::Member(Arc::new(Member { client, limits, keys, others })))
+    }
+
+    /// Records that a client's TLS handshake was refused, by either side.
+    pub(crate) fn record_refused_handshake(&self, remote: Option<SocketAddr>, reason: &str) {
+        let Services::Member(member) = &self.0 else { return };
+        let from =
+            remote.map_or("the unix socket".to_owned(), |remote| remote.ip().to_canonical().to_string());
+        member
+            .client
+            .metrics()
+            .calls
+            .failures
+            .record(FailureKind::Handshake, || format!("from {from}, where {reason}"));
     }
 
     /// Handles an RPC whose headers have been parsed.
@@ -224,6 +240,9 @@ fn counted(
         }
         if let Some(count) = &mut count {
             count.end(code);
+            if status.message() == status::of(Refusal::UserEmpty).message() {
+                count.lacked_user();
+            }
         }
     }
     response.map(|body| ResponseBody::new(body, deadline, count, report))

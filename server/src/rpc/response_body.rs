@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bramble_health::FailureKind;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
 use http_body::{Body as _, Frame, SizeHint};
@@ -46,6 +47,11 @@ impl CallCount {
     ) -> CallCount {
         meter.started(method, version);
         CallCount { meter, method, begun: Instant::now(), deadline, has_ended: false }
+    }
+
+    /// Records a refusal whose code does not show that access was denied.
+    pub(super) fn lacked_user(&self) {
+        self.meter.failures.record(FailureKind::Denied, || "a request without a user".to_owned());
     }
 
     pub(super) fn end(&mut self, code: Code) {

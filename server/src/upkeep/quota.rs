@@ -6,9 +6,9 @@
 //!                                │ defragment, immediately and after each compaction
 //!   size < 95 % of quota ◄───────┘ ─► this member clears the alarm
 //! ```
-//! The same alarm is raised when the file system that holds the data has less than [`DISK_RESERVE_BYTES`] free,
-//! regardless of which program filled it. This space is reserved for flushes, for the log, and for operations that free
-//! space. Each member checks its own file system, even if clients write only through other members.
+//! A file system with less than [`DISK_RESERVE_BYTES`] free is short of space, regardless of which program filled it.
+//! The reserve is for flushes, for the log, and for operations that free space. `cluster` decides whether the member
+//! then withdraws, or raises the same alarm.
 //!
 //! The quota applies to the size reported in the status, which covers the engine's files and memtables. It excludes the
 //! log, whose ring buffer is sized separately. Reading the size acquires several locks, so the size is reread only when
@@ -18,6 +18,7 @@
 //! operator, whether before or after the quota alarm, remains active until an operator clears it.
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,8 @@ struct FileSystem {
     data_dir: PathBuf,
     /// Bytes that may be admitted before the free space is read again.
     known_bytes: AtomicU64,
+    /// Whether space has run out, and the margin has not been freed since.
+    was_short: AtomicBool,
 }
 
 impl FileSystem {
@@ -64,7 +67,10 @@ impl FileSystem {
             return true;
         }
         let room = self.free_bytes().saturating_sub(DISK_RESERVE_BYTES);
-        let Some(left) = room.checked_sub(cost) else { return false };
+        let Some(left) = room.checked_sub(cost) else {
+            self.was_short.store(true, Ordering::Relaxed);
+            return false;
+        };
         self.known_bytes.store(left.min(RECHECK_BYTES), Ordering::Relaxed);
         true
     }
@@ -94,7 +100,12 @@ impl Quota {
     /// Creates a quota from the value of the flag, where a negative number means unlimited.
     pub(crate) fn new(quota_bytes: i64, disk: Arc<dyn Disk>, data_dir: &Path) -> Quota {
         Quota {
-            file_system: FileSystem { disk, data_dir: data_dir.to_owned(), known_bytes: AtomicU64::new(0) },
+            file_system: FileSystem {
+                disk,
+                data_dir: data_dir.to_owned(),
+                known_bytes: AtomicU64::new(0),
+                was_short: AtomicBool::new(false),
+            },
             quota_bytes: u64::try_from(quota_bytes).ok(),
             // Forces the first write to read the actual size.
             estimate: AtomicU64::new(u64::MAX),
@@ -126,18 +137,35 @@ impl Quota {
         size < quota
     }
 
+    /// Returns whether the file system has run short of space, and has not regained the margin.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        let disk = &self.file_system;
+        let is_full = if disk.was_short.load(Ordering::Relaxed) { !disk.has_room() } else { disk.is_short() };
+        disk.was_short.store(is_full, Ordering::Relaxed);
+        is_full
+    }
+
+    /// Clears this member's alarm, unless the quota is its cause.
+    pub(crate) async fn clear_disk_alarm(&self, replica: &Replica) {
+        if replica.view().is_ok_and(|view| view.over_quota(replica.ids.member))
+            && self.is_within_quota(replica.db_bytes())
+        {
+            clear_alarm(replica).await;
+        }
+    }
+
     /// Takes the lock for raising the alarm; `None` if another request holds it.
     fn begin_raising(&self) -> Option<MutexGuard<'_, ()>> {
         self.raising.try_lock().ok()
     }
 
-    async fn raise(&self, replica: &Replica) {
+    pub(crate) async fn raise(&self, replica: &Replica) {
         let Some(_raising) = self.begin_raising() else { return };
         if replica.view().is_ok_and(|view| view.over_quota(replica.ids.member)) {
             return;
         }
         let (size, free) = (replica.db_bytes(), self.free_bytes());
-        if free < DISK_RESERVE_BYTES + RECHECK_BYTES {
+        if self.is_disk_full() {
             tracing::warn!(free, "the disk is nearly full; writes are rejected until space is freed")
         } else {
             tracing::warn!(
@@ -171,12 +199,12 @@ impl SpaceGate for Quota {
     }
 
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()> {
-        self.raise(replica).boxed()
+        let may_withdraw = self.is_disk_full() && replica.raft.members().peers.len() > 1;
+        if may_withdraw { std::future::ready(()).boxed() } else { self.raise(replica).boxed() }
     }
 }
 
-/// Runs until the member stops, reclaiming space and clearing the alarm when possible. Raises the alarm if free disk
-/// space falls below the reserve.
+/// Runs until the member stops, reclaiming space and clearing the alarm when possible.
 pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
     let mut erased = replica.erased.clone();
     let mut reclaim = Reclaim::new();
@@ -195,9 +223,6 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
         drop(view);
         reclaim.observe(over);
         if !over {
-            if quota.file_system.is_short() {
-                quota.raise(&replica).await;
-            }
             continue;
         }
         // A full disk alone must not trigger a defragmentation, because defragmentation uses more space before it frees

@@ -48,6 +48,8 @@ pub const BOOT: &str = "BOOT";
 pub const DAMAGE: &str = "DAMAGE";
 /// The name of the marker file of a store that was created empty, although its backup destination may hold data.
 pub const BLANK: &str = "BLANK";
+/// The Unix times of recent starts after a crash, one per line.
+pub const CRASHES: &str = "CRASHES";
 
 /// Records damage until the store is repaired or replaced.
 ///

@@ -33,7 +33,7 @@ const SCRATCH: &str = "scratch";
 pub(crate) const EXAMINATION: &str = "repair.new";
 
 /// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 13] = [
+const STORE_FILES: [&str; 14] = [
     "FORMAT",
     "IDENTITY",
     "log",
@@ -44,6 +44,7 @@ const STORE_FILES: [&str; 13] = [
     note::RESTORED,
     note::DAMAGE,
     note::BLANK,
+    note::CRASHES,
     peers::PEERS,
     START,
     REPLACED,

@@ -56,8 +56,8 @@ impl Services {
             let report = health::request_report(&self.cluster, id).await;
             (id, report, [sent_s, self.environment.calendar.now_s()])
         });
-        let (answers, read_error, ()) =
-            tokio::join!(join_all(asked), self.try_read(), self.cluster.measuring.refresh());
+        let (answers, (), ()) =
+            tokio::join!(join_all(asked), self.probe_read(), self.cluster.measuring.refresh());
 
         let mut facts = ClusterReport::from(self.own_facts());
         facts.observations.insert(own, health::own_observations(&self.cluster));
@@ -73,14 +73,15 @@ impl Services {
             member.error = report.as_ref().err().map(ToString::to_string);
             member.report = report.ok();
         }
-        let report =
-            facts.members.iter_mut().find(|member| member.id == own).and_then(|own| own.report.as_mut());
-        if let Some(report) = report.filter(|report| report.read_error.is_none()) {
-            report.read_error = read_error;
-        }
         facts.ongoing_s = self.diagnosis.ongoing_s(&facts);
         *latest = Some((Instant::now(), facts.clone()));
         Ok(facts)
+    }
+
+    /// Attempts a linearizable read, and keeps the result for this member's reports.
+    pub(crate) async fn probe_read(&self) {
+        let error = self.try_read().await;
+        self.cluster.health.lock().read_error = error;
     }
 
     /// Attempts a linearizable read if this member is a voter and has a leader, and returns the reason if the read

@@ -3,6 +3,8 @@ use std::collections::BTreeMap;
 
 use bramble_store::members::Members;
 
+use crate::config::urls::host_and_port_of;
+
 /// Longer member names are truncated in messages.
 const NAME_CHARS_MAX: usize = 40;
 
@@ -13,7 +15,7 @@ pub(crate) struct Names(BTreeMap<u64, String>);
 impl Names {
     /// Takes the names from the membership. This member's name is taken from `own` instead, because it may have changed
     /// at the last startup. A member that has never started is named by its id. Cloned machines have the same name, so
-    /// their ids are appended.
+    /// their addresses are appended.
     pub(crate) fn of(members: &Members, own: (u64, &str)) -> Names {
         let named = |(id, peer): (&u64, &bramble_store::members::Peer)| {
             (*id, if *id == own.0 { own.1.to_owned() } else { peer.name.clone() })
@@ -25,7 +27,7 @@ impl Names {
             let told = match (name.is_empty(), is_unique(name)) {
                 (true, _) => format!("{id:x}"),
                 (false, true) => short,
-                (false, false) => format!("{short} ({id:x})"),
+                (false, false) => format!("{short} ({})", address(members, *id)),
             };
             (*id, told)
         };
@@ -34,6 +36,17 @@ impl Names {
 
     pub(crate) fn get(&self, id: u64) -> String {
         self.0.get(&id).cloned().unwrap_or_else(|| format!("{id:x}"))
+    }
+}
+
+/// Returns the shortest form of a member's address that no other member has, or else its id.
+fn address(members: &Members, id: u64) -> String {
+    let place = |id: &u64| host_and_port_of(members.peers.get(id)?.peer_urls.first()?);
+    let others: Vec<_> = members.peers.keys().filter(|other| **other != id).filter_map(place).collect();
+    match place(&id) {
+        Some((host, _)) if others.iter().all(|(other, _)| *other != host) => host.to_owned(),
+        Some((host, port)) if !others.contains(&(host, port)) => format!("{host}:{port}"),
+        _ => format!("{id:x}"),
     }
 }
 
@@ -54,5 +67,17 @@ mod tests {
         assert_eq!(told, ["pi-1", "2", "copy (3)", "copy (4)", "new", "fe"]);
         let long = Names::of(&members, (1, &"ä".repeat(100)));
         assert_eq!(long.get(1).chars().count(), NAME_CHARS_MAX);
+    }
+
+    #[test]
+    fn equal_names_are_told_apart_by_address() {
+        let peer = |at: &str| Peer {
+            name: "pi".into(),
+            peer_urls: vec![format!("https://{at}")],
+            ..Peer::default()
+        };
+        let peers = [(1, peer("10.0.0.1:2380")), (2, peer("nas:1")), (3, peer("nas:2"))].into();
+        let names = Names::of(&Members { peers, ..Members::default() }, (1, "pi"));
+        assert_eq!([1, 2].map(|id| names.get(id)), ["pi (10.0.0.1)", "pi (nas:1)"]);
     }
 }

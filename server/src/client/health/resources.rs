@@ -2,9 +2,8 @@
 use std::cell::OnceCell;
 use std::collections::VecDeque;
 
-use bramble_health::{BackupFacts, BackupTarget, DeviceFacts, DeviceSetting, Resources, Usage};
+use bramble_health::{BackupFacts, DeviceFacts, DeviceSetting, Resources, Usage};
 use bramble_machine::throttling::{Reading, Throttling};
-use serde_json::Value;
 
 use crate::client::Services;
 use crate::media::MediaSource;
@@ -107,28 +106,14 @@ impl Sensors {
     }
 }
 
-/// Extracts the facts from the report at `/debug/backups`, whose keys are stable.
 fn backups(services: &Services) -> BackupFacts {
-    let report = services.backups_json();
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let target = |own: &Value, place: &str, check: &Value| {
-        let unpruned = own["prune_error"].as_str().map(|why| format!("old backups were not removed: {why}"));
-        let warnings = own["warnings"].as_array().into_iter().flatten().filter_map(text);
-        // Unencrypted backups may be intentional.
-        let warnings = warnings.filter(|warning| !warning.contains("--backup-encrypt-to"));
-        Some(BackupTarget {
-            place: text(&own[place])?,
-            age_s: own["last"]["age_seconds"].as_u64(),
-            period_s: own["period_seconds"].as_u64().unwrap_or(u64::MAX),
-            error: text(&own["error"]),
-            warnings: unpruned.into_iter().chain(warnings).collect(),
-            checked_s: check["age_seconds"].as_u64(),
-            check_error: text(&check["error"]),
-        })
+    let with_check = |place, target| match &services.backup_checks {
+        Some(checks) => checks.added_to(place, target),
+        None => target,
     };
     BackupFacts {
-        folder: target(&report, "dir", &report["checks"]["folder"]),
-        url: target(&report["remote"], "url", &report["checks"]["url"]),
+        folder: services.backups.as_ref().map(|backups| with_check("folder", backups.facts())),
+        url: services.remote_backups.as_ref().map(|backups| with_check("url", backups.facts())),
         is_beside_data: services.backups.as_ref().is_some_and(|backups| backups.is_beside_data()),
     }
 }

@@ -89,8 +89,18 @@ pub(crate) async fn linearizable_members(cluster: &Cluster) -> Option<pb::Member
 
 /// Adds a member with the given `peer_urls`, and returns its id.
 pub(crate) async fn add(cluster: &Cluster, peer_urls: Vec<String>, learner: bool) -> Result<u64, Error> {
-    check_urls(&peer_urls)?;
-    let peer_urls: Vec<String> = peer_urls.iter().map(|url| as_meant(url)).collect();
+    add_row(cluster, pb::PeerRow { peer_urls, learner, ..pb::PeerRow::default() }).await
+}
+
+/// Adds a machine that has presented an invitation. etcd's checks would count an abandoned join as a missing voter. They
+/// are not needed, because a new member gets its vote only once it has caught up.
+pub(crate) async fn add_invited(cluster: &Cluster, peer_urls: Vec<String>) -> Result<u64, Error> {
+    add_row(cluster, pb::PeerRow { peer_urls, votes: true, ..pb::PeerRow::default() }).await
+}
+
+async fn add_row(cluster: &Cluster, row: pb::PeerRow) -> Result<u64, Error> {
+    check_urls(&row.peer_urls)?;
+    let peer_urls: Vec<String> = row.peer_urls.iter().map(|url| as_meant(url)).collect();
     if cluster.config.cluster.listen.is_empty() {
         tracing::warn!(
             "this member has no peer listener, so the new member cannot reach it; restart it with \
@@ -99,7 +109,7 @@ pub(crate) async fn add(cluster: &Cluster, peer_urls: Vec<String>, learner: bool
     }
     let token = &cluster.config.initial_cluster_token;
     let id = ids::added_member_id(&peer_urls, token, cluster.environment.calendar.now_s());
-    let row = pb::PeerRow { id, peer_urls, learner, ..pb::PeerRow::default() };
+    let row = pb::PeerRow { id, peer_urls, ..row };
     change(cluster, MemberChange::Add(row)).await?;
     Ok(id)
 }
@@ -169,7 +179,9 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
             check_add(members, new, cluster.config.cluster.learners_max)?;
             let is_standby = cluster.config.cluster.voters > 0 && !lacks_voters(cluster, members);
             let new = &pb::PeerRow { learner: new.learner || is_standby, ..new.clone() };
-            if strict && !new.learner {
+            // The row has no field of its own for this: see `add_invited`.
+            let is_invited = new.votes;
+            if strict && !new.learner && !is_invited {
                 check_quorum_started(members, None, 1)?;
                 // A leader that continues alone has its quorum through the witness.
                 if !cluster.replica.raft.witness_status().is_some_and(|witness| witness.is_alone) {

@@ -68,11 +68,11 @@ pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<PeerResp
     Ok(PeerResponse::Join(pb::Members { authority: authority.into(), ..members }))
 }
 
-/// Adds the machine as a member. If several machines join at once, each waits until the earlier ones have started.
+/// Adds the machine as a member. A leader of version 0.1.0 refuses that until earlier ones have started.
 async fn add_with_retry(cluster: &Cluster, peer_urls: Vec<String>) -> Result<u64, Error> {
     let deadline = Instant::now() + ADD_TIMEOUT;
     loop {
-        match changes::add(cluster, peer_urls.clone(), false).await {
+        match changes::add_invited(cluster, peer_urls.clone()).await {
             Err(Error::Members(MembersError::NotEnoughStarted | MembersError::Unhealthy))
                 if Instant::now() < deadline =>
             {

@@ -48,6 +48,7 @@ pub(crate) async fn add(
     token: &str,
 ) -> Result<WitnessChange, WitnessChangeError> {
     let (address, token) = (parse_address(address)?, token.parse::<WitnessToken>()?);
+    wait_until_settled(cluster).await?;
     let (members, replaced) = current(cluster).await?;
     let incarnation = check_fit(cluster, &members)?;
     let random = || cluster.environment.entropy.next_u64();
@@ -78,6 +79,18 @@ pub(crate) async fn remove(cluster: &Cluster) -> Result<WitnessChange, WitnessCh
     }
     changes::change(cluster, MemberChange::Witness(row(None))).await?;
     Ok(WitnessChange { added: None, removed: forget(net(cluster), witness).await })
+}
+
+/// Gives a cluster that has just started, or gained its second member, time to finish that.
+async fn wait_until_settled(cluster: &Cluster) -> Result<(), Error> {
+    let deadline = cluster.replica.deadline();
+    while check_fit(cluster, &current(cluster).await?.0) == Err(WitnessChangeError::Unsettled)
+        && !cluster.replica.is_downgrading()
+        && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(cluster.replica.timing.heartbeat).await;
+    }
+    Ok(())
 }
 
 /// Returns the membership and the witness, no older than the leader's commit index.

@@ -1,6 +1,7 @@
 //! Members report their health to each other, so that any member can describe the whole cluster.
 use std::time::Duration;
 
+use bramble_health::WitnessObstacle;
 use bramble_health::{
     DeviceFacts, ElectionFacts, FullReport, LinkFailure, MemberReport, Observations, Resources, Usage,
     WitnessFacts,
@@ -18,6 +19,10 @@ use crate::version;
 /// The window over which leader changes are counted.
 const LEADER_CHANGES_WINDOW: Duration = Duration::from_secs(3600);
 
+/// The window over which unclean starts and address changes are counted.
+pub(crate) const EVENTS_WINDOW: Duration = Duration::from_secs(600);
+const UNDERVOLTAGE_WINDOW: Duration = Duration::from_secs(3600);
+
 /// Returns this member's report, which requires neither disk access nor a leader.
 pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     let (replica, environment) = (&cluster.replica, &cluster.environment);
@@ -27,7 +32,15 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     links.iter_mut().for_each(|link| link.vote_refusal = refusals.remove(&link.to));
     let log_wait =
         replica.raft.log_counts().waits_since.map(|since| environment.clock.now().saturating_sub(since));
+
     let own = cluster.health.lock();
+    let read_error = if replica.raft.is_withdrawn() {
+        Some("its disk is full".to_owned())
+    } else if cluster.awaited_from_etcd().is_some() {
+        Some("a majority of etcd's members must copy the data first".to_owned())
+    } else {
+        leader.and(own.read_error.clone())
+    };
     MemberReport {
         version: version::BRAMBLE.to_owned(),
         election: Some(ElectionFacts {
@@ -46,9 +59,7 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
         applied: applied(cluster),
         links,
         stranded_at: cluster.contacts.stranded_at(),
-        read_error: cluster
-            .awaited_from_etcd()
-            .map(|_| "a majority of etcd's members must copy the data first".to_owned()),
+        read_error,
         clock_s: Some(environment.calendar.now_s()),
         election_timeout_s: replica.timing.election.as_secs_f64(),
         timer_delay_s: replica.lateness.longest().as_secs_f64(),
@@ -62,7 +73,31 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
 }
 
 pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
-    cluster.health.lock().observations.clone()
+    let replica = &cluster.replica;
+    let own = cluster.health.lock();
+    let mut seen = own.observations.clone();
+
+    seen.is_withdrawn = replica.raft.is_withdrawn();
+    seen.client_failures = replica.metrics.calls.failures.sustained();
+    seen.unclean_starts = own.unclean_starts.within(EVENTS_WINDOW);
+    seen.address_changes = own.address_changes.within(EVENTS_WINDOW);
+    seen.undervoltages = own.undervoltages.as_ref().map(|sags| sags.within(UNDERVOLTAGE_WINDOW));
+    seen.issued_until_s = cluster.pki.iter().flat_map(|pki| pki.registry.expiries()).collect();
+
+    if let Some(wire) = &own.wire {
+        let peers = replica.raft.members().peers.into_iter();
+        seen.link_causes =
+            peers.filter_map(|(id, peer)| Some((id, wire.dial_failure(peer.peer_urls)?))).collect();
+
+        let witness = wire.witness_readiness();
+        let is_slow = Duration::from_millis(witness.write_ms) >= replica.timing.election * 9 / 10;
+        seen.witness_obstacle = if witness.lacks_space {
+            Some(WitnessObstacle::CannotWrite)
+        } else {
+            is_slow.then_some(WitnessObstacle::SlowDisk)
+        };
+    }
+    seen
 }
 
 fn witness_facts(status: WitnessStatus, now_s: u64) -> WitnessFacts {
@@ -100,7 +135,13 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
     let contact = |(member, ago): (u64, Option<Duration>)| {
         Some(pb::Contact { member, ago_ms: u64::try_from(ago?.as_millis()).unwrap_or(u64::MAX) })
     };
-    let Resources { device, data, free_bytes, .. } = cluster.health.lock().resources.clone();
+    let Resources { device, data, .. } = cluster.health.lock().resources.clone();
+    // A peer with a full disk must not count on a member that has withdrawn.
+    let free_bytes = if cluster.replica.raft.is_withdrawn() {
+        Ok(0)
+    } else {
+        cluster.environment.disk.free_bytes(&cluster.config.data_dir)
+    };
     pb::Condition {
         version: version::BRAMBLE.to_owned(),
         media: device.media,

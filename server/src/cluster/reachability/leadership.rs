@@ -6,6 +6,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::error::{Error, NotNow};
 use crate::replica::Replica;
 
+/// How long a successor may take to catch up. A refusal must arrive within the 5 s that etcdctl waits.
+const FIT_WITHIN: Duration = Duration::from_secs(3);
+
 /// If this member is the leader, transfers leadership to the most up-to-date active voter, so that the cluster need not
 /// wait for an election timeout. `reason` appears in the logs.
 pub(crate) async fn resign(replica: &Replica, reason: &'static str) {
@@ -30,13 +33,38 @@ pub(crate) async fn transfer_to_better_connected(replica: &Replica, target: u64)
         member,
         "some voters and this leader cannot connect to each other: transferring leadership"
     );
-    if let Err(error) = transfer(replica, target, "its connections to some voters were failing").await {
+    if let Err(error) = transfer_if_fit(replica, target, "its connections to some voters were failing").await
+    {
         tracing::warn!(%error, member, "the leadership transfer failed; the voters will elect a leader");
     }
 }
 
+/// Like [`transfer`], once `target` has answered a new heartbeat and has the present log. Writes pause during a
+/// transfer, and until the next election if it fails.
+pub(crate) async fn transfer_if_fit(
+    replica: &Replica,
+    target: u64,
+    reason: &'static str,
+) -> Result<(), Error> {
+    let raft = &replica.raft;
+    let begun = Instant::now();
+    let last_index = raft.last_index();
+    let is_fit = || {
+        raft.heard_of(begun.elapsed().as_millis() as u64).contains(&target)
+            && raft.progress(target).is_some_and(|(matched, _)| matched > last_index)
+    };
+
+    while !is_fit() {
+        if begun.elapsed() > FIT_WITHIN + replica.timing.heartbeat * 2 {
+            return Err(NotNow::BadTransferee.into());
+        }
+        tokio::time::sleep(replica.timing.heartbeat / 4).await;
+    }
+    transfer(replica, target, reason).await
+}
+
 /// Transfers leadership to the voter `target`, and waits until it is the leader.
-pub(crate) async fn transfer(replica: &Replica, target: u64, reason: &'static str) -> Result<(), Error> {
+async fn transfer(replica: &Replica, target: u64, reason: &'static str) -> Result<(), Error> {
     // As in etcd, allow one election timeout for the election, plus 1 s for the messages.
     let time_limit = replica.timing.election + Duration::from_secs(1);
     // During joint consensus, the next leader also needs a majority of the old voters. This member may be one of them

@@ -6,6 +6,7 @@ use bramble_health::{Observations, Resources};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use crate::peer::wire::Wire;
 use crate::raft::Standing;
 
 /// The maximum number of leader changes that are remembered.
@@ -36,9 +37,39 @@ pub(crate) struct OwnHealth {
     /// See [`Measuring`].
     pub(crate) resources: Resources,
     pub(crate) observations: Observations,
+    /// Why this member's last linearizable read failed, although it had a leader.
+    pub(crate) read_error: Option<String>,
+    pub(crate) unclean_starts: Occurrences,
+    pub(crate) address_changes: Occurrences,
+    /// `None` without a sensor.
+    pub(crate) undervoltages: Option<Occurrences>,
+    /// `None` if the embedder provides the network.
+    pub(crate) wire: Option<Wire>,
     pub(crate) leaderless_since: Option<Instant>,
     /// The term of each new leader, and when it was first seen.
     pub(crate) leaders: VecDeque<(u64, Instant)>,
+}
+
+/// When something has happened.
+#[derive(Default)]
+pub(crate) struct Occurrences {
+    /// When each was recorded, and its age at that time. An `Instant` cannot precede the boot.
+    latest: VecDeque<(Instant, Duration)>,
+    pub(crate) total: u64,
+}
+
+impl Occurrences {
+    const KEPT: usize = 1000;
+
+    pub(crate) fn record(&mut self, ago: Duration) {
+        self.total += 1;
+        self.latest.push_front((Instant::now(), ago));
+        self.latest.truncate(Occurrences::KEPT);
+    }
+
+    pub(crate) fn within(&self, window: Duration) -> usize {
+        self.latest.iter().filter(|(at, ago)| at.elapsed() + *ago < window).count()
+    }
 }
 
 impl OwnHealth {

@@ -272,7 +272,9 @@ where
             // logged as rejections.
             Ok(Err((error, stream))) if error.kind() == io::ErrorKind::InvalidData && !counted.is_overflow => {
                 let remote = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
-                identity.log_refusal("a client", remote, &bramble_tls::explain_refusal(&error));
+                let reason = bramble_tls::explain_refusal(&error);
+                identity.log_refusal("a client", remote, &reason);
+                app.rpc.iter().for_each(|front| front.record_refused_handshake(remote, &reason));
                 return server.stop.run_until_cancelled(linger(stream)).await.unwrap_or(());
             }
             Ok(Err((error, _))) => return debug!(%error, "TLS handshake failed"),

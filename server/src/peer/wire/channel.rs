@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
 use super::error::DialError;
-use super::socket::{self, PeerStream, SocketStatus, WatchedSocket};
+use super::socket::{PeerStream, SocketStatus, WatchedSocket};
 use super::{PING_TIMEOUT, WINDOW_BYTES, WireSettings};
 use crate::peer::{Pin, tls};
 
@@ -64,7 +64,7 @@ impl PeerChannel {
         let name =
             ServerName::try_from(host(end.uri).to_owned()).map_err(|_| DialError::InvalidServerName)?;
         let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-        let stream = stream.map_err(|error| DialError::Transport(socket::explain(&error)))?;
+        let stream = stream.map_err(|error| DialError::of_handshake(&error))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let certificate = certificate.ok_or(DialError::NoCertificate)?;
         if let Some(tls) = &settings.tls {

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_health::LinkCause;
 use bramble_proto::peerpb::declined::Reason;
 use bramble_proto::peerpb::peer_client::PeerClient;
 use parking_lot::Mutex;
@@ -116,6 +117,12 @@ impl Destinations {
         let new = Arc::new(PeerDestination { dialer, slots: Mutex::default() });
         table.destinations.insert(key, new.clone());
         Ok(new)
+    }
+
+    pub(super) fn dial_failure(&self, urls: Vec<String>) -> Option<LinkCause> {
+        let destination = self.table.lock().destinations.get(&(urls, None))?.clone();
+        let slots = destination.slots.lock();
+        slots.get(&ConnectionKind::Raft)?.failure.as_ref().map(DialError::cause)
     }
 
     /// Closes idle connections and removes idle destinations.

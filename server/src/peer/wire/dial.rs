@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bramble_health::LinkCause;
 use futures_util::future::{BoxFuture, poll_fn};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -280,7 +281,15 @@ impl Dialer {
                 DialStage::Failed(error) => format!("{target}: {error}"),
             }
         };
-        let parts: Vec<String> = progress.0.lock().iter().map(describe).collect();
-        (!parts.is_empty()).then_some(DialError::Attempts(parts))
+        let cause = |stage: &DialStage| match stage {
+            DialStage::Failed(error) => error.cause(),
+            DialStage::Running(..) => LinkCause::Other,
+        };
+
+        let stages = progress.0.lock();
+        Some(DialError::Attempts {
+            cause: stages.values().map(cause).min()?,
+            states: stages.iter().map(describe).collect(),
+        })
     }
 }

@@ -1,11 +1,12 @@
 //! The errors of outgoing connection attempts.
+use bramble_health::LinkCause;
+use rustls::CertificateError;
+
 use super::dns::LookupError;
 use crate::peer::tls::{ClientConfigError, PeerRejection};
 
 /// The reason why a connection to a peer could not be established. It is `Clone` because all callers share one
 /// connection attempt.
-///
-/// The health report recognizes TLS failures by the words "certificate" and "authority" in these messages.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum DialError {
     #[error("invalid URL")]
@@ -23,7 +24,9 @@ pub(super) enum DialError {
     /// The argument is the step that timed out.
     #[error("{0} timed out")]
     TimedOut(&'static str),
-    /// A socket, TLS or HTTP/2 error.
+    #[error("{text}")]
+    Handshake { cause: LinkCause, text: String },
+    /// A socket or HTTP/2 error.
     #[error("{0}")]
     Transport(String),
     #[error(transparent)]
@@ -35,6 +38,31 @@ pub(super) enum DialError {
     #[error("a different member is listening at {address}: {reason}")]
     WrongMember { address: String, reason: String },
     /// The state of the attempt to each URL and address.
-    #[error("{}", .0.join("; "))]
-    Attempts(Vec<String>),
+    #[error("{}", states.join("; "))]
+    Attempts { cause: LinkCause, states: Vec<String> },
+}
+
+impl DialError {
+    pub(super) fn of_handshake(error: &std::io::Error) -> DialError {
+        let cause = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) => LinkCause::UnknownAuthority,
+            Some(rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_)) => {
+                LinkCause::Certificate
+            }
+            _ => LinkCause::Other,
+        };
+        DialError::Handshake { cause, text: super::socket::explain(error) }
+    }
+
+    pub(super) fn cause(&self) -> LinkCause {
+        match self {
+            DialError::Handshake { cause, .. } | DialError::Attempts { cause, .. } => *cause,
+            DialError::NoCertificate | DialError::Rejected(_) | DialError::TlsConfig(_) => {
+                LinkCause::Certificate
+            }
+            _ => LinkCause::Other,
+        }
+    }
 }

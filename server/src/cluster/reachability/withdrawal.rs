@@ -1,0 +1,118 @@
+//! Keeps a full disk a local fault.
+//!
+//! ```text
+//!   disk full ─┬─ the others have a leader, and a quorum with space ─► withdraw until there is space
+//!              └─ they do not ─► take part on the reserve, and raise NOSPACE: reads and deletions still work
+//! ```
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::leadership;
+use crate::cluster::Cluster;
+use crate::limits::DISK_RESERVE_BYTES;
+use crate::peer::proto as pb;
+use crate::peer::{PeerRequest, PeerResponse};
+use crate::upkeep::quota::Quota;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(10);
+/// A withdrawn member leaves the others this many election timeouts to elect a leader.
+const RETURN_AFTER_ELECTIONS: u32 = 3;
+
+/// Checks the free space for as long as the member runs.
+pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
+    let replica = &cluster.replica;
+    let raft = &replica.raft;
+    let mut spared_at = Instant::now();
+
+    while replica.alive().is_ok() {
+        if !quota.is_disk_full() {
+            rejoin(&cluster, "the disk has space again");
+        } else if hand_over_to_others(&cluster).await {
+            spared_at = Instant::now();
+            withdraw(&cluster, &quota).await;
+        } else if raft.is_withdrawn() {
+            if spared_at.elapsed() >= replica.timing.election * RETURN_AFTER_ELECTIONS {
+                rejoin(&cluster, "the other members are no quorum with space");
+            }
+        } else if raft.standing().leader.is_some() && raft.has_vote() && quota.is_disk_full() {
+            quota.raise(replica).await;
+        }
+        raft.sleep_between_rounds(CHECK_INTERVAL, SINGLE_MEMBER_INTERVAL).await;
+    }
+}
+
+async fn withdraw(cluster: &Cluster, quota: &Quota) {
+    let replica = &cluster.replica;
+    if !replica.raft.is_withdrawn() {
+        quota.clear_disk_alarm(replica).await;
+        replica.raft.set_withdrawn(true);
+        tracing::warn!(
+            free = quota.free_bytes(),
+            "the disk is full; the other members continue without this one until it has space"
+        );
+    }
+}
+
+fn rejoin(cluster: &Cluster, reason: &str) {
+    if cluster.replica.raft.is_withdrawn() {
+        cluster.replica.raft.set_withdrawn(false);
+        tracing::info!(reason, "this member replicates again");
+    }
+}
+
+/// Returns whether the cluster works without this member. A leader first transfers its leadership.
+async fn hand_over_to_others(cluster: &Cluster) -> bool {
+    let raft = &cluster.replica.raft;
+    let others = conditions(cluster).await;
+    let members = raft.members();
+
+    // This member may be unable to reach a peer that the leader hears from.
+    let contacts = others.values().flat_map(|condition| &condition.contacts);
+    let heard =
+        contacts.filter(|contact| Duration::from_millis(contact.ago_ms) < cluster.contacts.unreachable_after);
+    let is_full = |id: &u64| {
+        *id == cluster.replica.ids.member
+            || others.get(id).is_some_and(|other| other.free_bytes < DISK_RESERVE_BYTES)
+    };
+    let mut available: BTreeSet<u64> =
+        others.keys().copied().chain(heard.map(|contact| contact.member)).filter(|id| !is_full(id)).collect();
+
+    let witness = raft.witness_status().filter(|status| status.failure.is_none());
+    available.extend(witness.map(|status| status.witness.id));
+    if !members.voters.iter().all(|set| 2 * set.intersection(&available).count() > set.len()) {
+        return false;
+    }
+
+    if !cluster.replica.leads() {
+        return raft.standing().leader.is_some()
+            || others.values().any(|condition| !condition.contacts.is_empty());
+    }
+    let Some(successor) = others
+        .into_keys()
+        .filter(|id| members.is_voter(*id) && available.contains(id))
+        .max_by_key(|id| raft.progress(*id))
+    else {
+        return false;
+    };
+    leadership::transfer_if_fit(&cluster.replica, successor, "its disk is full").await.is_ok()
+}
+
+async fn conditions(cluster: &Cluster) -> BTreeMap<u64, pb::Condition> {
+    let raft = &cluster.replica.raft;
+    let others = raft.members().peers.into_keys().filter(|id| *id != cluster.replica.ids.member);
+    let asked = others.map(async |id| {
+        match raft
+            .ask(id, PeerRequest::Condition(pb::GetCondition {}), cluster.contacts.unreachable_after)
+            .await
+        {
+            Ok(PeerResponse::Condition(condition)) => Some((id, condition)),
+            _ => None,
+        }
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
