@@ -81,6 +81,18 @@ impl Networks {
         ip(&["-n", &self.members[at], "addr", "add", address, "dev", "eth0", "nodad"]);
     }
 
+    /// Runs `ip` with these words in a member's namespace.
+    pub fn configure(&self, at: usize, words: &str) {
+        ip(&["-n", &self.members[at]].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
+    }
+
+    /// Makes the switch drop the large packets of a member.
+    pub fn drop_large_packets(&self, at: usize) {
+        // Packets that are segmented later would pass.
+        (0..self.members.len()).for_each(|member| self.configure(member, "link set eth0 gso_max_segs 1"));
+        self.in_switch(&["link", "set", &format!("port{at}"), "mtu", "1400"]);
+    }
+
     /// Drops every packet from `from` to `to` from now on.
     pub fn drop_packets(&self, from: usize, to: usize) {
         self.direct(from, to, NO_ADDRESS);

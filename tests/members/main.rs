@@ -22,6 +22,7 @@ mod pressure;
 mod reachability;
 mod reasons;
 mod secure;
+mod sick;
 mod transport;
 mod upgrade;
 mod waiting;

@@ -59,7 +59,37 @@ pub fn clock_in_1970(rig: &mut Rig) {
 }
 
 pub fn full_disk(rig: &mut Rig) {
-    rig.disks[rig.victim].fill(32 << 20);
+    rig.victim = rig.leader();
+    fill_and_write_elsewhere(rig);
+}
+
+pub fn two_full_disks(rig: &mut Rig) {
+    fill_and_write_elsewhere(rig);
+    rig.disks[0].fill(32 << 20);
+}
+
+pub fn disk_was_full(rig: &mut Rig) {
+    std::fs::remove_file(fill_and_write_elsewhere(rig)).expect("removed");
+}
+
+/// Returns the file that fills the victim's disk.
+fn fill_and_write_elsewhere(rig: &Rig) -> std::path::PathBuf {
+    let junk = rig.disks[rig.victim].fill(32 << 20);
+    let other = &rig.terminals[(rig.victim + 1) % 3];
+    rig.boards.until("the others write without it", || {
+        other.status().contains("continue without it") && other.put("k", "v")
+    });
+    junk
+}
+
+pub fn client_without_tls(rig: &mut Rig) {
+    let terminal = rig.terminals[rig.victim].clone();
+    rig.in_background(move |mut dropped| {
+        while dropped.try_recv() == Err(TryRecvError::Empty) {
+            terminal.ctl("--endpoints=http://127.0.0.1:2379 get k");
+            std::thread::sleep(STALL);
+        }
+    });
 }
 
 pub fn full_quota(rig: &mut Rig) {

@@ -64,6 +64,10 @@ const fn fault(
 /// The slowest rows come first.
 const ROWS: &[Row] = &[
     Row {
+        build: Build::ClientTls,
+        ..fault("a client without TLS", inject::client_without_tls, "handshakes", &["VICTIM", "127.0.0.1"])
+    },
+    Row {
         build: Build::SlowLinks,
         never: &["firewall", "clock"],
         ..fault("a 600 ms link", |_| {}, "round trips", &[])
@@ -108,7 +112,15 @@ const ROWS: &[Row] = &[
         tolerates: Some(0),
         ..fault("a board is off", inject::power_off, "missing", &["VICTIM"])
     },
-    Row { tolerates: None, ..fault("disk full", inject::full_disk, "alarm", &["VICTIM", "disk", "full"]) },
+    Row {
+        tolerates: Some(0),
+        ..fault("the leader's disk is full", inject::full_disk, "disk full", &["VICTIM"])
+    },
+    Row {
+        tolerates: None,
+        ..fault("two disks are full", inject::two_full_disks, "alarm", &["disk", "full"])
+    },
+    Row { inject: inject::disk_was_full, ..healthy("a disk was full", Build::Listed(3)) },
     Row {
         build: Build::SmallQuota,
         tolerates: None,

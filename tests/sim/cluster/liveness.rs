@@ -2,7 +2,7 @@
 //! clients, whatever the rest of the network does.
 //!
 //! After the faults, only the machines of one majority and the links between them are repaired. All other faults stay,
-//! and the rest of the network may get a firewall on top.
+//! and the rest of the network may get a firewall on top. The other machines may also fall sick, and stay so.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use super::heal::put;
 use super::supervisor::Order;
 use super::world::World;
 use crate::clients::ask;
+use crate::faults::Fault;
 use crate::record::{Op, Outcome};
 
 /// The time within which each member of the majority serves.
@@ -49,7 +50,12 @@ pub async fn check(world: &mut World) {
         world.net.repair(majority.clone());
         shared.invariants.note(format_args!("the links between them are repaired"));
         let within = SERVED + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
-        let served = join_all(majority.iter().map(|who| timeout(within, serves(world, *who)))).await;
+        // An earlier alarm may belong to a member that can no longer clear it.
+        let needs_space = !shared.invariants.is_short() && !world.network.firewalls;
+        let sick_until = Instant::now() + sicken_others(world, &majority, within);
+
+        let served =
+            join_all(majority.iter().map(|who| timeout(within, serves(world, *who, needs_space)))).await;
         match majority.iter().zip(served).find(|(_, served)| served.is_err()) {
             None => shared.invariants.hit("a majority served while other faults stayed"),
             // A change of the membership that was in progress may have made them a minority.
@@ -58,8 +64,39 @@ pub async fn check(world: &mut World) {
                 "member {who} does not serve {within:?} after the majority {majority:?} was repaired"
             )),
         }
+        tokio::time::sleep_until(sick_until).await;
     }
     shared.recorder.history().leaderless_s += begun.elapsed().as_secs();
+}
+
+/// Makes machines outside the majority half-dead for at least `time`. Returns how long a disk hangs.
+fn sicken_others(world: &mut World, majority: &BTreeSet<usize>, time: Duration) -> Duration {
+    let mut hangs_for = Duration::ZERO;
+    for who in (0..world.orders.len()).filter(|who| !majority.contains(who)) {
+        let sickness = match world.network.rng.below(6) {
+            0 => {
+                world.order(who, Order::Do(Fault::Full(32 << 20)));
+                "a minority stayed full"
+            }
+            1 => {
+                hangs_for = time;
+                world.order(who, Order::Do(Fault::Stall(time)));
+                "a minority stayed hung"
+            }
+            2 => {
+                world.order(who, Order::SlowDown);
+                "a minority stayed slow"
+            }
+            3 => {
+                world.net.narrow(who);
+                "a minority passed only small messages"
+            }
+            _ => continue,
+        };
+        world.shared.invariants.note(format_args!("machine {who}: {sickness}"));
+        world.shared.invariants.hit(sickness);
+    }
+    hangs_for
 }
 
 /// Ends the faults of these machines, and returns whether they all run.
@@ -144,8 +181,8 @@ fn is_majority(world: &World, machines: &BTreeSet<usize>) -> bool {
         && sets.iter().all(|set| 2 * set.iter().filter(|who| machines.contains(who)).count() > set.len())
 }
 
-/// Returns once this member has answered a write and a linearizable read.
-pub async fn serves(world: &World, who: usize) {
+/// Returns once this member has answered a write and a linearizable read. Unless it `needs_space`, NOSPACE is an answer.
+pub async fn serves(world: &World, who: usize, needs_space: bool) {
     let shared = &world.shared;
     let answered = async |op: &dyn Fn() -> Op| {
         let mut attempts = FuturesUnordered::new();
@@ -155,13 +192,11 @@ pub async fn serves(world: &World, who: usize) {
                 attempts.push(async move { ask(shared, PROBER + who, &client, op, PATIENCE).await });
             }
             let is_answered = async {
-                // A full disk outside the majority raises an alarm for all, which is an answer.
                 while let Some(outcome) = attempts.next().await {
-                    if matches!(
-                        outcome,
-                        Outcome::Answered(..) | Outcome::Refused(Error::Refused(Refusal::NoSpace))
-                    ) {
-                        return;
+                    match outcome {
+                        Outcome::Answered(..) => return,
+                        Outcome::Refused(Error::Refused(Refusal::NoSpace)) if !needs_space => return,
+                        _ => {}
                     }
                 }
                 std::future::pending().await

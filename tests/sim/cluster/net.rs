@@ -73,6 +73,8 @@ struct State {
     blocked: BTreeSet<(usize, usize)>,
     /// The machines between which no fault applies.
     repaired: BTreeSet<usize>,
+    /// The machines whose links pass only messages without entries, as with a wrong MTU.
+    narrow: BTreeSet<usize>,
     addresses: Addresses,
 }
 
@@ -93,6 +95,7 @@ impl Net {
             flapping: None,
             blocked: BTreeSet::new(),
             repaired: BTreeSet::new(),
+            narrow: BTreeSet::new(),
             addresses: Addresses::default(),
         };
         Arc::new(Net {
@@ -137,6 +140,24 @@ impl Net {
         let mut state = self.state();
         (state.cut, state.flapping, state.blocked) = (BTreeSet::new(), None, BTreeSet::new());
         state.addresses.mend();
+        state.narrow.clear();
+    }
+
+    pub fn narrow(&self, machine: usize) {
+        self.state().narrow.insert(machine);
+    }
+
+    /// Returns the request once its link is wide enough for it.
+    pub async fn squeeze(self: Arc<Self>, ends: [usize; 2], question: Question) -> Question {
+        let is_large = match &question.ask {
+            Some(PeerRequest::Append(append)) => !append.entries.is_empty(),
+            Some(PeerRequest::Image(_)) => true,
+            _ => false,
+        };
+        while is_large && ends.iter().any(|end| self.state().narrow.contains(end)) {
+            sleep(Duration::from_millis(200)).await;
+        }
+        question
     }
 
     /// Ends all faults between these machines, and no others.
@@ -250,6 +271,7 @@ impl Net {
         question: Question,
     ) -> Result<Answer, PeerError> {
         let to = self.dial(from, url).await?;
+        let question = self.clone().squeeze([from.at, to], question).await;
         if !self.carry(from, to, Direction::Out).await {
             return std::future::pending().await;
         }

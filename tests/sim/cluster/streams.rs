@@ -32,7 +32,9 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
     let (ask, asked) = mpsc::channel(UNDER_WAY_MAX);
     let (say, said) = mpsc::channel(UNDER_WAY_MAX);
     let checked = net.clone();
-    let questions = questions.inspect(move |question| checked.check(from, question)).boxed();
+    let questions = questions.inspect(move |question| checked.check(from, question));
+    let narrow = net.clone();
+    let questions = questions.then(move |question| narrow.clone().squeeze([from.at, to], question)).boxed();
     let (back, broken) = (net.clone(), say.clone());
     tokio::spawn(async move {
         if carry(&net, (from, to, Direction::Out), questions, &ask, |question| question).await.is_err() {

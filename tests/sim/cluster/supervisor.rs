@@ -48,6 +48,8 @@ pub enum Order {
     Off,
     /// Start a machine that was left behind, since it is added again.
     Return,
+    /// Make every flush slow, until the faults end.
+    SlowDown,
     /// End all faults.
     Calm,
     /// Stop the member for good.
@@ -251,7 +253,10 @@ impl Supervisor {
             }
             (Order::Return, _) => self.join_anew(),
             // Faults do not matter to a member that does not run.
-            (Order::Do(_) | Order::Copy { .. } | Order::Back | Order::On | Order::Off, _) => {}
+            (
+                Order::Do(_) | Order::SlowDown | Order::Copy { .. } | Order::Back | Order::On | Order::Off,
+                _,
+            ) => {}
         }
         Some(())
     }
@@ -313,6 +318,10 @@ impl Supervisor {
                 Some(Order::Copy { alone }) => Some(Ended::Copied { alone }),
                 Some(Order::Back) => self.copy_is_known_as_old().then_some(Ended::PutBack),
                 Some(Order::Calm) => self.calm(),
+                Some(Order::SlowDown) => {
+                    self.machine.latency.lock().expect("one thread runs at a time").sync_ms = 4000;
+                    None
+                }
                 Some(Order::Retire) => {
                     self.retires = true;
                     None

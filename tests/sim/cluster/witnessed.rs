@@ -244,7 +244,7 @@ pub async fn check_liveness(world: &mut World) -> bool {
         world.shared.invariants.note(format_args!("m{goes} is gone; m{stays} and the witness are repaired"));
         let within = RESUMES + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
         let could = can_continue(world, stays);
-        match timeout(within, liveness::serves(world, stays)).await {
+        match timeout(within, liveness::serves(world, stays, false)).await {
             Ok(()) => world.shared.invariants.hit("one member served with the witness"),
             // A request of the other member may have been on its way.
             Err(_) if could && can_continue(world, stays) => world
