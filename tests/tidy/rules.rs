@@ -167,7 +167,7 @@ pub const LAYERS: &[Layers] = &[
     Layers {
         folder: "server/src/cluster",
         layers: &[
-            &["inbox"],
+            &["inbox", "withdrawal"],
             &["bootstrap", "membership", "transfer"],
             &["reachability"],
             &["identity"],

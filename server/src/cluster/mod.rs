@@ -15,5 +15,6 @@ pub(crate) mod reachability;
 pub(crate) mod startup_inbox;
 pub(crate) mod state;
 pub(crate) mod transfer;
+pub(crate) mod withdrawal;
 
 pub(crate) use state::{Cluster, ClusterParts};

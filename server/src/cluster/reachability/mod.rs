@@ -2,4 +2,3 @@
 pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod leadership;
-pub(crate) mod withdrawal;

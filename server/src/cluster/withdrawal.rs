@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::leadership;
+use super::reachability::leadership;
 use crate::cluster::Cluster;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::peer::proto as pb;
