@@ -107,28 +107,39 @@ async fn the_doctor_names_a_slow_card() {
     agree(&urls).await;
 }
 
-/// No write is acknowledged that one of the members cannot store.
+/// Writes are refused only when no quorum has space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_wait_while_a_card_is_full() {
+async fn all_wait_while_most_cards_are_full() {
     let Some(cluster_on_cards) = CardCluster::build() else { return };
     let urls = cluster_on_cards.cluster.all_endpoints();
-    let full = (cluster_on_cards.cluster.leader().await + 1) % 3;
-    let others = Wire::connect_later(&urls[(full + 1) % 3]);
-    others.kv().put(put("before", "1")).await.expect("there is space");
-    let (files, photos) =
-        (cluster_on_cards.cards[full].files(), cluster_on_cards.cards[full].files().join("photos"));
-    let free = rustix::fs::statvfs(&files).expect("a file system");
+    let leader = cluster_on_cards.cluster.leader().await;
+    let client = Wire::connect_later(&urls[leader]);
+    client.kv().put(put("before", "1")).await.expect("there is space");
+
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    let photos = followers.map(|follower| fill(&cluster_on_cards.cards[follower]));
+    let refused = async || {
+        let refusal = client.kv().put(put("refused", "2")).await.err();
+        refusal.filter(|refusal| refusal.message() == "etcdserver: mvcc: database space exceeded")
+    };
+    eventually("a put that is refused", refused).await;
+    assert_eq!(here(&urls[leader], "before").await.as_deref(), Some(&b"1"[..]), "reads still work");
+
+    for file in photos {
+        std::fs::remove_file(file).expect("it is there");
+    }
+    eventually("a put once there is space", async || client.kv().put(put("after", "3")).await.ok()).await;
+    agree(&urls).await;
+}
+
+/// Leaves less than the reserve on a card, and returns the file that takes the rest.
+fn fill(card: &Card) -> std::path::PathBuf {
+    let photos = card.files().join("photos");
+    let free = rustix::fs::statvfs(card.files()).expect("a file system");
     let file = std::fs::File::create(&photos).expect("a file");
     let bytes = free.f_bavail * free.f_frsize - (40 << 20);
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("there is space");
-    let refused = async || others.kv().put(put("refused", "2")).await.err();
-    let refusal = eventually("a put that is refused", refused).await;
-    assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
-    assert_eq!(here(&urls[full], "before").await.as_deref(), Some(&b"1"[..]), "reads still work");
-    std::fs::remove_file(&photos).expect("it is there");
-    drop(file);
-    eventually("a put once there is space", async || others.kv().put(put("after", "3")).await.ok()).await;
-    agree(&urls).await;
+    photos
 }
 
 struct CardCluster {

@@ -98,6 +98,10 @@ pub const IN_CLUSTERS: &[&str] = &[
     "names were stale",
     "name resolution was slow",
     "long round trips",
+    "a minority stayed full",
+    "a minority stayed hung",
+    "a minority stayed slow",
+    "a minority passed only small messages",
     "a majority served while other faults stayed",
 ];
 
