@@ -220,8 +220,13 @@ mod tests {
             ("#--etcd-servers=x\n--etcd-servers-overrides=x", 0, false, Err("no --etcd-servers")),
         ];
         for (arguments, nodes, is_worker, expected) in cases {
-            let facts =
-                Microk8sFacts { endpoint: endpoint(arguments), nodes, is_worker, is_dqlite_disabled: false };
+            let facts = Microk8sFacts {
+                endpoint: endpoint(arguments),
+                nodes,
+                is_worker,
+                is_dqlite_disabled: false,
+                is_strictly_confined: false,
+            };
             match (detect(&facts).map_err(|error| error.to_string()), expected) {
                 (Err(text), Err(part)) => assert!(text.contains(part), "{text}"),
                 (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{facts:?}"),
