@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::reachability::leadership;
-use crate::cluster::Cluster;
+use super::state::Cluster;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
