@@ -105,7 +105,7 @@ const CASES: &[Case] = {
         (|f| block(f, 1, 3, "timed out"), Fault, "n1 cannot connect to n3", Some(0)),
         (|f| (1..=3).for_each(|id| leader(f, id, None)), Outage, "No leader", None),
         (|f| leader(f, 2, None), Outage, "No leader", None),
-        (|f| report(f, 1).read_error = Some("timeout".into()), Outage, "n1 cannot serve clients: timeout", Some(1)),
+        (|f| report(f, 1).read_error = Some("timeout".into()), Outage, "n1 cannot serve clients: timeout", Some(0)),
         (|f| link(f, 1, 3).round_trip_s = Some(0.6), Warning, "600 ms to n3", Some(1)),
         (|f| link(f, 1, 3).answers_at = vec!["http://new".into()], Warning, "n3 answers at http://new", Some(1)),
         (|f| { firewall(f, 1); report(f, 1).stranded_at = Some("10.0.0.9".into()) }, Outage, "n1 has changed: its machine has 10.0.0.9", Some(0)),

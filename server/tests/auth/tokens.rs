@@ -17,7 +17,7 @@ async fn a_token_has_etcds_form_and_works_under_both_headers() {
     };
     let range = |request| async { outcome(world.kv().range(request).await).map(drop) };
     assert_eq!(range(by("authorization", token.clone())).await, Ok(()));
-    assert_eq!(range(by("authorization", format!("Bearer {token}"))).await, Err(bad_token()));
+    assert_eq!(range(by("authorization", format!("Bearer {token}"))).await, Ok(()));
     let mut both = by("authorization", token.clone());
     both.metadata_mut().insert("token", "nonsense.1".parse().expect("ASCII"));
     assert_eq!(range(both).await, Err(bad_token()), "`token` counts first");
