@@ -33,8 +33,7 @@ pub(crate) async fn transfer_to_better_connected(replica: &Replica, target: u64)
         member,
         "some voters and this leader cannot connect to each other: transferring leadership"
     );
-    if let Err(error) = transfer_if_fit(replica, target, "its connections to some voters were failing").await
-    {
+    if let Err(error) = transfer(replica, target, "its connections to some voters were failing").await {
         tracing::warn!(%error, member, "the leadership transfer failed; the voters will elect a leader");
     }
 }
