@@ -41,7 +41,8 @@ fn a_machine_is_checked_beside_a_running_member_and_without_one() {
     assert!(fact(&facts, "flush time")["value"].as_str().expect("text").contains("p99 "), "{facts:#?}");
     assert_eq!(names(dir.path()), 0, "nothing is left on the card");
     assert!(fact(&facts, "data")["value"].as_str().expect("text").ends_with("none yet"), "{facts:#?}");
-    assert!(facts.iter().all(|fact| fact["advice"].is_null() == (fact["state"] == "ok")), "{facts:#?}");
+    let is_well = |fact: &Value| fact["state"] == "ok" && fact["unknown"] == false;
+    assert!(facts.iter().all(|fact| fact["advice"].is_null() == is_well(fact)), "{facts:#?}");
 
     let server = Setup::bramble().start();
     // Otherwise it might create a file itself meanwhile.
