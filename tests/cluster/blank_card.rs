@@ -104,7 +104,14 @@ fn damage_is_reported_until_the_store_is_replaced() {
         .expect("written");
 
     assert!(refusal(member.clone().arg("--scrub-interval=1s")).contains("bramblectl repair"));
-    assert!(offline("doctor --time=0s", &dir).is_err_and(|said| said.contains("is damaged")));
+    let doctor = Command::new(tools::bramblectl())
+        .args(["doctor", "--time=0s", "--data-dir"])
+        .arg(&dir)
+        .output()
+        .expect("bramblectl runs");
+    assert!(!doctor.status.success(), "{doctor:?}");
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("is damaged"), "{doctor:?}");
+
     until_status_says(&member.clone().start().url, "is damaged");
 
     offline(&restore, &dir).expect("restored");
