@@ -127,7 +127,29 @@ impl Period {
     }
 }
 
+/// A repair or restore that loses writes raises the revision by about twice this amount.
+const LOSS_REVISIONS: i64 = 500_000_000;
+
 impl Retention {
+    /// Like [`Retention::kept`], but a loss starts a new history: later backups never displace those from before it.
+    pub fn kept_across_losses<B>(
+        &self,
+        newest_first: &[B],
+        revision: impl Fn(&B) -> i64,
+        made_at_s: impl Fn(&B) -> u64,
+    ) -> BTreeSet<usize> {
+        let mut kept = BTreeSet::new();
+        let mut start = 0;
+        for history in newest_first
+            .chunk_by(|later, earlier| revision(later).saturating_sub(revision(earlier)) < LOSS_REVISIONS)
+        {
+            let times: Vec<_> = history.iter().map(&made_at_s).collect();
+            kept.extend(self.kept(&times).into_iter().map(|index| start + index));
+            start += history.len();
+        }
+        kept
+    }
+
     /// Given the creation times of backups, newest first, returns the indexes of the backups to keep: the newest ones,
     /// plus the newest from each recent period that has a backup. Adding a backup never causes an expired backup to be
     /// kept again, even if the times are out of order because of an incorrect clock.
@@ -200,5 +222,14 @@ mod tests {
     fn days_without_backups_do_not_count() {
         let made = [NOON_S, NOON_S - 40 * DAY_S, NOON_S - 41 * DAY_S, NOON_S - 300 * DAY_S];
         assert_eq!(retention("daily=3").kept(&made), BTreeSet::from([0, 1, 2]));
+    }
+
+    #[test]
+    fn backups_from_before_a_loss_are_not_displaced() {
+        let revisions = [1_000_000_009, 1_000_000_005, 8, 7];
+        assert_eq!(
+            retention("1").kept_across_losses(&revisions, |revision| *revision, |_| 0),
+            BTreeSet::from([0, 2])
+        );
     }
 }

@@ -276,7 +276,7 @@ impl BackupDir {
         let mut newest_first: Vec<Name> = self.names()?.into_iter().filter(is_older).collect();
         newest_first.sort_by_key(|name| std::cmp::Reverse((name.revision, name.made_at_s)));
         let all: Vec<Name> = std::iter::once(*made).chain(newest_first).collect();
-        let kept = self.retention.kept(&all.iter().map(|name| name.made_at_s).collect::<Vec<_>>());
+        let kept = self.retention.kept_across_losses(&all, |name| name.revision, |name| name.made_at_s);
         // The new backup is always kept, regardless of its timestamp. The oldest backup is removed first.
         for (_, name) in all.iter().enumerate().skip(1).rev().filter(|(place, _)| !kept.contains(place)) {
             let path = self.path(name);

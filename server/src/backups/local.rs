@@ -140,7 +140,11 @@ pub(crate) async fn run(
             Err(BackupError::Stopped) => return,
             Err(error) => BackupOutcome::Failed(error.to_string()),
         };
-        timetable.tried(writer.backups.calendar.now_s());
+        let ended_s = writer.backups.calendar.now_s();
+        match outcome {
+            BackupOutcome::Failed(_) => timetable.failed(ended_s),
+            _ => timetable.tried(ended_s),
+        }
         writer.backups.status.record(outcome);
     }
 }

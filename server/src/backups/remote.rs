@@ -216,7 +216,7 @@ impl RemoteBackups {
         });
         match state.results.record(result.unwrap_or_else(|error| Attempt::Failed(error.to_string()))) {
             ResultChange::NewError(error) => {
-                tracing::warn!(url, %error, "remote backup failed; retrying at the next scheduled time");
+                tracing::warn!(url, %error, "remote backup failed; retrying with backoff");
             }
             ResultChange::Recovered => {
                 tracing::info!(url, "remote backup succeeded after an earlier failure")
@@ -247,7 +247,11 @@ pub(crate) async fn run(
             return;
         }
         is_first = false;
-        timetable.tried(backups.calendar.now_s());
+        let ended_s = backups.calendar.now_s();
+        match sent {
+            Ok(_) => timetable.tried(ended_s),
+            Err(_) => timetable.failed(ended_s),
+        }
         backups.record(sent);
     }
 }

@@ -90,7 +90,7 @@ impl BackupStatus {
         };
         match state.results.record(result) {
             ResultChange::NewError(error) => {
-                tracing::warn!(%error, "backup failed; retrying at the next scheduled time");
+                tracing::warn!(%error, "backup failed; retrying with backoff");
             }
             ResultChange::Recovered => tracing::info!("backup succeeded after an earlier failure"),
             ResultChange::Same => {}

@@ -13,6 +13,9 @@ use crate::config::Schedule;
 /// The clock may be set back by this much without triggering a scheduled backup again.
 const CLOCK_ADJUSTMENT_MAX_S: u64 = 60;
 
+const RETRY_FIRST_S: u64 = 15;
+const RETRY_MAX_S: u64 = 3600;
+
 /// When the next backup is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
@@ -30,12 +33,14 @@ pub struct Timetable {
     schedule: Schedule,
     /// The wall-clock time of the last attempt; `None` if there has been no attempt.
     last_attempt_s: Option<u64>,
+    /// The pause before the next attempt, if the last one failed.
+    retry_after_s: Option<u64>,
 }
 
 impl Timetable {
     /// `newest_s` is the time of the newest existing backup.
     pub fn new(schedule: Schedule, newest_s: Option<u64>) -> Timetable {
-        Timetable { schedule, last_attempt_s: newest_s }
+        Timetable { schedule, last_attempt_s: newest_s, retry_after_s: None }
     }
 
     /// Returns when the next backup is due, given the current wall-clock time.
@@ -49,16 +54,25 @@ impl Timetable {
         // A small clock correction must not trigger the same scheduled backup twice.
         let since_s = if now_s + CLOCK_ADJUSTMENT_MAX_S < last_attempt_s { now_s } else { last_attempt_s };
         self.last_attempt_s = Some(since_s);
-        match self.schedule.next_after(since_s) {
+        let retry_at = self.retry_after_s.map(|pause_s| since_s + pause_s);
+        match self.schedule.next_after(since_s).into_iter().chain(retry_at).min() {
             Some(at) if at <= now_s => Due::Now,
             Some(at) => Due::At(at),
             None => Due::At(u64::MAX),
         }
     }
 
-    /// Records an attempt, successful or not.
+    /// Records a successful attempt.
     pub fn tried(&mut self, now_s: u64) {
         self.last_attempt_s = Some(now_s);
+        self.retry_after_s = None;
+    }
+
+    /// Records a failed attempt. It is repeated with exponential backoff.
+    pub(crate) fn failed(&mut self, now_s: u64) {
+        self.last_attempt_s = Some(now_s);
+        self.retry_after_s =
+            Some(self.retry_after_s.map_or(RETRY_FIRST_S, |pause_s| RETRY_MAX_S.min(pause_s * 2)));
     }
 }
 
@@ -133,5 +147,19 @@ mod tests {
             Due::At(MIDNIGHT + 2 * HOUR),
             "put right by seconds"
         );
+    }
+
+    #[test]
+    fn a_failed_backup_is_retried_with_backoff() {
+        let mut timetable = Timetable::new("@yearly".parse().expect("a schedule"), None);
+        let mut now_s = CLOCK_IS_SET_FROM_S + 86_400;
+        for pause_s in [15, 30, 60, 120, 240, 480, 960, 1920, 3600, 3600] {
+            timetable.failed(now_s);
+            assert_eq!(timetable.look(now_s), Due::At(now_s + pause_s));
+            now_s += pause_s;
+        }
+
+        timetable.tried(now_s);
+        assert_ne!(timetable.look(now_s + 86_400), Due::Now);
     }
 }

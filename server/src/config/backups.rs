@@ -85,6 +85,8 @@ pub(super) fn read(
              --backup-to (a URL)";
         return Err(ConfigError::Contradiction(why.to_owned()));
     }
+    notices.extend(wasteful_rules(&schedule, &keep).map(Notice::Warn));
+
     let encrypt_to = sources.text("backup-encrypt-to").unwrap_or_default();
     let encrypt_to: Vec<String> =
         encrypt_to.split(',').map(str::trim).filter(|key| !key.is_empty()).map(str::to_owned).collect();
@@ -111,6 +113,23 @@ pub(super) fn read(
     }
     config.backup = dir.map(|dir| BackupSettings { schedule, dir, keep: keep.newest });
     Ok(())
+}
+
+/// Warns if rules by period discard most backups on the day that they are made. The backup from just before a mistake
+/// would then be gone at the next run.
+fn wasteful_rules(schedule: &Schedule, keep: &Retention) -> Option<String> {
+    let first_s = schedule.next_after(bramble_machine::clock::SET_FROM_S - 1)?;
+    let runs = std::iter::successors(Some(first_s), |at_s| schedule.next_after(*at_s));
+    let mut day: Vec<u64> = runs.take_while(|at_s| *at_s < first_s + 86_400).collect();
+    day.reverse();
+
+    let made = day.len();
+    let kept = keep.kept(&day).len();
+    (keep.periods != BackupPeriods::default() && kept * 2 <= made).then(|| {
+        format!(
+            "--backup-keep keeps only {kept} of a day's {made} backups: add last={made} to keep the last day"
+        )
+    })
 }
 
 /// Rejects secrets in these flags, because the log, the status and the process list would expose them. The error does
@@ -151,5 +170,24 @@ pub(super) fn if_blank(sources: &Sources, config: &Config) -> Result<Option<IfBl
         }
         "refuse" => Ok(Some(IfBlank::Refuse)),
         _ => Ok(Some(IfBlank::Restore)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_that_discard_most_of_a_day_get_a_warning() {
+        for (schedule, keep, warns) in [
+            ("@hourly", "daily=7", true),
+            ("@hourly", "hourly=24,daily=7", false),
+            ("@daily", "daily=7", false),
+            ("@hourly", "5", false),
+        ] {
+            let warning =
+                wasteful_rules(&schedule.parse().expect("a schedule"), &keep.parse().expect("rules"));
+            assert_eq!(warning.is_some(), warns, "{schedule} {keep}");
+        }
     }
 }

@@ -80,7 +80,7 @@ const FIRST: &[(&str, &[Example])] = &[
         &[
             ("backup-schedule", "@daily", "when to write backups"),
             ("backup-dir", "/mnt/stick", "backup directory"),
-            ("backup-keep", "daily=7,weekly=4", "which backups to keep, or how many"),
+            ("backup-keep", "last=24,daily=7", "which backups to keep, or how many"),
         ],
     ),
     (
