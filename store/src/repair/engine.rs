@@ -87,7 +87,8 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
         damages.extend(complaints);
         match in_the_way {
             Some(table) if !dropped.iter().any(|other| other.name == table.name) => dropped.push(table),
-            _ => break readable,
+            _ if damages.is_empty() => break readable,
+            _ => break Readable { lost_keys: rows::unreadable_keys(&rocks.view())?, ..readable },
         }
     };
     readable.holes.extend(dropped.iter().map(|table| table.hole.clone()));

@@ -198,6 +198,7 @@ pub struct Examination {
     log: Salvage,
     findings: Findings,
     dropped: Vec<Dropped>,
+    lost_keys: Vec<Bytes>,
     finished: Option<PathBuf>,
     /// The newest membership in the engine.
     membership: Option<Bytes>,
@@ -249,13 +250,21 @@ impl Examination {
             findings.source = RepairSource::Untouched;
         }
         findings.damages = damages;
+        let lost_keys =
+            if findings.source == RepairSource::Rows { engine.readable.lost_keys } else { Vec::new() };
         let dir = dir.to_owned();
-        Ok(Examination { dir, disk, locked, ids, log, findings, dropped, finished, membership })
+        Ok(Examination { dir, disk, locked, ids, log, findings, dropped, lost_keys, finished, membership })
     }
 
     /// Returns the result of the examination.
     pub fn findings(&self) -> &Findings {
         &self.findings
+    }
+
+    /// Returns the keys whose newest value in the engine is unreadable. After a repair, each is missing or has an earlier
+    /// value, unless the log writes it again.
+    pub fn lost_keys(&self) -> &[Bytes] {
+        &self.lost_keys
     }
 
     /// If this examination completed an interrupted repair, returns the directory with that repair's damaged files.

@@ -7,7 +7,7 @@
 //! A lost change is treated as if it never happened: the key keeps its earlier value or does not exist.
 use bytes::Bytes;
 
-use crate::codec::rows::{VersionRow, meta_row, parse_rev_row, rev_row, table};
+use crate::codec::rows::{VersionRow, decode_newest, key_of_newest, meta_row, parse_rev_row, rev_row, table};
 use crate::codec::{decode_key_value, peek_key_value};
 use crate::engine::bulk::Bulk;
 use crate::engine::{Cursor, Engine, Family, Read, Span};
@@ -43,6 +43,8 @@ pub(super) struct Readable {
     /// The newest membership.
     pub(super) membership: Option<Bytes>,
     pub(super) holes: Vec<Hole>,
+    /// See [`unreadable_keys`].
+    pub(super) lost_keys: Vec<Bytes>,
     /// Tables that have lost rows.
     pub(super) lost: Vec<&'static str>,
     /// The engine's error messages, without duplicates.
@@ -168,6 +170,7 @@ fn history<R: Read>(
     let mut from = Revision { main: 0, sub: 0 };
     loop {
         let mut after = from.main.saturating_sub(1);
+        let mut last = from;
         let mut cursor = rows.cursor_in(Span::whole(Family::Rev));
         let mut reached = cursor.seek(&rev_row(from, false));
         let why = loop {
@@ -180,9 +183,10 @@ fn history<R: Read>(
             };
             each(at, tombstone, record)?;
             after = at.main;
+            last = at;
             reached = cursor.next();
         };
-        let behind = readable_after(rows, after);
+        let behind = readable_after(rows, last);
         holes.push((Hole { after, before: behind.map(|at| at.main) }, why));
         match behind {
             Some(at) => from = at,
@@ -191,30 +195,51 @@ fn history<R: Read>(
     }
 }
 
-/// Finds the first readable record after main revision `after`, using exponential search followed by binary search.
-fn readable_after<R: Read>(rows: &R, after: i64) -> Option<Revision> {
-    let (mut unreadable, mut step) = (after, 1i64);
+/// A revision as one number, so that a search can end within a transaction.
+type RevisionNumber = i128;
+const SUB_BITS: u32 = 32;
+
+/// Finds the first readable record after a damaged part, using exponential search followed by binary search.
+fn readable_after<R: Read>(rows: &R, after: Revision) -> Option<Revision> {
+    let last = RevisionNumber::from(i64::MAX) << SUB_BITS;
+    let mut unreadable = (RevisionNumber::from(after.main) << SUB_BITS) + RevisionNumber::from(after.sub);
+    let mut step = 1;
     let (mut readable, mut found) = loop {
-        let main = after.saturating_add(step);
-        match first_from(rows, main) {
-            Ok(found) => break (main, found),
-            Err(_) if main == i64::MAX => return None,
-            Err(_) => unreadable = main,
+        let next = last.min(unreadable + step);
+        match first_from(rows, next) {
+            Ok(found) => break (next, found),
+            Err(_) if next == last => return None,
+            Err(_) => unreadable = next,
         }
-        step = step.saturating_mul(2);
+        step *= 2;
     };
+
     while readable - unreadable > 1 {
-        let main = unreadable + (readable - unreadable) / 2;
-        match first_from(rows, main) {
-            Ok(first) => (readable, found) = (main, first),
-            Err(_) => unreadable = main,
+        let middle = unreadable.midpoint(readable);
+        match first_from(rows, middle) {
+            Ok(first) => (readable, found) = (middle, first),
+            Err(_) => unreadable = middle,
         }
     }
     found
 }
 
-fn first_from<R: Read>(rows: &R, main: i64) -> Result<Option<Revision>, Fatal> {
-    let cursor =
-        rows.scan(Span::whole(Family::Rev).starting_at(&rev_row(Revision { main, sub: 0 }, false)))?;
+fn first_from<R: Read>(rows: &R, from: RevisionNumber) -> Result<Option<Revision>, Fatal> {
+    let from = Revision { main: (from >> SUB_BITS) as i64, sub: (from % (1 << SUB_BITS)) as i64 };
+    let cursor = rows.scan(Span::whole(Family::Rev).starting_at(&rev_row(from, false)))?;
     Ok(cursor.row().and_then(|(row, _)| parse_rev_row(row)).map(|(at, _)| at))
+}
+
+/// Returns the live keys whose newest record cannot be read, as far as the index is readable.
+pub(super) fn unreadable_keys<R: Read>(rows: &R) -> Result<Vec<Bytes>, Fatal> {
+    let mut keys = Vec::new();
+    each_of(rows, table::KEYS, |row, value| {
+        if let (Some(key), Some((at, _))) = (key_of_newest(row), decode_newest(value))
+            && !matches!(rows.get(Family::Rev, &rev_row(at, false)), Ok(Some(_)))
+        {
+            keys.push(Bytes::copy_from_slice(key));
+        }
+        Ok(())
+    })?;
+    Ok(keys)
 }

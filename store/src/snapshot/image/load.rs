@@ -57,13 +57,14 @@ pub fn load<S: Source, E: Engine>(
     engine: &E,
     given: Given,
 ) -> Result<Imported, ImageLoadError> {
-    load_items(image.head(), &image.ended().totals, engine, given, |each| image.walk(each))
+    load_items(image.head(), Some(&image.ended().totals), engine, given, |each| image.walk(each))
 }
 
-/// Like [`load`], for the items that `walk` produces in image order.
+/// Like [`load`], for the items that `walk` produces in image order. Without `totals`, some items are known to be
+/// missing.
 pub(super) fn load_items<E: Engine, F: From<ImageLoadError> + From<Fatal>>(
     head: &Head,
-    totals: &Totals,
+    totals: Option<&Totals>,
     engine: &E,
     given: Given,
     walk: impl FnOnce(&mut dyn FnMut(Item) -> Result<(), ImageLoadError>) -> Result<(), F>,
@@ -85,14 +86,18 @@ pub(super) fn load_items<E: Engine, F: From<ImageLoadError> + From<Fatal>>(
             Ok(())
         })
     })?;
+    auth.enabled &= totals.is_some() || auth.check().is_ok();
     auth.check().map_err(ImageLoadError::from)?;
     out.write()?;
-    let loaded = complete(imported_totals(head, totals), head.compacted, &auth, out, given);
+    let loaded = complete(
+        imported_totals(head, &totals.copied().unwrap_or_default()),
+        head.compacted,
+        &auth,
+        out,
+        given,
+    );
     let done = loaded.map_err(ImageLoadError::from)?;
-    if done.keys == totals.keys {
-        Ok(done)
-    } else {
-        let what = format!("the image has {} keys, but its totals declare {}", done.keys, totals.keys);
-        Err(ImageLoadError::from(ImportError::content("keys", what)).into())
-    }
+    let Some(totals) = totals.filter(|totals| totals.keys != done.keys) else { return Ok(done) };
+    let what = format!("the image has {} keys, but its totals declare {}", done.keys, totals.keys);
+    Err(ImageLoadError::from(ImportError::content("keys", what)).into())
 }

@@ -45,7 +45,10 @@ pub use export::ImageExport;
 pub use load::{ImageLoadError, load};
 pub use look_up::LiveKeys;
 pub use metadata::{Ended, Head, Label, Totals};
-pub use pieces::{JoinError, join_pieces, join_pieces_with_origin, split_image, split_image_with_origin};
+pub use pieces::{
+    JoinError, Salvaged, join_pieces, join_pieces_with_origin, salvage_pieces, split_image,
+    split_image_with_origin,
+};
 pub use read::{Image, Item};
 pub(crate) use replica::Replica;
 

@@ -10,10 +10,11 @@
 //! The KEYS blocks are omitted, because they can be derived from the records.
 use std::cell::RefCell;
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 
 use super::contents::{HistoryRow, HistoryRows, TableRows, Unreadable, put_version};
 use super::load::load_items;
-use super::metadata::{Ended, Head};
+use super::metadata::{Ended, Head, Totals};
 use super::read::{ReaderState, check_magic, first_link};
 use super::{ImageError, ImageExport, ImageLoadError, Item, TRAILER_BYTES, block, index, kind};
 use crate::codec::varint::ByteReader;
@@ -148,7 +149,7 @@ where
     E::View: Send + Sync,
 {
     let (head, ended) = about;
-    load_items(head, &ended.totals, &engine, Given::default(), |each| {
+    load_items(head, Some(&ended.totals), &engine, Given::default(), |each| {
         pieces.into_iter().try_for_each(|piece| items(piece?, each))
     })?;
     let (_writer, reader) = store::open(engine)?;
@@ -160,6 +161,68 @@ where
     } else {
         Err(JoinError::Differs)
     }
+}
+
+/// What [`salvage_pieces`] could and could not save.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The totals of the new image.
+    pub totals: Totals,
+    /// The revisions of which changes may be missing.
+    pub lost_revisions: Vec<RangeInclusive<i64>>,
+    /// Whether authentication had to be disabled, because nobody could have administered it.
+    pub lost_authentication: bool,
+}
+
+/// Like [`join_pieces_with_origin`], but skips the chunks that are `None`. The history has gaps then, so it is compacted.
+///
+/// # Errors
+/// [`JoinError`]. The data written to `out` must not be used in that case.
+pub fn salvage_pieces<E: Engine<View: Send + Sync>>(
+    pieces: impl IntoIterator<Item = Option<Vec<u8>>>,
+    (head, ended): (&Head, &Ended),
+    origin: Option<u64>,
+    engine: E,
+    out: &mut dyn io::Write,
+) -> Result<Salvaged, JoinError> {
+    let mut lost_revisions = Vec::new();
+    let mut last_revision = 1;
+    let mut versions = 0;
+    let mut is_in_gap = false;
+
+    let compacted = Head { compacted: head.revision, ..*head };
+    let loaded = load_items(&compacted, None, &engine, Given::default(), |each| {
+        for piece in pieces {
+            let Some(piece) = piece else {
+                is_in_gap = true;
+                continue;
+            };
+            items(piece, &mut |item| {
+                if let Item::Record { at, .. } = &item {
+                    lost_revisions.extend(std::mem::take(&mut is_in_gap).then_some(last_revision..=at.main));
+                    last_revision = at.main;
+                    versions += 1;
+                }
+                each(item)
+            })?;
+        }
+        Ok::<(), JoinError>(())
+    })?;
+    lost_revisions.extend(is_in_gap.then_some(last_revision..=head.revision));
+    if versions == ended.totals.versions {
+        lost_revisions.clear();
+    }
+
+    let (_writer, reader) = store::open(engine)?;
+    let mut image = ImageExport::of(reader.view(), ended.label.clone());
+    image.origin = origin;
+    image.write_to(out)?;
+    Ok(Salvaged {
+        totals: image.totals(),
+        lost_revisions,
+        lost_authentication: head.auth.enabled && !loaded.auth_enabled,
+    })
 }
 
 /// Calls `each` for every item in a chunk.
