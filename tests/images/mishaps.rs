@@ -324,3 +324,117 @@ fn the_next_save_repairs_what_the_last_release_has_left() {
     assert_eq!(site.keys(&format!("$URL {identity}")).as_deref(), Ok("also later new old"));
     assert_eq!(site.keys(&format!("$URL {identity} --revision 4")).as_deref(), Ok("also new old"));
 }
+
+#[test]
+fn every_command_takes_every_source() {
+    let Some(etcd) = Setup::etcd() else { return };
+    let site = Site::new();
+    let etcd = etcd.start();
+    site.save(&etcd, "key", "");
+    let prepare = format!(
+        "bramblectl --endpoints={} snapshot save snapshot && bramblectl snapshot fetch $URL image && \
+         head -c -32 snapshot >db && gzip <snapshot >gzipped && xz <image >xzipped && echo text >notes && \
+         tar czf archive notes snapshot && mkdir folder && cp gzipped notes folder",
+        etcd.url
+    );
+    site.run(&prepare).expect("prepared");
+
+    let commands = [
+        ("snapshot status SOURCE", "1 keys"),
+        ("snapshot verify SOURCE", "1 keys"),
+        ("backup check SOURCE", "1 keys"),
+        ("keys SOURCE", "key\n"),
+        ("cat SOURCE key -o json", r#""value":"1""#),
+        ("history SOURCE key", "version 1"),
+        ("export SOURCE", r#""key":"key""#),
+        ("snapshot diff image SOURCE", "1 unchanged"),
+        ("snapshot save $URL-copy --from SOURCE", "1 keys"),
+        ("snapshot restore SOURCE --live --prefix k", "1 unchanged"),
+        (
+            "snapshot restore SOURCE --data-dir restored --skip-hash-check 2>&1 && rm -r restored",
+            "revision 2, 1 keys",
+        ),
+    ];
+    for source in ["image", "snapshot", "db", "gzipped", "xzipped", "archive", "folder", "-", "there", "$URL"]
+    {
+        for (command, expected) in commands {
+            let line = format!(
+                "cat archive | bramblectl --endpoints={} {}",
+                etcd.url,
+                command.replace("SOURCE", source)
+            );
+            says(site.run(&line).expect(&line), expected);
+        }
+    }
+    says(
+        site.run("gzip </dev/zero | head -c 99999 | bramblectl keys -").expect_err("no backup"),
+        "does not contain",
+    );
+}
+
+#[test]
+fn encrypted_backups_of_etcd_are_incremental() {
+    let Some(etcd) = Setup::etcd() else { return };
+    let site = Site::new();
+    let etcd = etcd.start();
+    let ctl = format!("XDG_STATE_HOME=$PWD bramblectl --endpoints={}", etcd.url);
+    let save = format!("{ctl} snapshot save $URL --encrypt-to {EXAMPLE_RECIPIENT}");
+    says(site.run(&format!("{ctl} put a 1 && {save} && {save}")).expect("saved"), "unchanged since");
+}
+
+#[test]
+fn a_damaged_piece_costs_only_its_own_keys() {
+    let site = Site::new();
+    let server = site.member("a").start();
+    // A value of this size ends its piece.
+    let put_large = |key: &str, bytes: u32| {
+        site.run(&format!("head -c {bytes} /dev/urandom | bramblectl --endpoints={} put {key}", server.url))
+            .expect("written")
+    };
+    let spoil = |rank: u32| {
+        site.run(&format!(
+            "echo rot | dd of=$(ls -S there/*/pieces/* | sed -n {rank}p) bs=1 seek=500 conv=notrunc"
+        ))
+        .expect("spoiled")
+    };
+    put_large("shared", 200_000);
+    site.save(&server, "first", "");
+    put_large("own", 300_000);
+    site.save(&server, "last", "");
+
+    spoil(1);
+    let error = site.keys("$URL").expect_err("damaged");
+    let advised = error.split('`').nth(1).expect("flags");
+    assert_eq!(site.keys(&format!("$URL {advised}")).expect("intact"), "first shared");
+
+    spoil(2);
+    says(site.keys("$URL").expect_err("damaged"), "no earlier backup of this cluster is intact");
+    assert_eq!(site.keys("$URL --accept-loss").expect("salvaged"), "last");
+    says(
+        site.run("bramblectl snapshot restore $URL --data-dir b --accept-loss 2>&1").expect("restored"),
+        "1 keys instead of 4",
+    );
+}
+
+#[test]
+fn a_repair_names_the_few_lost_keys_and_their_backup_stays() {
+    let site = Site::new();
+    let seed = site.member("seed").start();
+    let ctl = format!("bramblectl --endpoints={}", seed.url);
+    let puts = "for n in $(seq 100); do echo put k$n $(head -c 3000 /dev/urandom | base64 -w0); done";
+    site.run(&format!("(echo; {puts}; echo; echo) | {ctl} txn && {ctl} snapshot save image && {ctl} snapshot restore image --data-dir a")).expect("in table files");
+    let server = site.member("a").start();
+    site.save(&server, "before", "");
+    drop(server);
+
+    site.run("echo rot | dd of=$(ls -S a/engine/*.sst | head -1) bs=1 seek=99999 conv=notrunc")
+        .expect("spoiled");
+    let report = site.run("bramblectl repair --data-dir a --accept-loss -o json").expect("repaired");
+    let lost =
+        serde_json::from_str::<Value>(&report).expect("JSON")["lost_keys"].as_array().expect("names").len();
+    site.save(&site.member("a").start(), "after", "--keep 1");
+
+    assert!(lost <= 16, "{report}");
+    assert_eq!(site.keys("$URL").expect("saved").split(' ').count(), 102 - lost);
+    assert_eq!(site.count(), 2);
+}

@@ -222,7 +222,7 @@ async fn objects_that_cannot_live_in_the_cluster_are_skipped_and_reported() {
     registry.put("services/specs/app2/headless", headless).await;
 
     registry.says(&format!("{RESTORE} --dry-run"), 1, "termination and owners were not checked");
-    let report = registry.restore("", 1);
+    let report = registry.restore("--force", 1);
     let expected = [
         "deployments/app/old terminating",
         "pods/app/mirror owner_missing",
@@ -303,4 +303,42 @@ async fn objects_are_restored_only_into_an_active_namespace() {
     assert_eq!(registry.restore("--prefix /registry/secrets/", 0)["missing"], json!([full("secrets/app/s")]));
     assert_eq!(registry.restore("--overwrite", 0)["missing"], json!([full("pods/app/p")]));
     assert_eq!(registry.uid("namespaces/app").await.as_deref(), Some("new"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_with_a_retired_key_is_held_back() {
+    let registry = Registry::start().await;
+    for key in ["old", "new"] {
+        registry.put_bytes(&format!("secrets/app/{key}"), format!("k8s:enc:aescbc:v1:{key}:x").into()).await;
+    }
+    registry.save_and_lose().await;
+    registry.put_bytes("secrets/other/s", b"k8s:enc:aescbc:v1:new:y".into()).await;
+
+    assert_eq!(skipped(&registry.restore("", 1)), ["secrets/app/old encryption_key_unused"]);
+    assert!(
+        registry.get("secrets/app/old").await.is_none() && registry.get("secrets/app/new").await.is_some()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_object_that_keeps_vanishing_fails_the_restore() {
+    let registry = Registry::start().await;
+    registry.put("configmaps/app/owned", object("owned", &["app"])).await;
+    registry.save_and_lose().await;
+
+    let mut kv = registry.wire.kv();
+    let collector = tokio::spawn(async move {
+        loop {
+            let request =
+                DeleteRangeRequest { key: full("configmaps/app/owned").into(), ..Default::default() };
+            kv.delete_range(request).await.expect("deleted");
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    });
+    let error = registry.text(RESTORE, 1);
+    collector.abort();
+    assert!(
+        error.contains("were written again") && error.contains("\n  /registry/configmaps/app/owned"),
+        "{error}"
+    );
 }

@@ -290,7 +290,9 @@ async fn run_bramble(
         Command::Image(command) => command.run(output).await,
         Command::Log(verb) => verb.run(output),
         Command::Check { data_dir, log_partition } => {
-            repair::run(&data_dir, log_partition.as_deref(), false).map_err(Into::into).and_then(done)
+            repair::run_with_keys(&data_dir, log_partition.as_deref(), false)
+                .map_err(Into::into)
+                .and_then(done)
         }
         Command::Repair { data_dir, log_partition, accept_loss } => {
             repair::repair(&data_dir, log_partition.as_deref(), accept_loss)

@@ -36,6 +36,10 @@ pub struct State {
     pub faults: u32,
     /// Files are accepted, and stored empty.
     pub is_full: bool,
+    /// Rotten files that are still listed with the size and checksum of this content.
+    pub listed_as: BTreeMap<String, Bytes>,
+    /// Files whose download always fails.
+    pub unreadable: Vec<String>,
     /// The longest delay that is really waited for.
     pub delay_max: Duration,
     /// What the clock of the storage (0) and of each client is ahead, in seconds.
@@ -86,8 +90,10 @@ impl State {
 
     /// Returns what is in a folder.
     pub fn entries(&self, folder: &str) -> Vec<Entry> {
-        let inside = self.files.iter().filter_map(|(path, file)| Some((path.strip_prefix(folder)?, file)));
-        let entry = |(rest, (bytes, modified)): (&str, &(Bytes, SystemTime))| Entry {
+        let inside = self.files.iter().filter_map(|(path, (bytes, modified))| {
+            Some((path.strip_prefix(folder)?, self.listed_as.get(path).unwrap_or(bytes), modified))
+        });
+        let entry = |(rest, bytes, modified): (&str, &Bytes, &SystemTime)| Entry {
             name: rest.split_inclusive('/').next().unwrap_or_default().to_owned(),
             bytes: bytes.len() as u64,
             modified: Some(*modified),
@@ -137,6 +143,8 @@ impl Client {
             files,
             faults: 0,
             is_full: false,
+            listed_as: BTreeMap::new(),
+            unreadable: Vec::new(),
             delay_max: Duration::ZERO,
             skews_s: [0; CLIENTS],
             begun: Instant::now(),
@@ -226,6 +234,10 @@ impl Backend for Client {
 
     async fn get(&self, path: &str) -> Result<Bytes, BackendError> {
         let path = path.to_owned();
+        if self.state().unreadable.contains(&path) {
+            self.wait(Duration::ZERO).await;
+            return Err(error(BackendErrorKind::Transient));
+        }
         self.request(format!("get {path}"), move |state, passed| {
             Some(passed(state.files.get(&path)?.0.clone()))
         })

@@ -170,6 +170,13 @@ impl World {
             let rotten = garbled(&mut self.rng.borrow_mut(), &bytes, 8);
             state.files.insert(path.clone(), (rotten, modified));
             state.trace.push(format!("{path} rots"));
+
+            if self.percent(50) {
+                state.listed_as.entry(path.clone()).or_insert(bytes);
+                if self.percent(50) {
+                    state.unreadable.push(path.clone());
+                }
+            }
         }
         let restored = self.restore_all().await;
         self.reported

@@ -94,6 +94,23 @@ impl Interruption {
     }
 }
 
+/// Runs file operations on their own thread. Their next read fails once the future is dropped.
+pub(crate) async fn cancellable<T: Send + 'static>(
+    work: impl FnOnce(&ReadMonitor) -> T + Send + 'static,
+) -> T {
+    struct EndOnDrop(ReadMonitor);
+
+    impl Drop for EndOnDrop {
+        fn drop(&mut self) {
+            self.0.end();
+        }
+    }
+
+    let reading = ReadMonitor::default();
+    let _guard = EndOnDrop(reading.clone());
+    result_of(tokio::task::spawn_blocking(move || work(&reading)).await)
+}
+
 /// Returns the result of a task, or propagates its panic.
 pub(crate) fn result_of<T>(ended: Result<T, JoinError>) -> T {
     ended.unwrap_or_else(|broken| std::panic::resume_unwind(broken.into_panic()))

@@ -9,7 +9,6 @@ use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd::{Given, ImportOptions, Imported, build_from_file};
 use bramble_store::snapshot::etcd_wal::build_from_member;
-use bramble_store::snapshot::image::MAGIC;
 use bramble_store::types::AlarmKind;
 use serde_json::{Value, json};
 
@@ -18,8 +17,9 @@ use crate::cli::report::{self, Failure};
 use crate::client::Connection;
 use crate::client::download::{self, DownloadError};
 use crate::files::scratch_file::ScratchFile;
-use crate::files::zipped;
+use crate::files::unpack::FileKind;
 use crate::kine;
+use crate::repository::ImageOrigin;
 
 /// The default for `--bump-revision`. It far exceeds the number of revisions that a cluster writes between its last
 /// snapshot and a failure. Members detect a later restore by a revision jump of this size.
@@ -77,17 +77,24 @@ pub(crate) async fn build(
     let scratch = replacement.scratch_dir().join("source");
 
     let mut fetched = None;
+    let mut unpacked = None;
     let file = if let Some(endpoint) = endpoint(source) {
         options.skip_hash_check = false;
         fetched.insert(interruption.run(fetch(connection, &endpoint, &scratch)).await?).path().to_owned()
     } else if source.is_dir() {
         kine::find_in(source)?.unwrap_or_else(|| source.to_owned())
     } else {
-        source.to_owned()
+        let origin = ImageOrigin::of(source, None);
+        unpacked.insert(interruption.run(origin.unpacked(&replacement.scratch_dir())).await?).path.clone()
     };
 
     let work = (format!("importing {}", source.display()), bytes_of(&file));
-    interruption.run_reading(work, move |reading| import(&file, &into, &scratch, options, reading)).await
+    let imported =
+        interruption.run_reading(work, move |reading| import(&file, &into, &scratch, options, reading)).await;
+    imported.map_err(|failure| match &unpacked {
+        Some(local) => local.blame(failure),
+        None => failure,
+    })
 }
 
 /// Saves the state of a running server to a file next to `scratch`.
@@ -107,11 +114,6 @@ fn import(
     options: Options,
     reading: &ReadMonitor,
 ) -> Result<Imported, Failure> {
-    if zipped::is_zip(file) {
-        let unpacked = ScratchFile::beside(scratch, ".unzipped")?;
-        let read = |file: &Path| import(file, dir, scratch, options, reading);
-        return zipped::with_snapshot(file, unpacked.file(), unpacked.path(), reading, read);
-    }
     let (given, skip_hash_check) = (Given { raise: options.raise }, options.skip_hash_check);
     let source = |file| reading.of(file);
     if kine::is_database(file) {
@@ -130,13 +132,7 @@ fn import(
 /// Returns how many bytes an import reads. A snapshot is read twice, the first time to verify its hash.
 fn bytes_of(file: &Path) -> u64 {
     let database = [member_folder::etcd_database(file), file.join("snap/db")].map(|path| length(&path));
-    if file.is_dir() {
-        database.into_iter().max().unwrap_or(0)
-    } else if zipped::is_zip(file) {
-        2 * zipped::unpacked_bytes(file)
-    } else {
-        2 * length(file)
-    }
+    if file.is_dir() { database.into_iter().max().unwrap_or(0) } else { 2 * length(file) }
 }
 
 /// Returns `source` as an endpoint if it has a scheme or is a unix socket, or `None` if it is an ordinary path.
@@ -158,11 +154,7 @@ fn no_import_needed(file: &Path, data_dir: &Path) -> Option<String> {
             format!("{shown} is already a Bramble data directory: start the server with `bramble --data-dir {shown}`")
         });
     }
-    // The last byte is the format version.
-    let mut begin = [0; MAGIC.len() - 1];
-    let read =
-        std::fs::File::open(file).and_then(|mut file| std::io::Read::read_exact(&mut file, &mut begin));
-    (read.is_ok() && MAGIC.starts_with(&begin)).then(|| {
+    (FileKind::of(file) == FileKind::Image).then(|| {
         let dir = data_dir.display();
         format!("{shown} is a Bramble image: restore it with `bramblectl snapshot restore {shown} --data-dir {dir}`")
     })

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_machine::layout;
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::cli::report;
@@ -57,7 +58,35 @@ pub fn run(
     log_partition: Option<&Path>,
     accept_loss: bool,
 ) -> Result<RepairReport, RepairError> {
+    Ok(run_with_keys(data_dir, log_partition, accept_loss)?.report)
+}
+
+/// A report, and the keys that the damage affects.
+pub struct ReportWithKeys {
+    report: RepairReport,
+    lost_keys: Vec<Bytes>,
+}
+
+/// Like [`run`], and names the lost keys.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_with_keys(
+    data_dir: &Path,
+    log_partition: Option<&Path>,
+    accept_loss: bool,
+) -> Result<ReportWithKeys, RepairError> {
     let examination = Examination::with_log_on(data_dir, log_partition)?;
+    let lost_keys = examination.lost_keys().to_vec();
+    Ok(ReportWithKeys { report: conclude(examination, data_dir, log_partition, accept_loss)?, lost_keys })
+}
+
+fn conclude(
+    examination: Examination,
+    data_dir: &Path,
+    log_partition: Option<&Path>,
+    accept_loss: bool,
+) -> Result<RepairReport, RepairError> {
     let (data_dir, findings) = (data_dir.to_owned(), examination.findings().clone());
     let cluster = ClusterRecord::of(&examination, &data_dir).ok();
     if findings.damages.is_empty() {
@@ -86,13 +115,51 @@ pub fn repair(
     data_dir: &Path,
     log_partition: Option<&Path>,
     accept_loss: bool,
-) -> Result<RepairReport, RepairError> {
-    let report = run(data_dir, log_partition, accept_loss)?;
+) -> Result<ReportWithKeys, RepairError> {
+    let report = run_with_keys(data_dir, log_partition, accept_loss)?;
     let path = data_dir.join(bramble_store::data_dir::note::DAMAGE);
-    if matches!(report, RepairReport::Whole { .. }) && path.exists() {
+    if matches!(report.report, RepairReport::Whole { .. }) && path.exists() {
         std::fs::remove_file(&path).map_err(|source| RepairError::Io { call: "remove", path, source })?;
     }
     Ok(report)
+}
+
+impl report::Report for ReportWithKeys {
+    fn text(&self) -> String {
+        const SHOWN_MAX: usize = 100;
+
+        let mut out = self.report.text();
+        if !self.lost_keys.is_empty() {
+            line(
+                &mut out,
+                &format!(
+                    "{} keys lose their newest value, unless the log writes them again:",
+                    self.lost_keys.len()
+                ),
+            );
+        }
+        self.lost_keys
+            .iter()
+            .take(SHOWN_MAX)
+            .for_each(|key| line(&mut out, &format!("  {}", report::printable(key))));
+        if self.lost_keys.len() > SHOWN_MAX {
+            line(&mut out, "  and more, which -o json lists before the repair");
+        }
+        out
+    }
+
+    fn json(&self) -> Value {
+        let mut json = self.report.json();
+        if !self.lost_keys.is_empty() {
+            json["lost_keys"] =
+                self.lost_keys.iter().map(|key| crate::cli::jsonl::text_or_base64(key)).collect();
+        }
+        json
+    }
+
+    fn code(&self) -> u8 {
+        self.report.code()
+    }
 }
 
 impl report::Report for RepairReport {

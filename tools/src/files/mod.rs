@@ -5,4 +5,4 @@ pub mod fixtures;
 pub(crate) mod former_witness;
 pub mod owner;
 pub mod scratch_file;
-pub(crate) mod zipped;
+pub(crate) mod unpack;

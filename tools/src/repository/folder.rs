@@ -38,6 +38,8 @@ struct Cache {
     pieces: BTreeMap<String, bool>,
     /// Chunk files that were listed, but no longer existed when they were read.
     gone: BTreeSet<String>,
+    /// Chunk files that are downloaded whatever the listing says; chosen at the first listing.
+    sample: Option<BTreeSet<String>>,
 }
 
 /// The files of a directory.
@@ -172,7 +174,44 @@ impl ClusterFolder {
         let own = own.into_iter().map(|entry| (format!("{}{}", self.path, entry.name), entry));
         let in_pieces = in_pieces.into_iter().map(|entry| (self.piece_path(&entry.name), entry));
         let temporary = own.chain(in_pieces).filter(|(path, _)| path.ends_with(PART)).collect();
-        Ok(Listing { backups, marks, pieces, temporary })
+
+        let listing = Listing { backups, marks, pieces, temporary };
+        if self.storage.verification == Verification::Checksum {
+            self.cache.lock().sample.get_or_insert_with(|| super::sample::choose(&listing, &self.storage));
+        }
+        Ok(listing)
+    }
+
+    fn is_sampled(&self, file: &PieceFile) -> bool {
+        self.cache.lock().sample.as_ref().is_some_and(|sample| sample.contains(&file.entry.name))
+    }
+
+    /// Spares a remote storage that lists no checksums the download of what the save of `earlier` has verified.
+    pub(super) fn rely_on(&self, earlier: &Manifest, listing: &Listing) {
+        let is_confirmed =
+            |file: &PieceFile| file.checksum.is_some_and(|checksum| file.entry.md5 == Some(checksum.md5));
+        let is_cheap =
+            self.storage.url().starts_with("file:") || listing.pieces.values().flatten().any(is_confirmed);
+        if is_cheap || self.storage.verification != Verification::Checksum {
+            return;
+        }
+
+        for id in &earlier.pieces {
+            if let [file] = listing.files(*id, Requirement::Checksum)[..]
+                && !self.is_sampled(file)
+                && !listing.is_after_backups(&file.entry)
+            {
+                self.cache.lock().pieces.insert(file.entry.name.clone(), true);
+            }
+        }
+    }
+
+    /// Marks the files of a chunk that the storage lists and cannot read, so that no later backup relies on them.
+    pub(super) async fn mark_unreadable(&self, listing: &Listing, id: PieceId) -> Result<(), BackendError> {
+        for file in listing.unmarked(id, Requirement::Checksum) {
+            self.mark(&file.entry.name).await?;
+        }
+        Ok(())
     }
 
     /// Reads a manifest; `None` if it was removed concurrently.
@@ -254,7 +293,7 @@ impl ClusterFolder {
         let key = if let Requirement::Any(key) = need { key } else { None };
         let known = self.cache.lock().pieces.get(name).copied();
         let is_trusted = match file.checksum {
-            Some(checksum) => self.storage.trusts(&file.entry, &checksum.md5),
+            Some(checksum) => self.storage.trusts(&file.entry, &checksum.md5) && !self.is_sampled(file),
             None => key.is_none() || self.storage.verification == Verification::Size,
         };
         if known == Some(false) {

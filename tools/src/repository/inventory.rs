@@ -30,6 +30,10 @@ impl Backup {
         let need = Requirement::of(&manifest, key.as_ref());
         let check = |id| async move {
             let file = folder.first_intact(listing.files(id, need), need).await;
+            // If the storage takes the mark, it is only this file that it cannot read.
+            if file.is_err() && folder.mark_unreadable(listing, id).await.is_ok() {
+                return Ok(Err(id));
+            }
             file.map(|file| file.map(|file| file.entry.bytes).ok_or(id))
         };
         let found: Vec<_> =

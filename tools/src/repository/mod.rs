@@ -21,15 +21,19 @@ mod folder;
 mod inventory;
 mod lineage;
 mod list;
+mod local_image;
 mod manifest;
+mod newest_file;
 #[cfg(not(feature = "remote"))]
 mod no_encryption;
+mod origin;
 #[cfg(feature = "remote")]
 mod passphrase;
 mod piece;
 mod prune;
 mod publish;
 mod restored;
+mod sample;
 mod storage;
 mod sweep;
 mod upload;
@@ -42,11 +46,14 @@ use sha2::{Digest, Sha256};
 use {no_encryption as encryption, no_encryption as passphrase};
 
 pub use cut::StreamedImage;
-pub use download::{ImageOrigin, fetch};
+pub use download::fetch;
 pub use encryption::{Identities, Recipients};
 pub use folder::ClusterFolder;
 pub use inventory::Inventory;
 pub use list::{Backup, BackupList, Choice};
+pub(crate) use local_image::LocalImage;
+pub(crate) use newest_file::as_url;
+pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
 pub use storage::{ClockAndRandom, Storage, Verification};

@@ -27,6 +27,10 @@ impl PieceId {
         PieceId(u128::from_be_bytes(std::array::from_fn(|at| digest[at])))
     }
 
+    pub(super) fn modulo(self, divisor: u64) -> u64 {
+        (self.0 % u128::from(divisor)) as u64
+    }
+
     pub(super) fn parse(text: &str) -> Option<PieceId> {
         number(text).map(PieceId)
     }

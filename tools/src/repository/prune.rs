@@ -167,7 +167,8 @@ fn kept<'a>(
     is_complete: impl Fn(&Backup) -> bool,
 ) -> Vec<&'a Backup> {
     let among = |backups: Vec<&'a Backup>| {
-        let places = retention.kept(&backups.iter().map(|backup| backup.made_at_s).collect::<Vec<_>>());
+        let places =
+            retention.kept_across_losses(&backups, |backup| backup.revision, |backup| backup.made_at_s);
         places.into_iter().map(move |place| backups[place])
     };
     let (complete, incomplete): (BTreeSet<_>, BTreeSet<_>) =

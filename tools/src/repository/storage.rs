@@ -28,7 +28,7 @@ const RETRY_FOR: Duration = Duration::from_secs(100);
 pub enum Verification {
     /// Compares only the size, and downloads nothing
     Size,
-    /// Also compares the checksum, taken from the object store's listing or else by downloading the piece
+    /// Also compares the checksums that the storage lists, and downloads new pieces that have none and a rotating sample
     #[default]
     Checksum,
     /// Downloads every piece

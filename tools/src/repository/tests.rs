@@ -178,7 +178,7 @@ async fn errors_name_the_missing_or_damaged_piece() {
     for wrong in [damaged, whole[..whole.len() - 3].to_vec(), Vec::new()] {
         fs::write(folder.join(&name), wrong).expect("written");
         let failure = fetched(&storage, Choice::default(), None).await.expect_err("damaged").text;
-        assert!(failure.contains(&name) && failure.contains("select an older backup"), "{failure}");
+        assert!(failure.contains(&name), "{failure}");
     }
     fs::write(folder.join(&name), &whole).expect("written");
     let reader = ClusterFolder::of(&storage, CLUSTER);

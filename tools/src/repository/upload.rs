@@ -59,6 +59,8 @@ pub struct SaveOptions {
     pub recipients: Option<Recipients>,
     /// The member's timeline history. If `None`, the history of the cluster recorded in the image is used.
     pub history: Option<History>,
+    /// Keys the names of pieces if the image has no incarnation. Without it, such encrypted backups share no pieces.
+    pub(crate) secret: Option<u64>,
 }
 
 impl Saved {
@@ -101,14 +103,18 @@ impl ClusterFolder {
         &self,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
-        SaveOptions { mut recipients, history }: SaveOptions,
+        SaveOptions { mut recipients, history, secret }: SaveOptions,
     ) -> Result<SaveReport, Failure> {
         let listing = self.list().await?;
+        if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
+            self.rely_on(&earlier, &listing);
+        }
         if let Some(recipients) = &mut recipients {
             passphrase::add_key(recipients, self).await?;
         }
         let (sender, new) = mpsc::channel(QUEUED_PIECES);
-        let key = id_key_derivation(cluster, recipients.as_ref(), self.storage.random());
+        let key =
+            id_key_derivation(cluster, recipients.as_ref(), secret.unwrap_or_else(|| self.storage.random()));
         let cutter = tokio::task::spawn_blocking(move || cut(image, key, &sender));
         let (count, sent) = self.send(&listing, new, recipients.as_ref()).await?;
         let SplitImage { metadata, secrets, pieces } = result_of(cutter.await)?;
@@ -193,14 +199,18 @@ impl ClusterFolder {
         recipients: Option<&Recipients>,
     ) -> Result<(usize, u64), Failure> {
         let send = |(id, piece): (PieceId, Vec<u8>)| async move {
-            // A file that cannot be read counts as missing.
-            if let Ok(Some(_)) =
-                self.first_intact(listing.unmarked(id, Requirement::Checksum), Requirement::Checksum).await
-            {
+            let stored =
+                self.first_intact(listing.unmarked(id, Requirement::Checksum), Requirement::Checksum).await;
+            if let Ok(Some(_)) = stored {
                 return Ok(None);
             }
+
             let packed = pack(&piece, recipients)?;
             self.store(id, &packed).await?;
+            if let Err(error) = stored {
+                self.mark_unreadable(listing, id).await?;
+                eprintln!("Warning: sent a piece again: {error}");
+            }
             Ok::<_, Failure>(Some(packed.len() as u64))
         };
         let mut progress = Progress::without_length(format!("saving to {}", self.storage.url()));

@@ -1,6 +1,6 @@
 //! `backup check`: a restore test. Restores the newest backup into a scratch directory, and compares checksum and
 //! counts.
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bramble_store::snapshot::image::{open_image_as, prove_image};
@@ -12,7 +12,9 @@ use crate::cli::bytes::human;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
-use crate::repository::{BackupList, Choice, Identities, Storage, Verification, fetch, url};
+use crate::repository::ImageOrigin;
+use crate::repository::as_url;
+use crate::repository::{BackupList, Choice, Identities, Storage, Verification, fetch};
 
 /// Commands for a member's scheduled backups.
 #[derive(Debug, Subcommand)]
@@ -64,11 +66,16 @@ impl BackupVerb {
         let place = place
             .ok_or_else(|| Failure::new("no backup location given: run `bramblectl backup check URL|DIR`"))?;
         let mut interruption = Interruption::catch("the backup was not checked")?;
-        done(match url(&place) {
-            Some(url) => check.check_remote(url, &mut interruption).await?,
-            None if place.is_dir() => check.restore(newest_in(&place)?, &mut interruption).await?,
-            None => check.restore(place, &mut interruption).await?,
-        })
+        if let Some(url) = as_url(&place) {
+            return done(check.check_remote(&url, &mut interruption).await?);
+        }
+
+        let local = interruption.run(ImageOrigin::of(&place, None).local(&check.scratch_dir)).await?;
+        let checked = check
+            .restore(local.path.clone(), &mut interruption)
+            .await
+            .map_err(|failure| local.blame(failure))?;
+        done(CheckedBackup { place: local.source.display().to_string(), ..checked })
     }
 }
 
@@ -136,29 +143,6 @@ impl BackupCheck {
         };
         interruption.run_reading(("restoring the backup".to_owned(), bytes), restore).await
     }
-}
-
-/// Returns the newest scheduled backup in a directory. Only file names are compared, so that a damaged backup is not
-/// skipped. The latest timestamp selects the cluster. That cluster's backups are then ordered by revision, since the
-/// clock may have been ahead.
-fn newest_in(dir: &Path) -> Result<PathBuf, Failure> {
-    let failed = |why: String| Failure::new(format!("{}: {why}", dir.display()));
-    let entries = std::fs::read_dir(dir).map_err(|error| failed(error.to_string()))?;
-    let dated = entries.flatten().filter_map(|entry| {
-        let name = entry.file_name().into_string().ok()?;
-        let (rest, when) = name.strip_prefix("bramble-")?.strip_suffix(".image")?.rsplit_once('-')?;
-        let (cluster, revision) = rest.rsplit_once('-')?;
-        Some((when.to_owned(), cluster.to_owned(), revision.parse::<i64>().ok()?, entry.path()))
-    });
-    let dated: Vec<_> = dated.collect();
-    let latest = dated.iter().max().map(|(_, cluster, ..)| cluster);
-    let own = dated.iter().filter(|(_, cluster, ..)| Some(cluster) == latest);
-    let none = "there is no scheduled backup (bramble-….image); pass an image file, or a --backup-to directory as \
-         file:///PATH";
-    own.map(|(when, _, revision, path)| (revision, when, path))
-        .max()
-        .map(|(.., path)| path.clone())
-        .ok_or_else(|| failed(none.to_owned()))
 }
 
 impl CheckedBackup {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::selection::KeySelection;
 use super::{of_file, open};
 use crate::cli::report::{CommandResult, Failure, Report, done, printable};
+use crate::repository::ImageOrigin;
 
 /// Arguments of `snapshot diff`.
 #[derive(Debug, Args)]
@@ -19,6 +20,9 @@ pub struct Diff {
     one: PathBuf,
     /// The newer image
     other: PathBuf,
+    /// The private key for encrypted backups: a file made by age-keygen
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
     #[command(flatten)]
     selection: KeySelection,
 }
@@ -59,15 +63,17 @@ struct Differences {
 }
 
 impl Diff {
-    pub(super) fn run(&self) -> CommandResult {
-        match self.compare() {
+    pub(super) async fn run(&self) -> CommandResult {
+        match self.compare().await {
             Ok(differences) => done(differences),
             Err(Failure { text, .. }) => Err(Failure { code: ERROR, text }),
         }
     }
 
-    fn compare(&self) -> Result<Differences, Failure> {
-        let (one, other) = (open(&self.one)?, open(&self.other)?);
+    async fn compare(&self) -> Result<Differences, Failure> {
+        let one = open(&ImageOrigin::of(&self.one, self.identity.clone())).await?;
+        let other = open(&ImageOrigin::of(&self.other, self.identity.clone())).await?;
+
         let mut found = Differences { keys: Vec::new(), same: 0 };
         for range in self.selection.ranges(&[(&one, &self.one), (&other, &self.other)])? {
             let one = ComparedKeys { path: &self.one, keys: one.live_keys(range.clone()) };

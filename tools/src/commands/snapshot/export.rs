@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::selection::KeySelection;
 use super::{of_file, scratch};
 use crate::cli::bytes::human;
+use crate::cli::interruption::cancellable;
 use crate::cli::interruption::{InterruptibleFile, Interruption, ReadMonitor, length};
 use crate::cli::jsonl;
 use crate::cli::output::Stdout;
@@ -16,12 +17,13 @@ use crate::cli::report::{CommandResult, Failure, Report};
 use crate::commands::command_line::USAGE_ERROR;
 use crate::files::atomic_file::AtomicFile;
 use crate::kine;
+use crate::repository::ImageOrigin;
 
 /// Arguments of `export`.
 #[derive(Clone, Debug, Args)]
 pub struct Export {
-    /// The image
-    file: PathBuf,
+    #[command(flatten)]
+    origin: ImageOrigin,
     /// The format to write
     #[arg(long, value_enum, default_value_t = Format::Jsonl)]
     format: Format,
@@ -67,15 +69,20 @@ impl Export {
                 "--format kine needs --to FILE: a database cannot be written to standard output".into();
             return Err(Failure { code: USAGE_ERROR, text });
         }
-        let (export, path) = (self.clone(), self.file.display());
-        // No progress bar: it would be interleaved with the keys on the terminal.
-        if self.to.is_none() && io::stdout().is_terminal() {
-            export.write(&ReadMonitor::default(), &mut BufWriter::new(Stdout))?;
-            return Ok(None);
-        }
+
+        let path = self.origin.file.display();
         let mut interruption = Interruption::catch(format!("{path} was not exported"))?;
-        let work = (format!("exporting {path}"), length(&self.file));
-        let exported = interruption.run_reading(work, move |reading| export.write_to_target(reading)).await?;
+        let local = interruption.run(self.origin.local(&self.scratch_dir)).await?;
+        let export = Export { origin: ImageOrigin::of(local.path(), None), ..self.clone() };
+
+        let write = move |reading: &ReadMonitor| export.write_to_target(reading);
+        let exported = if self.to.is_none() && io::stdout().is_terminal() {
+            // A progress bar would be interleaved with the keys.
+            interruption.run(cancellable(write)).await
+        } else {
+            interruption.run_reading((format!("exporting {path}"), length(local.path())), write).await
+        };
+        let exported = exported.map_err(|failure| local.blame(failure))?;
         Ok(exported.map(|exported| Box::new(exported) as Box<dyn Report>))
     }
 
@@ -86,7 +93,11 @@ impl Export {
         };
         if self.format == Format::Kine {
             let target = kine::prepare(path)?;
-            kine::export(&open_image_as(&self.file, |file| reading.of(file))?, &self.file, &target)?;
+            kine::export(
+                &open_image_as(&self.origin.file, |file| reading.of(file))?,
+                &self.origin.file,
+                &target,
+            )?;
             target.finish()?;
         } else {
             let mut target = BufWriter::new(AtomicFile::create(path)?);
@@ -97,10 +108,15 @@ impl Export {
     }
 
     fn write(&self, reading: &ReadMonitor, out: &mut dyn Write) -> Result<(), Failure> {
-        let image = open_image_as(&self.file, |file| reading.of(file))?;
+        let image = open_image_as(&self.origin.file, |file| reading.of(file))?;
         if self.format == Format::Etcd {
             let scratch = scratch("export", &self.scratch_dir)?;
-            export_etcd(&image, &self.file, scratch.path(), &mut InterruptibleWriter { reading, out })?;
+            export_etcd(
+                &image,
+                &self.origin.file,
+                scratch.path(),
+                &mut InterruptibleWriter { reading, out },
+            )?;
         } else {
             self.lines(&image, out)?;
         }
@@ -108,9 +124,9 @@ impl Export {
     }
 
     fn lines(&self, image: &Image<InterruptibleFile>, out: &mut dyn Write) -> Result<(), Failure> {
-        for range in self.selection.ranges(&[(image, &self.file)])? {
+        for range in self.selection.ranges(&[(image, &self.origin.file)])? {
             let mut keys = image.live_keys(range);
-            while let Some(kv) = keys.next_kv().map_err(of_file(&self.file))? {
+            while let Some(kv) = keys.next_kv().map_err(of_file(&self.origin.file))? {
                 writeln!(out, "{}", jsonl::key_value(&kv))?;
             }
         }

@@ -1,6 +1,5 @@
 //! `keys`, `cat` and `history`: read individual keys from an image. Output is streamed, so memory use stays low.
 use std::io::{BufWriter, Write};
-use std::path::PathBuf;
 
 use bramble_store::codec::decode_key_value;
 use bramble_store::snapshot::image::{ImageError, Item};
@@ -9,17 +8,19 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::OnDisk;
 use super::selection::KeySelection;
 use super::{of_file, open};
 use crate::cli::jsonl::{self, text_or_base64};
 use crate::cli::output::Stdout;
 use crate::cli::report::{CommandResult, Failure, Output, printable};
+use crate::repository::ImageOrigin;
 
 /// Arguments of `keys`.
 #[derive(Debug, Args)]
 pub struct Keys {
-    /// The image
-    file: PathBuf,
+    #[command(flatten)]
+    origin: ImageOrigin,
     #[command(flatten)]
     selection: KeySelection,
 }
@@ -27,8 +28,8 @@ pub struct Keys {
 /// Arguments of `cat`.
 #[derive(Debug, Args)]
 pub struct Cat {
-    /// The image
-    file: PathBuf,
+    #[command(flatten)]
+    origin: ImageOrigin,
     /// The key
     #[arg(value_name = "KEY")]
     name: String,
@@ -40,8 +41,8 @@ pub struct Cat {
 /// Arguments of `history`.
 #[derive(Debug, Args)]
 pub struct History {
-    /// The image
-    file: PathBuf,
+    #[command(flatten)]
+    origin: ImageOrigin,
     /// The key
     #[arg(value_name = "KEY")]
     name: String,
@@ -51,12 +52,12 @@ pub struct History {
 }
 
 impl Keys {
-    pub(super) fn run(&self, output: Output) -> CommandResult {
-        let image = open(&self.file)?;
+    pub(super) async fn run(&self, output: Output) -> CommandResult {
+        let image = open(&self.origin).await?;
         let mut out = BufWriter::new(Stdout);
-        for range in self.selection.ranges(&[(&image, &self.file)])? {
+        for range in self.selection.ranges(&[(&image, &self.origin.file)])? {
             let mut keys = image.live_keys(range);
-            while let Some((key, at)) = keys.next_key().map_err(of_file(&self.file))? {
+            while let Some((key, at)) = keys.next_key().map_err(of_file(&self.origin.file))? {
                 match output {
                     Output::Text => writeln!(out, "{}", printable(&key))?,
                     Output::Json => {
@@ -71,12 +72,13 @@ impl Keys {
 }
 
 impl Cat {
-    pub(super) fn run(&self, output: Output) -> CommandResult {
-        let image = open(&self.file)?;
+    pub(super) async fn run(&self, output: Output) -> CommandResult {
+        let image = open(&self.origin).await?;
         let found = match self.rev {
-            None => {
-                image.live_keys(KeyRange::single(self.name.clone())).next_kv().map_err(of_file(&self.file))?
-            }
+            None => image
+                .live_keys(KeyRange::single(self.name.clone()))
+                .next_kv()
+                .map_err(of_file(&self.origin.file))?,
             Some(rev) => {
                 let (revision, floor) = (image.head().revision, image.head().compacted);
                 if rev > revision || rev < floor {
@@ -86,13 +88,13 @@ impl Cat {
                     );
                     return Err(Failure::new(text));
                 }
-                let versions = versions(&self.file, &self.name)?;
+                let versions = versions(&image, &self.origin.file, &self.name)?;
                 let at = versions.into_iter().rfind(|version| version.kv.mod_revision <= rev);
                 at.filter(|version| !version.tombstone).map(|version| version.kv)
             }
         };
         let Some(kv) = found else {
-            return Err(Failure::new(format!("{}: key {} not found", self.file.display(), self.name)));
+            return Err(Failure::new(format!("{}: key {} not found", self.origin.file.display(), self.name)));
         };
         match output {
             Output::Text => Stdout.write_all(&kv.value).and_then(|()| Stdout.flush())?,
@@ -103,12 +105,12 @@ impl Cat {
 }
 
 impl History {
-    pub(super) fn run(&self, output: Output) -> CommandResult {
-        let versions = versions(&self.file, &self.name)?;
+    pub(super) async fn run(&self, output: Output) -> CommandResult {
+        let versions = versions(&open(&self.origin).await?, &self.origin.file, &self.name)?;
         if versions.is_empty() {
             return Err(Failure::new(format!(
                 "{}: key {} not found in any revision",
-                self.file.display(),
+                self.origin.file.display(),
                 self.name
             )));
         }
@@ -155,8 +157,7 @@ impl Version {
 }
 
 /// Returns all versions of a key, oldest first. Reads the whole image.
-fn versions(path: &std::path::Path, key: &str) -> Result<Vec<Version>, Failure> {
-    let image = open(path)?;
+fn versions(image: &OnDisk, path: &std::path::Path, key: &str) -> Result<Vec<Version>, Failure> {
     let mut found = Vec::new();
     let walked = image.walk(|item| {
         if let Item::Record { at, tombstone, record } = item

@@ -23,8 +23,11 @@ use bramble_store::snapshot::image::{Image, ImageFileError, Label, Totals, open_
 use clap::Subcommand;
 use tempfile::TempDir;
 
+use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Output};
 use crate::client::Connection;
+use crate::files::unpack::FileKind;
+use crate::repository::ImageOrigin;
 pub use check::BackupVerb;
 pub use export::Format;
 pub(crate) use save::{SaveFormat, save_file};
@@ -90,7 +93,7 @@ impl Verb {
             Verb::Restore(restore) => restore.run(connection).await,
             Verb::Status { file } => status::run(file).await,
             Verb::Verify(verify) => verify.run().await,
-            Verb::Diff(diff) => diff.run(),
+            Verb::Diff(diff) => diff.run().await,
             Verb::List(list) => list.run().await,
             Verb::Fetch(fetch) => fetch.run().await,
             Verb::Prune(prune) => prune.run().await,
@@ -106,15 +109,22 @@ impl ImageCommand {
     pub async fn run(&self, output: Output) -> CommandResult {
         match self {
             ImageCommand::Export(export) => export.run().await,
-            ImageCommand::Keys(keys) => keys.run(output),
-            ImageCommand::Cat(cat) => cat.run(output),
-            ImageCommand::History(history) => history.run(output),
+            ImageCommand::Keys(keys) => keys.run(output).await,
+            ImageCommand::Cat(cat) => cat.run(output).await,
+            ImageCommand::History(history) => history.run(output).await,
         }
     }
 }
 
-fn open(path: &Path) -> Result<OnDisk, ImageFileError> {
-    open_image(path)
+/// Opens any backup as an image. Its temporary files have no names any more when this returns.
+async fn open(origin: &ImageOrigin) -> Result<OnDisk, Failure> {
+    let scratch = std::env::temp_dir();
+    let local = if FileKind::of(&origin.file) == FileKind::Image {
+        origin.local(&scratch).await?
+    } else {
+        Interruption::catch("nothing was read")?.run(origin.local(&scratch)).await?
+    };
+    open_image(local.path()).map_err(|error| local.blame(error.into()))
 }
 
 /// Adds the file's path to an error.

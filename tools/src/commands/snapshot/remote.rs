@@ -42,7 +42,7 @@ pub struct Fetch {
 pub struct Prune {
     /// The URL of backups
     url: String,
-    /// Which backups to keep: a number, or rules such as daily=7,weekly=4,monthly=6. The newest is always kept
+    /// Which backups to keep: a number, or rules such as last=24,daily=7,weekly=4. The newest is always kept
     #[arg(long, value_name = "RULES")]
     keep: Retention,
     /// Shows how much would be removed, and removes nothing

@@ -7,20 +7,24 @@ use std::str::FromStr;
 
 use bramble_proto::HISTORY_KEY;
 use bramble_proto::bramblepb::ImageRequest;
+use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
+use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
 
-use super::open;
 use super::remote::VerifyPieces;
+use super::save::download_snapshot;
 use super::save::refused;
 use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
 use crate::client::session::Session;
+use crate::repository::ImageOrigin;
+use crate::repository::LocalImage;
 use crate::repository::{
     BackupList, ClusterFolder, PruneOptions, PruneReport, Recipients, SaveOptions, SaveReport, Saved,
     SavedCluster, Storage, StreamedImage, Verification,
@@ -36,13 +40,13 @@ pub(super) struct RemoteSave {
     /// BRAMBLE_BACKUP_PASSPHRASE
     #[arg(long, value_name = "KEY|FILE")]
     encrypt_to: Vec<String>,
-    /// For a URL: prunes old backups afterwards, keeping these: a number, or rules such as daily=7,weekly=4,monthly=6
+    /// For a URL: prunes old backups afterwards, keeping these: a number, or rules such as last=24,daily=7,weekly=4
     #[arg(long, value_name = "RULES")]
     keep: Option<Retention>,
     /// For a URL: upload rate limit per second, such as 500kB
     #[arg(long, value_name = "BYTES", value_parser = crate::cli::bytes::rate)]
     rate: Option<NonZeroU64>,
-    /// For a URL: uploads this image instead of a member's state; - for standard input
+    /// For a URL: uploads this backup instead of a member's state; - for standard input
     #[arg(long, value_name = "IMAGE")]
     from: Option<PathBuf>,
     #[command(flatten)]
@@ -115,10 +119,10 @@ impl RemoteSave {
         (options.recipients, options.history) = (recipients, self.history.clone());
         let (folder, report) = match self.from.as_deref() {
             None => interruption.run(self.save_member(&storage, connection, options)).await?,
-            Some(path) if path == Path::new("-") => {
-                let cluster = self
-                    .of
-                    .map_or(SavedCluster { id: 0, incarnation: 0 }, |ClusterArgument(cluster)| cluster);
+            Some(path)
+                if path == Path::new("-")
+                    && let Some(ClusterArgument(cluster)) = self.of =>
+            {
                 // Every follower checks each backup. A size check is enough, because the leader has already verified
                 // the backup.
                 let how = if self.unless_busy { Verification::Size } else { self.verify.how() };
@@ -137,9 +141,9 @@ impl RemoteSave {
                 interruption.run(self.save(&storage, cluster, standard_input(), options)).await?
             }
             Some(path) => {
-                let cluster = SavedCluster { id: open(path)?.ended().label.cluster, incarnation: 0 };
-                let image = io::BufReader::new(File::open(path)?);
-                interruption.run(self.save(&storage, cluster, image, options)).await?
+                let local =
+                    interruption.run(ImageOrigin::of(path, None).local(&std::env::temp_dir())).await?;
+                interruption.run(self.save_file(&storage, &local, options)).await?
             }
         };
         let mut saved = RemoteSaveReport::new(storage, report);
@@ -176,6 +180,37 @@ impl RemoteSave {
         Ok((folder, report?))
     }
 
+    async fn save_file(
+        &self,
+        storage: &Storage,
+        local: &LocalImage,
+        mut options: SaveOptions,
+    ) -> Result<(ClusterFolder, SaveReport), Failure> {
+        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+        if image.incarnation().is_none() && options.recipients.is_some() {
+            options.secret = local_secret();
+        }
+
+        let cluster = SavedCluster { id: image.ended().label.cluster, incarnation: 0 };
+        self.save(storage, cluster, io::BufReader::new(File::open(local.path())?), options).await
+    }
+
+    /// Saves the state of a server that has no images.
+    async fn save_etcd(
+        &self,
+        storage: &Storage,
+        session: &Session,
+        options: SaveOptions,
+    ) -> Result<(ClusterFolder, SaveReport), Failure> {
+        let status = session.step(session.maintenance().status(session.request(StatusRequest {}))).await;
+        let header = status.map_err(|status| refused(session.endpoint(), &status))?.into_inner().header;
+
+        let mut local = LocalImage::of(session.endpoint().as_ref(), &std::env::temp_dir());
+        local.path = local.folder()?.join("snapshot");
+        download_snapshot(session, &local.path).await?;
+        self.save_file(storage, &local.converted(header.unwrap_or_default().cluster_id).await?, options).await
+    }
+
     /// Saves the state of a running member.
     async fn save_member(
         &self,
@@ -186,10 +221,12 @@ impl RemoteSave {
         let session = &Session::open(connection, &connection.endpoints).await?;
         let (endpoint, mut request) = (session.endpoint(), session.request(ImageRequest {}));
         request.metadata_mut().insert(HISTORY_KEY, MetadataValue::from_static("wanted"));
-        let answer = session
-            .step(session.backup().image(request))
-            .await
-            .map_err(|status| refused(endpoint, &status))?;
+        let answer = match session.step(session.backup().image(request)).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                return self.save_etcd(storage, session, options).await;
+            }
+            answer => answer.map_err(|status| refused(endpoint, &status))?,
+        };
         // Members running older versions do not send their timeline history.
         options.history =
             answer.metadata().get(HISTORY_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -214,6 +251,27 @@ impl RemoteSave {
         };
         tokio::join!(self.save(storage, cluster, image, options), forward).0
     }
+}
+
+/// Returns a random number that this user keeps, in place of the incarnation that etcd lacks. No restore needs it.
+fn local_secret() -> Option<u64> {
+    let state = std::env::var_os("XDG_STATE_HOME")
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::home_dir()?.join(".local/state")))?;
+    let path = state.join("bramblectl-piece-key");
+    if let Some(kept) = std::fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {
+        return Some(u64::from_be_bytes(kept));
+    }
+
+    let mut secret = [0; 8];
+    bramble_tls::provider().secure_random.fill(&mut secret).ok()?;
+    if let Err(error) = std::fs::create_dir_all(state).and_then(|()| std::fs::write(&path, secret)) {
+        eprintln!(
+            "Warning: cannot write {}: {error}; the next backup uploads everything again",
+            path.display()
+        );
+    }
+    Some(u64::from_be_bytes(secret))
 }
 
 /// Returns the image from standard input. A dedicated thread reads it, since the read may block indefinitely.

@@ -1,7 +1,9 @@
 //! `snapshot restore`: creates a data directory from an image or an etcd snapshot.
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::{Duration, UNIX_EPOCH};
 
+use bramble_machine::clock::SET_FROM_S;
 use bramble_store::data_dir::member_restore::MemberRestore;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
@@ -9,13 +11,14 @@ use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::repair::former_cluster;
 use bramble_store::snapshot::etcd::{Given, Imported};
+use bramble_store::snapshot::image::open_image;
 use bramble_store::snapshot::image::{Restored, build_from_image, open_image_as};
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
+use super::OnDisk;
 use super::kubernetes::restore_namespace;
 use super::live_restore::{LiveRestore, OnConflict};
-use super::open;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -25,8 +28,7 @@ use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::{self, RAISE};
 use crate::files::former_witness;
-use crate::files::zipped::is_of_etcd;
-use crate::files::zipped::is_zip;
+use crate::repository::LocalImage;
 use crate::repository::{ImageOrigin, InheritedHistory};
 
 /// Arguments of `snapshot restore`.
@@ -74,6 +76,9 @@ pub struct Restore {
     /// Overwrites keys that have a different value in the cluster
     #[arg(long, requires = "live")]
     overwrite: bool,
+    /// Also restores values that are encrypted with a key that no value in the cluster uses
+    #[arg(long, requires = "namespace")]
+    force: bool,
 }
 
 struct Outcome {
@@ -94,8 +99,9 @@ impl Restore {
             return Err(Failure { code: USAGE_ERROR, text });
         }
         let Some(data_dir) = self.data_dir().map(Path::to_owned) else {
-            let local = self.origin.local(&std::env::temp_dir()).await?;
-            return self.live(local.path(), connection).await;
+            let mut interruption =
+                Interruption::catch("the keys written so far remain; run the command again to finish")?;
+            return interruption.run(self.live(connection)).await;
         };
         let raise = if self.keep_revisions { 0 } else { self.bump_revision };
         self.etcdutl.check(raise, &data_dir)?;
@@ -141,26 +147,30 @@ impl Restore {
         let mut interruption = Interruption::catch(format!("{} is unchanged", data_dir.display()))?;
         let replacement = Replacement::for_restore(into)?;
 
-        if is_of_etcd(from) || is_zip(from) {
+        let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir())).await?;
+        if local.is_of_etcd() {
             let options = import::Options {
                 raise: given.increased_by(former.revision).raise,
                 skip_hash_check: self.skip_hash_check,
             };
-            let imported = import::build(from, &replacement, options, connection, &mut interruption).await?;
+            let imported =
+                import::build(local.path(), &replacement, options, connection, &mut interruption).await;
+            let imported = imported.map_err(|failure| local.blame(failure))?;
+            announce(&local, local.modified_s(), imported.file_revision, imported.keys);
+            drop(local);
             return done(import::ImportReport::new(data_dir, imported, replacement.commit(Some(&former))?));
         }
 
-        let local = interruption.run(self.origin.local(&replacement.scratch_dir())).await?;
         former.revision =
             local.replaced.iter().map(|(_, revision)| *revision).fold(former.revision, i64::max);
-        let history = InheritedHistory::of(data_dir, &open(local.path())?, &local.replaced);
+        let history = InheritedHistory::of(data_dir, &open_and_announce(&local)?, &local.replaced);
 
         let work = (format!("restoring {}", from.display()), length(local.path()));
         let store_dir = replacement.store_dir();
         let replaced = former.clone();
         let build = move |reading: &ReadMonitor| {
             let image = open_image_as(local.path(), |file| reading.of(file))?;
-            Ok(build_from_image(&image, local.path(), &store_dir, given, &replaced)?)
+            Ok(build_from_image(&image, &local.source, &store_dir, given, &replaced)?)
         };
         let made = interruption.run_reading(work, build).await?;
 
@@ -172,8 +182,11 @@ impl Restore {
         done(Outcome { data_dir: data_dir.to_owned(), restored: Restored::Made(made, old) })
     }
 
-    async fn live(&self, path: &Path, connection: &Connection) -> CommandResult {
-        let image = &open(path)?;
+    async fn live(&self, connection: &Connection) -> CommandResult {
+        let local = self.origin.local(&std::env::temp_dir()).await?;
+        let image = &open_and_announce(&local)?;
+        let path = &local.source;
+
         let on_conflict = match (self.only_missing, self.overwrite) {
             (true, _) => OnConflict::Keep,
             (_, true) => OnConflict::Overwrite,
@@ -183,10 +196,31 @@ impl Restore {
         let prefix = self.prefix.clone().unwrap_or_default();
         let live = LiveRestore { image, path, prefix, on_conflict, dry_run: self.dry_run };
         match &self.namespace {
-            Some(name) => restore_namespace(&live, &session, name).await,
+            Some(name) => restore_namespace(&live, &session, name, self.force).await,
             None => live.run(&session).await,
         }
     }
+}
+
+fn open_and_announce(local: &LocalImage) -> Result<OnDisk, Failure> {
+    let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+    announce(local, image.ended().label.made_at_s, image.head().revision, image.ended().totals.keys);
+    Ok(image)
+}
+
+/// Says which backup was chosen.
+fn announce(local: &LocalImage, made_at_s: u64, revision: i64, keys: u64) {
+    let made_at = UNIX_EPOCH.checked_add(Duration::from_secs(made_at_s)).filter(|_| made_at_s >= SET_FROM_S);
+    let date = match made_at.map(|at| (at, at.elapsed())) {
+        Some((at, Ok(age))) => format!(
+            "{} ({} ago)",
+            humantime::format_rfc3339_seconds(at),
+            bramble_health::text::duration(age.as_secs())
+        ),
+        Some((_, Err(_))) => "a date that is ahead of this machine's clock".to_owned(),
+        None => "an unknown date".to_owned(),
+    };
+    eprintln!("Using {}: the backup of {date}, revision {revision}, {keys} keys", local.source.display());
 }
 
 impl Report for Outcome {

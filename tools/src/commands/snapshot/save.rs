@@ -133,6 +133,13 @@ async fn image(session: &Session, target: &mut AtomicFile, required: bool) -> Re
     Ok(Some(bytes))
 }
 
+pub(super) async fn download_snapshot(session: &Session, to: &Path) -> Result<(), Failure> {
+    let mut target = AtomicFile::create(to)?;
+    snapshot(session, &mut target).await?;
+    target.finish()?;
+    Ok(())
+}
+
 async fn snapshot(session: &Session, target: &mut AtomicFile) -> Result<Download, Failure> {
     let endpoint = session.endpoint();
     let asked = session.step(session.maintenance().snapshot(session.request(SnapshotRequest {}))).await;

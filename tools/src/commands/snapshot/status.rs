@@ -6,20 +6,17 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{EtcdStatus, ImportError, check_snapshot};
+use bramble_store::snapshot::image::open_image;
 use serde_json::{Value, json};
 
-use super::{OnDisk, format_totals, made_at, open};
+use super::{OnDisk, format_totals, made_at};
 use crate::cli::bytes;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::etcd::print::{Format, draw, size};
-use crate::files::zipped;
-use crate::files::zipped::is_of_etcd;
-
-/// The length of an etcd database is a multiple of this size. A snapshot's length is not, because of its SHA-256
-/// trailer.
-const SECTOR_BYTES: u64 = 512;
+use crate::repository::ImageOrigin;
+use crate::repository::LocalImage;
 
 struct ImageStatus {
     path: PathBuf,
@@ -69,33 +66,27 @@ impl EtcdutlStatus<'_> {
 }
 
 pub(super) async fn run(path: &Path) -> CommandResult {
-    let is_zip = zipped::is_zip(path);
-    if !is_zip && !is_of_etcd(path) {
-        return done(ImageStatus { path: path.to_owned(), image: open(path)? });
-    }
     let mut interruption = Interruption::catch(format!("{} was not checked", path.display()))?;
+    let local = interruption.run(ImageOrigin::of(path, None).unpacked(&std::env::temp_dir())).await?;
+    if !local.is_of_etcd() {
+        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+        return done(ImageStatus { path: local.source, image });
+    }
+
     // The file is read twice, the first time to verify its SHA-256 checksum.
-    let bytes = 2 * if is_zip { zipped::unpacked_bytes(path) } else { length(path) };
-    let (work, file) = ((format!("reading {}", path.display()), bytes), path.to_owned());
-    let read = move |reading: &ReadMonitor| {
-        if !is_zip {
-            return read_etcd(&file, reading);
-        }
-        let unpacked = tempfile::Builder::new().prefix("bramblectl-status-").tempfile().map_err(|error| {
-            Failure::new(format!(
-                "cannot unpack {}: {error}; set TMPDIR to a writable directory",
-                file.display()
-            ))
-        })?;
-        zipped::with_snapshot(&file, unpacked.as_file(), unpacked.path(), reading, |file| {
-            read_etcd(file, reading)
-        })
-    };
-    done(EtcdSnapshotStatus { path: path.to_owned(), ..interruption.run_reading(work, read).await? })
+    let work = (format!("reading {}", path.display()), 2 * length(local.path()));
+    done(
+        interruption
+            .run_reading(work, move |reading| {
+                read_etcd(&local, reading).map_err(|failure| local.blame(failure))
+            })
+            .await?,
+    )
 }
 
-fn read_etcd(path: &Path, reading: &ReadMonitor) -> Result<EtcdSnapshotStatus, Failure> {
-    let has_sha256 = !length(path).is_multiple_of(SECTOR_BYTES);
+fn read_etcd(local: &LocalImage, reading: &ReadMonitor) -> Result<EtcdSnapshotStatus, Failure> {
+    let path = local.path();
+    let has_sha256 = local.has_sha256();
     if has_sha256 {
         check_snapshot(path, |file| reading.of(file))?;
     }
@@ -104,7 +95,7 @@ fn read_etcd(path: &Path, reading: &ReadMonitor) -> Result<EtcdSnapshotStatus, F
     let file = file.map_err(|error| Failure::new(format!("cannot open {shown}: {error}")))?;
     let status = Bbolt::open(reading.of(file)).map_err(ImportError::from).and_then(EtcdStatus::of);
     let status = status.map_err(|error| Failure::new(format!("{shown}: {error}; use another backup")))?;
-    Ok(EtcdSnapshotStatus { path: path.to_owned(), status, has_sha256 })
+    Ok(EtcdSnapshotStatus { path: local.source.clone(), status, has_sha256 })
 }
 
 impl Report for EtcdSnapshotStatus {

@@ -55,14 +55,19 @@ struct Verified {
 
 impl Verify {
     pub(super) async fn run(&self) -> CommandResult {
+        if self.origin.accept_loss {
+            return Err(Failure::new("a backup with losses cannot be verified: leave out --accept-loss"));
+        }
+
         let mut interruption =
             Interruption::catch(format!("{} was not verified", self.origin.file.display()))?;
         let local = interruption.run(self.origin.local(&self.scratch_dir)).await?;
         let (path, level, scratch_dir) = (local.path().to_owned(), self.level, self.scratch_dir.clone());
         let work = (format!("verifying {}", path.display()), length(&path));
         let verify = move |reading: &ReadMonitor| verify(path, level, &scratch_dir, reading);
-        let verified = interruption.run_reading(work, verify).await?;
-        done(Verified { path: self.origin.file.clone(), ..verified })
+        let verified =
+            interruption.run_reading(work, verify).await.map_err(|failure| local.blame(failure))?;
+        done(Verified { path: local.source, ..verified })
     }
 }
 

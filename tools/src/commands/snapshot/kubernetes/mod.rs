@@ -8,6 +8,7 @@ mod dependencies;
 mod layout;
 mod object;
 mod plan;
+mod read_back;
 mod report;
 mod restore;
 

@@ -17,6 +17,8 @@ pub(super) struct ObjectSummary {
     pub(super) uid: Option<String>,
     pub(super) owners: Vec<String>,
     pub(super) terminating: bool,
+    /// The provider and key, if the value is encrypted at rest.
+    pub(super) encrypted_with: Option<String>,
     pub(super) mod_revision: i64,
     digest: [u8; 32],
 }
@@ -27,6 +29,7 @@ impl ObjectSummary {
             uid: object.first(UID),
             owners: object.all(OWNER_UIDS),
             terminating: object.is_terminating(),
+            encrypted_with: if let StoredObject::Encrypted(key) = object { Some(key.clone()) } else { None },
             mod_revision,
             digest: Sha256::digest(value).into(),
         }
@@ -54,6 +57,8 @@ pub(super) enum SkipReason {
     /// The object was recreated, and a volume or dependents are tied to the new UID. Overwriting it would release the
     /// volume, or leave the dependents without a controller.
     InUse,
+    /// No value in the cluster is encrypted with this key. If it was retired, every list request for the resource fails.
+    KeyUnused(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use super::dependencies::{Dependencies, related_objects};
 use super::layout::{EVENTS, NAMESPACES, NamespaceKeys};
 use super::object::StoredObject;
 use super::plan::{Inventory, ObjectAction, ObjectSummary, PlannedObject, SkipReason};
+use super::read_back::read_back;
 use super::report::NamespaceReport;
 use crate::cli::report::{CommandResult, Failure, done, printable};
 use crate::client::session::Session;
@@ -19,6 +20,7 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
     live: &LiveRestore<'_>,
     session: &Session,
     name: &str,
+    is_forced: bool,
 ) -> CommandResult {
     let mut keys = NamespaceKeys::find(&[(live.image, live.path)], name, &live.prefix)?;
     let mut report = NamespaceReport::new(&keys, live.report());
@@ -26,6 +28,9 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
     let dependencies = read_saved(live, &keys, &mut inventory, &mut report)?;
     report.related = related_objects(live, session, &keys, &mut inventory).await?;
     inventory.blocked = dependencies.blocked(live, session, &keys).await?;
+    if !is_forced {
+        block_unused_keys(session, &keys, &mut inventory).await?;
+    }
     inventory.current = read_current(session, &mut keys).await?;
     report.volumes = dependencies.volumes(session, &keys, &inventory).await?;
 
@@ -51,12 +56,38 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
                  controller, and run the command again"
             )));
         }
+        read_back(live, session, &keys, &inventory, &plan).await?;
     }
     done(report)
 }
 
+/// Holds back the values whose encryption key the API server may no longer have.
+async fn block_unused_keys(
+    session: &Session,
+    keys: &NamespaceKeys,
+    inventory: &mut Inventory,
+) -> Result<(), Failure> {
+    let mut unused: BTreeSet<_> =
+        inventory.saved.values().filter_map(|saved| saved.encrypted_with.as_ref()).collect();
+    let mut live = ClusterKeys::of(session, &KeyRange::prefix(keys.root.clone()));
+    while !unused.is_empty()
+        && let Some(kv) = live.next().await?
+    {
+        if let StoredObject::Encrypted(with) = StoredObject::decode(&kv.value) {
+            unused.remove(&with);
+        }
+    }
+
+    for (key, saved) in &inventory.saved {
+        if let Some(with) = saved.encrypted_with.as_ref().filter(|with| unused.contains(with)) {
+            inventory.blocked.insert(key.clone(), SkipReason::KeyUnused(with.clone()));
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether the cluster is deleting the object; `None` if the object does not exist in the cluster.
-async fn is_terminating(session: &Session, key: &Bytes) -> Result<Option<bool>, Failure> {
+pub(super) async fn is_terminating(session: &Session, key: &Bytes) -> Result<Option<bool>, Failure> {
     Ok(get(session, key.clone()).await?.map(|value| StoredObject::decode(&value).is_terminating()))
 }
 

@@ -1,0 +1,157 @@
+//! A backup in a local file, and the temporary files that were needed to get it there.
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use bramble_store::disk::real::RealDisk;
+use bramble_store::disk::{Disk, Open};
+use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::snapshot::Export;
+use bramble_store::snapshot::bbolt::Bbolt;
+use bramble_store::snapshot::etcd::{Given, ImportError, check_snapshot, import};
+use bramble_store::snapshot::image::{ImageExport, Label};
+use bramble_store::store;
+use tempfile::TempDir;
+
+use crate::cli::interruption::{ReadMonitor, cancellable, length};
+use crate::cli::report::Failure;
+use crate::files::unpack::{FileKind, Unpacker};
+
+/// The length of an etcd database is a multiple of this size. A snapshot's is not, because it ends with a SHA-256.
+const SECTOR_BYTES: u64 = 512;
+
+/// A local file, which is removed after use unless it is the user's own.
+pub struct LocalImage {
+    pub(crate) path: PathBuf,
+    /// The file or URL that the user knows.
+    pub(crate) source: PathBuf,
+    /// The backups that a restore from a URL supersedes.
+    pub(crate) replaced: Vec<(String, i64)>,
+    scratch: PathBuf,
+    folder: Option<TempDir>,
+}
+
+impl LocalImage {
+    pub(crate) fn of(source: &Path, scratch: &Path) -> LocalImage {
+        LocalImage {
+            path: source.to_owned(),
+            source: source.to_owned(),
+            replaced: Vec::new(),
+            scratch: scratch.to_owned(),
+            folder: None,
+        }
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn is_of_etcd(&self) -> bool {
+        FileKind::of(&self.path) == FileKind::Etcd
+    }
+
+    pub(crate) fn has_sha256(&self) -> bool {
+        !length(&self.path).is_multiple_of(SECTOR_BYTES)
+    }
+
+    /// Returns when the source was written, in Unix time, or 0. etcd's files record no date.
+    pub(crate) fn modified_s(&self) -> u64 {
+        let modified = || {
+            self.source
+                .metadata()
+                .ok()
+                .filter(|file| file.is_file())?
+                .modified()
+                .ok()?
+                .duration_since(UNIX_EPOCH)
+                .ok()
+        };
+        modified().unwrap_or_default().as_secs()
+    }
+
+    /// Names the source in an error about the temporary file.
+    pub(crate) fn blame(&self, failure: Failure) -> Failure {
+        Failure {
+            text: failure.text.replace(&*self.path.to_string_lossy(), &self.source.to_string_lossy()),
+            ..failure
+        }
+    }
+
+    /// Returns the private folder for temporary files, which is created on first use.
+    pub(crate) fn folder(&mut self) -> Result<PathBuf, Failure> {
+        let create = |within: &Path| {
+            let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+            tempfile::Builder::new().prefix("bramblectl-fetch-").permissions(private).tempdir_in(within)
+        };
+        let folder = self
+            .folder
+            .take()
+            .map_or_else(|| create(&self.scratch).or_else(|_| create(&std::env::temp_dir())), Ok);
+        let failed = |error| {
+            Failure::new(format!(
+                "cannot create a directory in {}: {error}; set TMPDIR",
+                self.scratch.display()
+            ))
+        };
+        Ok(self.folder.insert(folder.map_err(failed)?).path().to_owned())
+    }
+
+    pub(crate) fn unpacked(mut self, reading: &ReadMonitor) -> Result<LocalImage, Failure> {
+        let is_stream = self.path == Path::new("-")
+            || self.path.metadata().is_ok_and(|file| !file.is_file() && !file.is_dir());
+        if is_stream || matches!(FileKind::of(&self.path), FileKind::Packed(_)) {
+            let unpacked = Unpacker { folder: &self.folder()?, reading }.unpack(&self.path);
+            let unpacked = unpacked
+                .map_err(|why| Failure::new(format!("cannot unpack {}: {why}", self.source.display())))?;
+            self.path = unpacked.into_temp_path().keep()?;
+        }
+        Ok(self)
+    }
+
+    /// Turns a file of etcd into an image of the cluster with this ID.
+    pub(crate) async fn converted(mut self, cluster: u64) -> Result<LocalImage, Failure> {
+        if !self.is_of_etcd() {
+            return Ok(self);
+        }
+        cancellable(move |reading| {
+            self.path = self.convert(cluster, reading).map_err(|failure| self.blame(failure))?;
+            Ok(self)
+        })
+        .await
+    }
+
+    fn convert(&mut self, cluster: u64, reading: &ReadMonitor) -> Result<PathBuf, Failure> {
+        if self.has_sha256() {
+            check_snapshot(&self.path, |file| reading.of(file))?;
+        } else {
+            eprintln!(
+                "Note: {} is a database without a SHA-256, so damaged values would go unnoticed",
+                self.source.display()
+            );
+        }
+
+        let folder = self.folder()?;
+        let state = tempfile::tempdir_in(&folder)?;
+        let engine = Rocks::open(state.path(), RocksOptions::default())?;
+        let database =
+            Bbolt::open(reading.of(RealDisk.open(&self.path, Open::Read)?)).map_err(ImportError::from);
+        let imported = database.and_then(|database| import(database, &engine, Given::default()));
+        imported
+            .map_err(|error| Failure::new(format!("{}: {error}; use another backup", self.path.display())))?;
+
+        let label = Label {
+            made_at_s: self.modified_s(),
+            cluster,
+            member: 0,
+            version: env!("CARGO_PKG_VERSION").into(),
+        };
+        let (_writer, reader) = store::open(engine)?;
+        let path = folder.join("converted");
+        let mut out = BufWriter::new(File::create(&path)?);
+        ImageExport::of(reader.view(), label).write_to(&mut out)?;
+        out.flush()?;
+        Ok(path)
+    }
+}

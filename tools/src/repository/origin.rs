@@ -1,0 +1,145 @@
+//! Opens a backup, however it is stored.
+//!
+//! ```text
+//!   URL ─► download ────────────────────────────────────────────┐
+//!   folder ─► newest file ─┬─► unpack ─► an image ──────────────┼─► an image file
+//!   file, pipe, `-` ───────┘          └► etcd's file ─► convert ┘
+//! ```
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use clap::Args;
+
+use super::download::{Reassembly, advice_on_damage};
+use super::newest_file::{as_url, newest_in};
+use super::{Backup, BackupList, Choice, Identities, LocalImage, Storage};
+use crate::cli::interruption::cancellable;
+use crate::cli::report::Failure;
+
+const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";
+
+/// Where a backup comes from.
+#[derive(Clone, Debug, Args)]
+pub struct ImageOrigin {
+    /// The backup: an image or a snapshot of etcd, also compressed or archived; - for standard input; a folder of
+    /// backups; or their URL (s3://BUCKET/PATH and others; see `snapshot list`)
+    #[arg(value_name = "FILE|URL")]
+    pub file: PathBuf,
+    /// With a URL or folder: use the newest backup created at or before this time (UTC), such as 2026-12-20T14:00
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<SystemTime>,
+    /// With a URL or folder: use the newest backup at or below this revision
+    #[arg(long, value_name = "REVISION")]
+    revision: Option<i64>,
+    /// The private key for encrypted backups: a file made by age-keygen
+    #[arg(long, value_name = "FILE", env = IDENTITY_VARIABLE)]
+    identity: Option<PathBuf>,
+    /// With a URL: skips damaged pieces, and reports what is lost
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected a time in UTC, such as 2026-12-20T14:00")]
+struct InvalidTime;
+
+/// Parses a date with an optional time of day, in UTC.
+fn parse_time(text: &str) -> Result<SystemTime, InvalidTime> {
+    let text = text.trim().trim_end_matches(['Z', 'z']).replace(['T', 't'], " ");
+    let whole = match text.matches(':').count() {
+        0 if text.contains(' ') => format!("{text}:00:00"),
+        0 => format!("{text} 00:00:00"),
+        1 => format!("{text}:00"),
+        _ => text,
+    };
+    humantime::parse_rfc3339_weak(&whole).map_err(|_| InvalidTime)
+}
+
+impl ImageOrigin {
+    /// Selects the newest backup at `file`.
+    pub(crate) fn of(file: &Path, identity: Option<PathBuf>) -> ImageOrigin {
+        let inherited =
+            || std::env::var_os(IDENTITY_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
+        ImageOrigin {
+            file: file.to_owned(),
+            at: None,
+            revision: None,
+            identity: identity.or_else(inherited),
+            accept_loss: false,
+        }
+    }
+
+    fn choice(&self) -> Choice {
+        Choice { at: self.at, revision: self.revision }
+    }
+
+    /// Returns the backup as an image file. Temporary files go into `scratch`, or into the system's temporary
+    /// directory if `scratch` is not writable. They need up to three times the size of the backup.
+    ///
+    /// # Errors
+    /// The URL is invalid, or the backup cannot be read.
+    pub async fn local(&self, scratch: &Path) -> Result<LocalImage, Failure> {
+        self.unpacked(scratch).await?.converted(0).await
+    }
+
+    /// Like [`ImageOrigin::local`], but leaves a file of etcd in its format.
+    pub(crate) async fn unpacked(&self, scratch: &Path) -> Result<LocalImage, Failure> {
+        if let Some(url) = as_url(&self.file) {
+            let mut local = LocalImage::of(&self.file, scratch);
+            let folder = local.folder()?;
+            local.path = folder.join("image");
+            let (backups, backup) = self.list_and_fetch(&url, &local.path, &folder).await?;
+            local.replaced = backups.replaced_by_restore(&url, &backup);
+            return Ok(local);
+        }
+
+        let file = if self.file.is_dir() {
+            newest_in(&self.file, self.choice())?
+        } else if self.at.is_some() || self.revision.is_some() {
+            let file = self.file.display();
+            return Err(Failure::new(format!(
+                "{file} is a single backup; --at and --revision apply only to a URL or folder"
+            )));
+        } else if self.file == Path::new("-") && std::io::stdin().is_terminal() {
+            return Err(Failure::new(
+                "standard input is a terminal: pipe the backup into this command, or name its file",
+            ));
+        } else {
+            self.file.clone()
+        };
+        let local = LocalImage::of(&file, scratch);
+        cancellable(|reading| local.unpacked(reading)).await
+    }
+
+    /// Fetches the backup at a URL into the file `to`.
+    ///
+    /// # Errors
+    /// As for [`ImageOrigin::local`].
+    pub async fn fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<Backup, Failure> {
+        Ok(self.list_and_fetch(url, to, scratch).await?.1)
+    }
+
+    async fn list_and_fetch(
+        &self,
+        url: &str,
+        to: &Path,
+        scratch: &Path,
+    ) -> Result<(BackupList, Backup), Failure> {
+        let identities = self.identity.as_deref().map(Identities::read).transpose()?;
+        let storage = Storage::open(url)?;
+        let backups = BackupList::find(&storage).await?;
+        let backup = backups.choose(url, self.choice())?.clone();
+        for warning in backups.warnings(&storage) {
+            eprintln!("Warning: {warning}");
+        }
+
+        let mut reassembly = Reassembly::of(&storage, &backup, identities);
+        reassembly.accepts_loss = self.accept_loss;
+        let Err(mut failure) = reassembly.write_file(to, scratch).await else { return Ok((backups, backup)) };
+        if let Some(piece) = reassembly.bad_piece.filter(|_| !self.accept_loss) {
+            failure.text += &format!("; {}", advice_on_damage(&storage, &backups, &backup, piece).await);
+        }
+        Err(failure)
+    }
+}
