@@ -40,7 +40,9 @@ fn restore(file: &Path, dir: &Path, more: &[&str]) -> Command {
 /// Runs a command that has to fail, and returns its exit code and its single error message.
 fn refused(command: &mut Command) -> (i32, String) {
     let output = command.output().expect("it runs");
-    let message = String::from_utf8(output.stderr).expect("text");
+    let printed = String::from_utf8(output.stderr).expect("text");
+    let message: String =
+        printed.split_inclusive('\n').skip_while(|line| line.starts_with("Using ")).collect();
     assert!(
         !output.status.success() && message.starts_with("Error: ") && message.lines().count() == 1,
         "{message}"
