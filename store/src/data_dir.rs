@@ -11,7 +11,7 @@
 //! DAMAGE    damage that was found, until a repair or a restore
 //! PEERS     the machines of the cluster; FORMER: those of the replaced store. See [`peers`]
 //! CRASHES   the times of recent unclean starts
-//! BLANK    exists if the store was created empty, as long as backups of another store may exist
+//! BLANK     exists if the store was created empty, as long as backups of another store may exist
 //! MEDIA     the kind of the storage device, once it was detected: see [`note`]
 //! fixtures/ certificates that the server made itself; they do not count as data
 //! PLACE     the location of the log, if it is not in log/: see [`crate::log_place`]
@@ -20,6 +20,7 @@
 //! JOINED    exists if the member joined an existing cluster and did not found it
 //! BELONGS   the cluster and its addresses, if other members told them to a member that did not know
 //! RESTORED  the incarnation that restored data replace; with several founders, also the data and who lacked them
+//! TRUST     the CAs that a restore has chosen, until the member has installed them in fixtures/
 //! HISTORY   the backups that were taken from this directory, which tells them from those of a copy
 //! MOUNTS    the backup directories that are on other devices, so that an unmounted disk is detected
 //! WITNESS   how far the witness's record has advanced, so that a rolled-back witness is detected
@@ -233,7 +234,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 29] = [
+    const NAMES: [&str; 30] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -259,6 +260,7 @@ fn is_ours(name: &str) -> bool {
         note::DAMAGE,
         note::BLANK,
         note::CRASHES,
+        note::TRUST,
         peers::PEERS,
         peers::FORMER,
         etcd_guard::MEMBER,

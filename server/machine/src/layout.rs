@@ -21,12 +21,16 @@ pub const SERVER: &str = "fixtures/pki/server.pem";
 pub const ADMIN: &str = "fixtures/pki/admin.pem";
 /// The URL at which `bramblectl` on this machine reaches the member.
 pub const ENDPOINT: &str = "fixtures/pki/endpoint";
+/// Key and certificate of the peer CA, identical on all members.
+pub const PEER_AUTHORITY: &str = "fixtures/cluster/authority.pem";
+/// Both CAs, once they have been replaced. The other files are then derived from this one.
+pub const ROTATION: &str = "fixtures/pki/rotation.json";
 /// The records of issued and revoked client certificates.
 pub const RECORDS: &str = "fixtures/pki/certificates.json";
 
 /// Returns whether a data directory contains the client CA.
 pub fn has_authority(data_dir: &Path) -> bool {
-    data_dir.join(AUTHORITY).exists()
+    data_dir.join(AUTHORITY).exists() || data_dir.join(ROTATION).exists()
 }
 
 /// Returns whether `bramble init` or `bramble join` has saved settings in a data directory.

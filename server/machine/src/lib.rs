@@ -2,9 +2,11 @@
 //! `bramblectl doctor` uses it for its checks, and benchmarks use it to detect interference.
 pub mod addresses;
 pub mod clock;
+pub mod credentials;
 pub mod layout;
 pub mod media;
 pub mod memory;
+pub mod pasted;
 pub mod size;
 pub mod startup;
 pub mod throttling;

@@ -11,10 +11,14 @@
 //!
 //! No state in this module is replicated. Each request is authorized individually, at the current auth revision (simple
 //! token, certificate) or at the revision at which the token was signed (jwt).
-pub mod certificate;
 mod jwt;
 pub(crate) mod jwt_keys;
 mod jwt_ring;
 pub(crate) mod passwords;
 pub(crate) mod simple;
 pub mod tokens;
+
+/// A released path.
+pub mod certificate {
+    pub use bramble_tls::common_name;
+}

@@ -18,6 +18,7 @@ mod p521;
 mod pem;
 mod provider;
 mod sha512;
+mod subject;
 mod validity;
 mod verifiers;
 
@@ -27,5 +28,6 @@ pub use identity::{Unfit, certified, certified_pem};
 pub use names::verify_name;
 pub use pem::{certificates, private_key};
 pub use provider::provider;
+pub use subject::{common_name, short_serial};
 pub use validity::{CertificateUse, ends_s, validity_s};
 pub use verifiers::{Clients, Servers, verify_tls12_signature, verify_tls13_signature};

@@ -60,7 +60,10 @@ impl FromStr for WitnessToken {
 
     /// Ignores white space, which terminals add when they wrap a line.
     fn from_str(text: &str) -> Result<WitnessToken, BadToken> {
-        let text = text.split_whitespace().collect::<String>().to_ascii_lowercase();
+        let text = text
+            .split(|letter: char| letter.is_whitespace() || ['\u{feff}', '\u{200b}'].contains(&letter))
+            .collect::<String>()
+            .to_ascii_lowercase();
         let (pin, secret) = text.strip_prefix("w1.").and_then(|rest| rest.split_once('.')).ok_or(BadToken)?;
         Ok(WitnessToken {
             pin: unhex(pin).ok_or(BadToken)?,

@@ -50,6 +50,8 @@ pub const DAMAGE: &str = "DAMAGE";
 pub const BLANK: &str = "BLANK";
 /// The Unix times of recent starts after a crash, one per line.
 pub const CRASHES: &str = "CRASHES";
+/// The CAs that a restore has chosen. The file is JSON, and has no checksum line.
+pub const TRUST: &str = "TRUST";
 
 /// Records damage until the store is repaired or replaced.
 ///

@@ -33,7 +33,7 @@ const SCRATCH: &str = "scratch";
 pub(crate) const EXAMINATION: &str = "repair.new";
 
 /// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 14] = [
+const STORE_FILES: [&str; 15] = [
     "FORMAT",
     "IDENTITY",
     "log",
@@ -45,6 +45,7 @@ const STORE_FILES: [&str; 14] = [
     note::DAMAGE,
     note::BLANK,
     note::CRASHES,
+    note::TRUST,
     peers::PEERS,
     START,
     REPLACED,

@@ -1,4 +1,4 @@
-//! Reads the user name from a client certificate.
+//! Reads what identifies the holder of a certificate.
 use x509_cert::Certificate;
 use x509_cert::der::asn1::{BmpString, PrintableStringRef, TeletexStringRef, Utf8StringRef};
 use x509_cert::der::oid::ObjectIdentifier;
@@ -25,6 +25,12 @@ fn text(value: &Any) -> Option<String> {
         Tag::BmpString => value.decode_as::<BmpString>().ok().map(|text| text.to_string()),
         _ => None,
     }
+}
+
+/// Returns the serial number if it has eight bytes, as those of `bramblectl cert issue` have.
+pub fn short_serial(certificate: &[u8]) -> Option<u64> {
+    let serial = Certificate::from_der(certificate).ok()?.tbs_certificate.serial_number;
+    Some(u64::from_be_bytes(serial.as_bytes().try_into().ok()?))
 }
 
 #[cfg(test)]
