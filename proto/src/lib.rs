@@ -58,6 +58,9 @@ generated!(
 /// The gRPC metadata with which a client of `Backup.Image` asks for the member's backup history, and the member answers.
 pub const HISTORY_KEY: &str = "bramble-history";
 
+/// The gRPC metadata with which a member answers `MemberRemove` if the removed member has the keys of the cluster's CAs.
+pub const OWN_CA_KEY: &str = "bramble-own-ca";
+
 /// An RPC in the `.proto` files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Method {

@@ -23,6 +23,10 @@ const PROTOS: [&str; 12] = [
     "bramble/peer.proto",
 ];
 
+/// The messages that were added after version 0.1.0. Only these can get further fields.
+const EXTENSIBLE: [&str; 4] =
+    ["IssueWithRoleRequest", "IssueWithRoleResponse", "RotateRequest", "RotateResponse"];
+
 fn package_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
@@ -30,7 +34,11 @@ fn package_dir() -> PathBuf {
 fn generate_into(dir: &Path) {
     let descriptors =
         protox::compile(PROTOS, [package_dir().join("proto")]).expect("the .proto files compile");
-    tonic_prost_build::configure()
+    EXTENSIBLE
+        .iter()
+        .fold(tonic_prost_build::configure(), |builder, name| {
+            builder.type_attribute(name, "#[non_exhaustive]")
+        })
         .bytes(".")
         .codec_path("crate::codec::SizedCodec")
         // Callers pass their own channel, so the crate does not need tonic's transport.

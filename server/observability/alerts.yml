@@ -217,7 +217,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The client certificate of {{ $labels.name }} expires within 30 days, or has expired.
-          description: Replace it with bramblectl cert issue, or revoke it if it is unused.
+          description: Replace it with bramblectl cert renew, or revoke it if it is unused.
 
   - name: bramble-device
     rules:

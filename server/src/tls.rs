@@ -9,6 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bramble_machine::credentials::AuthorityVersion;
+use bramble_tls::common_name;
 use bramble_tls::{Clients, Unfit};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -20,12 +22,12 @@ use rustls::{
     SupportedProtocolVersion,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::auth::certificate::common_name;
+use self::pki::{ClientSession, Pki};
 use crate::config::{ClientTls, TlsVersion};
 
+pub(crate) mod authority;
 mod expiry;
 mod files;
 mod generated;
@@ -38,6 +40,7 @@ pub(crate) use expiry::validities;
 pub use files::TlsError;
 use files::{TRUSTED, authorities, malformed, read, revoked};
 pub(crate) use generated::save;
+pub(crate) use member_verifier::MissedRotation;
 pub use member_verifier::{MemberVerifier, sha256};
 use pki::Registry;
 use refusals::Refusals;
@@ -56,14 +59,16 @@ pub struct Identity {
     files: ClientTls,
     current: Mutex<Current>,
     refusals: Refusals,
-    /// The client certificates that the cluster has issued itself.
-    issued: Option<Arc<Registry>>,
+    /// Set if the cluster issues the client certificates itself.
+    pki: Option<Arc<Pki>>,
 }
 
 struct Current {
     config: Arc<ServerConfig>,
     stamps: Vec<Option<Stamp>>,
     checked: Instant,
+    /// The CAs at that time. A rotation takes effect at once.
+    authorities: Option<AuthorityVersion>,
 }
 
 /// The SHA-256 hash of a file. A hash is used because a certificate renewal may leave the size, mtime and inode
@@ -76,29 +81,30 @@ impl Identity {
     /// # Errors
     /// [`TlsError`] names the file and what is wrong with it.
     pub fn open(files: &ClientTls) -> Result<Identity, TlsError> {
-        Identity::with_registry(files, None)
+        Identity::with_pki(files, None)
     }
 
-    /// Like [`Identity::open`], but also rejects clients whose certificates are revoked in `issued`.
-    pub(crate) fn with_registry(
-        files: &ClientTls,
-        issued: Option<Arc<Registry>>,
-    ) -> Result<Identity, TlsError> {
+    /// Like [`Identity::open`], but also rejects clients whose certificates are revoked in `pki`.
+    pub(crate) fn with_pki(files: &ClientTls, pki: Option<Arc<Pki>>) -> Result<Identity, TlsError> {
         // A power cut may have left a key that does not match the certificate.
         if let Some(own) = &files.self_signed
-            && (generated::is_due(files, own) || load(files, None).is_err())
+            && (generated::is_due(files, own) || generated::is_stale(files) || load(files, None).is_err())
         {
             generated::make(files, own)?;
         }
         // Hash the files first, so that a change during loading is detected.
         let stamps = stamps(files);
-        let current =
-            Current { config: Arc::new(load(files, issued.clone())?), stamps, checked: Instant::now() };
+        let current = Current {
+            config: Arc::new(load(files, pki.as_deref())?),
+            stamps,
+            checked: Instant::now(),
+            authorities: None,
+        };
         Ok(Identity {
             files: files.clone(),
             current: Mutex::new(current),
             refusals: Refusals::default(),
-            issued,
+            pki,
         })
     }
 
@@ -126,11 +132,24 @@ impl Identity {
     /// Returns the configuration for the next handshake. Reloads the files if any of them has changed.
     pub fn config(&self) -> Arc<ServerConfig> {
         let mut current = self.current.lock();
-        if current.checked.elapsed() >= CHECK_INTERVAL {
+        let authorities = self.pki.as_ref().map(|pki| pki.authorities().version());
+        if current.checked.elapsed() >= CHECK_INTERVAL || current.authorities != authorities {
+            current.authorities = authorities;
             current.checked = Instant::now();
             self.reload(&mut current);
         }
         current.config.clone()
+    }
+
+    /// Returns whether clients need a certificate from `bramblectl cert issue`.
+    pub(crate) fn has_own_authority(&self) -> bool {
+        self.pki.is_some()
+    }
+
+    /// Returns whether this member signs its certificate with exactly this CA file.
+    pub(crate) fn uses(&self, authority: &str) -> bool {
+        let found = self.files.authority().and_then(|path| std::fs::read_to_string(path).ok());
+        found.as_deref() == Some(authority) && !generated::is_stale(&self.files)
     }
 
     /// Installs the CA of the cluster that this member has joined.
@@ -152,10 +171,17 @@ impl Identity {
         common_name(leaf).map(|name| PeerName(name.into()))
     }
 
-    /// Returns a cancellation token that is cancelled when the cluster revokes the client's certificate. A resumed TLS
-    /// session skips certificate verification, so the token may already be cancelled.
-    pub(crate) fn revocation(&self, connection: &rustls::ServerConnection) -> Option<CancellationToken> {
-        self.issued.as_ref()?.revocation(connection.peer_certificates()?.first()?)
+    /// Returns what the client's verified certificate grants, if the cluster has issued it.
+    pub(crate) fn session(
+        &self,
+        connection: &rustls::ServerConnection,
+        remote: Option<SocketAddr>,
+    ) -> Option<Arc<ClientSession>> {
+        Some(
+            self.pki
+                .as_ref()?
+                .open_session(connection.peer_certificates()?.first()?, remote.map(|remote| remote.ip())),
+        )
     }
 
     fn reload(&self, current: &mut Current) {
@@ -169,7 +195,7 @@ impl Identity {
             return;
         }
         current.stamps = stamps;
-        match load(&self.files, self.issued.clone()) {
+        match load(&self.files, self.pki.as_deref()) {
             Ok(config) => {
                 current.config = Arc::new(config);
                 info!("reloaded the changed certificate files; new connections use them");
@@ -192,7 +218,8 @@ fn stamp(path: &Path) -> Option<Stamp> {
     ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref().try_into().ok()
 }
 
-fn load(files: &ClientTls, issued: Option<Arc<Registry>>) -> Result<ServerConfig, TlsError> {
+fn load(files: &ClientTls, pki: Option<&Pki>) -> Result<ServerConfig, TlsError> {
+    let issued = pki.map(|pki| pki.registry.clone());
     let provider = Arc::new(provider(&files.cipher_suites)?);
     let versions: Vec<&'static SupportedProtocolVersion> =
         [(TlsVersion::V1_2, &rustls::version::TLS12), (TlsVersion::V1_3, &rustls::version::TLS13)]
@@ -318,7 +345,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let now = if self.members { generated::members_now() } else { now };
+        let now = if self.members { authority::members_now() } else { now };
         let verified = self.signed.verify_client_cert(end_entity, intermediates, now)?;
         let revocation = self.issued.as_ref().and_then(|issued| issued.revocation(end_entity));
         if revocation.is_some_and(|revocation| revocation.is_cancelled()) {

@@ -425,4 +425,4 @@ tests:
           - exp_labels: {severity: warning, job: bramble, name: k3s}
             exp_annotations:
               summary: The client certificate of k3s expires within 30 days, or has expired.
-              description: Replace it with bramblectl cert issue, or revoke it if it is unused.
+              description: Replace it with bramblectl cert renew, or revoke it if it is unused.

@@ -57,6 +57,8 @@ pub static METHODS: &[Method] = &[
     Method { path: "/bramblepb.Certificates/Issue", service: "bramblepb.Certificates", method: "Issue", client_streaming: false, server_streaming: false },
     Method { path: "/bramblepb.Certificates/List", service: "bramblepb.Certificates", method: "List", client_streaming: false, server_streaming: false },
     Method { path: "/bramblepb.Certificates/Revoke", service: "bramblepb.Certificates", method: "Revoke", client_streaming: false, server_streaming: false },
+    Method { path: "/bramblepb.Trust/IssueWithRole", service: "bramblepb.Trust", method: "IssueWithRole", client_streaming: false, server_streaming: false },
+    Method { path: "/bramblepb.Trust/Rotate", service: "bramblepb.Trust", method: "Rotate", client_streaming: false, server_streaming: false },
     Method { path: "/bramblepb.Witness/Add", service: "bramblepb.Witness", method: "Add", client_streaming: false, server_streaming: false },
     Method { path: "/bramblepb.Witness/Remove", service: "bramblepb.Witness", method: "Remove", client_streaming: false, server_streaming: false },
 ];

@@ -784,7 +784,8 @@ pub struct ClientCertificates {
     /// Only in a request: whether the sender is joining and needs the CA.
     #[prost(bool, tag = "2")]
     pub wants_authority: bool,
-    /// Only in the response to such a request: key and certificate of the client CA (PEM).
+    /// Version 0.1.0 sets it only in the response to such a request: key and certificate of the client CA (PEM). Later
+    /// versions describe their CAs in JSON, in each request and in the response to a request that does.
     #[prost(string, tag = "3")]
     pub authority: ::prost::alloc::string::String,
 }

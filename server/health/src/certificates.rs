@@ -29,7 +29,7 @@ pub(crate) fn issued(network: &Network<'_>) -> Vec<Finding> {
             None => "has expired".to_owned(),
         };
         let advice = format!(
-            "Replace it with `bramblectl cert issue {name}`, or run `bramblectl cert revoke {name}` if it is unused."
+            "Replace it with `bramblectl cert renew --dir DIR`, or run `bramblectl cert revoke {name}` if it is unused."
         );
         Finding::new(
             Severity::Warning,

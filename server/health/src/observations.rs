@@ -132,6 +132,8 @@ pub enum FailureKind {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LinkCause {
+    /// The peer's certificate is from a CA that has replaced this member's.
+    MissedRotation,
     /// The peer's certificate is from another CA.
     UnknownAuthority,
     /// One side refused the other's certificate for another reason.

@@ -91,10 +91,10 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     let since_s = failures.iter().map(|(_, failure)| failure.for_s as u64).max();
     let reason =
         failures.first().map_or_else(|| "no answer".to_owned(), |(_, it)| without_urls(&it.reason, member));
-    let mut advice = if cause(network, member) != LinkCause::Other {
-        "The process at that address has no valid certificate for this cluster. If the member has lost its data, it \
-         is waiting for an invitation: run `bramblectl member invite`, and start it with the printed command. \
-         Otherwise check its peer certificate and both clocks."
+    let mut advice = if cause(network, member) == LinkCause::MissedRotation { "If this member was removed on purpose, stop it." } else if cause(network, member) != LinkCause::Other {
+        "The process at that address has no valid certificate for this cluster. If the member has lost its data or \
+         missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and start it with the \
+         printed command. Otherwise check its peer certificate and both clocks."
     } else {
         "Check that its machine is on and Bramble is running, then check the network and the firewalls. If it has \
          moved to another address, start it with the new --initial-advertise-peer-urls."

@@ -24,6 +24,7 @@ use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::{Kind, Scrape};
 use crate::replica::Replica;
 use crate::threads::Threads;
+use crate::tls::pki::Pki;
 
 /// The delay between the upload attempts (turns) of consecutive members. On its turn, a follower checks whether the
 /// backup already exists.
@@ -231,16 +232,29 @@ pub(crate) async fn run(
     replica: Arc<Replica>,
     backups: Arc<RemoteBackups>,
     timelines: Arc<Timelines>,
+    pki: Option<Arc<Pki>>,
     bytes_per_s: Option<u64>,
 ) {
+    let pki = pki.filter(|_| !backups.settings.encrypt_to.is_empty());
     let uploader =
-        Uploader { maker: ImageMaker { replica, bytes_per_s }, backups: backups.clone(), timelines };
+        Uploader { maker: ImageMaker { replica, bytes_per_s }, backups: backups.clone(), timelines, pki };
     let schedule = &backups.settings.schedule;
     // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
     // is skipped if a backup from the last period exists.
     let (mut timetable, mut is_first) = (Timetable::new(schedule.clone(), None), true);
     loop {
-        let now_s = until_due(&mut timetable, &*backups.calendar, |_| {}).await;
+        let now_s = tokio::select! {
+            biased;
+            now_s = until_due(&mut timetable, &*backups.calendar, |_| {}) => now_s,
+            () = uploader.credentials_changed() => {
+                // Any existing backup will do: a new one could displace one that the retention rules keep.
+                if let Err(error) = uploader.send(0, false).await {
+                    timetable.failed(backups.calendar.now_s());
+                    backups.record(Err(error));
+                }
+                continue;
+            }
+        };
         let period_s = if is_first { schedule.period_s(now_s) } else { 0 };
         let sent = uploader.send_in_turn(now_s.saturating_sub(period_s)).await;
         if matches!(sent, Err(BackupError::Stopped)) {
@@ -267,9 +281,22 @@ struct Uploader {
     maker: ImageMaker,
     backups: Arc<RemoteBackups>,
     timelines: Arc<Timelines>,
+    /// Set if the backups carry the CAs.
+    pki: Option<Arc<Pki>>,
 }
 
 impl Uploader {
+    /// Completes on the leader when the CAs or revocations have changed. A restore must not bring back what was withdrawn.
+    async fn credentials_changed(&self) {
+        let Some(pki) = &self.pki else { return std::future::pending().await };
+        loop {
+            pki.changed.notified().await;
+            if self.maker.replica.leads() {
+                return;
+            }
+        }
+    }
+
     /// Waits for this member's turn and uploads a backup, unless a backup taken at or after `unless_since_s` exists.
     async fn send_in_turn(&self, unless_since_s: u64) -> Result<SaveOutput, BackupError> {
         let replica = &self.maker.replica;
@@ -301,7 +328,7 @@ impl Uploader {
 
     /// Returns `None` if `may_yield` is set and another member is uploading a backup.
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveOutput>, BackupError> {
-        let Uploader { maker, backups, timelines } = self;
+        let Uploader { maker, backups, timelines, pki } = self;
         let (view, _) = maker.newest().await?;
         let (cluster, incarnation) = (maker.replica.ids.cluster, maker.replica.raft.incarnation());
         let history = timelines.record(&maker.replica, view.revision()).await;
@@ -310,6 +337,7 @@ impl Uploader {
         arguments.push(format!("--of={cluster:x}-{:x}", incarnation.id));
         arguments.extend([format!("--unless-since={unless_since_s}"), format!("--keep={}", settings.keep)]);
         arguments.extend(history.map(|history| format!("--history={history}")));
+        arguments.extend(pki.iter().map(|pki| format!("--credentials-of={}", pki.data_dir().display())));
         arguments.extend(may_yield.then(|| "--unless-busy".to_owned()));
         arguments.extend(settings.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
         arguments.extend(settings.bytes_per_s.map(|rate| format!("--rate={rate}")));

@@ -1,11 +1,14 @@
 //! Client certificate operations for the gRPC service. The gRPC layer has already checked that the caller is root.
-use std::time::Duration;
 
 use super::handle::Client;
 use crate::cluster::membership::certificates;
-pub(crate) use crate::cluster::membership::certificates::{Issued, SharedRecords, Unconfirmed};
+pub(crate) use crate::cluster::membership::certificates::{Issued, SharedRecords};
+use crate::cluster::membership::changes;
+use crate::cluster::membership::rotation::{self, RotationReport};
+pub(crate) use crate::cluster::membership::trust_exchange::Unconfirmed;
 use crate::replica::answers::{Caller, Identity};
 use crate::tls::pki::CertificateError;
+use crate::tls::pki::CertificateOrder;
 
 impl Client {
     /// Returns whether a network client may issue certificates, revoke certificates and invite members. Each of these
@@ -18,13 +21,24 @@ impl Client {
         !has_certificates || matches!(&caller.identity, Identity::User(name) if name == "root")
     }
 
+    pub(crate) fn has_own_authority(&self) -> bool {
+        self.services.cluster.pki.is_some()
+    }
+
+    pub(crate) fn refuses_as_plaintext(&self, peer_urls: &[String]) -> bool {
+        changes::lacks_tls(&self.services.cluster, peer_urls)
+    }
+
+    pub(crate) async fn rotate_authorities(&self, finish: bool) -> Result<RotationReport, CertificateError> {
+        let cluster = &self.services.cluster;
+        if finish { rotation::finish(cluster).await } else { rotation::begin(cluster).await }
+    }
+
     pub(crate) async fn issue_certificate(
         &self,
-        name: &str,
-        public_key: &[u8],
-        ttl: Option<Duration>,
+        order: &CertificateOrder<'_>,
     ) -> Result<Issued, CertificateError> {
-        certificates::issue(&self.services.cluster, name, public_key, ttl).await
+        certificates::issue(&self.services.cluster, order).await
     }
 
     pub(crate) async fn list_certificates(&self) -> Result<SharedRecords, CertificateError> {

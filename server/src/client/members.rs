@@ -81,7 +81,7 @@ impl Client {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
         // etcd reports an unknown member as not found, even if the URLs are also invalid.
         if self.replica().raft.members().peers.contains_key(&id) {
-            changes::check_urls(&peer_urls)?;
+            changes::check_urls(&self.services.cluster, &peer_urls)?;
         }
         let row = pb::PeerRow { id, peer_urls, ..pb::PeerRow::default() };
         self.changed_members(MemberChange::Readdress(row)).await

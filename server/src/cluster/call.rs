@@ -27,6 +27,10 @@ pub(crate) enum PeerCallError {
     UnexpectedResponse,
     #[error("runs a version of Bramble that cannot revoke certificates; upgrade that member")]
     RevocationUnsupported,
+    #[error("has other CAs than this member")]
+    OtherAuthorities,
+    #[error("cannot get the new CAs until a leader confirms that it is a member")]
+    MembershipUnconfirmed,
     #[error("has no CA for client certificates")]
     NoClientAuthority,
 }

@@ -5,6 +5,7 @@
 //! its old identity.
 use std::sync::{Arc, Weak};
 
+use crate::cluster::membership::trust_exchange;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use bramble_store::members::WITNESS_VERSION;
@@ -13,7 +14,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::identity::exchange;
-use super::membership::{certificates, changes, join_request, versions, witness};
+use super::membership::{changes, join_request, versions, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
@@ -90,7 +91,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             Ok(response) => respond(response),
             Err(refusal) => decline(Reason::NotNow, refusal.to_string()),
         },
-        PeerRequest::ClientCertificates(theirs) => certificates::answer(&cluster, theirs).await,
+        PeerRequest::ClientCertificates(theirs) => trust_exchange::answer(&cluster, theirs).await,
         PeerRequest::TryWitness(new) => {
             respond(PeerResponse::TriedWitness(witness::try_for_another(&cluster, &new).await))
         }

@@ -1,6 +1,7 @@
 //! The flags for scheduled backups.
 use std::path::PathBuf;
 
+use bramble_machine::pasted;
 use bramble_machine::startup::IfBlank;
 use bramble_retention::{BackupPeriods, Retention, RetentionError};
 
@@ -89,7 +90,7 @@ pub(super) fn read(
 
     let encrypt_to = sources.text("backup-encrypt-to").unwrap_or_default();
     let encrypt_to: Vec<String> =
-        encrypt_to.split(',').map(str::trim).filter(|key| !key.is_empty()).map(str::to_owned).collect();
+        encrypt_to.split(',').map(pasted::trim).filter(|key| !key.is_empty()).map(str::to_owned).collect();
     refuse_secrets(url.as_deref().unwrap_or_default(), &encrypt_to)?;
     sources.set_duration("backup-check-every", &mut config.backup_check_every);
     match url {
@@ -139,7 +140,7 @@ fn refuse_secrets(url: &str, encrypt_to: &[String]) -> Result<(), ConfigError> {
     let why = if authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
         "--backup-to has a password in its URL: set BRAMBLE_BACKUP_USER and BRAMBLE_BACKUP_PASSWORD instead, or for S3 \
          AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-    } else if encrypt_to.iter().any(|key| key.to_ascii_uppercase().starts_with("AGE-SECRET-KEY")) {
+    } else if encrypt_to.iter().any(|key| key.to_ascii_uppercase().contains("AGE-SECRET-KEY")) {
         "--backup-encrypt-to is a private key: specify the public key (age1…), which `age-keygen -y FILE` prints"
     } else {
         return Ok(());

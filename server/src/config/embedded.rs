@@ -1,4 +1,6 @@
 //! Applies what a program has told the builder as text to the settings that it has given as a `Config`.
+use bramble_machine::pasted::is_padding;
+
 use super::error::ConfigError;
 use super::invitation::without_client_tls;
 use super::invited::{self, Subcommand};
@@ -56,8 +58,9 @@ impl Overrides {
 
     /// Returns the invitation as the arguments `join ADDRESS --token TOKEN`, or nothing.
     fn join_command(&self) -> Vec<String> {
-        let words = self.invitation.as_deref().unwrap_or_default().split_whitespace();
-        let words = words.skip_while(|word| ["bramble", "join"].contains(word));
+        let words =
+            self.invitation.as_deref().unwrap_or_default().split(is_padding).filter(|word| !word.is_empty());
+        let words = words.skip_while(|word| ["sudo", "bramble", "join"].contains(word));
         // The embedding program decides whether clients need TLS.
         let mut line: Vec<String> = words.map(without_client_tls).collect();
         if !line.is_empty() {

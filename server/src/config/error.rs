@@ -1,5 +1,7 @@
 //! Configuration errors. Each message is one line that states the problem, its cause and the remedy.
 pub use super::origin::Origin;
+use bramble_machine::pasted::without_secrets;
+
 use super::origin::Source;
 
 /// An error in the flags, the environment or the config file.
@@ -8,16 +10,16 @@ use super::origin::Source;
 #[allow(missing_docs)]
 pub enum ConfigError {
     /// The flag is unknown.
-    #[error("unknown flag --{name}{}", did_you_mean(.nearest, "--"))]
+    #[error("unknown flag --{}{}", without_secrets(.name), did_you_mean(.nearest, "--"))]
     UnknownFlag { name: String, nearest: Option<&'static str> },
     /// The last flag of the command line has no value.
     #[error("--{name} needs a value: --{name}=VALUE")]
     NeedsValue { name: &'static str },
     /// The value is invalid for the flag.
-    #[error("{origin}: {value:?} is not {wanted}")]
+    #[error("{origin}: {:?} is not {wanted}", without_secrets(.value))]
     BadValue { origin: Origin, value: String, wanted: String },
     /// A positional argument.
-    #[error("{0:?} is not a valid flag: flags begin with --; see --help")]
+    #[error("{:?} is not a valid flag: flags begin with --; see --help", without_secrets(.0))]
     NotAFlag(String),
     /// An unsupported etcd subcommand.
     #[error("`{0}` is not supported; point clients directly at the member")]

@@ -11,6 +11,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bramble_machine::pasted::is_padding;
+
 /// SHA-256 of a certificate.
 pub type Pin = [u8; 32];
 
@@ -87,6 +89,7 @@ impl FromStr for JoinToken {
     type Err = NoToken;
 
     fn from_str(text: &str) -> Result<JoinToken, NoToken> {
+        let text = &unpadded(text);
         Ok(JoinToken { token: without_client_tls(text).parse()?, client_tls: text.starts_with(CLIENT_TLS) })
     }
 }
@@ -100,6 +103,7 @@ impl FromStr for Token {
     type Err = NoToken;
 
     fn from_str(text: &str) -> Result<Token, NoToken> {
+        let text = unpadded(text);
         let mut parts = text.split('.');
         let (Some(VERSION), Some(pin), Some(secret), own @ (None | Some(OWN)), None) =
             (parts.next(), parts.next(), parts.next(), parts.next(), parts.next())
@@ -123,6 +127,11 @@ fn parse_pin(text: &str) -> Option<Pin> {
         *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
     }
     Some(pin)
+}
+
+/// A terminal may also have wrapped the line.
+fn unpadded(token: &str) -> String {
+    token.replace(is_padding, "").trim_matches(['"', '\'']).to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -7,8 +7,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use bramble_machine::addresses;
+use bramble_machine::pasted;
 
 use super::error::ConfigError;
+use super::invitation::NoToken;
 use super::invitation::{Invitation, JoinToken};
 use super::sources::{Notice, Sources};
 use super::{check, own_address, urls};
@@ -39,21 +41,23 @@ pub(super) enum Subcommand {
 pub(super) fn taken_off(words: &[String]) -> Result<(Subcommand, Vec<String>), ConfigError> {
     let wrong = |why: String| {
         let usage = "usage: bramble join ADDRESS --token TOKEN, as printed by `bramblectl member invite`";
-        ConfigError::Contradiction(format!("{why}; {usage}"))
+        ConfigError::Contradiction(format!("{}; {usage}", pasted::without_secrets(&why)))
     };
     match words.split_first() {
         Some((join, rest)) if join == "join" => {
             let mut rest = rest.to_vec();
+            // A script with CRLF line ends.
+            rest.pop_if(|word| word == "\r");
             if rest.iter().any(|word| word == "--help" || word == "-h") {
                 return Ok((Subcommand::Start, rest));
             }
             let token = token(&mut rest).ok_or_else(|| wrong("the token is missing".into()))?;
             let JoinToken { token, client_tls } =
-                token.parse().map_err(|why| wrong(format!("{token:?}: {why}")))?;
+                token.parse().map_err(|why: NoToken| wrong(why.to_string()))?;
             if rest.first().is_none_or(|word| word.starts_with('-')) {
                 return Err(wrong("the address is missing".into()));
             }
-            let address = full_address(&rest.remove(0), token.pin.is_some());
+            let address = full_address(pasted::trim(&rest.remove(0)), token.pin.is_some());
             // If the first member loses its data, the operator is told to prepend `join …` to its old command line.
             if rest.first().is_some_and(|word| word == "init") {
                 rest.remove(0);

@@ -212,7 +212,7 @@ fn check_data(
         Subcommand::Init if !has_settings && has_data => {
             notices.push(Notice::Info(format!(
                 "the new cluster keeps the data in {dir}. Existing clients now need a certificate: see `bramblectl \
-                 cert issue`"
+                 cert issue NAME --role data`"
             )));
             Ok(())
         }

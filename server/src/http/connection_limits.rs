@@ -19,6 +19,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::warn;
 
 use crate::limits::budget::{Budget, Kind, Share};
+use crate::tls::pki::ClientSession;
 
 /// Shutdown grace period. When it expires, the server closes the remaining watches and any requests still waiting for a
 /// quorum.
@@ -76,8 +77,8 @@ pub(super) struct SilentConnection {
 pub(super) struct OpenConnection {
     connection: Connection,
     stop: CancellationToken,
-    /// Cancelled when the client's certificate is revoked.
-    pub(super) revoked: CancellationToken,
+    /// Set if the cluster has issued the client's certificate.
+    pub(super) session: Option<Arc<ClientSession>>,
     _awaited: TaskTrackerToken,
 }
 
@@ -87,10 +88,18 @@ impl OpenConnection {
     pub(super) fn new(
         connection: Connection,
         stop: CancellationToken,
-        revoked: CancellationToken,
+        session: Option<Arc<ClientSession>>,
         awaited: TaskTrackerToken,
     ) -> OpenConnection {
-        OpenConnection { connection, stop, revoked, _awaited: awaited }
+        OpenConnection { connection, stop, session, _awaited: awaited }
+    }
+
+    /// Completes when the client's certificate is no longer trusted.
+    pub(super) async fn revoked(&self) {
+        match &self.session {
+            Some(session) => session.closed.cancelled().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// The connection's share of the budget.

@@ -9,6 +9,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
+use bramble_health::LinkCause;
 use bramble_machine::startup::{IfBlank, PeerPhase, Situation, StartVerdict, TokenState, decide};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
@@ -309,8 +310,17 @@ impl Admission<'_> {
             answer
         };
         evidence.situation.peers = sightings.iter().map(interpret).collect();
-        evidence.situation.token = token;
+        let is_locked_out = token == TokenState::Unneeded && self.has_missed_rotation().await;
+        evidence.situation.token = if is_locked_out { TokenState::Related } else { token };
         evidence.sightings = sightings;
+    }
+
+    /// Returns whether the inviting member has CAs that replace this member's.
+    async fn has_missed_rotation(&self) -> bool {
+        let Some(invitation) = &self.builder.settings.cluster.invitation else { return false };
+        let urls = vec![invitation.address.clone()];
+        roll_call::ask(vec![urls.clone()], &*self.network.net).next().await;
+        self.network.wire.as_ref().and_then(|wire| wire.dial_failure(urls)) == Some(LinkCause::MissedRotation)
     }
 
     /// Returns `None` for a drill on a copy of a directory whose original still runs.

@@ -25,6 +25,7 @@ use crate::limits::budget::Budget;
 use crate::limits::memory::Memory;
 use crate::media::Media;
 use crate::metrics::{Device, Metrics};
+use crate::peer::tls::PeerTls;
 use crate::peer::{PeerNet, Routes};
 use crate::replica::{self, Beginning, Hooks, Lookups, Replica, Setup};
 use crate::threads::{Tasks, Threads};
@@ -77,6 +78,7 @@ pub(super) struct Contact {
     pub(super) routes: Arc<Routes>,
     pub(super) tasks: Tasks,
     pub(super) pki: Option<Arc<Pki>>,
+    pub(super) peer_tls: Option<PeerTls>,
 }
 
 /// Creates and connects the components of a member. Each component is created before its users, and all observers are
@@ -120,7 +122,9 @@ pub(super) async fn assemble(
     };
     let restored = contact.place.restoration.as_ref().map(|agreed| agreed.data);
     let handover = EtcdHandover::of(contact.place.etcd.as_ref());
-    let (routes, pki) = (contact.routes.clone(), contact.pki.clone());
+    let routes = contact.routes.clone();
+    let pki = contact.pki.clone();
+    let peer_tls = contact.peer_tls.clone();
     let replica = start_replica(setup, &starts, since, data, hooks, contact, &mut parts).await?;
     let leases = Arc::new(Leases::new(lease_clock, piggyback, replica.clone(), environment.clone()));
     let cluster = Cluster::new(ClusterParts {
@@ -131,6 +135,7 @@ pub(super) async fn assemble(
         routes,
         media: choice.kind,
         pki,
+        peer_tls,
         starts,
         client_urls,
         restored,

@@ -3,20 +3,24 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_machine::credentials::{AuthoritySet, ClusterCredentials};
 use bramble_machine::{addresses, layout};
+use bramble_store::data_dir::note;
 use rustls_pki_types::ServerName;
 use tracing::warn;
 
 use super::builder::{Builder, JoinError, StartError};
+use super::peer_network::PeerNetwork;
 use crate::cluster::Cluster;
-use crate::cluster::membership::certificates;
+use crate::cluster::membership::trust_exchange;
 use crate::cluster::origin::placement::Placement;
 use crate::config::{Config, ListenAddr, Settings, urls};
 use crate::http::listener::listen::ListenError;
 use crate::metrics::{Kind, Metrics};
 use crate::peer::PeerNet;
 use crate::threads::run_blocking;
-use crate::tls::pki::{CertificateRecord, Pki};
+use crate::tls::authority::AuthorityKind;
+use crate::tls::pki::Pki;
 use crate::tls::{self, Identity};
 
 /// Interval between checks of the clock and the machine's addresses.
@@ -25,14 +29,14 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Reads the certificates of the client listeners. Those from the cluster's CA may not exist yet.
 pub(super) fn given(config: &Config) -> Result<Option<Identity>, ListenError> {
     if Pki::is_used(config) {
-        return Ok(made(config, Pki::open(&config.data_dir).ok().as_ref()).ok().flatten());
+        return Ok(made(config, Pki::open(&config.data_dir).ok().map(Arc::new)).ok().flatten());
     }
     Ok(config.client_tls.as_ref().map(Identity::open).transpose()?)
 }
 
 /// Reads the certificates that [`open`] generated.
-pub(super) fn made(config: &Config, pki: Option<&Pki>) -> Result<Option<Identity>, ListenError> {
-    let open = |(files, pki): (_, &Pki)| Identity::with_registry(files, Some(pki.registry.clone()));
+pub(super) fn made(config: &Config, pki: Option<Arc<Pki>>) -> Result<Option<Identity>, ListenError> {
+    let open = |(files, pki)| Identity::with_pki(files, Some(pki));
     Ok(config.client_tls.as_ref().zip(pki).map(open).transpose()?)
 }
 
@@ -41,10 +45,11 @@ pub(super) fn made(config: &Config, pki: Option<&Pki>) -> Result<Option<Identity
 pub(super) async fn open(
     builder: &Builder,
     place: &Placement,
-    net: &dyn PeerNet,
+    network: &PeerNetwork,
 ) -> Result<Option<Arc<Pki>>, StartError> {
     let (config, dir) = (&builder.settings, &builder.settings.data_dir);
-    let pki = if Pki::is_used(config) { Some(Arc::new(authority(config, place, net).await?)) } else { None };
+    let pki =
+        if Pki::is_used(config) { Some(Arc::new(authority(config, place, network).await?)) } else { None };
     if let Some(settings) = builder.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
         match tls::save(&dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {
@@ -56,32 +61,60 @@ pub(super) async fn open(
     Ok(pki)
 }
 
-/// The first member creates the CA. A joining machine fetches the CA and all existing revocations from a member.
-async fn authority(config: &Config, place: &Placement, net: &dyn PeerNet) -> Result<Pki, StartError> {
+/// Returns the credentials that replace those in the data directory: from a restore, from the cluster that the machine
+/// joins, or new ones.
+async fn new_credentials(
+    config: &Config,
+    place: &Placement,
+    net: &dyn PeerNet,
+) -> Result<Option<ClusterCredentials>, StartError> {
     let dir = &config.data_dir;
-    let has_authority = layout::has_authority(dir);
-    let mut records = Vec::new();
-    if config.cluster.joining && !place.is_stored {
-        match fetch(config, net).await {
-            Ok((authority, theirs)) => {
-                Pki::adopt(dir, &authority)?;
-                records = theirs;
-            }
-            // The error can be ignored: this member has moved its old data aside to rejoin, but still has the CA.
-            Err(_) if has_authority && layout::has_settings(dir) => {}
-            Err(error) => return Err(error.into()),
+    if let Some(mut restored) =
+        ClusterCredentials::restored(dir).map_err(|error| StartError::Refused(error.to_string()))?
+    {
+        let set = &mut restored.authorities;
+        if set.client.is_empty() {
+            set.client = AuthorityKind::Client.create(set.generation)?;
+            set.peer = AuthorityKind::Peer.create(set.generation)?;
         }
-    } else if !(has_authority || place.is_stored && layout::has_settings(dir)) {
-        // Create a CA only for a new cluster. A member that has lost its CA file must not create a CA that differs from
-        // the cluster's.
-        Pki::create(dir)?;
+        return Ok(Some(restored));
     }
+
+    if config.cluster.joining && !place.is_stored {
+        return match fetch(config, net).await {
+            // This member has moved its old data aside to rejoin, but still has the CA.
+            Err(_) if layout::has_authority(dir) && layout::has_settings(dir) => Ok(None),
+            fetched => Ok(Some(fetched?)),
+        };
+    }
+
+    // A member that has lost its CA file must not create a CA that differs from the cluster's.
+    if layout::has_authority(dir) || place.is_stored && layout::has_settings(dir) {
+        return Ok(None);
+    }
+    let mut first = ClusterCredentials::default();
+    first.authorities = AuthoritySet::first(AuthorityKind::Client.create(0)?, String::new());
+    Ok(Some(first))
+}
+
+async fn authority(config: &Config, place: &Placement, network: &PeerNetwork) -> Result<Pki, StartError> {
+    let dir = &config.data_dir;
+    let new = new_credentials(config, place, &*network.net).await?;
+    if let Some(ClusterCredentials { authorities, .. }) = &new {
+        Pki::save_authorities(dir, authorities)?;
+        network.tls.iter().try_for_each(|tls| tls.install(authorities))?;
+    }
+
     let pki = Pki::open(dir)?;
-    pki.registry.merge(records);
-    if !pki.registry.is_saved() {
-        pki.registry.save()?;
-    }
+    pki.registry.merge(new.unwrap_or_default().records);
     pki.write_local_files(&local_endpoint(config))?;
+
+    let restored = dir.join(note::TRUST);
+    if restored.exists() {
+        let removed = std::fs::remove_file(&restored).and_then(|()| std::fs::File::open(dir)?.sync_all());
+        removed.map_err(|source| tls::TlsError::Unwritable { path: restored, source })?;
+    }
+
     match pki.renew(hosts(config, &config.advertise_client)) {
         // The disk may be full. `keep_current` tries again, and logs the error.
         Err(_) if place.is_stored && dir.join(layout::SERVER).exists() => {}
@@ -91,12 +124,12 @@ async fn authority(config: &Config, place: &Placement, net: &dyn PeerNet) -> Res
 }
 
 /// Fetches the CA and the certificate records from the inviting member, falling back to any other member.
-async fn fetch(config: &Config, net: &dyn PeerNet) -> Result<(String, Vec<CertificateRecord>), JoinError> {
+async fn fetch(config: &Config, net: &dyn PeerNet) -> Result<ClusterCredentials, JoinError> {
     let inviter = config.cluster.invitation.iter().map(|invitation| vec![invitation.address.clone()]);
     let members: Vec<_> = inviter.chain(config.others().map(|member| member.peer_urls.clone())).collect();
     let mut reasons = Vec::new();
     for urls in members {
-        match certificates::fetch(urls.clone(), net).await {
+        match trust_exchange::fetch(urls.clone(), net).await {
             Ok(fetched) => return Ok(fetched),
             Err(reason) => reasons.push(format!("{}: {reason}", urls.join(","))),
         }

@@ -17,7 +17,8 @@ use crate::client::Services;
 use crate::cluster::Cluster;
 use crate::cluster::identity::exchange;
 use crate::cluster::identity::rivals;
-use crate::cluster::membership::{certificates, reconcile};
+use crate::cluster::membership::reconcile;
+use crate::cluster::membership::trust_exchange;
 use crate::cluster::reachability::hello;
 use crate::cluster::transfer::corruption_check;
 use crate::cluster::withdrawal;
@@ -94,7 +95,7 @@ impl Parts {
             raft.spawn(abandon_on_failure(services.clone())),
         ];
         if let Some(pki) = &cluster.pki {
-            tasks.push(raft.spawn(certificates::run(cluster.clone(), pki.clone())));
+            tasks.push(raft.spawn(trust_exchange::run(cluster.clone(), pki.clone())));
             tasks.push(raft.spawn(client_tls::keep_current(cluster.clone(), pki.clone())));
         }
         let media = found.choice.kind;
@@ -113,6 +114,7 @@ impl Parts {
                 replica.clone(),
                 backups,
                 services.timelines.clone(),
+                cluster.pki.clone(),
                 rate,
             )));
         }

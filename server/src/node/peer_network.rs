@@ -8,6 +8,7 @@ use crate::peer::tls::PeerTls;
 use crate::peer::wire::{self, Wire};
 use crate::peer::{Metered, PeerNet, Routes};
 use crate::threads::Tasks;
+use crate::tls::pki::Pki;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -29,7 +30,17 @@ impl PeerNetwork {
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<PeerNetwork, StartError> {
-        let tls = builder.settings.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
+        let mut tls = builder.settings.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
+        if let Some(tls) = &mut tls {
+            tls.is_required = builder.settings.secure().is_some();
+        }
+        if let Some(tls) = tls.as_ref().filter(|_| Pki::is_used(&builder.settings))
+            && let Ok(pki) = Pki::open(&builder.settings.data_dir)
+        {
+            // The member may have been killed during a rotation.
+            tls.install(&pki.authorities())?;
+        }
+
         let (transport, wire): (Arc<dyn PeerNet>, _) = match &builder.net {
             Some(net) => (net.clone(), None),
             None => {

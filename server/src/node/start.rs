@@ -17,7 +17,7 @@ use super::{admission, front};
 use crate::client::{Services, tell_at_each_scrape};
 use crate::cluster::identity::rivals;
 use crate::cluster::inbox;
-use crate::cluster::membership::certificates;
+use crate::cluster::membership::trust_exchange;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::{Config, MetricsDetail};
 use crate::http::listener::listen::{Listeners, PeerSockets, bind_peers};
@@ -58,8 +58,8 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let place = listeners.refusing_during(admitted, inbox.stalled()).await?;
     let startup = builder.has_peers().then_some(inbox);
 
-    let pki = client_tls::open(&builder, &place, &*network.net).await?;
-    let listeners = listeners.with_identity(client_tls::made(&builder.settings, pki.as_deref())?);
+    let pki = client_tls::open(&builder, &place, &network).await?;
+    let listeners = listeners.with_identity(client_tls::made(&builder.settings, pki.clone())?);
 
     let (mut opened, data, builder) =
         open_store(builder, place.clone(), metrics.clone(), apply_meter).await?;
@@ -67,9 +67,9 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 
-    let PeerNetwork { net, routes, wire, .. } = network;
+    let PeerNetwork { net, routes, wire, tls: peer_tls } = network;
     let shared = SharedParts::new(builder, metrics, hints);
-    let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks, pki };
+    let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks, pki, peer_tls };
     let (services, overview, mut parts) = assemble(&shared, opened, data, contact).await?;
     vanished.check(services.replica.raft.members().peers.len())?;
     tell_at_each_scrape(&services);
@@ -127,5 +127,5 @@ async fn prepare_for_clients(services: &Services, listeners: &Listeners) {
     }
 
     // Client certificates may have been revoked while this member was down.
-    certificates::exchange_with_all(&services.cluster).await;
+    trust_exchange::with_all(&services.cluster).await;
 }

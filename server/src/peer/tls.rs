@@ -8,16 +8,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_machine::credentials::AuthoritySet;
 use bramble_tls::{Authorities, Servers, Unfit};
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, ServerName};
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::Pin;
 use crate::config::PeerFiles;
 use crate::config::urls::is_encrypted;
+use crate::tls::authority::has_signed;
 use crate::tls::{
     Identity, MemberVerifier, RevocationList, TlsError, has_common_name, has_hostname, hostnames,
 };
@@ -25,11 +28,16 @@ use crate::tls::{
 /// How often the certificate of an open connection is checked against the revocation list.
 const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long connections outlive a change of the CA, so that the request that brought the change is answered.
+const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+
 /// The reason why a peer is rejected after the TLS handshake. The argument is the flag that lists the allowed names.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(super) enum PeerRejection {
     #[error("the peer's certificate is revoked by --peer-crl-file")]
     Revoked,
+    #[error("the peer CA has changed")]
+    AuthorityChanged,
     #[error("the peer presented no certificate: {0} needs --peer-trusted-ca-file")]
     NoCertificate(&'static str),
     #[error("the peer's certificate has none of the names in {0}")]
@@ -83,6 +91,9 @@ pub struct PeerTls {
     /// The certificates that the listener presents and accepts.
     pub(super) server: Arc<Identity>,
     checks: Arc<PeerChecks>,
+    rotated: watch::Sender<()>,
+    /// Whether this member refuses to connect without TLS.
+    pub(crate) is_required: bool,
 }
 
 /// Requirements for a peer's certificate in addition to a trusted signature. An empty list allows any name.
@@ -127,7 +138,13 @@ impl PeerTls {
     pub fn open(files: &PeerFiles) -> Result<PeerTls, TlsError> {
         let checks = Arc::new(PeerChecks::open(files)?);
         let server = Arc::new(Identity::open(&files.server)?);
-        let tls = PeerTls { files: Arc::new(files.clone()), server, checks };
+        let tls = PeerTls {
+            files: Arc::new(files.clone()),
+            server,
+            checks,
+            rotated: watch::Sender::new(()),
+            is_required: false,
+        };
         tls.warn_of_misconfiguration();
         Ok(tls)
     }
@@ -191,6 +208,34 @@ impl PeerTls {
     /// [`TlsError`].
     pub fn adopt(&self, authority: &[u8]) -> Result<(), TlsError> {
         self.server.adopt(&String::from_utf8_lossy(authority))
+    }
+
+    /// Switches to the peer CAs of `set`. All connections then repeat their handshake.
+    pub(crate) fn install(&self, set: &AuthoritySet) -> Result<(), TlsError> {
+        let bundle = set.peer_bundle();
+        if self.files.server.authority().is_some() && !bundle.is_empty() && !self.server.uses(&bundle) {
+            self.server.adopt(&bundle)?;
+            self.rotated.send_replace(());
+        }
+        Ok(())
+    }
+
+    /// Returns whether a verified certificate is from the CA that is being replaced.
+    pub(super) fn has_old_authority(&self, certificate: &CertificateDer<'_>) -> bool {
+        let authority =
+            self.files.server.authority().map(|path| std::fs::read_to_string(path).unwrap_or_default());
+        authority.is_some_and(|authority| !has_signed(&authority, certificate))
+    }
+
+    /// Returns a future that completes when a connection must end because the CA has changed. Call this before the
+    /// handshake.
+    pub(super) fn until_rotated(&self) -> impl Future<Output = PeerRejection> + use<> {
+        let mut rotated = self.rotated.subscribe();
+        async move {
+            let _ = rotated.changed().await;
+            tokio::time::sleep(RECONNECT_AFTER).await;
+            PeerRejection::AuthorityChanged
+        }
     }
 
     /// Returns the TLS configuration for an outgoing connection. With a `pin`, only a server that presents the pinned

@@ -126,6 +126,12 @@ impl Call {
         self
     }
 
+    /// Refuses the call if `check` has failed.
+    pub(crate) fn checked(mut self, check: Result<(), Status>) -> Call {
+        self.refusal = self.refusal.or(check.err().map(Refusal::from));
+        self
+    }
+
     /// Attaches the call's permit.
     pub(crate) fn with_permit(mut self, permit: Arc<BudgetPermit>) -> Call {
         permit.has_deadline.store(self.deadline.is_some(), Ordering::Relaxed);

@@ -1,13 +1,14 @@
 //! The gRPC service that manages client certificates, used by `bramblectl cert`.
 use std::time::Duration;
 
+use bramble_machine::credentials::{CertificateRecord, CertificateRole};
 use bramble_proto::bramblepb as pb;
 use tonic::{Code, Request, Response, Status};
 
 use super::open;
 use crate::client::{Client, Issued, SharedRecords, Unconfirmed};
 use crate::replica::answers::Caller;
-use crate::tls::pki::{CertificateError, CertificateRecord};
+use crate::tls::pki::{CertificateError, CertificateOrder};
 
 /// The Certificates service.
 #[derive(Clone)]
@@ -15,20 +16,61 @@ pub(super) struct CertificatesService {
     pub(super) client: Client,
 }
 
+impl CertificatesService {
+    async fn issue_as(
+        &self,
+        caller: &Caller,
+        request: &pb::IssueRequest,
+        role: CertificateRole,
+    ) -> Result<pb::IssueWithRoleResponse, Status> {
+        require_administrator(&self.client, caller)?;
+        let ttl = (request.ttl_s > 0).then(|| Duration::from_secs(request.ttl_s));
+        let order = CertificateOrder { name: &request.name, public_key: &request.public_key, ttl, role };
+        let Issued { record, certificate, authority, endpoints, unrestricted_at } =
+            self.client.issue_certificate(&order).await.map_err(status)?;
+
+        let mut response = pb::IssueWithRoleResponse::default();
+        response.response =
+            Some(pb::IssueResponse { issued: Some(issued(record)), certificate, authority, endpoints });
+        response.unrestricted_at = unrestricted_at;
+        Ok(response)
+    }
+}
+
+#[tonic::async_trait]
+impl pb::trust_server::Trust for CertificatesService {
+    async fn issue_with_role(
+        &self,
+        request: Request<pb::IssueWithRoleRequest>,
+    ) -> Result<Response<pb::IssueWithRoleResponse>, Status> {
+        let (caller, request) = open(request)?;
+        let role = request.role.parse().map_err(Status::invalid_argument)?;
+        self.issue_as(&caller, &request.request.unwrap_or_default(), role).await.map(Response::new)
+    }
+
+    async fn rotate(
+        &self,
+        request: Request<pb::RotateRequest>,
+    ) -> Result<Response<pb::RotateResponse>, Status> {
+        let (caller, request) = open(request)?;
+        require_administrator(&self.client, &caller)?;
+        let report = self.client.rotate_authorities(request.finish).await.map_err(status)?;
+
+        let mut response = pb::RotateResponse::default();
+        response.generation = report.generation.into();
+        response.was_in_progress = report.was_in_progress;
+        response.old_clients = report.old_clients.into_iter().collect();
+        response.unconfirmed = members(report.unconfirmed);
+        Ok(Response::new(response))
+    }
+}
+
 #[tonic::async_trait]
 impl pb::certificates_server::Certificates for CertificatesService {
     async fn issue(&self, request: Request<pb::IssueRequest>) -> Result<Response<pb::IssueResponse>, Status> {
-        let (caller, pb::IssueRequest { name, public_key, ttl_s }) = open(request)?;
-        require_administrator(&self.client, &caller)?;
-        let ttl = (ttl_s > 0).then(|| Duration::from_secs(ttl_s));
-        let Issued { record, certificate, authority, endpoints } =
-            self.client.issue_certificate(&name, &public_key, ttl).await.map_err(status)?;
-        Ok(Response::new(pb::IssueResponse {
-            issued: Some(issued(record)),
-            certificate,
-            authority,
-            endpoints,
-        }))
+        let (caller, request) = open(request)?;
+        let issued = self.issue_as(&caller, &request, CertificateRole::Admin).await?;
+        Ok(Response::new(issued.response.unwrap_or_default()))
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
@@ -63,7 +105,7 @@ pub(super) fn require_administrator(client: &Client, caller: &Caller) -> Result<
 }
 
 fn issued(
-    CertificateRecord { serial, name, expires_s, revoked }: CertificateRecord,
+    CertificateRecord { serial, name, expires_s, revoked, .. }: CertificateRecord,
 ) -> pb::IssuedCertificate {
     pb::IssuedCertificate { serial: format!("{serial:x}"), name, expires_s, revoked }
 }
@@ -80,9 +122,10 @@ fn status(error: CertificateError) -> Status {
         CertificateError::Name(_) | CertificateError::PublicKey | CertificateError::TooLong => {
             Code::InvalidArgument
         }
-        CertificateError::NoAuthority | CertificateError::NoEndpoint | CertificateError::ClockNotSet => {
-            Code::FailedPrecondition
-        }
+        CertificateError::NoAuthority
+        | CertificateError::NoEndpoint
+        | CertificateError::ClockNotSet
+        | CertificateError::NotRotated(_) => Code::FailedPrecondition,
         CertificateError::TooMany(_) => Code::ResourceExhausted,
         CertificateError::NotFound(_) => Code::NotFound,
         CertificateError::NoMajority(_) => Code::Unavailable,

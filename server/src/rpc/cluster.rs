@@ -1,6 +1,8 @@
 //! The members of the cluster: MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote.
+use bramble_proto::OWN_CA_KEY;
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::cluster_server::Cluster;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{convert, open, status};
@@ -16,6 +18,16 @@ impl ClusterService {
     /// Serves `client`.
     pub fn new(client: Client) -> Self {
         ClusterService { client }
+    }
+
+    /// Names the cause, which etcd's error for invalid URLs cannot.
+    fn require_tls(&self, peer_urls: &[String]) -> Result<(), Status> {
+        if self.client.refuses_as_plaintext(peer_urls) {
+            return Err(Status::invalid_argument(
+                "a cluster from `bramble init` needs https:// peer URLs; add members with `bramblectl member invite`",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -39,6 +51,7 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         let (caller, request) = open(request)?;
+        self.require_tls(&request.peer_ur_ls)?;
         let added = self.client.add_member(&caller, request.peer_ur_ls, request.is_learner).await;
         let Answer { header, body: (member, members) } = added.map_err(status::of)?;
         Ok(Response::new(pb::MemberAddResponse {
@@ -55,7 +68,15 @@ impl Cluster for ClusterService {
         let (caller, request) = open(request)?;
         let left = self.client.remove_member(&caller, request.id).await.map_err(status::of)?;
         let (header, members) = (Some(convert::header(left.header)), convert_all(left.body));
-        Ok(Response::new(pb::MemberRemoveResponse { header, members }))
+        let mut response = Response::new(pb::MemberRemoveResponse { header, members });
+
+        if self.client.has_own_authority() {
+            tracing::warn!(
+                "the removed member's credentials still work; `bramblectl cert rotate-ca` withdraws them"
+            );
+            response.metadata_mut().insert(OWN_CA_KEY, MetadataValue::from_static("true"));
+        }
+        Ok(response)
     }
 
     async fn member_update(
@@ -63,6 +84,7 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let (caller, request) = open(request)?;
+        self.require_tls(&request.peer_ur_ls)?;
         let all =
             self.client.update_member(&caller, request.id, request.peer_ur_ls).await.map_err(status::of)?;
         let (header, members) = (Some(convert::header(all.header)), convert_all(all.body));

@@ -1,15 +1,18 @@
-//! The table of RPCs: the permission that each requires, and the kind of budget permit that it acquires.
+//! The table of RPCs and routes: the permission and the certificate that each requires, and its kind of budget permit.
 //!
 //! The front end checks `AnyUser` and `Root` before the handler runs. The in-process client checks `ByRequest`, because
 //! it knows which keys and leases a request accesses. For in-process callers, it also checks `AnyUser` and `Root`.
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use bramble_machine::credentials::CertificateRole;
 use bramble_proto::{METHODS, Method};
 use bramble_store::auth::Need;
+use tonic::Status;
 
 use crate::limits::budget::{CallClass, Kind};
 use crate::metrics::MethodId;
+use crate::tls::pki::ClientSession;
 
 /// The permission that a caller needs while auth is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,74 +29,101 @@ enum Access {
 
 use Access::{AnyUser, ByRequest, Open, Root};
 
+/// What a certificate from the cluster's own CA must allow, whether or not auth is enabled. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    Metrics,
+    Data,
+    Maintenance,
+    /// Changes who has access. A certificate from a CA that is being replaced would outlast the rotation with it.
+    Trust,
+}
+
 /// The RPC table. Its rows match the etcd version that the server reports.
 #[rustfmt::skip] // one RPC, one line
-const ACCESS: &[(&str, Access)] = &[
-    ("/etcdserverpb.KV/Range", ByRequest),
-    ("/etcdserverpb.KV/RangeStream", ByRequest),
-    ("/etcdserverpb.KV/Put", ByRequest),
-    ("/etcdserverpb.KV/DeleteRange", ByRequest),
-    ("/etcdserverpb.KV/Txn", ByRequest),
-    ("/etcdserverpb.KV/Compact", Root),
+const ACCESS: &[(&str, Access, Scope)] = &[
+    ("/etcdserverpb.KV/Range", ByRequest, Scope::Data),
+    ("/etcdserverpb.KV/RangeStream", ByRequest, Scope::Data),
+    ("/etcdserverpb.KV/Put", ByRequest, Scope::Data),
+    ("/etcdserverpb.KV/DeleteRange", ByRequest, Scope::Data),
+    ("/etcdserverpb.KV/Txn", ByRequest, Scope::Data),
+    ("/etcdserverpb.KV/Compact", Root, Scope::Data),
     // Permissions are checked for each watch create request.
-    ("/etcdserverpb.Watch/Watch", ByRequest),
-    ("/etcdserverpb.Lease/LeaseGrant", AnyUser),
-    ("/etcdserverpb.Lease/LeaseRevoke", ByRequest),
+    ("/etcdserverpb.Watch/Watch", ByRequest, Scope::Data),
+    ("/etcdserverpb.Lease/LeaseGrant", AnyUser, Scope::Data),
+    ("/etcdserverpb.Lease/LeaseRevoke", ByRequest, Scope::Data),
     // Permissions are checked at each lease renewal.
-    ("/etcdserverpb.Lease/LeaseKeepAlive", ByRequest),
-    ("/etcdserverpb.Lease/LeaseTimeToLive", ByRequest),
-    ("/etcdserverpb.Lease/LeaseLeases", ByRequest),
-    ("/etcdserverpb.Cluster/MemberAdd", Root),
-    ("/etcdserverpb.Cluster/MemberRemove", Root),
-    ("/etcdserverpb.Cluster/MemberUpdate", Root),
-    ("/etcdserverpb.Cluster/MemberList", AnyUser),
-    ("/etcdserverpb.Cluster/MemberPromote", Root),
+    ("/etcdserverpb.Lease/LeaseKeepAlive", ByRequest, Scope::Data),
+    ("/etcdserverpb.Lease/LeaseTimeToLive", ByRequest, Scope::Data),
+    ("/etcdserverpb.Lease/LeaseLeases", ByRequest, Scope::Data),
+    ("/etcdserverpb.Cluster/MemberAdd", Root, Scope::Trust),
+    ("/etcdserverpb.Cluster/MemberRemove", Root, Scope::Trust),
+    ("/etcdserverpb.Cluster/MemberUpdate", Root, Scope::Trust),
+    ("/etcdserverpb.Cluster/MemberList", AnyUser, Scope::Metrics),
+    ("/etcdserverpb.Cluster/MemberPromote", Root, Scope::Trust),
     // Any user may list alarms.
-    ("/etcdserverpb.Maintenance/Alarm", ByRequest),
-    ("/etcdserverpb.Maintenance/Status", AnyUser),
-    ("/etcdserverpb.Maintenance/Defragment", Root),
-    ("/etcdserverpb.Maintenance/Hash", Root),
-    ("/etcdserverpb.Maintenance/HashKV", Root),
-    ("/etcdserverpb.Maintenance/Snapshot", Root),
-    ("/etcdserverpb.Maintenance/MoveLeader", Root),
-    ("/etcdserverpb.Maintenance/Downgrade", Root),
-    ("/etcdserverpb.Auth/AuthEnable", Root),
-    ("/etcdserverpb.Auth/AuthDisable", Root),
-    ("/etcdserverpb.Auth/AuthStatus", Open),
-    ("/etcdserverpb.Auth/Authenticate", Open),
-    ("/etcdserverpb.Auth/UserAdd", Root),
+    ("/etcdserverpb.Maintenance/Alarm", ByRequest, Scope::Data),
+    ("/etcdserverpb.Maintenance/Status", AnyUser, Scope::Metrics),
+    ("/etcdserverpb.Maintenance/Defragment", Root, Scope::Maintenance),
+    ("/etcdserverpb.Maintenance/Hash", Root, Scope::Maintenance),
+    ("/etcdserverpb.Maintenance/HashKV", Root, Scope::Maintenance),
+    ("/etcdserverpb.Maintenance/Snapshot", Root, Scope::Maintenance),
+    ("/etcdserverpb.Maintenance/MoveLeader", Root, Scope::Maintenance),
+    ("/etcdserverpb.Maintenance/Downgrade", Root, Scope::Maintenance),
+    ("/etcdserverpb.Auth/AuthEnable", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/AuthDisable", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/AuthStatus", Open, Scope::Data),
+    ("/etcdserverpb.Auth/Authenticate", Open, Scope::Data),
+    ("/etcdserverpb.Auth/UserAdd", Root, Scope::Trust),
     // Users may read their own record.
-    ("/etcdserverpb.Auth/UserGet", ByRequest),
-    ("/etcdserverpb.Auth/UserList", Root),
-    ("/etcdserverpb.Auth/UserDelete", Root),
-    ("/etcdserverpb.Auth/UserChangePassword", Root),
-    ("/etcdserverpb.Auth/UserGrantRole", Root),
-    ("/etcdserverpb.Auth/UserRevokeRole", Root),
-    ("/etcdserverpb.Auth/RoleAdd", Root),
+    ("/etcdserverpb.Auth/UserGet", ByRequest, Scope::Trust),
+    ("/etcdserverpb.Auth/UserList", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/UserDelete", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/UserChangePassword", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/UserGrantRole", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/UserRevokeRole", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/RoleAdd", Root, Scope::Trust),
     // Users may read the roles that are granted to them.
-    ("/etcdserverpb.Auth/RoleGet", ByRequest),
-    ("/etcdserverpb.Auth/RoleList", Root),
-    ("/etcdserverpb.Auth/RoleDelete", Root),
-    ("/etcdserverpb.Auth/RoleGrantPermission", Root),
-    ("/etcdserverpb.Auth/RoleRevokePermission", Root),
+    ("/etcdserverpb.Auth/RoleGet", ByRequest, Scope::Trust),
+    ("/etcdserverpb.Auth/RoleList", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/RoleDelete", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/RoleGrantPermission", Root, Scope::Trust),
+    ("/etcdserverpb.Auth/RoleRevokePermission", Root, Scope::Trust),
     // These RPCs run ranges, transactions and lease operations on behalf of the caller.
-    ("/v3lockpb.Lock/Lock", ByRequest),
-    ("/v3lockpb.Lock/Unlock", ByRequest),
-    ("/v3electionpb.Election/Campaign", ByRequest),
-    ("/v3electionpb.Election/Proclaim", ByRequest),
-    ("/v3electionpb.Election/Leader", ByRequest),
-    ("/v3electionpb.Election/Observe", ByRequest),
-    ("/v3electionpb.Election/Resign", ByRequest),
-    ("/bramblepb.Diagnosis/Facts", AnyUser),
-    ("/bramblepb.Backup/Image", Root),
-    ("/bramblepb.Invitations/Invite", Root),
-    ("/bramblepb.Certificates/Issue", Root),
-    ("/bramblepb.Certificates/List", Root),
-    ("/bramblepb.Certificates/Revoke", Root),
-    ("/bramblepb.Witness/Add", Root),
-    ("/bramblepb.Witness/Remove", Root),
-    ("/grpc.health.v1.Health/Check", Open),
-    ("/grpc.health.v1.Health/Watch", Open),
+    ("/v3lockpb.Lock/Lock", ByRequest, Scope::Data),
+    ("/v3lockpb.Lock/Unlock", ByRequest, Scope::Data),
+    ("/v3electionpb.Election/Campaign", ByRequest, Scope::Data),
+    ("/v3electionpb.Election/Proclaim", ByRequest, Scope::Data),
+    ("/v3electionpb.Election/Leader", ByRequest, Scope::Data),
+    ("/v3electionpb.Election/Observe", ByRequest, Scope::Data),
+    ("/v3electionpb.Election/Resign", ByRequest, Scope::Data),
+    ("/bramblepb.Diagnosis/Facts", AnyUser, Scope::Metrics),
+    ("/bramblepb.Backup/Image", Root, Scope::Maintenance),
+    ("/bramblepb.Invitations/Invite", Root, Scope::Trust),
+    ("/bramblepb.Certificates/Issue", Root, Scope::Trust),
+    ("/bramblepb.Certificates/List", Root, Scope::Maintenance),
+    ("/bramblepb.Certificates/Revoke", Root, Scope::Trust),
+    ("/bramblepb.Trust/IssueWithRole", Root, Scope::Trust),
+    ("/bramblepb.Trust/Rotate", Root, Scope::Trust),
+    ("/bramblepb.Witness/Add", Root, Scope::Trust),
+    ("/bramblepb.Witness/Remove", Root, Scope::Trust),
+    ("/grpc.health.v1.Health/Check", Open, Scope::Metrics),
+    ("/grpc.health.v1.Health/Watch", Open, Scope::Metrics),
+];
+
+/// The HTTP routes, with the paths below them. A route of the JSON gateway counts as its RPC.
+const ROUTES: &[(&str, Scope)] = &[
+    ("/", Scope::Metrics),
+    ("/status.json", Scope::Metrics),
+    ("/health", Scope::Metrics),
+    ("/livez", Scope::Metrics),
+    ("/readyz", Scope::Metrics),
+    ("/version", Scope::Metrics),
+    ("/metrics", Scope::Metrics),
+    ("/debug/wear", Scope::Metrics),
+    ("/debug/backups", Scope::Metrics),
+    // It shows the command line.
+    ("/debug/vars", Scope::Maintenance),
 ];
 
 /// The RPCs that a learner serves. A learner serves a range only if it is serializable.
@@ -112,6 +142,7 @@ pub(super) struct Rpc {
     pub(super) method: &'static Method,
     pub(super) id: MethodId,
     access: Access,
+    scope: Scope,
     /// Whether a learner serves this RPC.
     pub(super) is_for_learners: bool,
 }
@@ -121,11 +152,12 @@ impl Rpc {
     pub(super) fn find(path: &str) -> Option<&'static Rpc> {
         static RPCS: LazyLock<HashMap<&'static str, Rpc>> = LazyLock::new(|| {
             let rpc = |(at, method): (usize, &'static Method)| {
-                let access = ACCESS.iter().find(|(path, _)| *path == method.path);
+                let access = ACCESS.iter().find(|(path, ..)| *path == method.path);
                 let rpc = Rpc {
                     method,
                     id: MethodId::at(at),
-                    access: access.map_or(Root, |(_, access)| *access),
+                    access: access.map_or(Root, |(_, access, _)| *access),
+                    scope: access.map_or(Scope::Trust, |(.., scope)| *scope),
                     is_for_learners: SERVED_BY_LEARNERS.contains(&method.path),
                 };
                 (method.path, rpc)
@@ -165,6 +197,39 @@ pub(crate) fn class_of(path: &str) -> CallClass {
     Rpc::find(path).map_or(Kind::Requests.into(), Rpc::class)
 }
 
+fn scope_of(path: &str) -> Option<Scope> {
+    let is_below = |route: &str| {
+        path.strip_prefix(route).is_some_and(|rest| rest.is_empty() || route != "/" && rest.starts_with('/'))
+    };
+    let of_route = || ROUTES.iter().find(|(route, _)| is_below(route)).map(|(_, scope)| *scope);
+    Rpc::find(path).map(|rpc| rpc.scope).or_else(of_route)
+}
+
+/// Checks that a client's certificate allows the RPC or route at this path.
+pub(crate) fn check_role(session: &ClientSession, path: &str) -> Result<(), Status> {
+    let needed = scope_of(path).unwrap_or(Scope::Trust);
+    let granted = match session.role {
+        CertificateRole::Admin => Scope::Trust,
+        CertificateRole::Data => Scope::Data,
+        _ => Scope::Metrics,
+    };
+
+    let why = if needed > granted {
+        let role = if needed == Scope::Data { CertificateRole::Data } else { CertificateRole::Admin };
+        format!(
+            "this certificate has the role {}; use one from `bramblectl cert issue NAME --role {}`",
+            session.role.name(),
+            role.name()
+        )
+    } else if needed == Scope::Trust && session.has_old_authority() {
+        "this certificate is from the CA that is being replaced; run the command on a member's machine"
+            .to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Status::permission_denied(format!("permission denied: {why}")))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -174,7 +239,7 @@ mod tests {
     #[test]
     fn every_rpc_has_a_row_and_every_row_an_rpc() {
         let rpcs: BTreeSet<&str> = METHODS.iter().map(|method| method.path).collect();
-        let rows: BTreeSet<&str> = ACCESS.iter().map(|(path, _)| *path).collect();
+        let rows: BTreeSet<&str> = ACCESS.iter().map(|(path, ..)| *path).collect();
         assert_eq!(rows, rpcs);
         assert_eq!(rows.len(), ACCESS.len(), "a row stands twice");
         for path in rpcs {
@@ -187,7 +252,7 @@ mod tests {
     #[test]
     fn without_a_user_one_may_only_log_in_and_ask_for_health_and_auth_status() {
         let open: Vec<&str> =
-            ACCESS.iter().filter(|(_, access)| *access == Open).map(|(path, _)| *path).collect();
+            ACCESS.iter().filter(|(_, access, _)| *access == Open).map(|(path, ..)| *path).collect();
         let health = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
         assert_eq!(
             open,
@@ -206,5 +271,28 @@ mod tests {
         ] {
             assert_eq!(class_of(path).kind, kind, "{path}");
         }
+    }
+
+    #[test]
+    fn every_route_has_a_row() {
+        let mut paths = BTreeSet::new();
+        for file in
+            std::fs::read_dir("src/http/routes").expect("the sources").flatten().map(|entry| entry.path())
+        {
+            if file.extension().is_some_and(|end| end == "rs") {
+                let source = std::fs::read_to_string(file).expect("text");
+                paths.extend(
+                    source
+                        .split("\"/")
+                        .skip(1)
+                        .filter_map(|rest| Some(format!("/{}", rest.split_once('"')?.0))),
+                );
+            }
+        }
+        paths.retain(|path| !path.starts_with("/proc/"));
+
+        assert_eq!(paths.iter().find(|path| scope_of(path).is_none()), None);
+        assert_eq!(ROUTES.iter().find(|(route, _)| !paths.contains(*route)), None);
+        assert_eq!(scope_of("//v3/kv/range"), None);
     }
 }

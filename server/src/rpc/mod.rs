@@ -38,6 +38,7 @@ use bramble_proto::bramblepb::backup_server::BackupServer;
 use bramble_proto::bramblepb::certificates_server::CertificatesServer;
 use bramble_proto::bramblepb::diagnosis_server::DiagnosisServer;
 use bramble_proto::bramblepb::invitations_server::InvitationsServer;
+use bramble_proto::bramblepb::trust_server::TrustServer;
 use bramble_proto::bramblepb::witness_server::WitnessServer;
 use bramble_proto::etcdserverpb::auth_server::AuthServer;
 use bramble_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -52,7 +53,7 @@ use tonic::{Code, Request, Status, Streaming};
 use crate::client::{Caller, Client};
 pub use call::Call;
 pub use front::Front;
-pub(crate) use methods::class_of;
+pub(crate) use methods::{check_role, class_of};
 pub use response_body::ResponseBody;
 pub use slow_log::Thresholds;
 
@@ -115,6 +116,7 @@ fn others(client: &Client) -> Router {
             CertificatesServer,
             certificates::CertificatesService { client: client.clone() }
         ))
+        .add_service(server!(TrustServer, certificates::CertificatesService { client: client.clone() }))
         .add_service(server!(WitnessServer, witness::WitnessService(client.clone())))
         .add_service(server!(AuthServer, auth::AuthService::new(client.clone())))
         .add_service(server!(LockServer, lock_election::Locks::new(client.clone())))

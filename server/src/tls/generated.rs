@@ -9,26 +9,17 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use bramble_machine::credentials::first_certificate;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose,
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
 };
-use rustls_pki_types::UnixTime;
 use tracing::info;
 
+use super::authority::{AuthorityKind, EARLIEST_NOW, YEAR, generation_of, has_signed, made, serial_for};
 use super::files::TlsError;
 use crate::config::{ClientTls, SelfSigned};
-
-pub(super) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-/// 2026-01-01. A board without a clock starts in 1970, and its certificate must not have expired when its clock is set.
-pub(super) const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
-
-/// The time at which members check each other's certificates, whatever their clocks show.
-pub(super) fn members_now() -> UnixTime {
-    UnixTime::since_unix_epoch(EARLIEST_NOW)
-}
 
 /// Whether the files must be generated: they are missing, or 90 % of their validity has passed.
 pub(super) fn is_due(files: &ClientTls, own: &SelfSigned) -> bool {
@@ -46,9 +37,8 @@ pub(super) fn is_due(files: &ClientTls, own: &SelfSigned) -> bool {
 /// # Errors
 /// They cannot be written, or a host is malformed.
 pub(super) fn make(files: &ClientTls, own: &SelfSigned) -> Result<(), TlsError> {
-    let made = |error: rcgen::Error| TlsError::Made(error.to_string());
     let authority = own.authority.as_deref().map(authority).transpose()?;
-    let (cert, key) = signed(own, authority).map_err(made)?;
+    let (cert, key) = signed(own, authority.as_deref()).map_err(made)?;
     for (path, text) in [(&files.key_file, key), (&files.cert_file, cert)] {
         save(path, &text)?;
     }
@@ -68,29 +58,30 @@ pub(super) fn adopt(files: &ClientTls, authority: &str) -> Result<(), TlsError> 
     make(files, own)
 }
 
-/// Returns the key of the cluster's CA, generating the CA if there is none.
-fn authority(path: &Path) -> Result<KeyPair, TlsError> {
-    let made = |error: rcgen::Error| TlsError::Made(error.to_string());
+/// Returns key and certificate of the cluster's CA, generating the CA if there is none.
+fn authority(path: &Path) -> Result<String, TlsError> {
     if let Ok(text) = fs::read_to_string(path) {
-        return KeyPair::from_pem(&text).map_err(made);
+        return Ok(text);
     }
-    let key = KeyPair::generate().map_err(made)?;
-    let certificate = authority_params().self_signed(&key).map_err(made)?;
-    save(path, &(key.serialize_pem() + &certificate.pem()))?;
+    let created = AuthorityKind::Peer.create(0)?;
+    save(path, &created)?;
     info!(authority = %path.display(), "generated a peer CA for this cluster");
-    Ok(key)
+    Ok(created)
 }
 
-fn authority_params() -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "bramble cluster");
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params
+/// Returns the certificates that a member presents after its own. During a rotation, they link it to the old CA.
+fn intermediates(authority: &str) -> &str {
+    authority.split_once(first_certificate(authority)).map_or("", |(_, rest)| rest)
 }
 
-fn signed(own: &SelfSigned, authority: Option<KeyPair>) -> Result<(String, String), rcgen::Error> {
+/// Returns whether the certificate belongs to another state of the CA file, as after a kill during a rotation.
+pub(super) fn is_stale(files: &ClientTls) -> bool {
+    let Some(Ok(authority)) = files.authority().map(fs::read_to_string) else { return false };
+    let chain = fs::read_to_string(&files.cert_file).unwrap_or_default();
+    !has_signed(&authority, chain.as_bytes()) || intermediates(&chain) != intermediates(&authority)
+}
+
+fn signed(own: &SelfSigned, authority: Option<&str>) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::new(own.hosts.clone())?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "bramble");
@@ -101,10 +92,13 @@ fn signed(own: &SelfSigned, authority: Option<KeyPair>) -> Result<(String, Strin
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate()?;
     let certificate = match authority {
-        Some(authority) => params.signed_by(&key, &Issuer::new(authority_params(), authority))?,
-        None => params.self_signed(&key)?,
+        Some(authority) => {
+            params.serial_number = Some(serial_for(&key, generation_of(authority.as_bytes())));
+            params.signed_by(&key, &AuthorityKind::Peer.issuer(authority)?)?.pem() + intermediates(authority)
+        }
+        None => params.self_signed(&key)?.pem(),
     };
-    Ok((certificate.pem(), key.serialize_pem()))
+    Ok((certificate, key.serialize_pem()))
 }
 
 /// Writes a file of `fixtures/` durably.

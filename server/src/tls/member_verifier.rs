@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bramble_tls::{verify_tls12_signature, verify_tls13_signature};
 use ring::digest::{SHA256, digest};
+use rustls::OtherError;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
@@ -11,8 +12,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::authority::{generation_of, members_now};
+use super::files::{TRUSTED, read};
 use super::files::{TlsError, authorities};
-use super::generated::members_now;
 
 /// Verifies a peer's certificate, but not the names in it. The peer must always prove possession of the certificate's
 /// private key.
@@ -26,8 +28,16 @@ pub struct MemberVerifier {
 enum Accepted {
     Any,
     Pinned([u8; 32]),
-    SignedBy(Arc<RootCertStore>),
+    SignedBy { anchors: Arc<RootCertStore>, generation: u16 },
 }
+
+/// The peer's certificate is from a later CA than this member knows.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster has replaced its CAs without this member, which needs an invitation: run `bramblectl member invite` \
+     on another member, and start this one with the printed command"
+)]
+pub(crate) struct MissedRotation;
 
 impl MemberVerifier {
     fn new(accepted: Accepted) -> MemberVerifier {
@@ -49,7 +59,9 @@ impl MemberVerifier {
     /// # Errors
     /// The file contains no CA certificate.
     pub fn signed_by(authority: &Path) -> Result<MemberVerifier, TlsError> {
-        Ok(MemberVerifier::new(Accepted::SignedBy(authorities(authority)?.anchors().clone())))
+        let anchors = authorities(authority)?.anchors().clone();
+        let generation = generation_of(&read(TRUSTED, authority)?);
+        Ok(MemberVerifier::new(Accepted::SignedBy { anchors, generation }))
     }
 }
 
@@ -74,13 +86,17 @@ impl ServerCertVerifier for MemberVerifier {
                     "the peer's certificate does not match the pinned fingerprint".into(),
                 ));
             }
-            Accepted::SignedBy(authority) => verify_server_cert_signed_by_trust_anchor(
+            Accepted::SignedBy { anchors, generation } => verify_server_cert_signed_by_trust_anchor(
                 &ParsedCertificate::try_from(certificate)?,
-                authority,
+                anchors,
                 intermediates,
                 members_now(),
                 self.provider.signature_verification_algorithms.all,
-            )?,
+            )
+            .map_err(|error| {
+                let is_later = generation_of(certificate) > *generation;
+                if is_later { OtherError(Arc::new(MissedRotation)).into() } else { error }
+            })?,
             Accepted::Any | Accepted::Pinned(_) => {}
         }
         Ok(ServerCertVerified::assertion())

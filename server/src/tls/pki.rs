@@ -3,31 +3,39 @@
 //!
 //! The client CA is separate from the peer CA (`generated`). Members check only the issuer of a peer certificate, so
 //! any certificate signed by the peer CA would grant peer access.
-//!
-//! All certificates are valid from 1970, so that a machine without a real-time clock accepts them.
+use std::collections::BTreeSet;
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use bramble_machine::credentials::{
+    AuthoritySet, CertificateRecord, CertificateRole, RotationStage, Serial, first_certificate,
+};
 use bramble_machine::layout;
 use parking_lot::Mutex;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, SignatureAlgorithm,
+    CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SerialNumber, SignatureAlgorithm,
 };
+use rustls::pki_types::CertificateDer;
+use tokio::sync::Notify;
 use tracing::info;
 
-use super::files::{TlsError, malformed, read};
-use super::generated::{EARLIEST_NOW, YEAR, save};
+use super::authority::{AuthorityKind, EARLIEST_NOW, YEAR, has_signed, made, params_for};
+use super::files::{TlsError, malformed};
+use super::generated::save;
 use crate::config::Config;
 
 mod registry;
+mod sessions;
 
-pub(crate) use registry::{CertificateRecord, Registry};
+pub(crate) use registry::Registry;
+pub(crate) use sessions::ClientSession;
+use sessions::ClientSessions;
 
 const AUTHORITY: &str = "the client CA";
-const CERTIFICATE_BEGINS: &str = "-----BEGIN CERTIFICATE-----";
 /// A server certificate is renewed when its expiry time differs by this much from the expiry time that a new
 /// certificate would have.
 const RENEW_AFTER: Duration = Duration::from_secs(120 * 24 * 3600);
@@ -70,19 +78,24 @@ pub(crate) enum CertificateError {
          Retry when the cluster has a quorum, not counting a witness"
     )]
     NoMajority(String),
+    #[error("the CAs are unchanged: {0}")]
+    NotRotated(String),
     #[error(transparent)]
     Files(#[from] TlsError),
 }
 
-/// The client CA, and the certificates that this member has signed with it.
+/// The cluster's CAs, and the certificates that this member has signed with the client CA.
 pub(crate) struct Pki {
     data_dir: PathBuf,
-    /// The CA's key and certificate, as stored in the PEM file.
-    pem: String,
-    issuer: Issuer<'static, KeyPair>,
+    authorities: Mutex<Arc<AuthoritySet>>,
+    sessions: Mutex<ClientSessions>,
     pub(crate) registry: Arc<Registry>,
+    /// Tells the backups that the CAs or the records on disk have changed.
+    pub(crate) changed: Notify,
     /// The server certificate most recently written by this process.
     server: Mutex<Option<ServerCertificate>>,
+    /// Held while files are written. Handshakes never wait for it.
+    writing: Mutex<()>,
 }
 
 #[derive(Clone, Debug)]
@@ -109,6 +122,14 @@ impl ServerCertificate {
     }
 }
 
+/// The certificate that an administrator asks for.
+pub(crate) struct CertificateOrder<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) public_key: &'a [u8],
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) role: CertificateRole,
+}
+
 /// The public key of a client.
 struct ClientKey<'a>(&'a [u8]);
 
@@ -128,60 +149,128 @@ impl Pki {
         config.client_tls.as_ref().is_some_and(|tls| tls.cert_file == config.data_dir.join(layout::SERVER))
     }
 
-    /// Creates the client CA for a new cluster.
-    pub(crate) fn create(data_dir: &Path) -> Result<(), TlsError> {
-        let key = KeyPair::generate().map_err(made)?;
-        let certificate = authority_params(&key).self_signed(&key).map_err(made)?;
-        Pki::adopt(data_dir, &(key.serialize_pem() + &certificate.pem()))
+    /// Saves the file from which all others are derived, so that a kill leaves either the old CAs or the new ones.
+    pub(crate) fn save_authorities(data_dir: &Path, set: &AuthoritySet) -> Result<(), TlsError> {
+        let rotation = data_dir.join(layout::ROTATION);
+        if set.generation == 0 && !rotation.exists() {
+            return save(&data_dir.join(layout::AUTHORITY), &set.client);
+        }
+        save(
+            &rotation,
+            &serde_json::to_string_pretty(set).map_err(|why| malformed(AUTHORITY, &rotation, why))?,
+        )
     }
 
-    /// Saves the client CA received from another member.
-    pub(crate) fn adopt(data_dir: &Path, authority: &str) -> Result<(), TlsError> {
-        save(&data_dir.join(layout::AUTHORITY), authority)
-    }
-
-    /// Loads the client CA and the records of issued certificates.
+    /// Loads the CAs and the records of issued certificates.
     pub(crate) fn open(data_dir: &Path) -> Result<Pki, TlsError> {
         let path = data_dir.join(layout::AUTHORITY);
-        let pem = String::from_utf8_lossy(&read(AUTHORITY, &path)?).into_owned();
-        let key = KeyPair::from_pem(&pem).ok().filter(|_| pem.contains(CERTIFICATE_BEGINS));
-        let key = key
-            .ok_or_else(|| malformed(AUTHORITY, &path, "the file is damaged; copy it from another member"))?;
+        let set = AuthoritySet::read(data_dir).map_err(|error| malformed("the CAs in", data_dir, error))?;
+        let is_usable = |set: &AuthoritySet| {
+            KeyPair::from_pem(&set.client).is_ok() && !first_certificate(&set.client).is_empty()
+        };
+        let set = set.filter(is_usable).ok_or_else(|| {
+            malformed(AUTHORITY, &path, "the file is damaged or missing; copy it from another member")
+        })?;
+
         Ok(Pki {
             data_dir: data_dir.to_owned(),
-            issuer: Issuer::new(authority_params(&key), key),
-            pem,
+            authorities: Mutex::new(Arc::new(set)),
+            sessions: Mutex::default(),
             registry: Arc::new(Registry::open(data_dir.join(layout::RECORDS))?),
+            changed: Notify::new(),
             server: Mutex::default(),
+            writing: Mutex::default(),
         })
     }
 
-    /// Returns the CA certificate and its key, for a joining machine.
-    pub(crate) fn authority(&self) -> &str {
-        &self.pem
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
     }
 
-    /// Returns the CA certificate.
-    pub(crate) fn ca(&self) -> &str {
-        self.pem.find(CERTIFICATE_BEGINS).map_or("", |at| &self.pem[at..])
+    pub(crate) fn authorities(&self) -> Arc<AuthoritySet> {
+        self.authorities.lock().clone()
     }
 
-    /// Writes the files that `bramblectl` on this machine uses to connect. Skips files that are up to date, so that a
-    /// member can start on a full disk.
-    pub(crate) fn write_local_files(&self, endpoint: &str) -> Result<(), TlsError> {
-        let differs = |name: &str, text: &str| {
-            fs::read(self.data_dir.join(name)).ok().as_deref() != Some(text.as_bytes())
-        };
-        if differs(layout::CA, self.ca()) || !self.data_dir.join(layout::ADMIN).exists() {
-            let ends = now().max(EARLIEST_NOW) + YEAR * YEARS_MAX;
-            self.write_pair(layout::ADMIN, &leaf_params("root", ends, ExtendedKeyUsagePurpose::ClientAuth))?;
+    /// Switches to `set`, unless this member has it or a later one. `install_peers` switches the peer port. Blocks.
+    pub(crate) fn install(
+        &self,
+        set: AuthoritySet,
+        install_peers: impl FnOnce(&AuthoritySet) -> Result<(), TlsError>,
+    ) -> Result<(), TlsError> {
+        let _writing = self.writing.lock();
+        if set.version() <= self.authorities().version() {
+            return Ok(());
         }
-        for (name, text) in [(layout::CA, self.ca()), (layout::ENDPOINT, endpoint)] {
-            if differs(name, text) {
-                save(&self.data_dir.join(name), text)?;
-            }
-        }
+
+        Pki::save_authorities(&self.data_dir, &set)?;
+        install_peers(&set)?;
+        let hosts = self.server.lock().clone().map(|server| server.hosts).unwrap_or_default();
+        self.write_server_certificate(&set, hosts)?;
+        self.write_derived_files(&set)?;
+        info!(generation = set.generation, stage = ?set.stage, "the rotation of the CAs has advanced");
+
+        let sessions = self.sessions.lock();
+        sessions.review(&set);
+        *self.authorities.lock() = Arc::new(set);
+        self.changed.notify_one();
         Ok(())
+    }
+
+    /// Writes the files that the listeners and `bramblectl` on this machine use. Skips files that are up to date, so
+    /// that a member can start on a full disk.
+    pub(crate) fn write_local_files(&self, endpoint: &str) -> Result<(), TlsError> {
+        self.write_derived_files(&self.authorities())?;
+        self.update(layout::ENDPOINT, endpoint)
+    }
+
+    fn write_derived_files(&self, set: &AuthoritySet) -> Result<(), TlsError> {
+        self.update(layout::AUTHORITY, &set.client)?;
+        self.update(layout::CA, &set.client_bundle())?;
+
+        if !has_signed(&set.client, &fs::read(self.data_dir.join(layout::ADMIN)).unwrap_or_default()) {
+            let ends = now().max(EARLIEST_NOW) + YEAR * YEARS_MAX;
+            let params = leaf_params("root", ends, ExtendedKeyUsagePurpose::ClientAuth);
+            self.update(layout::ADMIN, &key_pair(&params, &set.client).map_err(made)?)?;
+        }
+
+        if set.stage == RotationStage::Finished {
+            let withdrawn = self.registry.records().into_iter().filter(|record| is_older(record, set));
+            self.registry.merge(withdrawn.map(CertificateRecord::into_revoked).collect());
+        }
+        if self.registry.is_saved() { Ok(()) } else { self.registry.save() }
+    }
+
+    fn update(&self, name: &str, text: &str) -> Result<(), TlsError> {
+        let path = self.data_dir.join(name);
+        if fs::read(&path).is_ok_and(|found| found == text.as_bytes()) { Ok(()) } else { save(&path, text) }
+    }
+
+    /// Registers a connection. A resumed TLS session skips verification, so the result may already be closed.
+    pub(super) fn open_session(
+        &self,
+        certificate: &CertificateDer<'_>,
+        remote: Option<IpAddr>,
+    ) -> Arc<ClientSession> {
+        let revoked = self.registry.revocation(certificate).unwrap_or_default();
+        let mut sessions = self.sessions.lock();
+        sessions.open(&self.authorities(), certificate, remote, &revoked)
+    }
+
+    /// Describes the clients of this member that use the old CA.
+    pub(crate) fn old_connections(&self) -> BTreeSet<String> {
+        self.sessions.lock().with_old_authority().collect()
+    }
+
+    /// Describes the clients whose only valid certificates are from the old CA.
+    pub(crate) fn not_renewed(&self) -> BTreeSet<String> {
+        let set = self.authorities();
+        let mut valid = self.registry.records();
+        valid.retain(|record| !record.revoked && record.expires_s > now().as_secs());
+
+        let renewed: BTreeSet<_> =
+            valid.iter().filter(|record| !is_older(record, &set)).map(|record| &record.name).collect();
+        let others = valid.iter().filter(|record| !renewed.contains(&record.name));
+        others.map(|record| format!("{}: not renewed", record.name)).collect()
     }
 
     /// Returns whether the server certificate needs renewal: it lacks one of `hosts`, or its expiry differs too much
@@ -193,20 +282,29 @@ impl Pki {
 
     /// Writes a new server certificate. The listeners reload the file automatically.
     pub(crate) fn renew(&self, hosts: Vec<String>) -> Result<(), TlsError> {
+        let _writing = self.writing.lock();
+        self.write_server_certificate(&self.authorities(), hosts)
+    }
+
+    fn write_server_certificate(&self, set: &AuthoritySet, hosts: Vec<String>) -> Result<(), TlsError> {
         let wanted = ServerCertificate::wanted(hosts, now());
         let mut params = leaf_params("Bramble member", wanted.ends, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names =
             CertificateParams::new(wanted.hosts.clone()).map_err(made)?.subject_alt_names;
-        self.write_pair(layout::SERVER, &params)?;
+
+        let file = match set.stage {
+            // The API server reloads its certificate for each connection, but its CA file only when it restarts.
+            RotationStage::Finished => {
+                key_pair(&params, &set.client).map_err(made)? + &set.cross_signed_client
+            }
+            // Clients reject a cross-signature by a CA of version 0.1.0, which allows no intermediate CA.
+            _ => key_pair(&params, &set.old_client).map_err(made)?,
+        };
+        self.update(layout::SERVER, &file)?;
+
         info!(hosts = wanted.hosts.join(","), "generated a server certificate for the client listeners");
         *self.server.lock() = Some(wanted);
         Ok(())
-    }
-
-    fn write_pair(&self, name: &str, params: &CertificateParams) -> Result<(), TlsError> {
-        let key = KeyPair::generate().map_err(made)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(made)?;
-        save(&self.data_dir.join(name), &(certificate.pem() + &key.serialize_pem()))
     }
 
     /// Signs a certificate for a client's public key, and returns the certificate and its registry record. The caller
@@ -214,9 +312,7 @@ impl Pki {
     /// years.
     pub(crate) fn sign(
         &self,
-        name: &str,
-        public_key: &[u8],
-        ttl: Option<Duration>,
+        &CertificateOrder { name, public_key, ttl, role }: &CertificateOrder<'_>,
         random: u64,
     ) -> Result<(CertificateRecord, String), CertificateError> {
         if !is_valid_name(name) {
@@ -226,13 +322,14 @@ impl Pki {
             return Err(CertificateError::PublicKey);
         }
         let ends = client_ends(ttl, now())?;
-        // The serial number is positive and always has 16 hexadecimal digits.
-        let serial = random >> 2 | 1 << 62;
+
+        let set = self.authorities();
+        let issuer = AuthorityKind::Client.issuer(&set.client).map_err(made)?;
+        let serial = Serial::new(role, set.generation, random).number();
         let mut params = leaf_params(name, ends, ExtendedKeyUsagePurpose::ClientAuth);
         params.serial_number = Some(SerialNumber::from(serial));
-        let certificate = params.signed_by(&ClientKey(public_key), &self.issuer).map_err(made)?;
-        let record =
-            CertificateRecord { serial, name: name.to_owned(), expires_s: ends.as_secs(), revoked: false };
+        let certificate = params.signed_by(&ClientKey(public_key), &issuer).map_err(made)?;
+        let record = CertificateRecord::new(serial, name.to_owned(), ends.as_secs());
         Ok((record, certificate.pem()))
     }
 }
@@ -257,35 +354,25 @@ fn is_valid_name(name: &str) -> bool {
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-:@".contains(letter))
 }
 
-fn made(error: rcgen::Error) -> TlsError {
-    TlsError::Made(error.to_string())
-}
-
-fn params_for(common_name: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, common_name);
-    params
-}
-
-/// The CA's name includes part of its key, because browsers cannot distinguish CAs that have the same name.
-fn authority_params(key: &KeyPair) -> CertificateParams {
-    let id: String = key.der_bytes().iter().skip(1).take(4).map(|byte| format!("{byte:02x}")).collect();
-    let mut params = params_for(&format!("Bramble client CA {id}"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params
-}
-
 fn leaf_params(common_name: &str, ends: Duration, purpose: ExtendedKeyUsagePurpose) -> CertificateParams {
-    let mut params = params_for(common_name);
+    let mut params = params_for(DnType::CommonName, common_name);
     params.not_after = params.not_before + ends;
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![purpose];
     params
+}
+
+fn is_older(record: &CertificateRecord, set: &AuthoritySet) -> bool {
+    Serial::from(record.serial).generation() < set.generation
+}
+
+/// Returns a new certificate and its key.
+fn key_pair(params: &CertificateParams, authority: &str) -> Result<String, rcgen::Error> {
+    let key = KeyPair::generate()?;
+    let certificate = params.signed_by(&key, &AuthorityKind::Client.issuer(authority)?)?;
+    Ok(certificate.pem() + &key.serialize_pem())
 }
 
 #[cfg(test)]

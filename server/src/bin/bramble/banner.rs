@@ -45,7 +45,7 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
     let variable = if is_found { String::new() } else { format!("ETCD_DATA_DIR={} ", dir.display()) };
     let ctl = format!("{sudo}{variable}bramblectl");
     let client = if layout::has_authority(dir) {
-        format!("For a client, from another terminal:\n    {ctl} cert issue kube-apiserver\n\n  ")
+        format!("For a client, from another terminal:\n    {ctl} cert issue kube-apiserver --role data\n\n  ")
     } else {
         String::new()
     };

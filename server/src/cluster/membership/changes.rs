@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::config::urls::is_encrypted;
 use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::proto::changed::Outcome;
@@ -99,7 +100,7 @@ pub(crate) async fn add_invited(cluster: &Cluster, peer_urls: Vec<String>) -> Re
 }
 
 async fn add_row(cluster: &Cluster, row: pb::PeerRow) -> Result<u64, Error> {
-    check_urls(&row.peer_urls)?;
+    check_urls(cluster, &row.peer_urls)?;
     let peer_urls: Vec<String> = row.peer_urls.iter().map(|url| as_meant(url)).collect();
     if cluster.config.cluster.listen.is_empty() {
         tracing::warn!(
@@ -115,8 +116,8 @@ async fn add_row(cluster: &Cluster, row: pb::PeerRow) -> Result<u64, Error> {
 }
 
 /// Checks that members could reach each other at these URLs.
-pub(crate) fn check_urls(urls: &[String]) -> Result<(), MembersError> {
-    if !urls.is_empty() && urls.iter().all(|url| check_advertised(url).is_ok()) {
+pub(crate) fn check_urls(cluster: &Cluster, urls: &[String]) -> Result<(), MembersError> {
+    if !urls.is_empty() && urls.iter().all(|url| check_advertised(url).is_ok()) && !lacks_tls(cluster, urls) {
         Ok(())
     } else {
         Err(MembersError::InvalidUrls)
@@ -341,4 +342,9 @@ fn error(refused: Outcome) -> MembersError {
         Outcome::Unhealthy => MembersError::Unhealthy,
         Outcome::NotFound | Outcome::Done | Outcome::NotLeader => MembersError::NotFound,
     }
+}
+
+/// Returns whether a cluster from `bramble init` would have to send its data and keys in plaintext.
+pub(crate) fn lacks_tls(cluster: &Cluster, urls: &[String]) -> bool {
+    cluster.config.secure().is_some() && urls.iter().any(|url| !is_encrypted(&as_meant(url)))
 }

@@ -3,6 +3,8 @@ pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod join_request;
 pub(crate) mod reconcile;
+pub(crate) mod rotation;
+pub(crate) mod trust_exchange;
 pub(crate) mod versions;
 pub(crate) mod witness;
 pub(crate) mod witness_rules;

@@ -16,6 +16,7 @@ use crate::lease::Leases;
 use crate::media::Media;
 use crate::peer::Routes;
 use crate::peer::proto as pb;
+use crate::peer::tls::PeerTls;
 use crate::replica::Replica;
 use crate::tls::pki::Pki;
 
@@ -37,7 +38,8 @@ pub(crate) struct Cluster {
     client_urls: Vec<String>,
     /// The CA for client certificates, if the cluster has one.
     pub(crate) pki: Option<Arc<Pki>>,
-    pub(crate) invitations: Invitations,
+    pub(crate) peer_tls: Option<PeerTls>,
+    pub(crate) invitations: Arc<Invitations>,
     /// Reachability between this member and its peers.
     pub(crate) contacts: Contacts,
     /// The partial file of an interrupted snapshot transfer. Locked while a snapshot is being received.
@@ -63,6 +65,7 @@ pub(crate) struct ClusterParts {
     pub(crate) routes: Arc<Routes>,
     pub(crate) media: Media,
     pub(crate) pki: Option<Arc<Pki>>,
+    pub(crate) peer_tls: Option<PeerTls>,
     pub(crate) starts: Starts,
     pub(crate) client_urls: Vec<String>,
     pub(crate) restored: Option<pb::Restored>,
@@ -87,7 +90,8 @@ impl Cluster {
             handover: parts.handover,
             client_urls: parts.client_urls,
             pki: parts.pki,
-            invitations: Invitations::default(),
+            peer_tls: parts.peer_tls,
+            invitations: Arc::default(),
             incoming: Arc::default(),
             logged_foreign_cluster: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),

@@ -9,13 +9,17 @@
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 
 /// Maximum number of outstanding invitations. A new invitation evicts the oldest.
 const INVITATIONS_MAX: usize = 64;
 
 /// The outstanding invitations that this member has issued.
 #[derive(Default)]
-pub(crate) struct Invitations(Mutex<Vec<OpenInvitation>>);
+pub(crate) struct Invitations {
+    open: Mutex<Vec<OpenInvitation>>,
+    suspended: RwLock<()>,
+}
 
 struct OpenInvitation {
     secret: u128,
@@ -37,11 +41,14 @@ pub(crate) enum InvitationUse {
 
 impl Invitations {
     fn open(&self) -> MutexGuard<'_, Vec<OpenInvitation>> {
-        self.0.lock()
+        self.open.lock()
     }
 
     pub(crate) fn add(&self, secret: u128, machines: usize, expires_at: Duration) {
         let mut open = self.open();
+        if self.suspended.is_locked() {
+            return;
+        }
         if open.len() == INVITATIONS_MAX {
             open.remove(0);
         }
@@ -69,6 +76,13 @@ impl Invitations {
             open.used_by.len() < open.machines && open.used_by.iter().all(|urls| urls != by)
         };
         self.open().iter().any(|open| open.secret == secret && open.expires_at > now && has_room(open))
+    }
+
+    /// Invalidates all invitations, and those that are made until the guard is dropped.
+    pub(crate) fn suspend(&self) -> RwLockReadGuard<'_, ()> {
+        let guard = self.suspended.read();
+        self.open().clear();
+        guard
     }
 
     /// Makes an invitation usable again after the machine could not be added.

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::limits::blocking_pool::BlockingPool;
-use crate::limits::budget::{CallClass, Kind};
+use crate::limits::budget::Kind;
 use crate::rpc::framing::take_message;
 use crate::rpc::{Front, status, timeout};
 use call::Answers;
@@ -66,11 +66,10 @@ pub fn parse(path: &str, json: &[u8]) -> Option<Result<Bytes, Malformed>> {
     Some((route.request)(json).map(message))
 }
 
-/// Returns how the budget counts the RPC at this path.
-pub(super) fn class_of(path: &str) -> CallClass {
+/// Returns the path of the RPC behind a route of the gateway.
+pub(super) fn grpc_path(path: &str) -> Option<&'static str> {
     let path = of_today(path);
-    let route = ROUTES.iter().find(|route| route.paths.contains(&path.as_ref()));
-    route.map_or(Kind::Requests.into(), |route| crate::rpc::class_of(route.rpc))
+    ROUTES.iter().find(|route| route.paths.contains(&path.as_ref())).map(|route| route.rpc)
 }
 
 /// Replaces the legacy path prefix of etcd 3.3 clients with the current prefix.

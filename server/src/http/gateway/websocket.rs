@@ -74,7 +74,7 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, request: Request) -> Response
         let mut talk = pin!(converse(socket, pieces, lines, &permit));
         tokio::select! {
             () = talk.as_mut() => {}
-            () = connection.revoked.cancelled() => {}
+            () = connection.revoked() => {}
             // As on any other connection, in-flight RPCs are given time to finish.
             () = connection.stop().cancelled() => drop(tokio::time::timeout(GRACE, talk).await),
         }

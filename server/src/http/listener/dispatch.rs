@@ -52,7 +52,8 @@ impl Handler for HttpConnection {
             return Box::pin(self.answer_http(request.map(Body::new))).await;
         };
 
-        let call = Call::read(request.uri().path(), request.headers());
+        let path = request.uri().path();
+        let call = Call::read(path, request.headers()).checked(self.check_role(path));
         let permit = match call.admitted(self.share(), || header_bytes(request.headers())).await {
             Ok(permit) => permit,
             Err(refusal) => return CallResponse { response: refusal.into_http(), permit: None },
@@ -67,8 +68,17 @@ impl Handler for HttpConnection {
 }
 
 impl HttpConnection {
+    fn check_role(&self, path: &str) -> Result<(), tonic::Status> {
+        self.open.session.as_ref().map_or(Ok(()), |session| crate::rpc::check_role(session, path))
+    }
+
     pub(super) async fn answer_http(&self, mut request: Request<Body>) -> CallResponse {
-        let class = gateway::class_of(request.uri().path());
+        let rpc = gateway::grpc_path(request.uri().path());
+        if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
+            return CallResponse { response: gateway::error::alone(&refusal), permit: None };
+        }
+
+        let class = crate::rpc::class_of(rpc.unwrap_or_default());
         let headers = request.headers();
         let permit = match self.share().admit(class, || header_bytes(headers)).await {
             Ok(permit) => permit,
@@ -82,6 +92,9 @@ impl HttpConnection {
         extensions.insert(permit.clone());
         if is_upgrade {
             extensions.insert(self.open.clone());
+        }
+        if let Some(session) = &self.open.session {
+            extensions.insert(session.role);
         }
         if let Some(peer) = &self.peer {
             extensions.insert(peer.clone());

@@ -1,4 +1,5 @@
 //! Binds the listen addresses, accepts connections and serves them.
+mod browser_help;
 mod dispatch;
 pub mod listen;
 mod serve;

@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
+use super::browser_help;
 use super::dispatch::{App, HttpConnection};
 use super::socket::Socket;
 use super::workers::Workers;
@@ -42,6 +43,7 @@ use crate::http::http2::connection::{self as http2, Http2Settings};
 use crate::http::http2::flood_guard::FloodGuard;
 use crate::limits::refusals::Exceeded;
 use crate::rpc::Remote;
+use crate::tls::pki::ClientSession;
 use crate::tls::{Identity, PeerName};
 
 /// Timeout for the TLS handshake, and again for the first bytes after it.
@@ -201,13 +203,14 @@ async fn serve_socket<T, S>(
 ) where
     S: ClientSocket,
 {
-    let stream = match open(socket) {
+    let mut stream = match open(socket) {
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "connection lost"),
     };
     let evicted = counted.silent.evicted();
-    if context.tls_optional {
-        let mut first = [0];
+    let has_own_authority = context.identity.as_ref().is_some_and(|identity| identity.has_own_authority());
+    if context.tls_optional || has_own_authority {
+        let mut first = [0; 64];
         let peeked = tokio::select! {
             () = evicted.cancelled() => return,
             () = server.stop.cancelled() => return,
@@ -216,13 +219,23 @@ async fn serve_socket<T, S>(
         if peeked.is_err() {
             counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?}"));
         }
-        if !matches!(peeked, Ok(Ok(1))) {
+        if !matches!(peeked, Ok(Ok(1..))) {
             return debug!("the client sent nothing");
         }
-        if first != [TLS_HANDSHAKE] {
-            (context.identity, context.app.encrypted) = (None, false);
+
+        if context.tls_optional && first[0] != TLS_HANDSHAKE {
+            context.identity = None;
+            context.app.encrypted = false;
+        } else if browser_help::is_wanted(&first) {
+            let helped = async {
+                if stream.write_all(browser_help::RESPONSE.as_bytes()).await.is_ok() {
+                    linger(stream).await;
+                }
+            };
+            return evicted.run_until_cancelled(helped).await.unwrap_or(());
         }
     }
+
     tokio::select! {
         () = evicted.cancelled() => {}
         () = shake_hands(server, stream, counted, context) => {}
@@ -255,8 +268,9 @@ where
 {
     let ConnectionContext { app, identity, .. } = context;
     let Some(identity) = identity else {
-        return serve_http(server, stream, counted, app, None, CancellationToken::new()).await;
+        return serve_http(server, stream, counted, app, None, None).await;
     };
+    let remote = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
     let mut config = identity.config();
     if counted.is_overflow {
         // Offering only HTTP/1.1 makes a gRPC client fail before the expensive part of the handshake.
@@ -271,7 +285,6 @@ where
             // One side rejected the other's TLS handshake. This case excludes plain TCP port checks, which are not
             // logged as rejections.
             Ok(Err((error, stream))) if error.kind() == io::ErrorKind::InvalidData && !counted.is_overflow => {
-                let remote = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
                 let reason = bramble_tls::explain_refusal(&error);
                 identity.log_refusal("a client", remote, &reason);
                 app.rpc.iter().for_each(|front| front.record_refused_handshake(remote, &reason));
@@ -282,11 +295,12 @@ where
         },
     };
     let peer = identity.peer_name(stream.get_ref().1);
-    let revoked = identity.revocation(stream.get_ref().1).unwrap_or_default();
+    let session = identity.session(stream.get_ref().1, remote);
+    let revoked = session.as_ref().map(|session| session.closed.clone()).unwrap_or_default();
     tokio::select! {
         biased;
         () = revoked.cancelled() => debug!("closing a connection whose certificate was revoked"),
-        () = serve_http(server, stream, counted, app, peer, revoked.clone()) => {}
+        () = serve_http(server, stream, counted, app, peer, session) => {}
     }
 }
 
@@ -307,12 +321,12 @@ async fn serve_http<S>(
     Admitted { connection, silent, is_overflow }: Admitted,
     app: App,
     peer: Option<PeerName>,
-    revoked: CancellationToken,
+    session: Option<Arc<ClientSession>>,
 ) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let share = connection.share().clone();
-    let open = OpenConnection::new(connection, server.stop.clone(), revoked, server.connections.token());
+    let open = OpenConnection::new(connection, server.stop.clone(), session, server.connections.token());
     let http = Arc::new(HttpConnection { app, open: Arc::new(open), peer });
     if is_overflow {
         // Boxed, to keep the future small for other connections.

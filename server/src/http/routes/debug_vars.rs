@@ -9,6 +9,7 @@
 use axum::Router;
 use axum::response::Response;
 use axum::routing::any;
+use bramble_machine::pasted::without_secrets;
 use http::{HeaderValue, Method, header};
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
@@ -31,7 +32,8 @@ pub(super) fn routes(client: Client) -> Router {
 }
 
 async fn vars(client: &Client) -> Response {
-    let cmdline: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let cmdline: Vec<String> =
+        std::env::args_os().map(|word| without_secrets(&word.to_string_lossy())).collect();
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let vars = [
         ("cmdline", json!(cmdline)),

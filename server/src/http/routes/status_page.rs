@@ -12,6 +12,7 @@ use axum::response::Response;
 use axum::routing::any;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bramble_machine::credentials::CertificateRole;
 use bramble_store::auth::Need;
 use http::{HeaderName, HeaderValue, header};
 
@@ -29,7 +30,9 @@ const PAGE: &str = include_str!("status_page.html");
 pub(crate) fn routes(overview: &Arc<Overview>, gate: Option<&Client>) -> Router {
     let (overview, gate) = (overview.clone(), gate.cloned());
     let data = any(move |request: Request| {
-        let (overview, gate) = (overview.clone(), gate.clone());
+        let overview = overview.clone();
+        // Such a certificate was issued for this page, and its name need not be a user.
+        let gate = gate.clone().filter(|_| request.extensions().get() != Some(&CertificateRole::Metrics));
         let (refusal, caller) = (get_only(request.method()), caller(&request));
         async move {
             match refusal {

@@ -11,7 +11,7 @@ use http::Uri;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
@@ -19,6 +19,7 @@ use tonic::body::Body;
 use super::error::DialError;
 use super::socket::{PeerStream, SocketStatus, WatchedSocket};
 use super::{PING_TIMEOUT, WINDOW_BYTES, WireSettings};
+use crate::peer::tls::PeerRejection;
 use crate::peer::{Pin, tls};
 
 /// An open connection, which is closed on drop.
@@ -55,8 +56,12 @@ impl PeerChannel {
         settings: &WireSettings,
     ) -> Result<PeerChannel, DialError> {
         if !is_tls(end.uri) {
-            return PeerChannel::start(socket, None, end, settings).await;
+            if settings.tls.as_ref().is_some_and(|tls| tls.is_required) {
+                return Err(DialError::Plaintext);
+            }
+            return PeerChannel::start(socket, std::future::pending(), end, settings).await;
         }
+        let checked = settings.tls.clone().map(|tls| (tls.until_rotated(), tls));
         let config = match &settings.tls {
             Some(tls) => tls.client(end.pin)?,
             None => tls::without_certificate()?,
@@ -70,12 +75,21 @@ impl PeerChannel {
         if let Some(tls) = &settings.tls {
             tls.check_listener(&certificate).inspect_err(|reason| tls.log_refusal(end.remote, reason))?;
         }
-        PeerChannel::start(stream, Some(certificate), end, settings).await
+
+        let remote = end.remote;
+        let revoked = async move {
+            let Some((rotated, tls)) = checked else { return std::future::pending().await };
+            tokio::select! {
+                reason = rotated => reason,
+                reason = tls.until_revoked(&certificate, remote) => reason,
+            }
+        };
+        PeerChannel::start(stream, revoked, end, settings).await
     }
 
     async fn start(
         stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
-        certificate: Option<CertificateDer<'static>>,
+        revoked: impl Future<Output = PeerRejection> + Send + 'static,
         ChannelEnd { uri, remote, .. }: ChannelEnd<'_>,
         settings: &WireSettings,
     ) -> Result<PeerChannel, DialError> {
@@ -91,14 +105,8 @@ impl PeerChannel {
             .await
             .map_err(|error| status.closed().map_or_else(|| bramble_tls::explain(&error), str::to_owned))
             .map_err(DialError::Transport)?;
-        let (checked, socket) = (settings.tls.clone().zip(certificate), status.clone());
+        let socket = status.clone();
         tokio::spawn(async move {
-            let revoked = async {
-                match &checked {
-                    Some((tls, certificate)) => tls.until_revoked(certificate, remote).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 _ = connection => socket.close("connection closed"),
                 reason = revoked => socket.close(&reason.to_string()),

@@ -122,7 +122,12 @@ impl Destinations {
     pub(super) fn dial_failure(&self, urls: Vec<String>) -> Option<LinkCause> {
         let destination = self.table.lock().destinations.get(&(urls, None))?.clone();
         let slots = destination.slots.lock();
-        slots.get(&ConnectionKind::Raft)?.failure.as_ref().map(DialError::cause)
+        slots
+            .get(&ConnectionKind::Raft)
+            .or(slots.get(&ConnectionKind::Other))?
+            .failure
+            .as_ref()
+            .map(DialError::cause)
     }
 
     /// Closes idle connections and removes idle destinations.

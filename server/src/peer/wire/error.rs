@@ -4,6 +4,7 @@ use rustls::CertificateError;
 
 use super::dns::LookupError;
 use crate::peer::tls::{ClientConfigError, PeerRejection};
+use crate::tls::MissedRotation;
 
 /// The reason why a connection to a peer could not be established. It is `Clone` because all callers share one
 /// connection attempt.
@@ -13,6 +14,8 @@ pub(super) enum DialError {
     InvalidUrl,
     #[error("the host in the URL is not a valid TLS server name")]
     InvalidServerName,
+    #[error("a cluster from `bramble init` needs https:// peer URLs: see `bramblectl member update`")]
+    Plaintext,
     #[error("no address to connect to")]
     NoAddress,
     #[error("this member is already connecting to {0} other addresses")]
@@ -45,6 +48,12 @@ pub(super) enum DialError {
 impl DialError {
     pub(super) fn of_handshake(error: &std::io::Error) -> DialError {
         let cause = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::Other(other)) if other.0.is::<MissedRotation>() => {
+                return DialError::Handshake {
+                    cause: LinkCause::MissedRotation,
+                    text: MissedRotation.to_string(),
+                };
+            }
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => LinkCause::UnknownAuthority,

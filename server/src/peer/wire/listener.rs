@@ -17,6 +17,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
@@ -29,8 +30,11 @@ use super::incoming::{IncomingConnection, IncomingConnections};
 use super::socket::{self, PeerStream, WatchedSocket};
 use super::{HANDSHAKE_TIMEOUT, PING_TIMEOUT, WINDOW_BYTES, WireSettings};
 use crate::peer::greeting::decline;
+use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::tls::PeerCaller;
+use crate::peer::tls::PeerTls;
 use crate::peer::{Answer, Inbox, PeerRequest, Question};
+use crate::tls::MissedRotation;
 use crate::version;
 
 /// Pause after `accept` fails, for example because the file table is full.
@@ -136,8 +140,9 @@ impl PeerListener {
         connection: Arc<IncomingConnection>,
     ) -> Result<(), BoxError> {
         let Some(tls) = self.settings.tls.as_ref().filter(|_| self.is_tls) else {
-            return self.serve(socket, PeerCaller::Member, connection).await;
+            return self.serve(socket, PeerCaller::Member, None, connection).await;
         };
+        let rotated = tls.until_rotated();
         let acceptor = TlsAcceptor::from(tls.server.config());
         let stream = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await? {
             Ok(stream) => stream,
@@ -154,10 +159,13 @@ impl PeerListener {
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let caller =
             tls.caller(certificate.as_ref()).inspect_err(|reason| tls.log_refusal(remote, reason))?;
-        let Some(certificate) = certificate else { return self.serve(stream, caller, connection).await };
+        let Some(certificate) = certificate else {
+            return self.serve(stream, caller, None, connection).await;
+        };
         connection.set_member();
         tokio::select! {
-            served = self.serve(stream, caller, connection) => served,
+            served = self.serve(stream, caller, Some(certificate.clone()), connection) => served,
+            reason = rotated => Err(reason.into()),
             reason = tls.until_revoked(&certificate, remote) => Err(reason.into()),
         }
     }
@@ -166,11 +174,14 @@ impl PeerListener {
         &self,
         stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
         caller: PeerCaller,
+        certificate: Option<CertificateDer<'static>>,
         connection: Arc<IncomingConnection>,
     ) -> Result<(), BoxError> {
-        let service = PeerServer::new(PeerService { inbox: self.inbox.clone(), caller, connection })
-            .max_decoding_message_size(self.settings.message_bytes_max)
-            .max_encoding_message_size(usize::MAX);
+        let tls = self.settings.tls.clone();
+        let service =
+            PeerServer::new(PeerService { inbox: self.inbox.clone(), caller, tls, certificate, connection })
+                .max_decoding_message_size(self.settings.message_bytes_max)
+                .max_encoding_message_size(usize::MAX);
         let socket = WatchedSocket::new(stream, self.settings.timing, Arc::default());
         let service = TowerToHyperService::new(service);
         let service = service_fn(move |request: http::Request<Incoming>| match probe(&request) {
@@ -214,7 +225,24 @@ fn probe(request: &http::Request<Incoming>) -> Option<http::Response<Body>> {
 struct PeerService {
     inbox: Inbox,
     caller: PeerCaller,
+    tls: Option<PeerTls>,
+    certificate: Option<CertificateDer<'static>>,
     connection: Arc<IncomingConnection>,
+}
+
+impl PeerService {
+    /// A removed member has a certificate from the old CA, and must not get the new keys with it.
+    fn would_leak_keys(&self, question: &Question) -> bool {
+        let leads_to_keys = match &question.ask {
+            Some(PeerRequest::ClientCertificates(request)) => request.wants_authority,
+            Some(PeerRequest::Change(request)) => {
+                matches!(request.change, Some(MemberChange::Add(_) | MemberChange::Readdress(_)))
+            }
+            _ => false,
+        };
+        let presented = self.tls.as_ref().zip(self.certificate.as_ref());
+        leads_to_keys && presented.is_some_and(|(tls, certificate)| tls.has_old_authority(certificate))
+    }
 }
 
 #[tonic::async_trait]
@@ -226,6 +254,9 @@ impl Peer for PeerService {
             Some(PeerRequest::Join(_) | PeerRequest::Directory(_) | PeerRequest::Identify(_))
         );
         match self.caller {
+            PeerCaller::Member if self.would_leak_keys(&question) => {
+                return Ok(Response::new(decline(Reason::NotNow, MissedRotation.to_string())));
+            }
             PeerCaller::Member => self.connection.set_member(),
             PeerCaller::Anonymous if allows_anonymous => {}
             PeerCaller::Anonymous => {

@@ -8,27 +8,15 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bramble_machine::credentials::CertificateRecord;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
-use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
 use crate::tls::files::{TlsError, malformed};
 use crate::tls::generated::save;
 
 const RECORDS: &str = "the list of client certificates";
-
-/// A client certificate that the cluster has issued.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CertificateRecord {
-    pub(crate) serial: u64,
-    pub(crate) name: String,
-    /// Unix time.
-    pub(crate) expires_s: u64,
-    pub(crate) revoked: bool,
-}
 
 /// This member's copy of the certificate records.
 #[derive(Debug)]
@@ -118,8 +106,7 @@ impl Registry {
     /// record of the certificate yet. Returns `None` for a long serial number, which identifies the certificate that a
     /// member generates for the local `bramblectl`.
     pub(crate) fn revocation(&self, certificate: &CertificateDer<'_>) -> Option<CancellationToken> {
-        let serial = Certificate::from_der(certificate).ok()?.tbs_certificate.serial_number;
-        let serial = u64::from_be_bytes(serial.as_bytes().try_into().ok()?);
+        let serial = bramble_tls::short_serial(certificate)?;
         Some(self.state.lock().revocations.entry(serial).or_default().clone())
     }
 }
@@ -132,7 +119,10 @@ mod tests {
     fn a_revocation_survives_older_records_and_a_restart() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || Registry::open(dir.path().join("records"));
-        let record = |serial, revoked| CertificateRecord { serial, name: "a".into(), expires_s: 9, revoked };
+        let record = |serial, revoked| {
+            let valid = CertificateRecord::new(serial, "a".into(), 9);
+            if revoked { valid.into_revoked() } else { valid }
+        };
         let registry = open().expect("empty");
         registry.merge(vec![record(1, false), record(2, true)]);
         registry.merge(vec![record(1, true), record(2, false), record(1, false)]);

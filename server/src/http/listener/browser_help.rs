@@ -1,0 +1,22 @@
+//! The answer to plain HTTP on a port that needs a certificate from the cluster. Browsers cannot show a TLS alert.
+
+pub(super) const RESPONSE: &str = "HTTP/1.1 400 Bad Request\r
+content-type: text/plain; charset=utf-8\r
+connection: close\r
+\r
+This port of Bramble needs HTTPS and a client certificate.
+
+For the status page, run this on your computer, and open http://localhost:2382
+
+    ssh -t -L 2382:localhost:2382 USER@BOARD sudo bramblectl page
+
+For Prometheus or curl, run this on the board:
+
+    sudo bramblectl cert issue NAME --role metrics
+";
+
+/// `bramblectl` probes with HTTP/1.0, and takes any HTTP response for a member without TLS.
+pub(super) fn is_wanted(first_bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(first_bytes);
+    ["GET /", "HEAD /", "POST /"].iter().any(|start| text.starts_with(start)) && !text.contains(" HTTP/1.0")
+}
