@@ -19,7 +19,7 @@ mod skip;
 pub use cli::{bytes, interruption, jsonl, output, program_name, progress, report};
 pub use client::{download, local_member};
 pub use commands::{
-    backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, recover,
-    repair, set_aside, snapshot, status, wear, witness,
+    backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, page,
+    recover, repair, set_aside, snapshot, status, wear, witness,
 };
 pub use files::{atomic_file, cluster_record, fixtures, owner, scratch_file};

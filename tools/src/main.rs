@@ -7,6 +7,7 @@ extern crate bramble_tools;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use bramble_machine::pasted::without_secrets;
 use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
@@ -65,6 +66,8 @@ enum Command {
     Doctor(doctor::Doctor),
     /// Shows the members and their problems; exit code 1 if an endpoint does not answer or reports an error
     Status,
+    /// Serves the status page to a browser on this machine, or at the other end of an SSH tunnel
+    Page(bramble_tools::page::PageArguments),
     /// Creates a data directory from a running or stopped etcd, k3s or MicroK8s, or from a snapshot of etcd or Bramble
     Import {
         /// A snapshot (`etcdctl snapshot save`), the data directory of a stopped etcd, the database of k3s (state.db), or
@@ -86,9 +89,9 @@ enum Command {
         #[command(flatten)]
         etcdutl: EtcdutlFlags,
     },
-    /// Client certificates: issue, list, revoke
+    /// Client certificates: issue, renew, list, revoke, rotate-ca
     #[command(subcommand)]
-    Cert(cert::CertVerb),
+    Cert(cert::CertCommand),
     /// The third vote of a cluster of two members: add, remove
     #[command(subcommand)]
     Witness(witness::WitnessVerb),
@@ -215,9 +218,12 @@ async fn parse_and_run() -> ExitCode {
 /// Returns whether a command connects to `--endpoints`.
 fn connects(command: &Command) -> bool {
     match command {
-        Command::Doctor(_) | Command::Status | Command::Cert(_) | Command::Witness(_) | Command::Etcd(_) => {
-            true
-        }
+        Command::Doctor(_)
+        | Command::Status
+        | Command::Page(_)
+        | Command::Cert(_)
+        | Command::Witness(_)
+        | Command::Etcd(_) => true,
         Command::Snapshot(snapshot::Verb::Save(_)) => true,
         Command::Snapshot(verb @ snapshot::Verb::Restore(_)) => verb.data_dir().is_none(),
         _ => false,
@@ -283,6 +289,7 @@ async fn run_bramble(
             }
         }
         Command::Migrate(migrate) => migrate.run(output).await,
+        Command::Page(page) => page.run(connection).await,
         Command::Cert(verb) => verb.run(connection).await,
         Command::Witness(verb) => verb.run(connection).await,
         Command::Snapshot(verb) => verb.run(connection).await,
@@ -357,7 +364,7 @@ fn finish(result: CommandResult, output: Output, format: Format) -> ExitCode {
             ExitCode::from(report.code())
         }
         Err(failure) => {
-            eprintln!("Error: {}", failure.text);
+            eprintln!("Error: {}", without_secrets(&failure.text));
             ExitCode::from(failure.code)
         }
     }

@@ -8,6 +8,7 @@ use bramble_proto::bramblepb::backup_client::BackupClient;
 use bramble_proto::bramblepb::certificates_client::CertificatesClient;
 use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
+use bramble_proto::bramblepb::trust_client::TrustClient;
 use bramble_proto::bramblepb::witness_client::WitnessClient;
 use bramble_proto::etcdserverpb::AuthenticateRequest;
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
@@ -78,7 +79,7 @@ impl Session {
             self.token = self.log_in(name, password).await.map_err(refused)?;
         } else if let Some(Secret(token)) = &CallOptions::get().auth_jwt_token {
             let invalid = |_| CallFailure::arguments("--auth-jwt-token is not ASCII");
-            self.token = Some(token.parse().map_err(invalid)?);
+            self.token = Some(bramble_machine::pasted::trim(token).parse().map_err(invalid)?);
         }
         Ok(self)
     }
@@ -186,6 +187,14 @@ impl Session {
     /// Returns the client for the service that manages client certificates.
     pub fn certificates(&self) -> CertificatesClient<Channel> {
         CertificatesClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn trust(&self) -> TrustClient<Channel> {
+        TrustClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.clone()
     }
 
     /// Returns the client that adds and removes the witness.

@@ -2,6 +2,7 @@
 //! by an environment variable includes the variable's name.
 use std::process::ExitCode;
 
+use bramble_machine::pasted::without_secrets;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, Subcommand};
 
@@ -58,16 +59,17 @@ pub fn print_error(error: &clap::Error) -> ExitCode {
         eprintln!("Error: {complaint}");
         return ExitCode::from(if is_etcdctl_command() { etcdctl_error(error).0 } else { USAGE_ERROR });
     }
+    let text = without_secrets(&error.render().to_string());
     if !is_etcdctl_command() {
-        let _ = error.print();
+        eprint!("{text}");
         return ExitCode::from(USAGE_ERROR);
     }
     let (code, complaint) = etcdctl_error(error);
-    let text = error.render().to_string();
+
     // Replace clap's first line with etcdctl's message, and keep clap's usage lines.
     let rest = text.split_once('\n').map_or("", |(_, rest)| rest);
     let first = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-    eprint!("Error: {}\n{rest}", complaint.as_deref().unwrap_or(first));
+    eprint!("Error: {}\n{rest}", without_secrets(complaint.as_deref().unwrap_or(first)));
     ExitCode::from(code)
 }
 

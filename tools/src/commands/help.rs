@@ -10,7 +10,7 @@ const WIDTH: usize = 100;
 
 /// The headings, with their commands.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Health", &["status", "doctor", "endpoint", "alarm"]),
+    ("Health", &["status", "doctor", "page", "endpoint", "alarm"]),
     ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect"]),
     ("Cluster", &["member", "witness", "move-leader", "compaction", "defrag", "downgrade"]),
     ("Backups", &["snapshot", "backup", "keys", "cat", "history", "export"]),

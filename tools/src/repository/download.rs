@@ -62,7 +62,8 @@ impl Backup {
 pub(super) struct Reassembly<'a> {
     storage: &'a Storage,
     backup: &'a Backup,
-    identities: Option<Identities>,
+    /// After a reassembly, the keys that have decrypted the backup.
+    pub(super) identities: Option<Identities>,
     /// Whether to go on without the pieces that cannot be read.
     pub(super) accepts_loss: bool,
     /// A piece that could not be read.
@@ -99,7 +100,8 @@ impl<'a> Reassembly<'a> {
         let secrets = manifest.secrets(identities.as_ref(), &backup_url)?;
         let damaged = || Failure::new(format!("{backup_url} is damaged; {}", backup.fallback_advice()));
         let (head, ended) = manifest.metadata(&secrets).ok_or_else(damaged)?;
-        let identities = identities.filter(|_| manifest.encrypted);
+        self.identities = identities.filter(|_| manifest.encrypted);
+        let identities = self.identities.as_ref();
         let listing = folder.list().await?;
 
         let (sender, mut pieces) = mpsc::channel::<io::Result<Vec<u8>>>(CONCURRENCY);
@@ -121,7 +123,7 @@ impl<'a> Reassembly<'a> {
         });
 
         let mut progress = Progress::without_length(format!("fetching {}", storage.url()));
-        let read = |id| folder.read_piece(&listing, id, &secrets.key, identities.as_ref());
+        let read = |id| folder.read_piece(&listing, id, &secrets.key, identities);
         let mut in_order = stream::iter(manifest.pieces.clone()).map(read).buffered(CONCURRENCY).enumerate();
         while let Some((index, read)) = in_order.next().await {
             match &read {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use age::secrecy::SecretString;
 use age::{Callbacks, Decryptor, Encryptor, IdentityFile};
+use bramble_machine::pasted;
 
 use super::passphrase;
 use crate::cli::report::Failure;
@@ -31,7 +32,7 @@ impl Recipients {
     pub fn read(words: &[String]) -> Result<Option<Recipients>, Failure> {
         let (mut all, mut passphrase) = (Vec::new(), None);
         for word in
-            words.iter().flat_map(|words| words.split(',')).map(str::trim).filter(|word| !word.is_empty())
+            words.iter().flat_map(|words| words.split(',')).map(pasted::trim).filter(|word| !word.is_empty())
         {
             if is_private(word) {
                 return Err(private_key());
@@ -49,7 +50,7 @@ impl Recipients {
                             "--encrypt-to {word}: neither a public key (age1…) nor a readable file: {error}"
                         ))
                     })?;
-                    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+                    let lines = text.lines().map(pasted::trim);
                     all.extend(
                         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned),
                     );
@@ -131,6 +132,12 @@ impl Identities {
     /// The file cannot be read or decrypted, or contains no key.
     pub fn read(path: &Path) -> Result<Identities, Failure> {
         let failed = |why: String| Failure::new(format!("--identity {}: {why}", path.display()));
+        if is_private(pasted::trim(&path.to_string_lossy())) && !path.exists() {
+            return Err(Failure::new(
+                "--identity takes the name of a file, not the key: save the key in a file",
+            ));
+        }
+
         let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let armored = age::armor::ArmoredReader::new(bytes);
@@ -144,7 +151,10 @@ impl Identities {
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
             Err(_) => {
-                let file = IdentityFile::from_buffer(bytes).map_err(|error| failed(error.to_string()))?;
+                let text =
+                    String::from_utf8_lossy(bytes).lines().map(pasted::trim).collect::<Vec<_>>().join("\n");
+                let file =
+                    IdentityFile::from_buffer(text.as_bytes()).map_err(|error| failed(error.to_string()))?;
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
         };

@@ -4,6 +4,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use bramble_machine::credentials::ClusterCredentials;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
@@ -28,6 +29,7 @@ pub struct LocalImage {
     pub(crate) source: PathBuf,
     /// The backups that a restore from a URL supersedes.
     pub(crate) replaced: Vec<(String, i64)>,
+    pub(crate) credentials: Option<ClusterCredentials>,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -38,6 +40,7 @@ impl LocalImage {
             path: source.to_owned(),
             source: source.to_owned(),
             replaced: Vec::new(),
+            credentials: None,
             scratch: scratch.to_owned(),
             folder: None,
         }

@@ -13,6 +13,7 @@
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
 mod backup_url;
+mod credentials;
 mod cut;
 mod download;
 #[cfg(feature = "remote")]

@@ -9,6 +9,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use bramble_machine::credentials::ClusterCredentials;
 use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
@@ -56,6 +57,12 @@ fn parse_time(text: &str) -> Result<SystemTime, InvalidTime> {
     humantime::parse_rfc3339_weak(&whole).map_err(|_| InvalidTime)
 }
 
+struct FetchedBackup {
+    backups: BackupList,
+    backup: Backup,
+    credentials: Option<ClusterCredentials>,
+}
+
 impl ImageOrigin {
     /// Selects the newest backup at `file`.
     pub(crate) fn of(file: &Path, identity: Option<PathBuf>) -> ImageOrigin {
@@ -89,7 +96,9 @@ impl ImageOrigin {
             let mut local = LocalImage::of(&self.file, scratch);
             let folder = local.folder()?;
             local.path = folder.join("image");
-            let (backups, backup) = self.list_and_fetch(&url, &local.path, &folder).await?;
+            let FetchedBackup { backups, backup, credentials } =
+                self.list_and_fetch(&url, &local.path, &folder).await?;
+            local.credentials = credentials;
             local.replaced = backups.replaced_by_restore(&url, &backup);
             return Ok(local);
         }
@@ -117,15 +126,10 @@ impl ImageOrigin {
     /// # Errors
     /// As for [`ImageOrigin::local`].
     pub async fn fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<Backup, Failure> {
-        Ok(self.list_and_fetch(url, to, scratch).await?.1)
+        Ok(self.list_and_fetch(url, to, scratch).await?.backup)
     }
 
-    async fn list_and_fetch(
-        &self,
-        url: &str,
-        to: &Path,
-        scratch: &Path,
-    ) -> Result<(BackupList, Backup), Failure> {
+    async fn list_and_fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<FetchedBackup, Failure> {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
         let storage = Storage::open(url)?;
         let backups = BackupList::find(&storage).await?;
@@ -136,7 +140,19 @@ impl ImageOrigin {
 
         let mut reassembly = Reassembly::of(&storage, &backup, identities);
         reassembly.accepts_loss = self.accept_loss;
-        let Err(mut failure) = reassembly.write_file(to, scratch).await else { return Ok((backups, backup)) };
+        let Err(mut failure) = reassembly.write_file(to, scratch).await else {
+            let mut credentials = None;
+            if let Some(identities) = &reassembly.identities {
+                match super::credentials::newest(&storage, &backups, &backup, identities).await {
+                    Ok(found) => credentials = found,
+                    Err(failure) => {
+                        eprintln!("Warning: the cluster's CAs cannot be restored: {}", failure.text)
+                    }
+                }
+            }
+            return Ok(FetchedBackup { backups, backup, credentials });
+        };
+
         if let Some(piece) = reassembly.bad_piece.filter(|_| !self.accept_loss) {
             failure.text += &format!("; {}", advice_on_damage(&storage, &backups, &backup, piece).await);
         }

@@ -178,8 +178,17 @@ async fn remove(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), CallFailure> {
 
 async fn take_out(ctl: &Ctl<'_>, session: &Session, id: u64) -> Result<(), CallFailure> {
     let request = session.request(MemberRemoveRequest { id });
-    let response = session.with_deadline(session.cluster().member_remove(request)).await?;
-    ctl.print(&Answer::MemberRemove { member: id, response })
+    let with_metadata = async { session.cluster().member_remove(request).await.map(tonic::Response::new) };
+    let (metadata, response, _) = session.with_deadline(with_metadata).await?.into_parts();
+    ctl.print(&Answer::MemberRemove { member: id, response })?;
+
+    if metadata.contains_key(bramble_proto::OWN_CA_KEY) {
+        eprintln!(
+            "The removed member's card has the keys of the cluster's CAs, so its credentials still work.\n\
+             Erase the card, or run `bramblectl cert rotate-ca`."
+        );
+    }
+    Ok(())
 }
 
 async fn promote(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), CallFailure> {

@@ -9,6 +9,7 @@ mod live_restore;
 mod remote;
 mod remote_save;
 mod restore;
+mod restored_trust;
 mod save;
 mod selection;
 mod status;

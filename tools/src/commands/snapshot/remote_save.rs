@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use bramble_machine::credentials::ClusterCredentials;
 use bramble_proto::HISTORY_KEY;
 use bramble_proto::bramblepb::ImageRequest;
 use bramble_proto::etcdserverpb::StatusRequest;
@@ -63,6 +64,9 @@ pub(super) struct RemoteSave {
     /// Does nothing if the cluster has a backup from this Unix time or later
     #[arg(long, hide = true, value_name = "SECONDS", requires = "of")]
     unless_since: Option<u64>,
+    /// Also saves the CAs and revocations in this data directory
+    #[arg(long, hide = true, value_name = "DIR", requires_all = ["of", "encrypt_to"])]
+    credentials_of: Option<PathBuf>,
 }
 
 /// A cluster id and incarnation, as the server passes them on the command line.
@@ -130,6 +134,7 @@ impl RemoteSave {
                 if let Some(since_s) = self.unless_since
                     && let Some(report) = folder.saved_since(since_s, &options).await?
                 {
+                    interruption.run(self.save_credentials(&folder)).await?;
                     return done(RemoteSaveReport {
                         is_current: false,
                         ..RemoteSaveReport::new(storage, report)
@@ -154,6 +159,8 @@ impl RemoteSave {
             let pruned = async { Ok(folder.prune(&options, &mut saved.pruned).await) };
             saved.prune_error = interruption.run(pruned).await?.err().map(|failure| failure.text);
         }
+        interruption.run(self.save_credentials(&folder)).await?;
+
         // When the server runs this save, the restore command is never shown, so skip the requests needed to build it.
         if self.of.is_none()
             && let Ok(Some(url)) = interruption.run(saved.unambiguous_url(&folder)).await
@@ -178,6 +185,18 @@ impl RemoteSave {
             let _ = folder.free(&PruneOptions::new(keep)).await;
         }
         Ok((folder, report?))
+    }
+
+    async fn save_credentials(&self, folder: &ClusterFolder) -> Result<(), Failure> {
+        let Some(data_dir) = &self.credentials_of else { return Ok(()) };
+        let Some((credentials, recipients)) =
+            ClusterCredentials::read(data_dir)?.zip(Recipients::read(&self.encrypt_to)?)
+        else {
+            return Ok(());
+        };
+        let saved = folder.save_credentials(&credentials, recipients).await;
+        saved
+            .map_err(|failure| Failure::new(format!("the data was saved, but not the CAs: {}", failure.text)))
     }
 
     async fn save_file(

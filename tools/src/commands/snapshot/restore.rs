@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::OnDisk;
 use super::kubernetes::restore_namespace;
 use super::live_restore::{LiveRestore, OnConflict};
+use super::restored_trust::RestoredTrust;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -79,11 +80,15 @@ pub struct Restore {
     /// Also restores values that are encrypted with a key that no value in the cluster uses
     #[arg(long, requires = "namespace")]
     force: bool,
+    /// For a cluster from `bramble init`: creates new CAs, so that no old certificate or card works
+    #[arg(long, conflicts_with = "live")]
+    new_ca: bool,
 }
 
 struct Outcome {
     data_dir: PathBuf,
     restored: Restored,
+    trust: RestoredTrust,
 }
 
 impl Restore {
@@ -108,7 +113,7 @@ impl Restore {
 
         let has_store = DirectoryState::inspect(&RealDisk, &data_dir)?.has_store();
         if self.if_empty && (has_store || stands_in_for_etcd() && member_folder::has_data(&data_dir)) {
-            return done(Outcome { data_dir, restored: Restored::LeftAlone });
+            return done(Outcome { data_dir, restored: Restored::LeftAlone, trust: RestoredTrust::None });
         }
 
         if !stands_in_for_etcd() {
@@ -148,6 +153,10 @@ impl Restore {
         let replacement = Replacement::for_restore(into)?;
 
         let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir())).await?;
+        let credentials = local.credentials.clone();
+        let prepare_trust =
+            || RestoredTrust::prepare(data_dir, &replacement.store_dir(), credentials, self.new_ca);
+
         if local.is_of_etcd() {
             let options = import::Options {
                 raise: given.increased_by(former.revision).raise,
@@ -158,6 +167,10 @@ impl Restore {
             let imported = imported.map_err(|failure| local.blame(failure))?;
             announce(&local, local.modified_s(), imported.file_revision, imported.keys);
             drop(local);
+            match prepare_trust()? {
+                RestoredTrust::None => {}
+                trust => eprint!("{}", trust.text()),
+            }
             return done(import::ImportReport::new(data_dir, imported, replacement.commit(Some(&former))?));
         }
 
@@ -178,8 +191,9 @@ impl Restore {
         if !self.keep_revisions {
             history.write(&replacement.store_dir());
         }
+        let trust = prepare_trust()?;
         let old = replacement.commit(Some(&former))?;
-        done(Outcome { data_dir: data_dir.to_owned(), restored: Restored::Made(made, old) })
+        done(Outcome { data_dir: data_dir.to_owned(), restored: Restored::Made(made, old), trust })
     }
 
     async fn live(&self, connection: &Connection) -> CommandResult {
@@ -229,7 +243,7 @@ impl Report for Outcome {
         match &self.restored {
             Restored::LeftAlone => format!("{dir}: already contains a store; nothing was restored\n"),
             Restored::Made(made, old) => {
-                format!("{dir}: restored\n{}", restored_text(made, old, &self.data_dir))
+                format!("{dir}: restored\n{}{}", restored_text(made, old, &self.data_dir), self.trust.text())
             }
         }
     }
@@ -240,6 +254,7 @@ impl Report for Outcome {
             Restored::Made(made, old) => json!({
                 "data_dir": self.data_dir,
                 "restored": true,
+                "ca": self.trust,
                 "old": old.last(),
                 "file_revision": made.file_revision,
                 "revision": made.revision,

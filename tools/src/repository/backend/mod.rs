@@ -128,7 +128,13 @@ fn parent(path: &str) -> &str {
 
 /// Returns an environment variable, unless it is empty.
 fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
+    let value = std::env::var(name).ok()?;
+    // A password may end with a space.
+    let is_password = name.ends_with("PASSWORD");
+    let value = value.trim_matches(|letter| {
+        bramble_machine::pasted::is_padding(letter) && !(is_password && letter == ' ')
+    });
+    (!value.is_empty()).then(|| value.to_owned())
 }
 
 /// The classes of [`BackendError`].

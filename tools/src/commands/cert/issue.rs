@@ -1,0 +1,254 @@
+//! `cert issue` and `cert renew`: write the three files of a client. Its key never leaves this machine.
+use std::fs::Permissions;
+use std::fs::{self};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bramble_machine::credentials::{CertificateRole, Serial};
+use bramble_machine::layout::quoted;
+use bramble_proto::bramblepb::{IssueRequest, IssuedCertificate};
+use bramble_proto::bramblepb::{IssueResponse, IssueWithRoleRequest};
+use rcgen::{KeyPair, PublicKeyData};
+use serde_json::{Value, json};
+
+use super::call::call;
+use super::list::{certificate_json, date, role};
+use crate::cli::report::{Failure, Report};
+use crate::client::session::Session;
+use crate::files::atomic_file::AtomicFile;
+
+/// Arguments of `cert issue`.
+#[derive(Debug, clap::Args)]
+pub struct IssueArguments {
+    /// The client's name; with authentication enabled, this is its user name
+    pub(super) name: String,
+    /// What the client may use. metrics: status page, health and metrics; data: also keys, as an API server needs;
+    /// admin: everything
+    #[arg(long, default_value = "admin")]
+    pub(super) role: CertificateRole,
+    /// The directory for the files
+    #[arg(long, default_value = ".")]
+    pub(super) dir: PathBuf,
+    /// How long the certificate is valid, such as 90d; default: ten years
+    #[arg(long, value_parser = humantime::parse_duration)]
+    pub(super) ttl: Option<Duration>,
+}
+
+/// Arguments of `cert renew`.
+#[derive(Debug, clap::Args)]
+pub struct RenewArguments {
+    /// The directory, as an alternative to --dir; or the name that its certificate must have
+    #[arg(value_name = "DIR|NAME")]
+    target: Option<PathBuf>,
+    /// The directory that `cert issue` wrote to [default: .]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Changes the role: metrics, data or admin
+    #[arg(long)]
+    role: Option<CertificateRole>,
+    /// How long the new certificate is valid, such as 90d; default: ten years
+    #[arg(long, value_parser = humantime::parse_duration)]
+    ttl: Option<Duration>,
+}
+
+struct ClientFiles {
+    ca: PathBuf,
+    cert: PathBuf,
+    key: PathBuf,
+}
+
+impl ClientFiles {
+    fn in_folder(dir: &Path) -> ClientFiles {
+        ClientFiles { ca: dir.join("ca.crt"), cert: dir.join("client.crt"), key: dir.join("client.key") }
+    }
+}
+
+pub(super) struct IssueReport {
+    issued: IssuedCertificate,
+    files: ClientFiles,
+    endpoints: Vec<String>,
+    /// The loopback URL of the member on this machine, which outlives every address change.
+    local_endpoint: Option<String>,
+    replaced: Option<Serial>,
+}
+
+impl IssueArguments {
+    pub(super) async fn run(&self, session: &Session) -> Result<IssueReport, Failure> {
+        self.write(session, None).await
+    }
+
+    async fn write(&self, session: &Session, replaced: Option<Serial>) -> Result<IssueReport, Failure> {
+        let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
+        let unwritable = |error| {
+            format!("cannot write {}: {error}; choose another directory with --dir", self.dir.display())
+        };
+        let files = ClientFiles::in_folder(&dir.map_err(|error| Failure::new(unwritable(error)))?);
+        let existing = [&files.cert, &files.key].into_iter().find(|path| path.symlink_metadata().is_ok());
+        if let (Some(path), None) = (existing, replaced) {
+            return Err(Failure::new(format!(
+                "{} already exists: use `bramblectl cert renew`, or choose another directory with --dir",
+                path.display()
+            )));
+        }
+
+        // The key comes first, so that no certificate is issued if the directory is not writable.
+        let pair = KeyPair::generate()?;
+        let key = prepare(&files.key, &pair.serialize_pem(), 0o600)?;
+        let answer = self.request(session, &pair).await?;
+        let issued = answer.issued.unwrap_or_default();
+
+        let install = || {
+            if replaced.is_none()
+                && fs::read(&files.ca).is_ok_and(|found| found != answer.authority.as_bytes())
+            {
+                return Err(Failure::new(format!(
+                    "{} contains a different CA certificate: remove it, or choose another directory with --dir",
+                    files.ca.display()
+                )));
+            }
+            let prepared = [
+                prepare(&files.ca, &answer.authority, 0o644)?,
+                prepare(&files.cert, &answer.certificate, 0o644)?,
+                key,
+            ];
+            Ok(prepared.into_iter().try_for_each(AtomicFile::finish)?)
+        };
+        install().map_err(|Failure { text, .. }| {
+            Failure::new(format!(
+                "{text}. The new certificate is unused: remove it with `bramblectl cert revoke {}`",
+                issued.serial
+            ))
+        })?;
+
+        let local_endpoint = Some(session.endpoint().to_owned())
+            .filter(|url| url.starts_with("https://127.0.0.1:") && !answer.endpoints.contains(url));
+        Ok(IssueReport { issued, files, endpoints: answer.endpoints, local_endpoint, replaced })
+    }
+
+    async fn request(&self, session: &Session, pair: &KeyPair) -> Result<IssueResponse, Failure> {
+        let ttl_s = self.ttl.map_or(0, |ttl| ttl.as_secs().max(1));
+        let request =
+            IssueRequest { name: self.name.clone(), public_key: pair.der_bytes().to_vec().into(), ttl_s };
+        if self.role == CertificateRole::Admin {
+            // Every version has this call.
+            return call(session, session.certificates().issue(session.request(request))).await;
+        }
+
+        let mut with_role = IssueWithRoleRequest::default();
+        with_role.request = Some(request);
+        with_role.role = self.role.name().to_owned();
+        let answer = call(session, session.trust().issue_with_role(session.request(with_role))).await?;
+        for member in answer.unrestricted_at {
+            eprintln!("Warning: {member} does not enforce roles; upgrade it");
+        }
+        Ok(answer.response.unwrap_or_default())
+    }
+}
+
+impl RenewArguments {
+    pub(super) async fn run(mut self, session: &Session) -> Result<IssueReport, Failure> {
+        let dir =
+            self.dir.or_else(|| self.target.take_if(|target| target.is_dir())).unwrap_or_else(|| ".".into());
+        let path = ClientFiles::in_folder(&dir).cert;
+        let refused = |why: String| {
+            Failure::new(format!(
+                "cannot renew {}: {why}; check --dir, or use `bramblectl cert issue`",
+                path.display()
+            ))
+        };
+
+        let file = fs::read(&path).map_err(|error| refused(error.to_string()))?;
+        let certificate = &bramble_tls::certificates(&file).map_err(refused)?[0];
+        let subject = bramble_tls::common_name(certificate)
+            .zip(bramble_tls::short_serial(certificate).map(Serial::from));
+        let (name, serial) = subject.ok_or_else(|| refused("Bramble did not issue it".to_owned()))?;
+        if self.target.is_some_and(|expected| expected != Path::new(&name)) {
+            return Err(refused(format!("it has the name {name:?}")));
+        }
+
+        let role = self.role.unwrap_or(serial.role());
+        IssueArguments { name, role, dir, ttl: self.ttl }.write(session, Some(serial)).await
+    }
+}
+
+/// Writes a file under a temporary name. It gets the owner and mode of the file that it will replace, or else `mode`.
+fn prepare(path: &Path, text: &str, mode: u32) -> Result<AtomicFile, Failure> {
+    let mut file = AtomicFile::create(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?;
+    let mut fill = || {
+        let old = fs::metadata(path).ok();
+        chown(file.part(), old.as_ref().map(|old| old.uid()), old.as_ref().map(|old| old.gid()))?;
+        fs::set_permissions(file.part(), old.map_or(Permissions::from_mode(mode), |old| old.permissions()))?;
+        file.write_all(text.as_bytes())
+    };
+    fill().map_err(|error| file.failed(error))?;
+    file.sync()?;
+    Ok(file)
+}
+
+impl IssueReport {
+    fn usage(&self) -> String {
+        let [ca, cert, key] =
+            [&self.files.ca, &self.files.cert, &self.files.key].map(|path| quoted(&path.to_string_lossy()));
+        let endpoints = self.endpoints.join(",");
+        let tools = format!("--endpoints={endpoints} --cacert={ca} --cert={cert} --key={key}");
+        if role(&self.issued) == CertificateRole::Metrics {
+            return format!(
+                "Prometheus:
+  scheme: https
+  tls_config: {{ca_file: {ca}, cert_file: {cert}, key_file: {key}}}
+bramblectl status and bramblectl page:
+  {tools}
+
+For a client on another machine, copy the three files there."
+            );
+        }
+
+        let servers =
+            self.local_endpoint.as_ref().map_or(endpoints.clone(), |local| format!("{local},{endpoints}"));
+        let omit =
+            self.local_endpoint.as_ref().map(|local| format!(", and omit {local}")).unwrap_or_default();
+        format!(
+            "kube-apiserver:
+  --etcd-servers={servers} --etcd-cafile={ca} --etcd-certfile={cert} --etcd-keyfile={key}
+k3s server:
+  --datastore-endpoint={servers} --datastore-cafile={ca} --datastore-certfile={cert} --datastore-keyfile={key}
+etcdctl and bramblectl:
+  {tools}
+
+For a client on another machine, copy the three files there{omit}."
+        )
+    }
+}
+
+impl Report for IssueReport {
+    fn text(&self) -> String {
+        let IssuedCertificate { name, serial, expires_s, .. } = &self.issued;
+        let mut text = format!(
+            "Issued a certificate for {name}: serial {serial}, valid until {}. Its role is {}.\n\n{} Keep client.key secret.\n",
+            date(*expires_s),
+            role(&self.issued).name(),
+            self.usage()
+        );
+
+        if let Some(old) = self.replaced {
+            text += &format!(
+                "Restart the client, so that it uses the new files. If the old certificate is still valid then, run\n`bramblectl cert revoke {:x}`.\n",
+                old.number()
+            );
+        }
+        text
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "certificate": certificate_json(&self.issued),
+            "endpoints": self.endpoints,
+            "local_endpoint": self.local_endpoint,
+            "cacert": self.files.ca.to_string_lossy(),
+            "cert": self.files.cert.to_string_lossy(),
+            "key": self.files.key.to_string_lossy(),
+        })
+    }
+}

@@ -1,0 +1,76 @@
+//! `bramblectl cert`: manages the client certificates of a cluster created with `bramble init`.
+
+use bramble_proto::bramblepb::{ListRequest, RevokeRequest};
+
+use crate::cli::report::{CommandResult, done};
+use crate::client::Connection;
+use crate::client::session::Session;
+
+mod call;
+mod issue;
+mod list;
+mod released;
+mod rotate;
+
+use call::call;
+pub use issue::{IssueArguments, RenewArguments};
+use list::CertificateList;
+pub use released::CertVerb;
+
+/// The commands for client certificates.
+#[derive(Debug, clap::Subcommand)]
+#[non_exhaustive]
+pub enum CertCommand {
+    /// Writes ca.crt, client.crt and client.key, and prints the flags for the API server and k3s
+    Issue(IssueArguments),
+    /// Replaces the files that `cert issue` wrote, keeping name and role; also after a rotation or a restore
+    Renew(RenewArguments),
+    /// Lists the certificates that the cluster has issued
+    List,
+    /// Revokes a certificate and closes its connections; exit code 1 if a member has not confirmed the revocation
+    Revoke {
+        /// A serial number from `cert list`, or a name to revoke all certificates with that name
+        serial_or_name: String,
+    },
+    /// Replaces both CAs, so that a lost card loses its access. Old certificates work until --finish
+    RotateCa {
+        /// Withdraws the old CAs; exit code 1 if a member has not confirmed that
+        #[arg(long)]
+        finish: bool,
+    },
+}
+
+impl CertCommand {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The error message states the cause and the remedy.
+    pub async fn run(self, connection: &Connection) -> CommandResult {
+        let mut connection = connection.clone();
+        if let CertCommand::RotateCa { .. } = self {
+            connection.command_timeout = connection.command_timeout.max(rotate::TIMEOUT_MIN);
+        }
+
+        let session = Session::open(&connection, &connection.endpoints).await?;
+        let mut service = session.certificates();
+        match self {
+            CertCommand::Issue(arguments) => done(arguments.run(&session).await?),
+            CertCommand::Renew(arguments) => done(arguments.run(&session).await?),
+            CertCommand::RotateCa { finish } => done(rotate::run(&session, finish).await?),
+            CertCommand::List => {
+                let answer = call(&session, service.list(session.request(ListRequest {}))).await?;
+                let (certificates, unconfirmed) = (answer.certificates, answer.unconfirmed);
+                done(CertificateList { certificates, unconfirmed, is_revocation: false })
+            }
+            CertCommand::Revoke { serial_or_name } => {
+                let answer =
+                    call(&session, service.revoke(session.request(RevokeRequest { serial_or_name }))).await?;
+                done(CertificateList {
+                    certificates: answer.revoked,
+                    unconfirmed: answer.unconfirmed,
+                    is_revocation: true,
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The CAs and revocations that go with encrypted scheduled backups.
+//!
+//! They belong to the cluster, not to one backup: restoring last week's data must not bring back a CA that was withdrawn
+//! since. Names sort by version, so a member that lags cannot displace newer ones.
+//!
+//! ```text
+//!   credentials-GENERATION.STAGE.CHANGES-CONTENT-CHECKSUM.age
+//! ```
+use bramble_machine::credentials::ClusterCredentials;
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+
+use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, hex, lineage, passphrase};
+use crate::cli::report::Failure;
+
+const PREFIX: &str = "credentials-";
+
+fn short_hash(bytes: &[u8]) -> String {
+    hex(&Sha256::digest(bytes)[..8])
+}
+
+fn suffix(stored: &[u8]) -> String {
+    format!("-{}.age", short_hash(stored))
+}
+
+fn version_of(name: &str) -> Option<&str> {
+    name.split('-').nth(1)
+}
+
+impl ClusterFolder {
+    /// Stores the credentials unless an intact copy exists, and removes those that they supersede.
+    pub(crate) async fn save_credentials(
+        &self,
+        credentials: &ClusterCredentials,
+        mut recipients: Recipients,
+    ) -> Result<(), Failure> {
+        passphrase::add_key(&mut recipients, self).await?;
+        let plain = serde_json::to_vec(credentials)?;
+        let set = &credentials.authorities;
+        let changes: usize = credentials.records.iter().map(|record| 1 + usize::from(record.revoked)).sum();
+        let content = short_hash(&[&plain, recipients.text().as_bytes()].concat());
+        let stem = format!("{PREFIX}{:05}.{}.{changes:05}-{content}", set.generation, set.stage as u8);
+
+        let mut superseded = Vec::new();
+        let mut is_stored = false;
+        for name in self.credential_files().await? {
+            let is_same = name.starts_with(&stem);
+            let stored =
+                if is_same { self.storage.read(&self.file(&name)).await.ok().flatten() } else { None };
+            match stored {
+                Some(stored) if name.ends_with(&suffix(&stored)) => is_stored = true,
+                Some(_) => superseded.push(name),
+                None if version_of(&name) < version_of(&stem) => superseded.push(name),
+                None => {}
+            }
+        }
+
+        if !is_stored {
+            let stored = Bytes::from(recipients.encrypt(&plain)?);
+            let path = self.file(&(stem + &suffix(&stored)));
+            self.storage.retried(|| self.storage.create_verified(&path, &stored)).await?;
+        }
+        for name in superseded {
+            // The storage may be append-only.
+            let _ = self.storage.remove(&self.file(&name)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the names, newest first.
+    async fn credential_files(&self) -> Result<Vec<String>, Failure> {
+        let names = self.storage.list(&self.path).await?.into_iter().map(|entry| entry.name);
+        let mut names: Vec<_> =
+            names.filter(|name| name.starts_with(PREFIX) && name.ends_with(".age")).collect();
+        names.sort_by(|one, other| other.cmp(one));
+        Ok(names)
+    }
+
+    fn file(&self, name: &str) -> String {
+        format!("{}{name}", self.path)
+    }
+}
+
+/// Returns the newest credentials of the cluster that a backup is from, or of the clusters that were restored from it.
+pub(super) async fn newest(
+    storage: &Storage,
+    backups: &BackupList,
+    backup: &Backup,
+    identities: &Identities,
+) -> Result<Option<ClusterCredentials>, Failure> {
+    let lineage = lineage::lineages(&backups.0, None).into_iter().find(|lineage| lineage.contains(&backup));
+    let mut folders: Vec<_> = lineage
+        .unwrap_or_default()
+        .into_iter()
+        .map(|later| &later.folder)
+        .take_while(|folder| **folder != backup.folder)
+        .collect();
+    folders.dedup();
+    folders.push(&backup.folder);
+
+    for folder in folders.into_iter().map(|folder| ClusterFolder::at(storage, folder)) {
+        let names = folder.credential_files().await?;
+        let Some(newest) = names.first() else { continue };
+
+        let decode = |stored: &Bytes| Ok::<_, Failure>(serde_json::from_slice(&identities.decrypt(stored)?)?);
+        for name in names.iter().filter(|name| version_of(name) == version_of(newest)) {
+            if let Ok(Some(Ok(credentials))) = storage.read_as(&folder.file(name), decode).await {
+                return Ok(Some(credentials));
+            }
+        }
+        return Err(Failure::new(format!(
+            "{}/{} is unreadable, or encrypted to another key",
+            storage.url(),
+            folder.file(newest)
+        )));
+    }
+    Ok(None)
+}
