@@ -6,6 +6,8 @@ mod full_disk;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::certs::Certs;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::machines::{Machines, until};
+use bramble_tests::networks;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
@@ -210,4 +212,29 @@ async fn only_root_sees_the_data_where_clients_connect() {
     // Who has logged in need not do so again after a reload.
     browser.open(&server.url);
     browser.until(&["All is well."]);
+}
+
+#[test]
+fn a_cluster_from_init_says_how_to_open_its_page() {
+    let Some(cluster) = Machines::secure(1) else { return };
+    networks::enter(&cluster.networks.file(0));
+    let Some(browser) = Browser::start() else { return };
+
+    browser.open("http://127.0.0.1:2379");
+    let help = browser.until(&["needs HTTPS", "open http://localhost:2382", "ssh -t -L 2382:localhost:2382"]);
+    let (_, words) =
+        help.lines().find_map(|line| line.split_once("BOARD sudo bramblectl ")).expect("a command");
+    let command = format!("--pdeathsig KILL {} {words}", tools::bramblectl().display());
+    let mut relay = cluster.command(0, "setpriv".as_ref(), &command).spawn().expect("it runs");
+    until("it listens", || std::net::TcpStream::connect("127.0.0.1:2382").is_ok());
+
+    browser.open("http://localhost:2382");
+    browser.until(&["b0 started for the first time."]);
+    browser.open("http://localhost:2382/debug/vars");
+    browser.until(&["only the status page"]);
+    browser.open("http://site.localhost:2382");
+    browser.until(&["use the host name localhost"]);
+
+    relay.kill().ok();
+    relay.wait().ok();
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bramble_tests::certs::Certs;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::machines::Machines;
+use bramble_tests::networks;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -217,4 +219,32 @@ fn a_control_plane_on_two_members_and_a_witness_loses_no_write() {
         assert_eq!(plane.until(path, |plane| plane.call(path, &[]))["metadata"]["uid"], *uid, "{path}");
     }
     println!("all {} acknowledged objects exist", acknowledged.len());
+}
+
+/// The API server has the role `data`, and is never restarted.
+#[test]
+fn an_api_server_serves_through_a_rotation_of_the_cas() {
+    let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
+    let Some(cluster) = Machines::secure(3) else { return };
+    networks::enter(&cluster.networks.file(0));
+    let printed = cluster.ctl(0, "cert issue kube-apiserver --role data").expect("issued");
+    let flags = printed.lines().find_map(|line| line.strip_prefix("  --etcd-servers=")).expect("its flags");
+    let mut plane = ControlPlane::api_server(&program, flags, "");
+    plane.until("the namespace exists", |plane| plane.call("/api/v1/namespaces/default", &[]));
+
+    let map = r#"{"metadata":{"generateName":"map-"}}"#;
+    for words in ["cert rotate-ca", "cert renew", "cert rotate-ca --finish"] {
+        cluster.ctl(0, words).expect(words);
+        for _ in 0..20 {
+            let created = plane.call(
+                "/api/v1/namespaces/default/configmaps",
+                &["-H", "Content-Type: application/json", "-d", map],
+            );
+            assert!(created.is_some(), "after {words}: {}", plane.log("kube-apiserver"));
+            std::thread::sleep(Duration::from_millis(30));
+        }
+    }
+
+    plane.until("the API server is ready", |plane| plane.call("/readyz", &[]));
+    assert!(!plane.log("kube-apiserver").contains("PermissionDenied"));
 }

@@ -24,6 +24,7 @@ mod reasons;
 mod secure;
 mod sick;
 mod transport;
+mod trust;
 mod upgrade;
 mod waiting;
 mod witness;

@@ -20,8 +20,8 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
     }
     let printed = cluster.ctl(1, "cert issue kube-apiserver").expect("issued");
     let all = "https://10.77.0.1:2379,https://10.77.0.2:2379,https://10.77.0.3:2379";
-    assert!(printed.contains(&format!("--etcd-servers={all} ")), "{printed}");
-    assert!(printed.contains(&format!("--datastore-endpoint={all} ")), "{printed}");
+    assert!(printed.contains(&format!("--etcd-servers=https://127.0.0.1:2379,{all} ")), "{printed}");
+    assert!(printed.contains(&format!("--datastore-endpoint=https://127.0.0.1:2379,{all} ")), "{printed}");
     let key = fs::metadata(cluster.home(1).join("client.key")).expect("a key");
     assert_eq!(key.mode() & 0o777, 0o600);
     let flags = printed.lines().find(|line| line.starts_with("  --endpoints=")).expect("flags");
@@ -129,8 +129,16 @@ fn a_revocation_closes_connections_and_reaches_members_that_were_down() {
 fn client_urls_and_the_server_certificate_follow_the_address() {
     for count in [1, 2, 3] {
         let Some(cluster) = Machines::secure(count) else { return };
-        cluster.ctl(0, "cert issue a").expect("issued");
+        let printed = cluster.ctl(0, "cert issue a").expect("issued");
         cluster.networks.readdress(count - 1, IpAddr::from([10, 77, 0, 53]));
+        let servers = printed
+            .split_whitespace()
+            .find_map(|word| word.strip_prefix("--etcd-servers="))
+            .expect("the flag");
+        let as_api_server =
+            format!("--endpoints={servers} --cacert=ca.crt --cert=client.crt --key=client.key get k");
+        until("the printed flags work", || cluster.ctl(0, &as_api_server).is_ok());
+
         let get = "--endpoints=10.77.0.53:2379 --cacert=ca.crt --cert=client.crt --key=client.key get k";
         until("the new address", || {
             cluster.ctl(0, "member list").is_ok_and(|list| list.contains("https://10.77.0.53:2379"))

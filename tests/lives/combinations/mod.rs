@@ -12,7 +12,7 @@ use bramble_tests::rng::Rng;
 use bramble_tests::tools;
 
 use site::{ORIGINS, Site};
-use steps::STEPS;
+use steps::{STEPS, Step};
 
 /// Lives wait for timeouts most of the time.
 const LIVES_AT_ONCE: usize = 8;
@@ -64,7 +64,8 @@ fn live_all(lives: Vec<String>) {
 fn chosen_lives() {
     let usual = "Init RestoreEverywhere:0 RestoreAndJoin:1,\
         Flags+witness RestoreByEtcdutl:0 RecoverBehind:1,\
-        Invitation RestoreKilled:0 RestoreWithoutStopping:2";
+        Invitation RestoreKilled:0 RestoreWithoutStopping:2,\
+                 Init Rotate:0 RotateHalfway:1 RestoreOne:2";
     let lives = std::env::var("BRAMBLE_STEPS").unwrap_or_else(|_| usual.to_owned());
     live_all(lives.split(',').map(str::to_owned).collect());
 }
@@ -85,7 +86,11 @@ fn every_pair_of_steps() {
     let mut lives = Vec::new();
     for (row, first) in STEPS.iter().enumerate() {
         for (column, second) in STEPS.iter().enumerate() {
-            let (origin, boards) = &origins[(shift + row + column) % origins.len()];
+            let needs_init =
+                [first, second].iter().any(|step| matches!(step, Step::Rotate | Step::RotateHalfway));
+            let possible: Vec<_> =
+                origins.iter().filter(|(name, _)| !needs_init || name.starts_with("Init")).collect();
+            let (origin, boards) = possible[(shift + row + column) % possible.len()];
             lives.push(format!(
                 "{origin} {first:?}:{} {second:?}:{}",
                 rng.below(*boards),

@@ -32,9 +32,13 @@ pub enum Step {
     RecoverEverywhere,
     RecoverWithoutStopping,
     ForceNewCluster,
+    /// Both CAs are replaced while one board is down, if the cluster can spare it.
+    Rotate,
+    /// The rotation is never finished.
+    RotateHalfway,
 }
 
-pub const STEPS: [Step; 14] = [
+pub const STEPS: [Step; 16] = [
     Step::PowerCut,
     Step::Wipe,
     Step::OldCopy,
@@ -49,12 +53,16 @@ pub const STEPS: [Step; 14] = [
     Step::RecoverEverywhere,
     Step::RecoverWithoutStopping,
     Step::ForceNewCluster,
+    Step::Rotate,
+    Step::RotateHalfway,
 ];
 
 impl Site {
     pub fn take(&mut self, step: Step, board: usize) {
         match step {
             Step::PowerCut => self.stop_all(),
+            Step::Rotate => self.rotate(board, &["", "--finish"]),
+            Step::RotateHalfway => self.rotate(board, &[""]),
             Step::Wipe => self.machines.wipe(board),
             Step::OldCopy => self.put_back_old_copy(board),
             Step::RestoreOne | Step::RestoreAndJoin => {
@@ -110,6 +118,22 @@ impl Site {
             }
         }
         self.start_all();
+    }
+
+    fn rotate(&mut self, absent: usize, flags: &[&str]) {
+        if self.boards.len() > 2 {
+            self.machines.kill(absent);
+        }
+        for flag in flags {
+            until("the rotation advances", || {
+                let printed = self
+                    .machines
+                    .ctl(self.others(absent)[0], &format!("cert rotate-ca {flag}"))
+                    .unwrap_or_else(|text| text);
+                self.check();
+                printed.starts_with("The ")
+            });
+        }
     }
 
     /// Saves a backup that lacks the last writes, and returns its keys.

@@ -1,0 +1,319 @@
+//! The later days of a cluster from `bramble init`: roles, renewals, rotations of the CAs, and their backups.
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use bramble_tests::machines::{Machines, until};
+use bramble_tests::rng::Rng;
+use bramble_tests::tools::{self, Release};
+
+/// Returns the flags of the client whose files are in `dir`. curl and `bramblectl` spell them alike.
+fn files(dir: &str) -> String {
+    format!("--cacert {dir}/ca.crt --cert {dir}/client.crt --key {dir}/client.key")
+}
+
+/// Runs a command on the first machine, as the client in `dir`.
+fn ctl_as(cluster: &Machines, dir: &str, member: usize, words: &str) -> Result<String, String> {
+    cluster.ctl(0, &format!("--endpoints={}:2379 {} {words}", cluster.networks.host(member), files(dir)))
+}
+
+fn curl(cluster: &Machines, words: &str) -> Result<String, String> {
+    cluster.run(0, Path::new("curl"), &format!("-sS --fail-with-body --noproxy * -m 9 {words}"))
+}
+
+#[track_caller]
+fn assert_refused(result: Result<String, String>, cause: &str) {
+    assert!(result.as_ref().is_err_and(|text| text.contains(cause)), "{cause}: {result:?}");
+}
+
+/// Copies a member's credentials to the first machine: `card` for the client port, and `peer` for the peer port.
+fn copy_card(cluster: &Machines, member: usize) {
+    for (from, to) in [
+        ("pki/ca.crt", "card/ca.crt"),
+        ("pki/admin.pem", "card/client.crt"),
+        ("pki/admin.pem", "card/client.key"),
+        ("cluster/authority.pem", "peer/ca.crt"),
+        ("cluster/cert.pem", "peer/client.crt"),
+        ("cluster/key.pem", "peer/client.key"),
+    ] {
+        let to = cluster.home(0).join(to);
+        fs::create_dir_all(to.parent().expect("a folder")).expect("created");
+        fs::copy(cluster.data_dir(member).join("fixtures").join(from), to).expect("copied");
+    }
+}
+
+/// Returns the ports of a member that accept the copied card. A thief does not verify the server.
+fn ports_open_to_card(cluster: &Machines, member: usize) -> Vec<u16> {
+    let host = cluster.networks.host(member);
+    let accepts = |(dir, port): &(&str, u16)| {
+        curl(cluster, &format!("-k {} https://{host}:{port}/version", files(dir))).is_ok()
+    };
+    [("card", 2379), ("peer", 2380)].into_iter().filter(accepts).map(|(_, port)| port).collect()
+}
+
+#[test]
+fn roles_limit_rpcs_and_routes() {
+    let (Some(cluster), Some(_)) = (Machines::secure(1), tools::curl()) else { return };
+    // The name must not matter.
+    cluster.ctl(0, "cert issue root --role data --dir data").expect("issued");
+    cluster.ctl(0, "cert issue prometheus --role metrics --dir metrics").expect("issued");
+    chown(cluster.home(0).join("data/client.key"), Some(1234), None).expect("this is root");
+    cluster.ctl(0, "cert renew data").expect("renewed");
+    assert_eq!(cluster.home(0).join("data/client.key").metadata().expect("a key").uid(), 1234);
+
+    for words in ["put a b", "get a", "lease grant 9", "compaction 2"] {
+        ctl_as(&cluster, "data", 0, words).expect(words);
+        assert_refused(ctl_as(&cluster, "metrics", 0, words), "has the role metrics");
+    }
+    for words in [
+        "member remove 1",
+        "member invite",
+        "user add a:b",
+        "snapshot save f",
+        "snapshot save f --format etcd",
+        "cert issue b",
+        "cert rotate-ca",
+    ] {
+        assert_refused(ctl_as(&cluster, "data", 0, words), "has the role data");
+    }
+
+    let fetch = |dir, path| curl(&cluster, &format!("{} https://10.77.0.1:2379{path}", files(dir)));
+    fetch("data", r#"/v3/kv/range -d {"key":"YQ=="}"#).expect("the gateway");
+    assert_refused(fetch("data", "/v3/maintenance/snapshot -d {}"), "has the role data");
+    for path in ["/v3/kv/range -d {}", "/v3beta/watch -H Upgrade:websocket", "/debug/vars"] {
+        assert_refused(fetch("metrics", path), "has the role metrics");
+    }
+    ctl_as(&cluster, "metrics", 0, "status").expect("the status");
+
+    assert_refused(
+        cluster.ctl(0, "member add b --learner --peer-urls=http://10.77.0.9:2380"),
+        "needs https://",
+    );
+    assert_refused(cluster.ctl(0, "member update b0 --peer-urls=http://10.77.0.1:2380"), "needs https://");
+
+    for words in ["user add root --no-password", "auth enable"] {
+        cluster.ctl(0, words).expect(words);
+    }
+    for path in ["/", "/status.json", "/metrics", "/health", "/livez/serializable_read"] {
+        fetch("metrics", path).expect(path);
+    }
+}
+
+#[test]
+fn a_rotation_locks_out_a_removed_card() {
+    let (Some(mut cluster), Some(_)) = (Machines::secure(3), tools::curl()) else { return };
+    for name in ["app", "forgotten"] {
+        cluster.ctl(0, &format!("cert issue {name} --role data --dir {name}")).expect("issued");
+    }
+    copy_card(&cluster, 2);
+    assert!(cluster.ctl(0, "member remove b2").expect("removed").contains("cert rotate-ca"));
+    assert_eq!(ports_open_to_card(&cluster, 1), [2379, 2380]);
+    assert_refused(cluster.ctl(0, "cert rotate-ca --finish"), "without --finish first");
+
+    let seen = cluster.home(0).join("seen");
+    let mut watch = cluster.command(
+        0,
+        &tools::bramblectl(),
+        &format!("--endpoints=10.77.0.2:2379 {} watch w", files("card")),
+    );
+    let mut watch = watch
+        .stdout(fs::File::create(&seen).expect("a file"))
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("it runs");
+    let has_seen = |text| fs::read_to_string(&seen).is_ok_and(|seen| seen.contains(text));
+    until("the watch", || cluster.ctl(0, "put w early").is_ok() && has_seen("early"));
+
+    assert!(cluster.ctl(0, "cert rotate-ca").expect("begun").contains("app: not renewed"));
+    until("the peer port is closed", || ports_open_to_card(&cluster, 1) == [2379]);
+    for words in
+        ["member invite", "cert issue root --dir again", "member add x --peer-urls=https://10.77.0.3:2380"]
+    {
+        assert_refused(ctl_as(&cluster, "card", 1, words), "is being replaced");
+    }
+    cluster.ctl(0, "cert renew --dir app").expect("renewed");
+    for dir in ["app", "forgotten"] {
+        ctl_as(&cluster, dir, 1, "get k").expect("both CAs are trusted");
+    }
+
+    let finished = cluster.ctl(0, "cert rotate-ca --finish").expect("finished");
+    assert!(
+        finished.contains("forgotten: not renewed")
+            && finished.contains("root: connected from 10.77.0.1")
+            && !finished.contains("app:"),
+        "{finished}"
+    );
+    for member in 0..2 {
+        ctl_as(&cluster, "app", member, "put w late").expect("the new CA");
+        assert_eq!(ports_open_to_card(&cluster, member), [0; 0]);
+    }
+    assert!(cluster.ctl(1, "cert list").expect("a list").contains("revoked  forgotten"));
+    cluster.ctl(0, "cert renew --dir forgotten").expect("renewed");
+    ctl_as(&cluster, "forgotten", 1, "get k").expect("back");
+    assert!(!has_seen("late"));
+    watch.kill().ok();
+    watch.wait().ok();
+
+    cluster.start(2, "");
+    until("the advice", || cluster.log(2).contains("needs an invitation"));
+    assert!(!cluster.data_dir(2).join("fixtures/pki/rotation.json").exists());
+}
+
+#[test]
+fn a_member_that_is_down_catches_up_or_asks_for_an_invitation() {
+    let Some(mut cluster) = Machines::secure(3) else { return };
+    cluster.kill(2);
+    cluster.serves(&[0, 1]);
+    assert!(cluster.ctl(0, "cert rotate-ca").expect("begun").contains("  b2: "));
+    cluster.start(2, "");
+    cluster.serves(&[2]);
+    until("it has the keys", || cluster.ctl(1, "cert rotate-ca").is_ok_and(|text| !text.contains("b2")));
+    until("all confirm", || cluster.ctl(1, "cert rotate-ca --finish").is_ok());
+
+    cluster.kill(2);
+    cluster.serves(&[0, 1]);
+    cluster.ctl(0, "cert rotate-ca").expect("begun");
+    assert_refused(cluster.ctl(0, "cert rotate-ca --finish"), "have not confirmed");
+    cluster.start(2, "");
+    until("the advice", || cluster.log(2).contains("needs an invitation"));
+    cluster.invite(0, 2);
+
+    cluster.ctl(0, "cert issue app --dir app").expect("issued");
+    ctl_as(&cluster, "app", 2, "get k").expect("the same CA");
+}
+
+#[test]
+fn a_rotation_survives_kills() {
+    let (Some(mut cluster), Some(_)) = (Machines::secure(3), tools::curl()) else { return };
+    let mut rng = Rng::from_seed(Rng::first_seed());
+    cluster.ctl(0, "cert issue app --dir app").expect("issued");
+
+    for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(3) as usize {
+        copy_card(&cluster, 0);
+        for words in ["cert rotate-ca", "cert rotate-ca --finish"] {
+            let file = cluster.data_dir(round % 3).join("fixtures/pki/rotation.json");
+            let before = fs::read(&file).ok();
+            let mut command =
+                cluster.command(round % 3, &tools::bramblectl(), words).spawn().expect("it runs");
+            while fs::read(&file).ok() == before && command.try_wait().expect("our own child").is_none() {
+                std::thread::sleep(Duration::from_micros(200));
+            }
+            std::thread::sleep(Duration::from_millis(rng.below(1 << (round % 3 * 3)) as u64));
+            (0..3).for_each(|member| cluster.kill((round + member) % 3));
+            command.wait().expect("our own child");
+
+            (0..3).for_each(|member| cluster.start(member, ""));
+            cluster.serves(&[0, 1, 2]);
+            until(words, || {
+                cluster.ctl((round + 1) % 3, words).is_ok_and(|text| !text.contains("These members"))
+            });
+            ctl_as(&cluster, "app", 2, "get k").expect("the client is served throughout");
+            cluster.ctl(0, "cert renew app").expect("renewed");
+        }
+        (0..3).for_each(|member| assert_eq!(ports_open_to_card(&cluster, member), [0; 0]));
+    }
+}
+
+#[test]
+fn the_cas_of_the_last_release_are_rotated_once_all_members_are_upgraded() {
+    let Some((released, etcdctl)) = Release::LAST.server().zip(tools::etcdctl_newest()) else { return };
+    let Some(mut cluster) = Machines::secure_with(released, 2) else { return };
+    cluster.ctl(0, "cert issue app --dir app").expect("issued");
+    assert_refused(cluster.ctl(0, "cert issue a --role data"), "an earlier version");
+
+    cluster.server = tools::bramble();
+    cluster.start(0, "");
+    cluster.serves(&[0, 1]);
+    assert_refused(cluster.ctl(0, "cert rotate-ca"), "upgrade b1");
+    assert!(
+        cluster.ctl(0, "cert issue a --role data").expect("issued").contains("b1 does not enforce roles")
+    );
+
+    cluster.start(1, "");
+    cluster.serves(&[0, 1]);
+    for words in ["cert rotate-ca", "cert renew app", "cert rotate-ca --finish"] {
+        cluster.ctl(0, words).expect(words);
+        let save = format!("--endpoints=10.77.0.2:2379 {} snapshot save copy", files("app"));
+        cluster.run(0, &etcdctl, &save).expect("the certificate keeps its rights");
+    }
+    cluster.serves(&[0, 1]);
+}
+
+#[test]
+fn an_encrypted_backup_brings_back_the_newest_cas_and_revocations() {
+    let (Some(mut cluster), Some(_)) = (Machines::new(1), tools::curl()) else { return };
+    let url = format!("file://{}", cluster.home(0).join("nas").display());
+    fs::create_dir(cluster.home(0).join("nas")).expect("created");
+    let stored = |cluster: &Machines| {
+        cluster.run(0, Path::new("find"), "nas -type f -not -name *.part").expect("a list")
+    };
+
+    cluster.found("init");
+    cluster.start(0, &format!("--backup-schedule=@daily --backup-to={url}"));
+    until("a backup", || cluster.log(0).contains("a backup was sent"));
+    assert!(!stored(&cluster).contains("credentials"), "it is not encrypted");
+
+    cluster.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=secret".into()];
+    cluster.start(0, &format!("--backup-schedule=@daily --backup-to={url} --backup-encrypt-to=passphrase"));
+    until("an encrypted backup", || cluster.log(0).contains("a backup was sent"));
+    copy_card(&cluster, 0);
+    for words in
+        ["rotate-ca", "rotate-ca --finish", "issue app --dir app", "issue lost --dir lost", "revoke lost"]
+    {
+        cluster.ctl(0, &format!("cert {words}")).expect(words);
+    }
+    until("the upload", || stored(&cluster).contains("credentials-00001.2.00003"));
+    assert_eq!(cluster.run(0, Path::new("grep"), "-rl PRIVATE nas"), Err(String::new()));
+
+    cluster.wipe(0);
+    for (flag, says, is_trusted) in [
+        ("", "restored from the backup", true),
+        ("--new-ca", "gets new CAs", false),
+        ("", "keeps its CAs", false),
+    ] {
+        cluster.kill(0);
+        let printed = cluster
+            .ctl(0, &format!("snapshot restore {url} --data-dir default.bramble {flag}"))
+            .expect("restored");
+        assert!(printed.contains(says), "{printed}");
+
+        cluster.start(0, "init");
+        cluster.serves(&[0]);
+        assert_eq!(ctl_as(&cluster, "app", 0, "get k").is_ok(), is_trusted, "{says}");
+        assert_refused(ctl_as(&cluster, "lost", 0, "get k"), "certificate");
+        assert_eq!(ports_open_to_card(&cluster, 0), [0; 0]);
+    }
+    cluster.ctl(0, "cert renew app").expect("renewed");
+    ctl_as(&cluster, "app", 0, "get k").expect("trusted again");
+}
+
+#[test]
+fn tokens_work_as_pasted_and_no_message_repeats_them() {
+    let Some(cluster) = Machines::secure(1) else { return };
+    let join = cluster.printed_join(0);
+    let token = join.rsplit(' ').next().expect("a token");
+    let secret = token.rsplit('.').next().expect("its secret");
+
+    for pasted in
+        [format!("{token}\r"), format!("\u{feff}{token} "), token.replace(secret, &format!("\n{secret}"))]
+    {
+        let mut check =
+            cluster.command(0, &cluster.server, "join 10.77.0.1 --check-config --data-dir=new --token");
+        let output = check.arg(pasted).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    let mistakes = [format!("{join}x"), format!("{join} {token}"), format!("init {token}")]
+        .map(|words| cluster.run(0, &cluster.server, &words));
+    let key = format!("AGE-SECRET-KEY-1{secret}");
+    let more = [
+        format!("status {token}"),
+        format!("snapshot verify file:///none --identity {key}"),
+        format!("snapshot verify {key}"),
+    ];
+    for result in mistakes.into_iter().chain(more.map(|words| cluster.ctl(0, &words))) {
+        assert!(result.as_ref().is_err_and(|text| !text.contains(secret)), "{result:?}");
+    }
+}
