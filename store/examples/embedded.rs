@@ -3,38 +3,65 @@
 //! Run it again with the same directory: the history continues from the last revision.
 use std::time::{Duration, Instant};
 
-use bramble_store::{Embedded, EmbeddedOptions, KeyRange, LeaseId, PutRequest, RangeRequest};
+use bramble_store::{Compare, Embedded, EmbeddedError, EmbeddedOptions, LeaseId, Op, PutRequest, TxnRequest};
+
+#[derive(Debug)]
+struct House {
+    store: Embedded,
+    /// The store reads no clock, so the program passes the time since this moment.
+    opened_at: Instant,
+}
+
+impl House {
+    /// Switches a lamp, also if other threads do so at the same time.
+    fn toggle(&self, room: &str) -> Result<(), EmbeddedError> {
+        let key = format!("lamp/{room}");
+        loop {
+            let lamp = self.store.read(&key)?;
+            let unchanged = lamp.as_ref().map_or(Compare::absent(&key), Compare::unchanged);
+            let state = if lamp.is_some_and(|lamp| lamp.value == "on") { "off" } else { "on" };
+            if self.store.txn(TxnRequest::default().when(unchanged).then(Op::put(&key, state)))?.succeeded {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Writes a key with a lease of one second, and waits until it has expired.
+    fn ring(&self, bell: &str) -> Result<(), EmbeddedError> {
+        let lease = self.store.lease_grant(LeaseId::NONE, 1)?;
+        self.store.put_with(PutRequest { lease, ..PutRequest::new(bell, b"ringing") })?;
+
+        while self.store.read(bell)?.is_some() {
+            let due = self.store.maintain(self.opened_at.elapsed())?.next_lease_end.unwrap_or_default();
+            std::thread::sleep(due.saturating_sub(self.opened_at.elapsed()).min(Duration::from_secs(1)));
+        }
+        Ok(())
+    }
+}
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let temporary = std::env::temp_dir().join(format!("bramble-example-{}", std::process::id()));
     let path = std::env::args_os().nth(1).map_or_else(|| temporary.clone(), Into::into);
-    let store = Embedded::open(&path, EmbeddedOptions::default())?;
-    println!("open at revision {}", store.revision());
+    let house =
+        House { store: Embedded::open(&path, EmbeddedOptions::default())?, opened_at: Instant::now() };
+    println!("open at revision {}", house.store.revision());
 
-    let written = store.put("lamp/kitchen", "on")?;
-    store.put("lamp/hall", "off")?;
-    let lamps = store.range(&RangeRequest::new(KeyRange::prefix("lamp/")))?;
-    for lamp in &lamps.kvs {
-        println!("{} = {} (version {})", lamp.key.escape_ascii(), lamp.value.escape_ascii(), lamp.version);
-    }
-
-    // Old revisions stay readable until they are compacted.
-    let mut watch = store.watch(KeyRange::prefix("lamp/"), written.revision);
+    let mut watch = house.store.watch_prefix("lamp/");
+    std::thread::scope(|scope| {
+        let switches = ["kitchen", "hall", "hall"].map(|room| scope.spawn(|| house.toggle(room)));
+        switches.into_iter().try_for_each(|switch| switch.join().expect("no panic"))
+    })?;
     for event in watch.next(Duration::ZERO)? {
         println!("revision {}: {:?} {}", event.kv.mod_revision, event.kind, event.kv.key.escape_ascii());
     }
-
-    // Keys are deleted when their lease expires. The store reads no clock: the host passes the time to `maintain`.
-    let lease = store.lease_grant(LeaseId::NONE, 1)?;
-    store.put_with(PutRequest { key: "here".into(), lease, ..PutRequest::default() })?;
-    let clock = Instant::now();
-    while store.get("here")?.is_some() {
-        let due = store.maintain(clock.elapsed())?.next_lease_end.unwrap_or_default();
-        std::thread::sleep(due.saturating_sub(clock.elapsed()).min(Duration::from_secs(1)));
+    for lamp in house.store.read_prefix("lamp/")? {
+        println!("{} = {} (version {})", lamp.key.escape_ascii(), lamp.value.escape_ascii(), lamp.version);
     }
-    println!("the lease expired after {:.1?}", clock.elapsed());
 
-    store.close()?;
+    house.ring("bell/door")?;
+    println!("the lease expired after {:.1?}", house.opened_at.elapsed());
+
+    house.store.close()?;
     if path == temporary {
         std::fs::remove_dir_all(&path)?;
     }

@@ -5,8 +5,11 @@
 use bytes::Bytes;
 
 mod auth;
+mod txn_builder;
 
 pub use auth::{Permission, PermissionKind, ROOT_ROLE, ROOT_USER, Role, User};
+#[doc(hidden)]
+pub use txn_builder::copied;
 
 /// Position of an entry in the replicated log. Each term has only one leader, so (term, index) identifies an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

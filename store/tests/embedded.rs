@@ -296,3 +296,22 @@ fn callers_at_the_same_time_share_flushes() {
     let syncs = disk.counts().syncs - before;
     assert!(syncs <= CALLERS * PUTS / 4, "{syncs} syncs for {} puts", CALLERS * PUTS);
 }
+
+#[test]
+fn lease_ids_never_repeat() {
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+    let engine = Mem::new();
+    let seen = std::sync::Mutex::new(std::collections::HashSet::new());
+
+    for _restart in 0..3 {
+        let store = open(&disk, &engine).expect("open");
+        let grant_and_revoke = || {
+            for _ in 0..20 {
+                let lease = store.lease_grant(LeaseId::NONE, 5).expect("granted");
+                assert!(lease.0 > 0 && seen.lock().expect("no panic").insert(lease), "{lease:?}");
+                store.lease_revoke(lease).expect("revoked");
+            }
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(grant_and_revoke))));
+    }
+}

@@ -11,12 +11,14 @@
 //!   inside [`Embedded::maintain`], which the host application calls regularly. (RocksDB has threads of its own.)
 //!
 //! Recovery replays the log entries that the engine had not flushed.
+mod borrowed;
 mod commit;
 mod maintain;
 mod watch;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -41,6 +43,10 @@ pub use watch::Watch;
 
 /// The maximum TTL of a lease, in seconds.
 const TTL_MAX_S: i64 = 9_000_000_000;
+
+/// Far above the IDs that programs choose, and above those that version 0.1.0 has chosen.
+const CHOSEN_LEASES_FROM: u64 = 1 << 62;
+const GRANT_COUNTER_BITS: u32 = 20;
 
 /// Options for opening an [`Embedded`].
 #[derive(Clone, Debug, Default)]
@@ -124,6 +130,8 @@ pub struct Embedded {
 
 struct Shared {
     commits: Commits,
+    /// The number of lease IDs that were chosen since the store was opened.
+    grants: AtomicU64,
     /// Locked by the thread that is committing or running maintenance, for one bounded step at a time.
     core: Mutex<Core>,
     /// Locked by the thread that runs maintenance.
@@ -151,9 +159,9 @@ impl Embedded {
     /// # let dir = tempfile::tempdir()?;
     /// # let path = dir.path().join("data");
     /// let store = Embedded::open(&path, EmbeddedOptions::default())?;
-    /// let written = store.put("lamp/kitchen", "on")?;
-    /// let found = store.get("lamp/kitchen")?.expect("just written");
-    /// assert_eq!(found.mod_revision, written.revision);
+    /// let revision = store.write("lamp/kitchen", "on")?;
+    /// let found = store.read("lamp/kitchen")?.expect("just written");
+    /// assert_eq!(found.mod_revision, revision);
     /// store.close()?;
     /// # Ok(())
     /// # }
@@ -197,6 +205,7 @@ impl Embedded {
         commit::recover(&mut writer, &mut log, &recovered)?;
         let shared = Shared {
             commits: Commits::default(),
+            grants: AtomicU64::new(0),
             flusher: writer.flusher(),
             entry_bytes_max: log.entry_bytes_max(),
             core: Mutex::new(Core { log, writer }),
@@ -322,8 +331,8 @@ impl Embedded {
             return self.grant(id, ttl_s);
         }
         loop {
-            match self.grant(self.free_lease_id()?, ttl_s) {
-                // Another caller has chosen the same id.
+            match self.grant(self.new_lease_id(), ttl_s) {
+                // A caller has chosen this id itself.
                 Err(EmbeddedError::Refused(Refusal::LeaseExists)) => {}
                 done => return done,
             }
@@ -353,12 +362,12 @@ impl Embedded {
         }
     }
 
-    fn free_lease_id(&self) -> Result<LeaseId, EmbeddedError> {
-        let leases = self.view().leases()?;
-        let highest = leases.iter().map(|lease| lease.id.0).max().unwrap_or(0).max(0);
-        let below =
-            || (1..i64::MAX).find(|id| leases.iter().all(|lease| lease.id.0 != *id)).unwrap_or(i64::MAX);
-        Ok(LeaseId(highest.checked_add(1).unwrap_or_else(below)))
+    /// The grant is logged after the entry whose index it uses, so a restarted store begins above every ID that it has
+    /// returned. The counter tells concurrent grants apart.
+    fn new_lease_id(&self) -> LeaseId {
+        let next_index = self.view().applied().map_or(0, |applied| applied.index + 1);
+        let counter = self.shared.grants.fetch_add(1, Ordering::Relaxed) % (1 << GRANT_COUNTER_BITS);
+        LeaseId((CHOSEN_LEASES_FROM | next_index << GRANT_COUNTER_BITS | counter) as i64)
     }
 }
 
