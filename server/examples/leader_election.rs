@@ -11,11 +11,15 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use bramble_server::{Client, Config, Node};
+use bramble_server::{Handle, KeyRange, NewPassword, Node, Op, Permission, PermissionKind, TxnRequest};
+use tokio::task::JoinSet;
+use tokio_stream::StreamExt;
 
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const ELECTION: &str = "election/scheduler";
+/// The user and role of the application.
+const APP: &str = "scheduler";
 const CONFIG_PREFIX: &str = "config/";
 /// How long a dead leader blocks its successor. It must be well above the time that Raft needs for an election.
 const TTL: Duration = Duration::from_secs(5);
@@ -38,74 +42,117 @@ fn main() -> Result<()> {
 /// Runs one process of the application until its standard input is closed.
 #[tokio::main]
 async fn member(name: &str, data_dir: &str, peer_addr: &str, invitation: Option<&String>) -> Result<()> {
+    let mut builder =
+        Node::builder().name(name).data_dir(data_dir).client_addr("127.0.0.1:0").peer_addr(peer_addr);
     // The addresses never change here, so the members need not find each other by mDNS.
-    let config = Config { peer_mdns: false, ..Config::default() };
-    let mut builder = Node::builder().config(config).name(name).data_dir(data_dir);
-    builder = builder.client_addr("127.0.0.1:0").peer_addr(peer_addr);
+    builder = builder.flag("peer-mdns", false);
     if let Some(invitation) = invitation {
         builder = builder.join(invitation);
     }
     let node = builder.build().await?;
     node.votes(TIMEOUT).await?;
-    let client = node.client();
+
+    let root = node.handle().as_user("root");
+    set_up_users(&root).await?;
+
+    let app = Scheduler { name: name.to_owned(), store: root.as_user(APP) };
+    let mut tasks = JoinSet::new();
+    tasks.spawn(app.clone().campaign());
+    tasks.spawn(app.clone().watch_config());
+    tasks.spawn(app.serve_commands(root));
+
     let outcome = tokio::select! {
-        outcome = campaign(&client, name) => outcome,
-        outcome = watch_config(&client) => outcome,
-        outcome = serve_commands(&node) => outcome,
+        Some(ended) = tasks.join_next() => ended?,
         reason = node.failed() => Err(reason.into()),
     };
+    tasks.shutdown().await;
     node.shutdown().await;
     outcome
 }
 
-/// Campaigns, does the leader's work for as long as the leadership lasts, and campaigns again.
-async fn campaign(client: &Client, name: &str) -> Result<()> {
-    loop {
-        match client.acquire_leadership(ELECTION, name.to_owned(), TTL).await {
-            Ok(leader) => {
-                println!("elected with fencing revision {}", leader.fencing_revision());
-                // A real leader would `select!` on this future and its work, so that losing the leadership cancels the
-                // work.
-                leader.lost().await;
-                println!("lost the leadership");
-            }
-            Err(error) => {
-                println!("campaign failed: {error}");
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
-        }
+/// Keeps other programs out of the client port, and limits the application to its own keys.
+async fn set_up_users(root: &Handle) -> Result<()> {
+    let client = root.client();
+    let caller = root.caller();
+    if client.auth_status(caller).await?.body.enabled {
+        return Ok(());
     }
-}
 
-/// Prints the configuration, and then each change.
-async fn watch_config(client: &Client) -> Result<()> {
-    // Start the watch before the read, so that no change is missed in between.
-    let mut changes = client.watch_prefix(CONFIG_PREFIX).await?;
-    for setting in client.get_prefix(CONFIG_PREFIX).await? {
-        println!("{} = {}", setting.key.escape_ascii(), setting.value.escape_ascii());
+    client.role_add(caller, APP).await?;
+    for prefix in [ELECTION, CONFIG_PREFIX] {
+        let permission = Permission { kind: PermissionKind::ReadWrite, range: KeyRange::prefix(prefix) };
+        client.role_grant_permission(caller, APP, Some(permission)).await?;
     }
-    println!("ready");
-    while let Some(change) = changes.next().await {
-        let setting = change?.kv;
-        println!("{} = {}", setting.key.escape_ascii(), setting.value.escape_ascii());
+    for user in ["root", APP] {
+        client.user_add(caller, user, NewPassword::None).await?;
+        client.user_grant_role(caller, user, user).await?;
     }
+    client.auth_enable(caller).await?;
     Ok(())
 }
 
-/// Executes the commands on standard input: `invite` and `set NAME VALUE`.
-async fn serve_commands(node: &Node) -> Result<()> {
-    let (sender, mut lines) = tokio::sync::mpsc::channel(1);
-    std::thread::spawn(move || std::io::stdin().lines().try_for_each(|line| sender.blocking_send(line)));
-    while let Some(line) = lines.recv().await {
-        match line?.split_whitespace().collect::<Vec<_>>()[..] {
-            ["invite"] => println!("invitation {}", node.invite().await?),
-            ["set", name, value] => {
-                node.client().put(format!("{CONFIG_PREFIX}{name}"), value.to_owned()).await?;
+#[derive(Clone, Debug)]
+struct Scheduler {
+    name: String,
+    store: Handle,
+}
+
+impl Scheduler {
+    /// Campaigns, does the leader's work for as long as the leadership lasts, and campaigns again.
+    async fn campaign(self) -> Result<()> {
+        loop {
+            match self.lead().await {
+                Ok(()) => println!("lost the leadership"),
+                Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_secs(1)).await,
+                Err(error) => return Err(error.into()),
             }
-            _ => println!("commands: invite, set NAME VALUE"),
         }
     }
-    Ok(())
+
+    async fn lead(&self) -> std::result::Result<(), bramble_server::ContestError> {
+        let leader = self.store.acquire_leadership(ELECTION, &self.name, TTL).await?;
+        println!("elected with fencing revision {}", leader.fencing_revision());
+
+        // The fence keeps a leader that was paused from overwriting the work of its successor.
+        let owner = Op::put(format!("{CONFIG_PREFIX}owner"), &self.name);
+        self.store.txn(TxnRequest::default().when(leader.fence()).then(owner)).await?;
+
+        // Longer work belongs in a `select!` with this future, so that losing the leadership cancels it.
+        leader.lost().await;
+        Ok(())
+    }
+
+    /// Prints the configuration, and then each change.
+    async fn watch_config(self) -> Result<()> {
+        // Start the watch before the read, so that no change is missed in between.
+        let changes =
+            self.store.watch_prefix(CONFIG_PREFIX).await?.map(|change| change.map(|event| event.kv));
+        let current = self.store.get_prefix(CONFIG_PREFIX).await?;
+        println!("ready");
+
+        let mut settings = tokio_stream::iter(current).map(Ok).chain(changes);
+        while let Some(setting) = settings.try_next().await? {
+            println!("{} = {}", setting.key.escape_ascii(), setting.value.escape_ascii());
+        }
+        Ok(())
+    }
+
+    /// Executes the commands on standard input: `invite` and `set NAME VALUE`.
+    async fn serve_commands(self, root: Handle) -> Result<()> {
+        let (sender, mut lines) = tokio::sync::mpsc::channel(1);
+        std::thread::spawn(move || std::io::stdin().lines().try_for_each(|line| sender.blocking_send(line)));
+
+        while let Some(line) = lines.recv().await {
+            match line?.split_whitespace().collect::<Vec<_>>()[..] {
+                ["invite"] => println!("invitation {}", root.invite().await?),
+                ["set", name, value] => {
+                    self.store.put(format!("{CONFIG_PREFIX}{name}"), value).await?;
+                }
+                _ => println!("commands: invite, set NAME VALUE"),
+            }
+        }
+        Ok(())
+    }
 }
 
 fn demonstrate(dir: &Path) -> Result<()> {

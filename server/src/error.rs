@@ -22,6 +22,24 @@ pub enum Error {
     Members(#[from] MembersError),
 }
 
+impl Error {
+    /// Returns whether the same request can succeed later, once a leader is elected or the load drops. Before you repeat
+    /// a write that is not idempotent, see [`Error::may_have_applied`].
+    pub fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Error::NotNow(
+                NotNow::NoLeader | NotNow::LeaderChanged | NotNow::ReadTimedOut | NotNow::TooManyRequests
+            ) | Error::Unknown(Unknown::TimedOut | Unknown::LeaderLost)
+        )
+    }
+
+    /// Returns whether the request may have taken effect despite this error.
+    pub fn may_have_applied(&self) -> bool {
+        matches!(self, Error::Unknown(_))
+    }
+}
+
 /// Why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -114,6 +132,9 @@ pub enum NotNow {
     /// This version does not support the operation.
     #[error("not supported yet: {0}")]
     Unsupported(&'static str),
+    /// A stream has ended because the member failed. [`Node::failed`](crate::Node::failed) has the reason.
+    #[error("the member has failed")]
+    Failed,
 }
 
 /// Why the outcome of a request is unknown.

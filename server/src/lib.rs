@@ -7,9 +7,9 @@
 //!
 //! let node = Node::builder().data_dir(dir.path()).client_addr("127.0.0.1:0").build().await?;
 //! node.ready(std::time::Duration::from_secs(60)).await?;
-//! let client = node.client();
-//! client.put("greeting", "hello").await?;
-//! assert_eq!(client.get("greeting").await?.expect("just written").value, "hello");
+//! let handle = node.handle();
+//! handle.put("greeting", "hello").await?;
+//! assert_eq!(handle.get("greeting").await?.expect("just written").value, "hello");
 //! node.shutdown().await;
 //! # Ok(()) }
 //! ```
@@ -17,10 +17,10 @@
 //! | To | Use |
 //! |---|---|
 //! | start a member, or join a cluster | [`Node::builder`], [`Builder::join`], [`Config`] |
-//! | read, write and watch keys | [`Client::get`], [`Client::put`], [`Client::compare_and_swap`], [`Client::watch_prefix`] |
-//! | keep keys only while the process lives | [`Client::acquire_lease`] |
-//! | take a cluster-wide lock | [`Client::acquire_lock`] |
-//! | elect a leader | [`Client::acquire_leadership`], [`Client::watch_leader`] |
+//! | read, write and watch keys | [`Handle::get`], [`Handle::put`], [`Handle::txn`], [`Handle::watch_prefix`] |
+//! | keep keys only while the process lives | [`Handle::acquire_lease`] |
+//! | take a cluster-wide lock | [`Handle::acquire_lock`] |
+//! | elect a leader | [`Handle::acquire_leadership`], [`Handle::watch_leader`] |
 //! | send any other request of etcd's API | the methods of [`Client`] that take a [`Caller`] |
 //! | detect a disk failure | [`Node::failed`] |
 //!
@@ -90,7 +90,7 @@ pub use bramble_store::{
 pub use bytes::Bytes;
 #[doc(inline)]
 pub use client::{
-    Alarm, Answer, Blob, Caller, Changes, Client, Consistency, ContestError, Granted, HashKv, Header,
+    Alarm, Answer, Blob, Caller, Changes, Client, Consistency, ContestError, Granted, Handle, HashKv, Header,
     Identity, LeaderGuard, LeaderKey, LeaseGuard, LockGuard, Member, Myself, NewPassword, Observed, Put,
     RangeChunk, RangeEndOfStream, RangeStream, Remaining, SnapshotStream, Status, WatchCreate, WatchRequests,
     WatchResponse, WatchResponses, WatchStream, WitnessChange, WitnessChangeError,

@@ -50,8 +50,26 @@ async fn run_cluster(dir: &Path) {
     a.client().put("k", "v").await.expect("written");
     a.client().defragment(&Caller::default()).await.expect("defragmented");
     assert!(a.metrics_text().contains("etcd_server_has_leader"));
+
+    let _outliving = [a.handle(), b.handle()];
     b.shutdown().await;
     a.shutdown().await;
+    let begun = std::time::Instant::now();
+    while let Some(name) = thread_of_a_member() {
+        assert!(begun.elapsed() < Duration::from_secs(5), "the thread {name} still runs");
+        std::thread::yield_now();
+    }
+}
+
+/// The kernel lists a thread for a moment after it was joined.
+fn thread_of_a_member() -> Option<String> {
+    let tasks = std::fs::read_dir("/proc/self/task").expect("Linux").flatten();
+    let mut names = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
+    names.find(|name| {
+        !["server-", "program-", "process_state", "tokio-", "rocksdb:"]
+            .iter()
+            .any(|other| name.starts_with(other))
+    })
 }
 
 #[test]

@@ -3,6 +3,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bramble_server::config::AutoCompaction;
 use bramble_server::config::{Config, Profile};
 use bramble_server::node::{Builder, Node, StartError};
 use bramble_store::data_dir::{DataDir, Ids, member_ids, note, start};
@@ -124,7 +125,11 @@ impl Machine {
         }
         let medium = self.medium();
         let threads = SimThreads { handle: Handle::current(), invariants: self.invariants.clone() };
-        let mut config = Config { profile: Profile::Pi, auto_compaction: None, ..Config::default() };
+        let mut config = Config {
+            profile: Profile::Pi,
+            auto_compaction: Some(AutoCompaction::Revision(0)),
+            ..Config::default()
+        };
         if let Some(setup) = &self.setup {
             setup.configure(&mut config);
         }

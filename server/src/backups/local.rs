@@ -50,7 +50,7 @@ pub(crate) struct Backups {
     /// The creation time of the newest backup found at startup, in seconds since 1970.
     newest_s: Option<u64>,
     /// A dedicated thread for backup I/O, which may block for a long time.
-    files: BlockingPool,
+    pub(crate) files: BlockingPool,
 }
 
 impl Backups {

@@ -40,7 +40,7 @@ pub(crate) struct RemoteBackups {
     calendar: Arc<dyn Calendar>,
     state: Mutex<RemoteState>,
     /// The thread that writes to the stdin of `bramblectl`.
-    files: BlockingPool,
+    pub(crate) files: BlockingPool,
     threads: Arc<dyn Threads>,
     /// The longest time between two runs of the schedule, in seconds.
     period_s: u64,

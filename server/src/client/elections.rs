@@ -4,12 +4,16 @@ use std::collections::VecDeque;
 
 use bramble_store::types::{EventKind, KeyRange, KeyValue, LeaseId, Op, PutRequest, RangeRequest};
 use bytes::Bytes;
+use futures_util::stream;
 
 use super::handle::Client;
+use super::lease_guard::RETRY_PAUSE;
 use super::lock_queue::{ContestError, EntryGuard, LockQueue, QueueEntry, first_record};
+use super::streams::{Observed, UntilError};
 use crate::error::{Error, NotNow};
 use crate::replica::answers::{Answer, Caller, Consistency, WatchResponse};
 use crate::watch::WatchStream;
+use crate::watch::cancel_cause;
 
 /// Identifies an election leader, and proves its leadership in later requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,7 +116,7 @@ impl Client {
     /// Observes an election indefinitely, yielding the leader and each of its values, then the next leader. Values may
     /// be skipped when the leader changes, but the newest value is always delivered.
     pub fn observe(&self, caller: &Caller, name: &Bytes) -> Observed {
-        Observed {
+        let reader = LeaderReader {
             client: self.clone(),
             caller: caller.clone(),
             name: name.clone(),
@@ -120,12 +124,13 @@ impl Client {
             looked: None,
             unread: VecDeque::new(),
             last: None,
-        }
+        };
+        let leaders = stream::unfold(reader, |mut reader| async { Some((reader.next().await, reader)) });
+        Observed(UntilError::new(self.clone(), leaders))
     }
 }
 
-/// A stream of the leaders of an election and their values.
-pub struct Observed {
+struct LeaderReader {
     client: Client,
     caller: Caller,
     name: Bytes,
@@ -147,30 +152,37 @@ enum Follows {
     Leader(WatchStream),
 }
 
-impl Observed {
-    /// Returns the next leader value as a key-value record. Returns `None` if the watch was rejected, which ends the
-    /// stream.
-    pub async fn next(&mut self) -> Option<Result<Answer<KeyValue>, Error>> {
+impl LeaderReader {
+    async fn next(&mut self) -> Result<Answer<KeyValue>, Error> {
         self.looked = None;
         loop {
             if let Some(answer) = self.unread.pop_front() {
                 let this = (answer.body.key.clone(), answer.body.mod_revision);
                 if self.last.as_ref() != Some(&this) {
                     self.last = Some(this);
-                    return Some(Ok(answer));
+                    return Ok(answer);
                 }
             }
             let moved = match &mut self.follows {
                 None => self.look().await,
                 Some(Follows::Anybody(stream) | Follows::Leader(stream)) => match stream.next().await {
-                    Some(Ok(response)) if response.canceled && response.compact_revision == 0 => return None,
+                    Some(Ok(response)) if response.canceled && response.compact_revision == 0 => {
+                        Err(cancel_cause(&response, 0))
+                    }
                     Some(Ok(response)) => self.take(response).await,
                     Some(Err(error)) => Err(error),
                     None => Err(NotNow::Stopped.into()),
                 },
             };
-            if let Err(error) = moved {
-                return Some(Err(error));
+
+            // A client on the network can turn to another member instead.
+            let may_wait = self.caller.place.is_none() && !self.caller.require_leader;
+            match moved {
+                Err(error) if may_wait && error.is_retryable() => {
+                    self.follows = None;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                moved => moved?,
             }
         }
     }

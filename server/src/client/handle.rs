@@ -15,7 +15,7 @@ use crate::replica::{Replica, UserView};
 use crate::trace;
 use crate::watch::WatchStream;
 
-/// The client. Cheap to clone.
+/// All of etcd's API, in this process. Cheap to clone. Most programs need only a [`Handle`](crate::Handle).
 #[derive(Clone)]
 pub struct Client {
     pub(super) services: Arc<Services>,
@@ -166,5 +166,11 @@ impl Client {
     pub(crate) fn mismatch(&self, reply: &Reply) -> Error {
         let what = format!("unexpected reply to a command: {reply:?}");
         self.replica().failed(&Fatal::Inconsistent(what)).into()
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").field("member", &self.services.config.name).finish_non_exhaustive()
     }
 }

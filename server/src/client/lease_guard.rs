@@ -2,13 +2,15 @@
 use std::fmt;
 use std::time::Duration;
 
-use bramble_store::types::{LeaseId, PutRequest};
+use bramble_store::types::LeaseId;
+use bramble_store::types::ROOT_USER;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::embedding::Handle;
 use super::handle::Client;
-use crate::error::{Error, NotNow, Refusal, Unknown};
+use crate::error::{Error, NotNow, Refusal};
 use crate::replica::answers::{Caller, Granted};
 
 /// The pause before a request that failed with a transient error is retried.
@@ -18,7 +20,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// election.
 const RENEWALS_PER_TTL: u32 = 3;
 
-impl Client {
+impl Handle {
     /// Grants a lease that is renewed in the background until the guard is dropped. If this process dies, the lease
     /// expires after `ttl` and its keys are deleted.
     ///
@@ -30,28 +32,30 @@ impl Client {
     /// # let dir = tempfile::tempdir()?;
     /// # let node = bramble_server::Node::builder().data_dir(dir.path()).in_process_only().build().await?;
     /// # node.ready(Duration::from_secs(60)).await?;
-    /// let client = node.client();
-    /// let lease = client.acquire_lease(Duration::from_secs(30)).await?;
-    /// lease.put("services/web/1", "10.0.0.7:8080").await?;
-    /// assert_eq!(client.get_prefix("services/web/").await?.len(), 1);
+    /// let handle = node.handle();
+    /// let lease = handle.acquire_lease(Duration::from_secs(30)).await?;
+    /// handle.put_with_lease("services/web/1", "10.0.0.7:8080", lease.id()).await?;
+    /// assert_eq!(handle.get_prefix("services/web/").await?.len(), 1);
     ///
     /// lease.release().await?; // or drop it
-    /// assert!(client.get_prefix("services/web/").await?.is_empty());
+    /// assert!(handle.get_prefix("services/web/").await?.is_empty());
     /// # node.shutdown().await; Ok(()) }
     /// ```
     ///
     /// # Errors
     /// As for [`Client::lease_grant`].
     pub async fn acquire_lease(&self, ttl: Duration) -> Result<LeaseGuard, Error> {
-        let caller = Caller::default();
+        let Handle { client, caller } = self;
+        client.serves_guards()?;
+
         let ttl_s = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
         let mut sent = Instant::now();
-        let Granted { id, ttl_s } = self.lease_grant(&caller, LeaseId::NONE, ttl_s).await?.body;
+        let Granted { id, ttl_s } = client.lease_grant(caller, LeaseId::NONE, ttl_s).await?.body;
         let ttl = Duration::from_secs(ttl_s.unsigned_abs());
         if sent.elapsed() > ttl / RENEWALS_PER_TTL {
             // If the grant had to wait for a leader, its whole time to live may already have elapsed.
             sent = Instant::now();
-            if self.lease_keep_alive(&caller, id).await?.body <= 0 {
+            if client.lease_keep_alive(caller, id).await?.body <= 0 {
                 return Err(Refusal::LeaseNotFound.into());
             }
         }
@@ -59,19 +63,19 @@ impl Client {
         let (revoked, guard_gone) = oneshot::channel();
         // Spawn on the member's own runtime, so that neither renewal nor revocation depends on the host program's
         // runtime.
-        self.replica().raft.spawn(Renewer { client: self.clone(), id, ttl }.run(deadline, guard_gone));
-        Ok(LeaseGuard { client: self.clone(), id, ttl, deadline: deadline_seen, revoked })
+        let renewer = Renewer { client: client.clone(), id, ttl }.run(deadline, guard_gone);
+        client.replica().raft.spawn(client.services.guards.renewers.track_future(renewer));
+        Ok(LeaseGuard { handle: self.clone(), id, ttl, deadline: deadline_seen, revoked })
     }
 }
 
-/// A lease that is kept alive; see [`Client::acquire_lease`].
+/// A lease that is kept alive; see [`Handle::acquire_lease`].
 ///
 /// Dropping the guard revokes the lease in the background, which deletes its keys. The drop does not block, and works on
-/// any thread and after the member has stopped. If the member stops before the revocation is committed, the lease
-/// expires instead; to avoid that delay, call [`release`](Self::release) before [`Node::shutdown`](crate::Node::shutdown).
+/// any thread and after the member has stopped. Stopping the [`Node`](crate::Node) revokes it too.
 #[must_use = "the lease is revoked when the guard is dropped"]
 pub struct LeaseGuard {
-    pub(super) client: Client,
+    pub(super) handle: Handle,
     id: LeaseId,
     ttl: Duration,
     /// The lease cannot expire before this time. The channel closes when renewal ends.
@@ -97,9 +101,7 @@ impl LeaseGuard {
     /// # Errors
     /// [`Refusal::LeaseNotFound`] if the lease has expired or was revoked; otherwise as for [`Client::put`].
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Error> {
-        let put =
-            PutRequest { key: key.into(), value: value.into(), lease: self.id, ..PutRequest::default() };
-        Ok(self.client.put(&Caller::default(), put).await?.header.revision)
+        self.handle.put_with_lease(key.into(), value.into(), self.id).await
     }
 
     /// Returns whether the lease is lost, as defined for [`lost`](Self::lost).
@@ -109,7 +111,7 @@ impl LeaseGuard {
         let deadline = self.deadline.borrow();
         Instant::now() >= *deadline
             || self.deadline.has_changed().is_err()
-            || self.client.replica().alive().is_err()
+            || self.handle.client.serves_guards().is_err()
     }
 
     /// Waits until the lease is lost. The loss is permanent, and has one of these causes:
@@ -138,7 +140,7 @@ impl LeaseGuard {
     /// [`Refusal::LeaseNotFound`] if the lease had expired or was revoked already; otherwise as for
     /// [`Client::lease_revoke`]. After a transient error the revocation is retried in the background, as after a drop.
     pub async fn release(self) -> Result<(), Error> {
-        self.client.lease_revoke(&Caller::default(), self.id).await?;
+        self.handle.client.lease_revoke(&keeper(), self.id).await?;
         // Fails if the renewer has already exited.
         let _ = self.revoked.send(());
         Ok(())
@@ -164,6 +166,7 @@ impl Renewer {
             let is_revoked = tokio::select! {
                 revoked = guard_gone => revoked.is_ok(),
                 () = self.renew(deadline) => false,
+                () = self.client.services.guards.closing.cancelled() => false,
             };
             // Revoke the lease even if it was lost. A new leader extends every lease, which would otherwise preserve
             // the keys of a holder that has given up.
@@ -182,7 +185,8 @@ impl Renewer {
 
     /// Renews the lease and extends `deadline` until the lease is lost.
     async fn renew(&self, deadline: watch::Sender<Instant>) {
-        let (caller, interval) = (Caller::default(), self.ttl / RENEWALS_PER_TTL);
+        let caller = keeper();
+        let interval = self.ttl / RENEWALS_PER_TTL;
         let mut due = *deadline.borrow() - (self.ttl - interval);
         loop {
             let until = *deadline.borrow();
@@ -211,19 +215,29 @@ impl Renewer {
     }
 
     async fn revoke(&self) {
-        let caller = Caller::default();
-        while self.client.lease_revoke(&caller, self.id).await.is_err_and(|error| is_transient(&error)) {
+        let caller = keeper();
+        while self
+            .client
+            .lease_revoke(&caller, self.id)
+            .await
+            .is_err_and(|error| error.is_retryable() || error == Refusal::AuthRevisionOld.into())
+        {
             sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// Returns whether a retry of the request can succeed, once a leader is elected or the load drops.
-pub(super) fn is_transient(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::NotNow(
-            NotNow::NoLeader | NotNow::LeaderChanged | NotNow::ReadTimedOut | NotNow::TooManyRequests
-        ) | Error::Unknown(Unknown::TimedOut | Unknown::LeaderLost)
-    )
+/// The caller that renews, watches and releases guards. The holder's permission was checked when it acquired the guard,
+/// and an expired token or a later `auth enable` must not leave a lock behind.
+pub(super) fn keeper() -> Caller {
+    Caller::user(ROOT_USER)
+}
+
+impl Client {
+    pub(super) fn serves_guards(&self) -> Result<(), Error> {
+        if self.services.guards.closing.is_cancelled() {
+            return Err(NotNow::Stopped.into());
+        }
+        Ok(self.replica().alive()?)
+    }
 }

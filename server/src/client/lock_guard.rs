@@ -6,22 +6,24 @@
 //! revocation.
 use std::time::Duration;
 
+use bramble_store::types::copied;
 use bramble_store::types::{
     Compare, CompareResult, CompareTarget, KeyRange, KeyValue, Op, PutRequest, RangeRequest,
 };
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::elections::{LeaderKey, Observed};
-use super::handle::Client;
-use super::lease_guard::{LeaseGuard, RETRY_PAUSE, is_transient};
+use super::elections::LeaderKey;
+use super::embedding::Handle;
+use super::lease_guard::{LeaseGuard, RETRY_PAUSE, keeper};
 use super::lock_queue::{ContestError, LockQueue, QueueEntry, first_record};
+use super::streams::Observed;
 use crate::error::{Error, Refusal};
-use crate::replica::answers::{Caller, Consistency};
+use crate::replica::answers::Consistency;
 
-impl Client {
+impl Handle {
     /// Waits for the cluster-wide lock `name`, and holds it until the guard is dropped. If this process dies, the lock is
-    /// released after `ttl`; see [`Client::acquire_lease`].
+    /// released after `ttl`; see [`Handle::acquire_lease`].
     ///
     /// Waiters acquire the lock in order of arrival, in the same queue as `etcdctl lock` and etcd's client libraries.
     /// The lock is not reentrant. The wait survives leader changes. To limit the wait, use `tokio::time::timeout`:
@@ -37,19 +39,18 @@ impl Client {
     /// # let dir = tempfile::tempdir()?;
     /// # let node = bramble_server::Node::builder().data_dir(dir.path()).in_process_only().build().await?;
     /// # node.ready(Duration::from_secs(60)).await?;
-    /// use bramble_server::{Caller, Consistency, Op, PutRequest, TxnRequest};
+    /// use bramble_server::{Op, TxnRequest};
     ///
-    /// let client = node.client();
-    /// let lock = client.acquire_lock("locks/schema", Duration::from_secs(30)).await?;
+    /// let handle = node.handle();
+    /// let lock = handle.acquire_lock("locks/schema", Duration::from_secs(30)).await?;
     ///
     /// // This write is applied only if the lock is still held at that moment.
-    /// let put = PutRequest { key: "schema/version".into(), value: "2".into(), ..PutRequest::default() };
-    /// let txn = TxnRequest { compare: vec![lock.fence()], success: vec![Op::Put(put)], failure: vec![] };
-    /// assert!(client.txn(&Caller::default(), txn, Consistency::Linearizable).await?.body.succeeded);
+    /// let txn = TxnRequest::default().when(lock.fence()).then(Op::put("schema/version", "2"));
+    /// assert!(handle.txn(txn).await?.succeeded);
     ///
     /// let first = lock.fencing_revision();
     /// drop(lock);
-    /// let lock = client.acquire_lock("locks/schema", Duration::from_secs(30)).await?;
+    /// let lock = handle.acquire_lock("locks/schema", Duration::from_secs(30)).await?;
     /// assert!(lock.fencing_revision() > first);
     /// lock.release().await?;
     /// # node.shutdown().await; Ok(()) }
@@ -60,17 +61,17 @@ impl Client {
     /// error from the underlying requests.
     pub async fn acquire_lock(
         &self,
-        name: impl Into<Bytes>,
+        name: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<LockGuard, ContestError> {
-        LockGuard::acquire(self, name.into(), Bytes::new(), ttl).await
+        LockGuard::acquire(self, copied(name), Bytes::new(), ttl).await
     }
 
     /// Waits until the caller wins the election `name`, and holds the leadership until the guard is dropped. Observers
     /// see `value`, typically the leader's name or address. This is application-level leadership, unrelated to the Raft
     /// leader.
     ///
-    /// An election is a lock with a value, so see [`Client::acquire_lock`] for `ttl`, ordering and cancellation.
+    /// An election is a lock with a value, so see [`Handle::acquire_lock`] for `ttl`, ordering and cancellation.
     /// Candidates that use `etcdctl elect` take part in the same election.
     ///
     /// ```
@@ -80,46 +81,45 @@ impl Client {
     /// # let node = bramble_server::Node::builder().data_dir(dir.path()).in_process_only().build().await?;
     /// # node.ready(Duration::from_secs(60)).await?;
     /// # async fn run_scheduler() {}
-    /// let client = node.client();
-    /// let leader = client.acquire_leadership("scheduler", "host-a", Duration::from_secs(30)).await?;
-    /// assert_eq!(client.get_leader("scheduler").await?.expect("elected").value, "host-a");
+    /// let handle = node.handle();
+    /// let leader = handle.acquire_leadership("scheduler", "host-a", Duration::from_secs(30)).await?;
+    /// assert_eq!(handle.get_leader("scheduler").await?.expect("elected").value, "host-a");
     ///
     /// tokio::select! {
     ///     () = run_scheduler() => leader.release().await?,
     ///     () = leader.lost() => eprintln!("leadership lost; the scheduler was cancelled"),
     /// }
-    /// assert_eq!(client.get_leader("scheduler").await?, None);
+    /// assert_eq!(handle.get_leader("scheduler").await?, None);
     /// # node.shutdown().await; Ok(()) }
     /// ```
     ///
     /// # Errors
-    /// As for [`Client::acquire_lock`].
+    /// As for [`Handle::acquire_lock`].
     pub async fn acquire_leadership(
         &self,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<LeaderGuard, ContestError> {
-        Ok(LeaderGuard(LockGuard::acquire(self, name.into(), value.into(), ttl).await?))
+        Ok(LeaderGuard(LockGuard::acquire(self, copied(name), copied(value), ttl).await?))
     }
 
     /// Returns the key and value of the leader of the election `name`; `None` if there is no candidate.
     ///
     /// # Errors
-    /// As for [`Client::range`].
-    pub async fn get_leader(&self, name: impl Into<Bytes>) -> Result<Option<KeyValue>, Error> {
-        let caller = Caller::default();
-        let oldest = LockQueue::of(self, &caller, &name.into()).oldest();
-        Ok(self.range(&caller, oldest, Consistency::Linearizable).await?.body.kvs.pop())
+    /// As for [`Handle::get`].
+    pub async fn get_leader(&self, name: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
+        let oldest = LockQueue::of(&self.client, &self.caller, &copied(name)).oldest();
+        Ok(self.read(oldest).await?.pop())
     }
 
     /// Watches the election `name`: yields the current leader, then each new value and each new leader.
-    pub fn watch_leader(&self, name: impl Into<Bytes>) -> Observed {
-        self.observe(&Caller::default(), &name.into())
+    pub fn watch_leader(&self, name: impl AsRef<[u8]>) -> Observed {
+        self.client.observe(&self.caller, &copied(name))
     }
 }
 
-/// A lock that is held; see [`Client::acquire_lock`]. Dropping the guard releases the lock in the background, in the same
+/// A lock that is held; see [`Handle::acquire_lock`]. Dropping the guard releases the lock in the background, in the same
 /// way as a [`LeaseGuard`] is revoked.
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
@@ -131,20 +131,19 @@ pub struct LockGuard {
 
 impl LockGuard {
     async fn acquire(
-        client: &Client,
+        handle: &Handle,
         name: Bytes,
         value: Bytes,
         ttl: Duration,
     ) -> Result<Self, ContestError> {
-        let lease = client.acquire_lease(ttl).await?;
-        let caller = Caller::default();
-        let queue = LockQueue::of(client, &caller, &name);
+        let lease = handle.acquire_lease(ttl).await?;
+        let queue = LockQueue::of(&handle.client, &handle.caller, &name);
         let put =
             PutRequest { key: queue.key(lease.id()), value, lease: lease.id(), ..PutRequest::default() };
         let wait = async {
             loop {
                 match wait_in_queue(&queue, &put).await {
-                    Err(ContestError::Request(error)) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+                    Err(ContestError::Request(error)) if error.is_retryable() => sleep(RETRY_PAUSE).await,
                     other => return other,
                 }
             }
@@ -154,7 +153,7 @@ impl LockGuard {
             () = lease.lost() => None,
             entry = wait => entry?,
         };
-        client.replica().alive().map_err(Error::from)?;
+        handle.client.serves_guards()?;
         match entry {
             Some(entry) if !lease.is_lost() => Ok(LockGuard { lease, name, entry }),
             _ => Err(ContestError::SessionExpired),
@@ -177,7 +176,7 @@ impl LockGuard {
         self.entry.created
     }
 
-    /// Returns a condition for [`Client::txn`] that is true only while this guard holds the lock.
+    /// Returns a condition for [`Handle::txn`] that is true only while this guard holds the lock.
     pub fn fence(&self) -> Compare {
         Compare {
             range: KeyRange::single(self.entry.key.clone()),
@@ -202,7 +201,8 @@ impl LockGuard {
 
     /// Waits until the holder's key is deleted.
     async fn key_deleted(&self) -> Result<(), ContestError> {
-        let (client, caller) = (&self.lease.client, Caller::default());
+        let client = &self.lease.handle.client;
+        let caller = keeper();
         let queue = LockQueue::of(client, &caller, &self.name);
         let own = RangeRequest::new(KeyRange::single(self.entry.key.clone()));
         loop {
@@ -240,7 +240,7 @@ async fn wait_in_queue(queue: &LockQueue<'_>, put: &PutRequest) -> Result<Option
     Ok(found.first().is_some_and(|own| own.create_revision == created).then_some(QueueEntry { key, created }))
 }
 
-/// The leadership of an election; see [`Client::acquire_leadership`]. Dropping the guard resigns in the background, in
+/// The leadership of an election; see [`Handle::acquire_leadership`]. Dropping the guard resigns in the background, in
 /// the same way as a [`LeaseGuard`] is revoked.
 #[derive(Debug)]
 #[must_use = "the leader resigns when the guard is dropped"]
@@ -262,7 +262,7 @@ impl LeaderGuard {
         self.0.fencing_revision()
     }
 
-    /// Returns a condition for [`Client::txn`] that is true only while this guard holds the leadership.
+    /// Returns a condition for [`Handle::txn`] that is true only while this guard holds the leadership.
     pub fn fence(&self) -> Compare {
         self.0.fence()
     }
@@ -270,8 +270,8 @@ impl LeaderGuard {
     /// Replaces the value that observers see, without a new election.
     ///
     /// # Errors
-    /// [`ContestError::NotLeader`] if the leadership is lost; otherwise as for [`Client::txn`].
-    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), ContestError> {
+    /// [`ContestError::NotLeader`] if the leadership is lost; otherwise as for [`Handle::txn`].
+    pub async fn set_value(&self, value: impl AsRef<[u8]>) -> Result<(), ContestError> {
         let LockGuard { lease, name, entry } = &self.0;
         let leader = LeaderKey {
             name: name.clone(),
@@ -279,7 +279,15 @@ impl LeaderGuard {
             created: entry.created,
             lease: lease.id(),
         };
-        lease.client.proclaim(&Caller::default(), &leader, value.into()).await.map(drop)
+        lease.handle.client.proclaim(&lease.handle.caller, &leader, copied(value)).await.map(drop)
+    }
+
+    /// Like [`LeaderGuard::set_value`], for an owned value.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), ContestError> {
+        self.set_value(value.into()).await
     }
 
     /// Waits until the leadership is lost; see [`LockGuard::lost`]. Cancel safe.

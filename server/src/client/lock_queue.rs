@@ -44,6 +44,17 @@ pub enum ContestError {
     WatchLost,
 }
 
+impl ContestError {
+    /// Returns whether another attempt can succeed: see [`Error::is_retryable`].
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            ContestError::Request(error) => error.is_retryable(),
+            ContestError::SessionExpired | ContestError::NoLeader => true,
+            ContestError::NotLeader | ContestError::WatchLost => false,
+        }
+    }
+}
+
 /// A lock or election queue, and the caller that is waiting in it.
 pub(crate) struct LockQueue<'a> {
     pub(crate) client: &'a Client,

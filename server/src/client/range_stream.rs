@@ -123,7 +123,7 @@ impl RangeStream {
     /// [`crate::error::NotNow`].
     pub async fn next(&mut self) -> Option<Result<RangeChunk, Error>> {
         let rest = self.rest.take()?;
-        Some(self.read(rest).await)
+        Some(self.read(rest).await.map_err(|error| self.client.replica().end_of_stream(error)))
     }
 
     /// Reserves memory to retain `bytes` of data that was already read, provided that the budget still has room to read

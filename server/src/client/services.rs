@@ -4,6 +4,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::health::Diagnosis;
+use super::open_guards::OpenGuards;
 use super::open_snapshots::OpenSnapshots;
 use crate::auth::passwords::Passwords;
 use crate::backups::{BackupChecks, Backups, RemoteBackups, Timelines};
@@ -11,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::config::Settings;
 use crate::environment::Environment;
 use crate::lease::Leases;
+use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::Budget;
 use crate::media::Choice;
 use crate::replica::Replica;
@@ -32,6 +34,7 @@ pub(crate) struct Services {
     pub(crate) wear: Arc<Wear>,
     pub(crate) passwords: Passwords,
     pub(crate) snapshots: OpenSnapshots,
+    pub(crate) guards: OpenGuards,
     /// Limits how much of the member's memory clients can use.
     pub(crate) budget: Arc<Budget>,
     pub(crate) config: Arc<Settings>,
@@ -68,6 +71,18 @@ impl Services {
         self.replica.closed.cancel();
         self.snapshots.close();
         self.replica.close();
+    }
+
+    /// Returns the thread pools, which a client that outlives the node must not keep alive.
+    pub(crate) fn pools(&self) -> Vec<BlockingPool> {
+        let replica = &self.replica;
+        let of_reads = [&replica.reads.pool, &replica.reads.scans, &replica.lookups.pool];
+        let of_backups = self
+            .backups
+            .iter()
+            .map(|local| &local.files)
+            .chain(self.remote_backups.iter().map(|remote| &remote.files));
+        of_reads.into_iter().chain(of_backups).cloned().collect()
     }
 
     /// Waits until all reads have released the engine and all backup file I/O has finished.

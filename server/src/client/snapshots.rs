@@ -137,7 +137,7 @@ impl SnapshotStream {
                 Ok((Step::End, _)) => self.ended = true,
                 Err(error) => {
                     self.ended = true;
-                    return Some(Err(error));
+                    return Some(Err(self.replica.end_of_stream(error)));
                 }
             }
         }

@@ -124,7 +124,13 @@ pub fn read(
         let wanted = || values::bad(given, "an integer from 4 to 31 (default: 10)");
         settings.bcrypt_cost = cost.ok_or_else(wanted)? as u32;
     }
-    if settings.tokens != AuthSettings::default().tokens {
+    if !BCRYPT_COSTS.contains(&settings.bcrypt_cost.into()) {
+        return Err(ConfigError::of_field("bcrypt-cost", settings.bcrypt_cost, "an integer from 4 to 31"));
+    }
+
+    if settings.tokens != (TokenKind::Simple { ttl: Duration::ZERO })
+        && settings.tokens != AuthSettings::default().tokens
+    {
         return sources.refuse_beside("auth.tokens", |name| name.starts_with("auth-token"));
     }
 

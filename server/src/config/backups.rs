@@ -56,12 +56,35 @@ impl RemoteBackupSettings {
     }
 }
 
-/// Parses the backup schedule, destinations and retention policy.
+/// Resolves and checks the backup schedule, destinations and retention policy.
 pub(super) fn read(
     sources: &Sources,
     config: &mut Config,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
+    read_flags(sources, config, notices)?;
+
+    if let Some(BackupSettings { dir, keep, .. }) = &config.backup {
+        if dir.as_os_str().is_empty() {
+            return Err(ConfigError::of_field("backup-dir", dir, "a directory"));
+        }
+        if *keep == 0 && config.backup_periods == BackupPeriods::default() {
+            return Err(ConfigError::of_field("backup-keep", keep, "1 or more"));
+        }
+    }
+
+    if let Some(RemoteBackupSettings { url, encrypt_to, .. }) = &config.remote_backup {
+        refuse_secrets(url, encrypt_to)?;
+        if !url.contains("://") {
+            return Err(ConfigError::Contradiction(format!(
+                "--backup-to is not a URL: {url}; use a URL such as s3://BUCKET/PATH, or --backup-dir for a directory"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn read_flags(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     if config.backup.is_some() || config.remote_backup.is_some() {
         let field = if config.backup.is_some() { "backup" } else { "remote_backup" };
         return sources.refuse_beside(field, |name| name.starts_with("backup-"));
@@ -91,15 +114,9 @@ pub(super) fn read(
     let encrypt_to = sources.text("backup-encrypt-to").unwrap_or_default();
     let encrypt_to: Vec<String> =
         encrypt_to.split(',').map(pasted::trim).filter(|key| !key.is_empty()).map(str::to_owned).collect();
-    refuse_secrets(url.as_deref().unwrap_or_default(), &encrypt_to)?;
+
     sources.set_duration("backup-check-every", &mut config.backup_check_every);
     match url {
-        Some(url) if !url.contains("://") => {
-            let why = format!(
-                "--backup-to is not a URL: {url}; use a URL such as s3://BUCKET/PATH, or --backup-dir for a directory"
-            );
-            return Err(ConfigError::Contradiction(why));
-        }
         Some(url) => {
             let (schedule, keep) = (schedule.clone(), keep.clone());
             let bytes_per_s = sources.text("backup-rate").and_then(|text| values::bytes(&text));

@@ -1,5 +1,5 @@
-//! Parses the raw settings into [`Settings`], and detects invalid values and conflicts before the member opens
-//! anything.
+//! Resolves and validates the [`Settings`] before the member opens anything. Command lines, `Config` values and builder
+//! methods all pass through [`settings`]. Defaults and checks must therefore look at the resulting value, not at the flag.
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ pub fn settings(sources: &Sources, mut settings: Settings) -> Result<Settings, C
     auth::read(sources, &mut config.auth, notices)?;
     http(sources, config)?;
     config.client_tls = tls::client(sources, config, notices)?;
+    tls::check_client(config, notices)?;
     config.log = log::settings(sources, *called_etcd)?;
     gates::read(sources, config, notices)?;
     cluster::check(sources, config, notices)?;
@@ -50,6 +51,7 @@ pub fn settings(sources: &Sources, mut settings: Settings) -> Result<Settings, C
 
     settings.etcd_wal_dir = sources.text("wal-dir").map(PathBuf::from).or(settings.etcd_wal_dir);
     settings.if_blank = backups::if_blank(sources, &settings)?.unwrap_or(settings.if_blank);
+    settings.is_resolved = true;
     settings.secure = sources.secure.clone().or(settings.secure);
     Ok(settings)
 }
@@ -97,6 +99,12 @@ fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(
         config.name = name;
     }
     config.data_dir = data_dir(sources, &config.name, called_etcd);
+    for (flag, value) in [("name", config.name.as_ref()), ("data-dir", config.data_dir.as_os_str())] {
+        if value.is_empty() {
+            return Err(ConfigError::of_field(flag, value, "allowed; omit it for the default"));
+        }
+    }
+
     if let Some(urls) = sources.listen_urls("listen-client-urls")? {
         config.listen_client = urls;
         if sources.get("advertise-client-urls").is_none() {
@@ -126,6 +134,16 @@ fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(
     if let Some(urls) = sources.advertised_urls("initial-advertise-peer-urls")? {
         config.advertise_peer = urls;
     }
+    for (flag, advertised) in [
+        ("advertise-client-urls", &config.advertise_client),
+        ("initial-advertise-peer-urls", &config.advertise_peer),
+    ] {
+        for url in advertised {
+            urls::check_advertised(url)
+                .map_err(|why| ConfigError::of_field(flag, url, &format!("a URL: {why}")))?;
+        }
+    }
+
     sources.set_bool("socket-reuse-port", &mut config.reuse_port);
     Ok(())
 }
@@ -155,15 +173,14 @@ fn timing_and_limits(sources: &Sources, config: &mut Config) -> Result<(), Confi
     config.heartbeat = ms("heartbeat-interval")?.or(config.heartbeat);
     config.election = ms("election-timeout")?.or(config.election);
     check_timing(config)?;
-    if let Some(ops) = sources.number("max-txn-ops", 1, 1 << 20)? {
-        config.txn_ops_max = ops as usize;
-    }
-    if let Some(bytes) = sources.number("max-request-bytes", 1, 1 << 30)? {
-        config.request_bytes_max = bytes as usize;
-    }
-    if let Some(streams) = sources.number("max-concurrent-streams", 1, u64::from(u32::MAX))? {
-        config.streams_max = streams as u32;
-    }
+
+    config.txn_ops_max = sources.number_or("max-txn-ops", config.txn_ops_max, 1..=1 << 20)?;
+    config.request_bytes_max =
+        sources.number_or("max-request-bytes", config.request_bytes_max, 1..=1 << 30)?;
+    config.streams_max =
+        sources.number_or("max-concurrent-streams", config.streams_max as usize, 1..=u32::MAX as usize)?
+            as u32;
+
     sources.set_duration("grpc-keepalive-min-time", &mut config.keepalive_min);
     sources.set_duration("grpc-keepalive-interval", &mut config.keepalive_interval);
     sources.set_duration("grpc-keepalive-timeout", &mut config.keepalive_timeout);
@@ -181,7 +198,9 @@ fn check_timing(config: &Config) -> Result<(), ConfigError> {
     // A device profile that is detected later always has consistent timing, so it needs no check.
     let Timing { heartbeat, election } = config.timing(config.media.unwrap_or_default());
     let (heartbeat_ms, election_ms) = (heartbeat.as_millis(), election.as_millis());
-    let why = if election_ms < 5 * heartbeat_ms {
+    let why = if heartbeat_ms == 0 {
+        "--heartbeat-interval must be at least 1ms".to_owned()
+    } else if election_ms < 5 * heartbeat_ms {
         format!(
             "--election-timeout[{election_ms}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat_ms}ms]"
         )
@@ -205,11 +224,22 @@ fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> R
     if let Some(path) = sources.text("log-partition") {
         config.log_partition = Some(path.into());
     }
-    config.memory_max_bytes = memory_max(sources)?.or(config.memory_max_bytes);
-    config.auto_compaction = auto_compaction(sources, config.auto_compaction)?;
-    if let Some(batch) = sources.number("compaction-batch-limit", 1, 1 << 30)? {
-        config.compaction_batch = batch as usize;
-    }
+    config.memory_max_bytes = memory_max(sources, config.memory_max_bytes)?;
+
+    config.auto_compaction = match retention(sources)?.or(config.auto_compaction) {
+        None => (config.profile == Profile::Pi).then_some(AutoCompaction::Periodic(PI_RETENTION)),
+        Some(AutoCompaction::Periodic(Duration::ZERO) | AutoCompaction::Revision(0)) => None,
+        Some(AutoCompaction::Revision(negative @ ..0)) => {
+            return Err(ConfigError::of_field(
+                "auto-compaction-retention",
+                negative,
+                "a number of revisions",
+            ));
+        }
+        kept => kept,
+    };
+    config.compaction_batch =
+        sources.number_or("compaction-batch-limit", config.compaction_batch, 1..=1 << 30)?;
     sources.set_duration("compaction-sleep-interval", &mut config.compaction_pause);
     sources.set_duration("scrub-interval", &mut config.scrub_interval);
     if let Some(text) = sources.text("card-endurance") {
@@ -220,24 +250,25 @@ fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> R
     Ok(())
 }
 
-fn memory_max(sources: &Sources) -> Result<Option<u64>, ConfigError> {
+fn memory_max(sources: &Sources, current: Option<u64>) -> Result<Option<u64>, ConfigError> {
     let given = sources.get("memory-max").filter(|given| !given.text.is_empty());
-    let Some(given) = given else { return Ok(None) };
-    match values::bytes(&given.text) {
-        Some(bytes) if bytes >= MEMORY_MIN_BYTES => Ok(Some(bytes)),
-        _ => Err(values::bad(
-            given,
-            format!(
-                "{} MiB or more: a lower limit leaves no memory for client requests",
-                MEMORY_MIN_BYTES >> 20
-            ),
-        )),
-    }
+    let bytes = given.map(|given| values::bytes(&given.text).unwrap_or(0)).or(current);
+    let Some(too_low) = bytes.filter(|bytes| *bytes < MEMORY_MIN_BYTES) else { return Ok(bytes) };
+
+    let wanted =
+        format!("{} MiB or more: a lower limit leaves no memory for client requests", MEMORY_MIN_BYTES >> 20);
+    Err(match given {
+        Some(given) => values::bad(given, wanted),
+        None => ConfigError::of_field("memory-max", too_low, &wanted),
+    })
 }
 
 fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
     if let Some(bytes) = sources.get("quota-backend-bytes").and_then(|given| values::integer(&given.text)) {
-        config.quota_bytes = if bytes == 0 { QUOTA_BYTES_DEFAULT } else { bytes };
+        config.quota_bytes = bytes;
+    }
+    if config.quota_bytes == 0 {
+        config.quota_bytes = QUOTA_BYTES_DEFAULT;
     }
     if config.quota_bytes > QUOTA_BYTES_SUGGESTED_MAX {
         notices.push(Notice::Warn(format!(
@@ -248,17 +279,10 @@ fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
 }
 
 /// A number without a unit means hours in `periodic` mode and revisions in `revision` mode.
-fn auto_compaction(
-    sources: &Sources,
-    current: Option<AutoCompaction>,
-) -> Result<Option<AutoCompaction>, ConfigError> {
+fn retention(sources: &Sources) -> Result<Option<AutoCompaction>, ConfigError> {
     let by_revision = sources.text("auto-compaction-mode").as_deref() == Some("revision");
-    let Some(given) = sources.get("auto-compaction-retention") else {
-        let on_pi = sources.text("profile").as_deref() == Some("pi");
-        return Ok(current.or(on_pi.then_some(AutoCompaction::Periodic(PI_RETENTION))));
-    };
+    let Some(given) = sources.get("auto-compaction-retention") else { return Ok(None) };
     let kept = match (values::count(&given.text), by_revision) {
-        (Some(0), _) => return Ok(None),
         (Some(revisions), true) => i64::try_from(revisions).ok().map(AutoCompaction::Revision),
         (Some(hours), false) => {
             hours.checked_mul(3600).map(|seconds| AutoCompaction::Periodic(Duration::from_secs(seconds)))
@@ -267,7 +291,6 @@ fn auto_compaction(
         (None, false) => values::duration(&given.text).map(AutoCompaction::Periodic),
     };
     match kept {
-        Some(AutoCompaction::Periodic(time)) if time.is_zero() => Ok(None),
         Some(kept) => Ok(Some(kept)),
         None if by_revision => {
             Err(values::bad(given, "a number of revisions (--auto-compaction-mode is revision)"))

@@ -28,12 +28,8 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     }
     sources.set_bool("force-new-cluster", &mut cluster.forced);
     sources.set_bool("strict-reconfig-check", &mut cluster.strict);
-    if let Some(learners) = sources.number("max-learners", 1, 1000)? {
-        cluster.learners_max = learners as usize;
-    }
-    if let Some(voters) = sources.number("voters", 0, 9)? {
-        cluster.voters = voters as usize;
-    }
+    cluster.learners_max = sources.number_or("max-learners", cluster.learners_max, 1..=1000)?;
+    cluster.voters = sources.number_or("voters", cluster.voters, 0..=9)?;
     if cluster.voters > 0 && cluster.voters.is_multiple_of(2) {
         let why = "--voters must be odd (1, 3, 5 or 7): an even number tolerates no more failures than the next lower odd \
              one";
@@ -42,12 +38,46 @@ pub fn check(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) 
     sources.set_duration("relieve-voter-after", &mut cluster.relieve_after);
     sources.set_duration("corrupt-check-time", &mut cluster.compare_every);
 
-    if cluster.initial.is_empty() || sources.invitation.is_some() {
+    if sources.has_own_transport {
+        Ok(())
+    } else if cluster.initial.is_empty() || sources.invitation.is_some() {
         initial_members(sources, config, notices)
     } else {
         let flags = ["initial-cluster", "initial-cluster-state", "discovery-srv"];
-        sources.refuse_beside("cluster.initial", |name| flags.contains(&name))
+        sources.refuse_beside("cluster.initial", |name| flags.contains(&name))?;
+        listed_members(sources, config)
     }
+}
+
+/// Completes and checks the members that a program has listed. They are told apart by address, so names may repeat.
+fn listed_members(sources: &Sources, config: &mut Config) -> Result<(), ConfigError> {
+    for url in config.cluster.initial.iter().flat_map(|member| &member.peer_urls) {
+        urls::check_advertised(url)
+            .map_err(|why| ConfigError::of_field("initial-cluster", url, &format!("a URL: {why}")))?;
+    }
+
+    let is_listed = |config: &Config| config.others().count() < config.cluster.initial.len();
+    let named = config.cluster.initial.iter().find(|member| member.name == config.name).cloned();
+    if let Some(own) = named.as_ref().filter(|_| !has_own_urls(sources, config)) {
+        config.advertise_peer = own.peer_urls.clone();
+    }
+
+    if config.cluster.listen.is_empty() && config.others().next().is_some() {
+        let why = "`Config::cluster.initial` lists other members, but this one has no peer listener: call `peer_addr`";
+        return Err(ConfigError::Contradiction(why.to_owned()));
+    }
+    if !is_listed(config) && !config.cluster.joining {
+        if !earlier_data::knows_its_cluster(&config.data_dir) {
+            return check_own(named.as_ref(), config);
+        }
+        config.initial_cluster_is_hint = true;
+    }
+    Ok(())
+}
+
+fn has_own_urls(sources: &Sources, config: &Config) -> bool {
+    sources.get("initial-advertise-peer-urls").is_some()
+        || config.advertise_peer != Config::default().advertise_peer
 }
 
 /// Reads the members with which this one founds a cluster, or those that it joins.
@@ -58,7 +88,7 @@ fn initial_members(
 ) -> Result<(), ConfigError> {
     let members = discovery::members(sources, members(sources)?, config, notices)?;
     let own = members.iter().find(|member| member.name == config.name);
-    if let (None, Some(own)) = (sources.get("initial-advertise-peer-urls"), own) {
+    if let Some(own) = own.filter(|_| !has_own_urls(sources, config)) {
         config.advertise_peer = own.peer_urls.clone();
     }
     if config.cluster.listen.is_empty() && (!members.is_empty() || discovery::selected(sources).is_some()) {

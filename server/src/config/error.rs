@@ -42,6 +42,11 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
+    /// Describes an invalid value that a program has set in its `Config`.
+    pub(super) fn of_field(flag: &str, value: impl std::fmt::Debug, wanted: &str) -> ConfigError {
+        ConfigError::Contradiction(format!("the setting for --{flag}: {value:?} is not {wanted}"))
+    }
+
     /// Returns the exit status. As in etcd, it is 2 if the command line cannot be parsed, and 1 otherwise.
     pub fn exit_code(&self) -> u8 {
         match self {

@@ -19,6 +19,8 @@ pub struct Settings {
     pub(crate) secure: Option<SecureSetup>,
     pub(crate) if_blank: IfBlank,
     pub(super) called_etcd: bool,
+    /// Whether defaults and checks have been applied.
+    pub(crate) is_resolved: bool,
     pub(super) notices: Vec<Notice>,
 }
 

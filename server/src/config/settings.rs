@@ -83,7 +83,7 @@ pub struct Config {
     pub keepalive_interval: Duration,
     /// How long the server waits for a ping response before closing the connection.
     pub keepalive_timeout: Duration,
-    /// The retention policy for automatic compaction; `None` = disabled.
+    /// The retention policy for automatic compaction; `None` = the profile's. A retention of zero disables it.
     pub auto_compaction: Option<AutoCompaction>,
     /// Revisions per batch of physical compaction.
     pub compaction_batch: usize,
@@ -110,7 +110,8 @@ pub struct Config {
     pub warn_apply: Duration,
     /// A unary request that takes longer than this is logged; zero = never.
     pub warn_request: Duration,
-    /// Data size in bytes above which the member raises the NOSPACE alarm and rejects writes; negative = no limit.
+    /// Data size in bytes above which the member raises the NOSPACE alarm and rejects writes; 0 = the default,
+    /// negative = no limit.
     pub quota_bytes: i64,
     /// Whether the leader periodically checkpoints the remaining TTL of long leases.
     pub lease_checkpoints: bool,
@@ -119,7 +120,7 @@ pub struct Config {
 }
 
 /// The cluster configuration that a member has before it connects to its peers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// Peer listeners; empty for a standalone member.
     pub listen: Vec<ListenUrl>,
@@ -339,13 +340,7 @@ impl Default for Config {
             reuse_port: false,
             advertise_client: vec!["http://localhost:2379".into()],
             advertise_peer: vec!["http://localhost:2380".into()],
-            cluster: ClusterSettings {
-                strict: true,
-                learners_max: 1,
-                relieve_after: RELIEVE_AFTER,
-                compare_every: COMPARE_EVERY,
-                ..ClusterSettings::default()
-            },
+            cluster: ClusterSettings::default(),
             peer_mdns: true,
             peer_address_is_derived: false,
             initial_cluster_is_hint: false,
@@ -429,5 +424,23 @@ impl Default for ClientTls {
 impl Default for LogSettings {
     fn default() -> LogSettings {
         LogSettings { level: LogLevel::Info, format: None, outputs: vec![LogOutput::Stderr], rotation: None }
+    }
+}
+
+impl Default for ClusterSettings {
+    fn default() -> ClusterSettings {
+        ClusterSettings {
+            listen: Vec::new(),
+            initial: Vec::new(),
+            joining: false,
+            invitation: None,
+            forced: false,
+            strict: true,
+            learners_max: 1,
+            voters: 0,
+            relieve_after: RELIEVE_AFTER,
+            compare_every: COMPARE_EVERY,
+            tls: None,
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! follow Go's rules: one dash or two; `--flag=value` or `--flag value`, where the value may begin with a dash; a
 //! boolean without a value is true, and does not consume the next argument; the last occurrence wins.
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ pub struct Sources {
     pub(super) secure: Option<super::SecureSetup>,
     /// The data directory if no flag names one; `None` = derived from the member's name.
     pub(super) default_data_dir: Option<PathBuf>,
+    /// Whether a simulation connects the members, so that they need no listeners.
+    pub(super) has_own_transport: bool,
 }
 
 /// The actions requested on the command line, as opposed to settings.
@@ -100,6 +103,21 @@ impl Sources {
         match values::count(&given.text) {
             Some(number) if (min..=max).contains(&number) => Ok(Some(number)),
             _ => Err(values::bad(given, format!("an integer from {min} to {max}"))),
+        }
+    }
+
+    /// Returns the flag's integer, or else the `current` value, which a program may have set. Either must be in `range`.
+    pub(super) fn number_or(
+        &self,
+        name: &str,
+        current: usize,
+        range: RangeInclusive<usize>,
+    ) -> Result<usize, ConfigError> {
+        let (min, max) = range.clone().into_inner();
+        match self.number(name, min as u64, max as u64)? {
+            Some(given) => Ok(given as usize),
+            None if range.contains(&current) => Ok(current),
+            None => Err(ConfigError::of_field(name, current, &format!("an integer from {min} to {max}"))),
         }
     }
 

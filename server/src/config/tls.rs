@@ -51,26 +51,9 @@ pub(super) fn client(
     };
     let trusted_ca_file = path(sources, "trusted-ca-file");
     let client_auth = trusted_ca_file.is_some() || sources.is_on("client-cert-auth");
-    if client_auth && trusted_ca_file.is_none() {
-        let why = "--client-cert-auth needs --trusted-ca-file: the CA that signed the client certificates";
-        return Err(ConfigError::Contradiction(why.to_owned()));
-    }
     let names = |name| sources.text(name).map(|names| values::list(&names)).unwrap_or_default();
     let allowed_hostnames = names("client-cert-allowed-hostname");
     let allowed_names = names("client-cert-allowed-cn");
-    for (name, given) in
-        [("client-cert-allowed-hostname", &allowed_hostnames), ("client-cert-allowed-cn", &allowed_names)]
-    {
-        if !given.is_empty() && !client_auth {
-            return Err(ConfigError::Contradiction(format!(
-                "--{name} needs --trusted-ca-file: without it clients do not present a certificate"
-            )));
-        }
-    }
-    for url in config.listen_client.iter().filter(|url| !url.tls) {
-        let what = if client_auth { "the certificate and client authentication" } else { "the certificate" };
-        notices.push(Notice::Warn(format!("{url} is not encrypted: {what} does not apply to it")));
-    }
     let version = |name| match sources.text(name).as_deref() {
         Some("TLS1.2") => Some(TlsVersion::V1_2),
         Some("TLS1.3") => Some(TlsVersion::V1_3),
@@ -91,10 +74,39 @@ pub(super) fn client(
         version_max: version("tls-max-version").unwrap_or(TlsVersion::V1_3),
         self_signed,
     };
-    if tls.version_min > tls.version_max {
-        return Err(ConfigError::Contradiction("--tls-min-version is above --tls-max-version".to_owned()));
-    }
     Ok(Some(tls))
+}
+
+/// Checks the client TLS settings, whether they come from flags or from a `Config`.
+pub(super) fn check_client(config: &Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
+    let Some(tls) = &config.client_tls else { return Ok(()) };
+    check_listener(tls)?;
+
+    for url in config.listen_client.iter().filter(|url| !url.tls) {
+        let what =
+            if tls.client_auth { "the certificate and client authentication" } else { "the certificate" };
+        notices.push(Notice::Warn(format!("{url} is not encrypted: {what} does not apply to it")));
+    }
+    Ok(())
+}
+
+fn check_listener(tls: &ClientTls) -> Result<(), ConfigError> {
+    let needs_ca =
+        |flag| format!("--{flag} needs --trusted-ca-file: without it clients do not present a certificate");
+    let why = match (tls.client_auth, &tls.trusted_ca_file) {
+        (true, None) => {
+            "--client-cert-auth needs --trusted-ca-file: the CA that signed the client certificates"
+                .to_owned()
+        }
+        (false, Some(_)) => {
+            "`ClientTls::trusted_ca_file` has no effect unless `client_auth` is set".to_owned()
+        }
+        (false, None) if !tls.allowed_hostnames.is_empty() => needs_ca("client-cert-allowed-hostname"),
+        (false, None) if !tls.allowed_names.is_empty() => needs_ca("client-cert-allowed-cn"),
+        _ if tls.version_min > tls.version_max => "--tls-min-version is above --tls-max-version".to_owned(),
+        _ => return Ok(()),
+    };
+    Err(ConfigError::Contradiction(why))
 }
 
 /// Reads the peer TLS settings. If neither certificates nor --peer-auto-tls are specified, the cluster uses its own CA,

@@ -10,9 +10,11 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use parking_lot::RwLock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::NotNow;
+use crate::threads::Thread;
 use crate::threads::{Body, Receiver, Sender, Threads, queue};
 
 /// The maximum number of threads. The limit bounds memory use: building a large response needs two copies of it, and
@@ -30,12 +32,17 @@ pub struct BlockingPool(Arc<PoolState>);
 
 struct PoolState {
     free: Arc<Semaphore>,
-    /// The queue of each thread.
-    threads: Vec<Sender<Body>>,
+    /// Empty once the pool has ended.
+    threads: RwLock<Vec<PoolThread>>,
     /// The number of jobs that may be running or queued.
     jobs_max: usize,
     /// The index of a thread for each further job that it can take.
     idle: Mutex<Vec<usize>>,
+}
+
+struct PoolThread {
+    jobs: Sender<Body>,
+    thread: Box<dyn Thread>,
 }
 
 impl std::fmt::Debug for BlockingPool {
@@ -61,7 +68,9 @@ impl BlockingPool {
     pub(crate) fn new(threads: &dyn Threads, number: usize) -> io::Result<BlockingPool> {
         let start = |_| {
             let (jobs, queue) = queue(threads.bell());
-            threads.spawn_low_priority("blocking", Box::new(move || run_jobs(&queue))).map(|_| jobs)
+            threads
+                .spawn_low_priority("blocking", Box::new(move || run_jobs(&queue)))
+                .map(|thread| PoolThread { jobs, thread })
         };
         Ok(BlockingPool::of((0..number).map(start).collect::<io::Result<_>>()?, 1))
     }
@@ -70,17 +79,19 @@ impl BlockingPool {
     pub(crate) fn for_short_jobs(threads: &dyn Threads) -> io::Result<BlockingPool> {
         let start = |_| {
             let (jobs, queue) = queue(threads.bell());
-            threads.spawn("lookup", Box::new(move || run_jobs(&queue))).map(|_| jobs)
+            threads
+                .spawn("lookup", Box::new(move || run_jobs(&queue)))
+                .map(|thread| PoolThread { jobs, thread })
         };
         let queues = (0..threads_for_short_jobs()).map(start).collect::<io::Result<_>>()?;
         Ok(BlockingPool::of(queues, SHORT_JOBS_QUEUED))
     }
 
-    fn of(threads: Vec<Sender<Body>>, jobs_per_thread: usize) -> BlockingPool {
+    fn of(threads: Vec<PoolThread>, jobs_per_thread: usize) -> BlockingPool {
         let jobs_max = threads.len() * jobs_per_thread;
         let free = Arc::new(Semaphore::new(jobs_max));
         let idle = Mutex::new((0..threads.len()).cycle().take(jobs_max).collect());
-        BlockingPool(Arc::new(PoolState { free, threads, jobs_max, idle }))
+        BlockingPool(Arc::new(PoolState { free, threads: RwLock::new(threads), jobs_max, idle }))
     }
 
     /// Returns whether any job is running or queued.
@@ -108,6 +119,18 @@ impl BlockingPool {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotNow> {
         self.one().await?.work(work).await
+    }
+
+    /// Ends the threads. Does not wait for them if a job is running, because its disk may hang.
+    pub(crate) fn end(&self) {
+        self.0.free.close();
+        let threads = std::mem::take(&mut *self.0.threads.write());
+        for PoolThread { jobs, thread } in threads {
+            drop(jobs);
+            if !self.is_busy() {
+                thread.join();
+            }
+        }
     }
 
     /// Waits until all threads are free, and closes the pool.
@@ -164,7 +187,13 @@ impl BlockingThread {
             let _thread = self;
             let _ = answer.send(work());
         };
-        pool.threads[number].send(Box::new(job)).map_err(|_| NotNow::Stopped)?;
+        pool.threads
+            .read()
+            .get(number)
+            .ok_or(NotNow::Stopped)?
+            .jobs
+            .send(Box::new(job))
+            .map_err(|_| NotNow::Stopped)?;
         drop(pool);
         answered.await.map_err(|_| NotNow::Stopped)
     }

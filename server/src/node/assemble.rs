@@ -7,6 +7,7 @@ use super::parts::Parts;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::backups::{BackupChecks, Timelines};
+use crate::client::OpenGuards;
 use crate::client::health::Diagnosis;
 use crate::client::{OpenSnapshots, Services};
 use crate::cluster::bootstrap::starting_member::{InitialMembership, StartingMember};
@@ -155,6 +156,7 @@ pub(super) async fn assemble(
         wear,
         passwords: Passwords::new(config.auth.bcrypt_cost),
         snapshots: OpenSnapshots::default(),
+        guards: OpenGuards::default(),
         budget,
         config: config.clone(),
         environment: environment.clone(),

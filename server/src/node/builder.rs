@@ -189,9 +189,31 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Replaces all settings. Later builder calls override individual settings.
+    /// Sets typed values. Call it first: [`build`](Builder::build) fails if it has undone an earlier call.
     pub fn config(mut self, config: Config) -> Self {
+        let own = &self.settings;
+        let kept = [
+            ("name", own.name == config.name),
+            ("data-dir", own.data_dir == config.data_dir),
+            ("log-partition", own.log_partition == config.log_partition),
+            ("listen-client-urls", config.listen_client.is_empty() || !self.client_addrs.is_empty()),
+        ];
+        let undone = kept
+            .iter()
+            .filter(|(_, is_kept)| !is_kept)
+            .find_map(|(flag, _)| self.overrides.methods.get(flag));
+        if let Some(method) = undone {
+            self.overrides.conflict = Some(format!("`config` would undo `{method}`; call `config` first"));
+        }
+
         *self.settings = config;
+        self.settings.is_resolved = false;
+        self
+    }
+
+    /// Records that a method has set what a flag also sets.
+    fn called(mut self, method: &'static str, flag: &'static str) -> Self {
+        self.overrides.methods.insert(flag, method);
         self
     }
 
@@ -204,9 +226,9 @@ impl Builder {
 
     /// Sets any flag of the `bramble` program, as in `.flag("memory-max", "128MiB")` or `.flag("max-txn-ops", 512)`.
     ///
-    /// A flag takes precedence over the [`Config`] and the other methods, in whichever order they are called. The
-    /// environment is not read. [`build`](Builder::build) fails if the name is unknown or the value is invalid. It also
-    /// fails if both flags and the `Config` describe TLS, tokens, backups or the initial members.
+    /// A flag takes precedence over the [`Config`]. The environment is not read. [`build`](Builder::build) fails if the
+    /// name is unknown, the value is invalid or empty, or another method sets the same. It also fails if both flags and
+    /// the `Config` describe TLS, tokens, backups or the initial members.
     pub fn flag(mut self, name: impl Into<String>, value: impl ToString) -> Self {
         self.overrides.flags.push((name.into(), value.to_string()));
         self
@@ -215,13 +237,13 @@ impl Builder {
     /// Sets the data directory.
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.settings.data_dir = dir.into();
-        self
+        self.called("data_dir", "data-dir")
     }
 
     /// Sets etcd's `--wal-dir`, for importing etcd's data directory. The directory is only read.
     pub fn etcd_wal_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.settings.etcd_wal_dir = Some(dir.into());
-        self
+        self.called("etcd_wal_dir", "wal-dir")
     }
 
     /// Saves the settings of `bramble init` or `bramble join` for later restarts.
@@ -251,20 +273,21 @@ impl Builder {
     /// Keeps the log on this partition instead of in the data directory.
     pub fn log_partition(mut self, device: impl Into<PathBuf>) -> Self {
         self.settings.log_partition = Some(device.into());
-        self
+        self.called("log_partition", "log-partition")
     }
 
     /// Sets the member's name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.settings.name = name.into();
-        self
+        self.called("name", "name")
     }
 
     /// Serves clients at `ip:port` instead of the address in the settings; port 0 lets the system choose. Call it once
-    /// per address. The addresses that were actually bound are advertised to clients.
+    /// per address. The addresses that were actually bound are advertised to clients. With a certificate, write
+    /// `https://ip:port`.
     pub fn client_addr(mut self, addr: impl Into<String>) -> Self {
         self.client_addrs.push(addr.into());
-        self
+        self.called("client_addr", "listen-client-urls")
     }
 
     /// Listens for peers at `ip:port` or `name:port`, and advertises this address to them. Connections use TLS unless
@@ -273,7 +296,7 @@ impl Builder {
     /// member listens on all addresses.
     pub fn peer_addr(mut self, addr: impl Into<String>) -> Self {
         self.overrides.peer_addr = Some(addr.into());
-        self
+        self.called("peer_addr", "initial-advertise-peer-urls")
     }
 
     /// Joins a cluster using an invitation created by [`Node::invite`](super::Node::invite) or `bramblectl member
@@ -283,14 +306,20 @@ impl Builder {
         self
     }
 
-    /// Disables all listeners, so that only clients in this process can use the node.
+    /// Disables the listeners of the [`Config`], so that only clients in this process can use the node. With
+    /// [`peer_addr`](Builder::peer_addr), it can still be a member of a cluster.
     pub fn in_process_only(mut self) -> Self {
+        if !self.client_addrs.is_empty() {
+            self.overrides.conflict =
+                Some("`client_addr` and `in_process_only` contradict each other; omit one".to_owned());
+        }
+
         self.settings.listen_client.clear();
         self.settings.listen_client_http.clear();
         self.settings.listen_metrics.clear();
         self.settings.advertise_client.clear();
         self.settings.cluster.listen.clear();
-        self
+        self.called("in_process_only", "listen-client-urls")
     }
 
     /// Keeps the log on `disk` and the state in `engine` instead of in files, for simulations. To restart the node,
@@ -339,6 +368,7 @@ impl Builder {
     #[doc(hidden)]
     pub fn net(mut self, net: Arc<dyn PeerNet>) -> Self {
         self.net = Some(net);
+        self.overrides.has_own_transport = true;
         self
     }
 
@@ -377,7 +407,17 @@ impl Builder {
                 self.client_addrs.iter().map(|addr| listen_url(addr)).collect::<Result<_, _>>()?;
             settings.advertise_client.clear();
         }
-        Ok(self.overrides.apply(settings)?)
+        let settings = self.overrides.apply(settings)?;
+
+        match self.client_addrs.iter().find(|addr| !addr.contains("://")) {
+            Some(addr) if settings.client_tls.is_some() => {
+                let why = format!(
+                    "`client_addr` would ignore the certificate: write https://{addr}, or http://{addr}"
+                );
+                Err(ConfigError::Contradiction(why).into())
+            }
+            _ => Ok(settings),
+        }
     }
 
     /// Returns whether other members can reach this one.
@@ -394,6 +434,9 @@ impl Builder {
 }
 
 fn listen_url(addr: &str) -> Result<ListenUrl, StartError> {
+    if addr.contains("://") {
+        return addr.parse().map_err(|_| StartError::Address(addr.into()));
+    }
     if let Some(port) = addr.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
         return Ok(ListenUrl { addr: ListenAddr::Localhost(port), tls: false });
     }

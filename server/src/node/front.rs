@@ -3,6 +3,7 @@ use crate::client::{Client, Services};
 use crate::config::Config;
 use crate::http::access::Access;
 use crate::http::listener::listen::{Apps, Listeners};
+use crate::http::listener::workers::WorkerThreads;
 use crate::{http, overview, rpc};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub(super) fn serve(
     services: &Arc<Services>,
     overview: &Arc<overview::Overview>,
     listeners: Listeners,
+    threads: &mut WorkerThreads,
     bodies_bytes: usize,
 ) -> std::io::Result<tokio::task::JoinHandle<()>> {
     let (config, metrics) = (&services.config, &services.replica.metrics);
@@ -54,5 +56,5 @@ pub(super) fn serve(
         metrics = metrics.merge(http::routes::status_page::routes(overview, None));
     }
     let apps = Apps { rpc, http, metrics, access, budget: services.budget.clone() };
-    listeners.serve(apps, services.replica.stop.clone())
+    listeners.serve_on(threads, apps, services.replica.stop.clone())
 }

@@ -10,20 +10,6 @@
 //!
 //! A node has no global state, so several nodes can run in one process. Each node has dedicated threads for the log,
 //! applying entries, watches, background work and Raft's tasks, plus several threads for connections and large reads.
-//! Connections are accepted on the tokio runtime that started the node.
-//!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use bramble_server::node::Node;
-//!
-//! let node = Node::builder().data_dir("/var/lib/bramble").client_addr("127.0.0.1:0").build().await?;
-//! node.ready(std::time::Duration::from_secs(10)).await?;
-//! let answer = node.client().put("greeting", "hello").await?;
-//! println!("revision {} at {:?}", answer.header.revision, node.client_addrs());
-//! node.shutdown().await;
-//! # Ok(())
-//! # }
-//! ```
 mod admission;
 mod assemble;
 mod blank_card;
@@ -54,6 +40,7 @@ pub use crate::limits::{blocking_pool, budget, memory};
 pub use crate::{client, error};
 pub use builder::{Builder, KeyError, StartError, TooFewDescriptors};
 
+use crate::client::Handle;
 use crate::client::{Caller, Services};
 use crate::cluster::identity::boot;
 use crate::cluster::membership::reconcile;
@@ -74,7 +61,7 @@ pub mod desks {
 }
 
 /// A running member. Dropping it stops the member without completing in-flight client requests. The drop waits for the
-/// member's threads, except after a failure, when a thread may be stuck in disk I/O.
+/// member's guards, ports and threads, except after a failure, when a thread may be stuck in disk I/O.
 pub struct Node {
     services: Arc<Services>,
     parts: Option<Parts>,
@@ -106,7 +93,7 @@ impl Node {
     /// Returns one message for each problem that would prevent startup with these settings. Each message explains how
     /// to fix the problem. Nothing is started or written, so this can be called while the member is running.
     pub fn problems(config: &Config) -> Vec<String> {
-        check::problems(&config.clone().into())
+        Node::builder().config(config.clone()).problems()
     }
 
     /// Returns warnings about upcoming problems with these settings: certificates that expire within 30 days.
@@ -181,11 +168,9 @@ impl Node {
     ///
     /// # Errors
     /// Returns [`error::MembersError::Deaf`] if this member has no peer listener. The request is also rejected if
-    /// authentication is enabled.
+    /// authentication is enabled: see [`Handle::invite`].
     pub async fn invite(&self) -> Result<String, error::Error> {
-        let invited = self.client().invite(&Caller::default(), Duration::ZERO).await?.body;
-        let address = invited.peer_urls.first().map_or("", String::as_str);
-        Ok(format!("{address} --token {}", self.client().token_text(&invited)))
+        self.handle().invite().await
     }
 
     /// Creates an invitation for several machines, and returns the arguments for `bramble join`. Returns `None` if the
@@ -201,6 +186,11 @@ impl Node {
         let invited = self.client().invite_machines(machines, ttl)?;
         let address = invited.peer_urls.first().map_or("", |url| crate::config::short_address(url));
         Ok(Some(format!("{address} --token {}", self.client().token_text(&invited))))
+    }
+
+    /// Returns a handle for keys, watches and locks. With authentication, continue with [`Handle::as_user`].
+    pub fn handle(&self) -> Handle {
+        self.client().with_caller(Caller::default())
     }
 
     /// Returns an in-process client. Its requests behave the same as requests over the network.
@@ -260,12 +250,13 @@ impl Node {
         self.services.replica.failure.wait().await
     }
 
-    /// Stops the node gracefully: transfers leadership to another member, stops accepting requests, completes in-flight
-    /// requests, closes streams, seals the log and releases the data directory.
+    /// Stops the node gracefully: releases its guards (for up to 3 s), transfers leadership to another member, completes
+    /// in-flight requests, closes streams, seals the log and releases the data directory.
     ///
     /// Unless the disk hangs, in-flight requests delay shutdown by at most 3 s, and a stuck read by a further 5 s. The
     /// leadership transfer takes at most 2 s plus two election timeouts, or three with a witness.
     pub async fn shutdown(mut self) {
+        self.services.guards.release_all().await;
         leadership::resign(&self.services.replica, "it is shutting down").await;
         crate::cluster::membership::witness::announce_stop(&self.services.replica).await;
         self.services.replica.stop.cancel();
@@ -278,9 +269,18 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        if self.services.replica.alive().is_ok() {
+            self.services.guards.release_all_blocking();
+        }
         self.services.replica.stop.cancel();
         if self.parts.take().is_some() {
             self.services.close();
         }
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("name", &self.services.config.name).finish_non_exhaustive()
     }
 }

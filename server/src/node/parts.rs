@@ -23,6 +23,8 @@ use crate::cluster::reachability::hello;
 use crate::cluster::transfer::corruption_check;
 use crate::cluster::withdrawal;
 use crate::failure::Failure;
+use crate::http::listener::workers::WorkerThreads;
+use crate::limits::blocking_pool::BlockingPool;
 use crate::overview::{self, Overview};
 use crate::peer::wire::Wire;
 use crate::replica::ReplicaThreads;
@@ -40,6 +42,8 @@ const READS_PATIENCE: Duration = Duration::from_secs(5);
 pub(super) struct Parts {
     pub(super) addrs: Vec<SocketAddr>,
     pub(super) served: Option<JoinHandle<()>>,
+    pub(super) workers: WorkerThreads,
+    pools: Vec<BlockingPool>,
     tasks: Vec<JoinHandle<()>>,
     pub(super) replica: Option<ReplicaThreads>,
     watches: Arc<Watches>,
@@ -63,6 +67,8 @@ impl Parts {
         Parts {
             addrs: Vec::new(),
             served: None,
+            workers: WorkerThreads::default(),
+            pools: Vec::new(),
             tasks: Vec::new(),
             replica: None,
             watches,
@@ -139,6 +145,7 @@ impl Parts {
             tasks.push(raft.spawn(auto_compaction::run(replica.clone(), setting)));
         }
         self.tasks = tasks;
+        self.pools = services.pools();
     }
 
     /// Lets leases expire as soon as their holders can renew them. Call it once the listeners serve.
@@ -198,12 +205,14 @@ impl Parts {
     /// Signals all components to stop and joins their threads.
     fn join(&mut self) {
         self.stop_tasks();
+        std::mem::take(&mut self.workers).join();
         if let Some(mut replica) = self.replica.take() {
             replica.join();
         }
         if let Some(pump) = self.pump.take() {
             pump.join();
         }
+        self.pools.iter().for_each(BlockingPool::end);
         self.dir = None;
     }
 

@@ -26,7 +26,7 @@ use crate::metrics::{ApplyMeter, Metrics};
 use crate::peer::wire::Wire;
 
 impl Builder {
-    /// Starts the node. Must be called inside a tokio runtime, which will accept client connections.
+    /// Starts the node. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// Returns a [`StartError`] that describes the problem and how to fix it.
@@ -78,8 +78,10 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     prepare_for_clients(&services, &listeners).await;
 
     parts.addrs = listeners.addrs();
-    parts.served =
-        Some(front::serve(&services, &overview, listeners, bodies_bytes).map_err(StartError::Thread)?);
+    parts.served = Some(
+        front::serve(&services, &overview, listeners, &mut parts.workers, bodies_bytes)
+            .map_err(StartError::Thread)?,
+    );
     parts.start_lease_time(services.cluster.clone());
     Ok(Node { services, parts: Some(parts) })
 }

@@ -13,7 +13,7 @@ use crate::threads::Threads;
 
 /// See the module documentation.
 pub(crate) struct Lookups {
-    pool: BlockingPool,
+    pub(crate) pool: BlockingPool,
     finished: Arc<AtomicU64>,
 }
 

@@ -124,6 +124,11 @@ impl ReplicaState {
         *self.engine.write() = None;
     }
 
+    /// Returns the error with which a stream ends: a failure of the member is the cause of any other.
+    pub(crate) fn end_of_stream(&self, error: Error) -> Error {
+        if self.failure.tripped() { NotNow::Failed.into() } else { error }
+    }
+
     /// Waits until the node stops or fails.
     pub(crate) async fn stopped(&self) {
         tokio::select! {

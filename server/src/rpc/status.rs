@@ -120,7 +120,7 @@ fn not_now_row(not_now: NotNow) -> (Code, &'static str) {
     };
     match not_now {
         NotNow::NoLeader => (Unavailable, "etcdserver: no leader"),
-        NotNow::Stopped => (Unavailable, "etcdserver: server stopped"),
+        NotNow::Stopped | NotNow::Failed => (Unavailable, "etcdserver: server stopped"),
         // etcd defines this code for the error, but actually sends Unknown. Clients that check the code expect the
         // defined code.
         NotNow::TooManyRequests => (ResourceExhausted, "etcdserver: too many requests"),

@@ -33,6 +33,7 @@ pub(crate) use large::Piece;
 use outbox::Backlog;
 use pump::{Feed, Pump, PumpHandle};
 pub use responses::WatchResponses;
+pub(crate) use streams::cancel_cause;
 pub use streams::{WatchRequests, WatchStream};
 
 /// For watchers that allow fragments, a response is split when it exceeds the maximum request size by this many bytes.

@@ -174,3 +174,15 @@ fn own(bytes: &mut Bytes) -> usize {
     *bytes = Bytes::copy_from_slice(bytes);
     bytes.len()
 }
+
+/// Returns why the member has canceled a watcher, which was to continue at the revision `wanted`.
+pub(crate) fn cancel_cause(response: &WatchResponse, wanted: i64) -> Error {
+    match response.cancel_reason.as_str() {
+        TOO_MANY => NotNow::TooManyRequests.into(),
+        INVALID_TOKEN => NotNow::InvalidToken.into(),
+        USER_EMPTY => Refusal::UserEmpty.into(),
+        REVISION_OLD => Refusal::AuthRevisionOld.into(),
+        PERMISSION_DENIED => Refusal::PermissionDenied.into(),
+        _ => Refusal::Compacted { wanted, compacted: response.compact_revision }.into(),
+    }
+}

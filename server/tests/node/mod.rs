@@ -2,6 +2,7 @@
 mod backups;
 mod cluster;
 mod crash;
+mod embedding;
 mod faults;
 mod flushed_behind;
 mod full;

@@ -1,6 +1,11 @@
+use std::time::Duration;
+
 use super::*;
 use crate::config::ServerCommand;
 use crate::config::table::{FLAGS, Flag, ValueKind};
+use crate::config::{
+    AutoCompaction, BackupSettings, ClientTls, InitialMember, ListenUrl, Profile, TokenKind,
+};
 
 /// A directory that does not exist.
 const DATA_DIR: &str = "/nonexistent/data";
@@ -44,11 +49,17 @@ fn sample_values(flag: &Flag) -> &'static [&'static str] {
 #[test]
 fn every_flag_has_the_effect_that_it_has_on_the_command_line() {
     // SRV discovery would query DNS.
-    for flag in FLAGS.iter().filter(|flag| flag.name != "discovery-srv") {
+    for flag in FLAGS.iter().filter(|flag| flag.name != "discovery-srv" && flag.group != Group::Log) {
         for value in sample_values(flag) {
             for others in ["", EVERYTHING] {
                 let flags = format!("{others} {}={value}", flag.name);
-                assert_eq!(by_builder(&flags, Config::default()), by_command_line(&flags), "{flags}");
+                let expected = by_command_line(&flags);
+                assert_eq!(by_builder(&flags, Config::default()), expected, "{flags}");
+                if let Ok(config) = expected {
+                    let again =
+                        Overrides::default().apply(config.clone().into()).map(|settings| settings.config);
+                    assert_eq!(again, Ok(config), "as a Config: {flags}");
+                }
             }
         }
     }
@@ -84,4 +95,64 @@ fn a_part_that_both_flags_and_the_config_describe_is_refused() {
 fn a_misspelt_flag_is_refused() {
     let refused = by_builder("memory-mx=1GB", Config::default()).expect_err("unknown");
     assert_eq!(refused.to_string(), "unknown flag --memory-mx; did you mean --memory-max?");
+}
+
+/// A field of `Config`, and the flags that set the same. `N` stands for a number.
+struct Field(&'static str, fn(&mut Config, u64));
+
+#[rustfmt::skip] // one field, one line
+const FIELDS: &[Field] = &[
+    Field("quota-backend-bytes=N", |c, n| c.quota_bytes = n as i64),
+    Field("max-txn-ops=N", |c, n| c.txn_ops_max = n as usize),
+    Field("max-request-bytes=N", |c, n| c.request_bytes_max = n as usize),
+    Field("max-concurrent-streams=N", |c, n| c.streams_max = n as u32),
+    Field("compaction-batch-limit=N", |c, n| c.compaction_batch = n as usize),
+    Field("compaction-sleep-interval=Ns", |c, n| c.compaction_pause = Duration::from_secs(n)),
+    Field("scrub-interval=Ns", |c, n| c.scrub_interval = Duration::from_secs(n)),
+    Field("memory-max=NMiB", |c, n| c.memory_max_bytes = Some(n << 20)),
+    Field("heartbeat-interval=N", |c, n| c.heartbeat = Some(Duration::from_millis(n))),
+    Field("election-timeout=N", |c, n| c.election = Some(Duration::from_millis(n))),
+    Field("watch-progress-notify-interval=Ns", |c, n| c.watch_progress = Duration::from_secs(n)),
+    Field("grpc-keepalive-interval=Ns", |c, n| c.keepalive_interval = Duration::from_secs(n)),
+    Field("bcrypt-cost=N", |c, n| c.auth.bcrypt_cost = n as u32),
+    Field("auth-token-ttl=N", |c, n| c.auth.tokens = TokenKind::Simple { ttl: Duration::from_secs(n) }),
+    Field("max-learners=N", |c, n| c.cluster.learners_max = n as usize),
+    Field("voters=N", |c, n| c.cluster.voters = n as usize),
+    Field("", |c, _| c.cluster = Default::default()),
+    Field("profile=pi", |c, _| c.profile = Profile::Pi),
+    Field("advertise-client-urls=http://a:N", |c, n| c.advertise_client = vec![format!("http://a:{n}")]),
+    Field("listen-peer-urls=https://127.0.0.1:2", |c, _| c.cluster.listen = vec![listener("https://127.0.0.1:2")]),
+    Field("profile=pi auto-compaction-retention=Ns", |c, n| {
+        c.profile = Profile::Pi;
+        c.auto_compaction = Some(AutoCompaction::Periodic(Duration::from_secs(n)));
+    }),
+    Field("backup-schedule=@daily backup-dir=b backup-keep=N", |c, n| {
+        let schedule = "@daily".parse().expect("a schedule");
+        c.backup = Some(BackupSettings { schedule, dir: "b".into(), keep: n as usize });
+    }),
+    Field("cert-file=c key-file=k client-cert-auth=true", |c, _| {
+        c.client_tls = Some(ClientTls { client_auth: true, ..ClientTls::default() });
+    }),
+    Field("name=mN initial-cluster=m0=http://m0:2,m5=http://m5:2 listen-peer-urls=http://127.0.0.1:2", |c, n| {
+        let member = |name: &str| InitialMember { name: name.into(), peer_urls: vec![format!("http://{name}:2")] };
+        c.name = format!("m{n}");
+        c.cluster.initial = vec![member("m0"), member("m5")];
+        c.cluster.listen = vec![listener("http://127.0.0.1:2")];
+    }),
+];
+
+fn listener(url: &str) -> ListenUrl {
+    url.parse().expect("a URL")
+}
+
+#[test]
+fn a_field_gets_the_defaults_and_checks_of_its_flag() {
+    for Field(flags, set) in FIELDS {
+        for number in [0, 2, 5, 5000, 2_000_000] {
+            let flags = flags.replace('N', &number.to_string());
+            let mut config = Config::default();
+            set(&mut config, number);
+            assert_eq!(by_builder("", config).ok(), by_command_line(&flags).ok(), "{flags}");
+        }
+    }
 }

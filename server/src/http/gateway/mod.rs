@@ -350,7 +350,9 @@ mod tests {
     #[test]
     fn streams_take_the_places_of_streams_under_either_root() {
         for root in ["/v3", "/v3beta"] {
-            let kind = |path: &str| class_of(&format!("{root}{path}")).kind;
+            let kind = |path: &str| {
+                crate::rpc::class_of(grpc_path(&format!("{root}{path}")).unwrap_or_default()).kind
+            };
             assert_eq!(kind("/watch"), Kind::WatchStreams);
             for stream in ["/lease/keepalive", "/election/observe", "/maintenance/snapshot"] {
                 assert_eq!(kind(stream), Kind::OtherStreams, "{stream}");
@@ -359,6 +361,6 @@ mod tests {
                 assert_eq!(kind(request), Kind::Requests, "{request}");
             }
         }
-        assert_eq!(class_of("/health").kind, Kind::Requests);
+        assert_eq!(grpc_path("/health"), None);
     }
 }

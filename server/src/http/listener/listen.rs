@@ -15,6 +15,7 @@ use super::dispatch::App;
 use super::serve::{self, ConnectionContext, Listener};
 use super::socket::{self, Socket, SocketFile};
 use super::unavailable;
+use super::workers::WorkerThreads;
 use super::workers::Workers;
 use crate::config::{Config, ListenAddr, ListenUrl, Profile};
 use crate::http::access::Access;
@@ -230,7 +231,8 @@ impl Listeners {
             listeners.push(Listener { socket: bound.socket.share()?, context });
         }
         let stop = CancellationToken::new();
-        tokio::spawn(serve::run(listeners, self.limits, Workers::start()?, stop.clone()));
+        let workers = Workers::start(&mut WorkerThreads::default())?;
+        workers.acceptor().spawn(serve::run(listeners, self.limits, workers, stop.clone()));
         Ok(stop.drop_guard())
     }
 
@@ -241,10 +243,19 @@ impl Listeners {
     /// # Errors
     /// Fails if the worker threads cannot be spawned.
     pub fn serve(self, apps: Apps, stop: CancellationToken) -> io::Result<tokio::task::JoinHandle<()>> {
+        self.serve_on(&mut WorkerThreads::default(), apps, stop)
+    }
+
+    pub(crate) fn serve_on(
+        self,
+        threads: &mut WorkerThreads,
+        apps: Apps,
+        stop: CancellationToken,
+    ) -> io::Result<tokio::task::JoinHandle<()>> {
         if self.identity.is_none() && self.bound.iter().any(|bound| bound.tls) {
             return Err(io::Error::other("a TLS listener has no certificate"));
         }
-        let workers = if self.bound.is_empty() { Workers::none() } else { Workers::start()? };
+        let workers = if self.bound.is_empty() { Workers::none() } else { Workers::start(threads)? };
         let limits = |budget: Arc<Budget>, descriptors| {
             let advice = if budget.limit(Kind::Connections).all < descriptors {
                 "to allow more, raise --memory-max or remove --profile=pi".to_owned()
@@ -276,7 +287,7 @@ impl Listeners {
                 ConnectionContext { app, limits, overflow, identity, tls_optional: bound.tls_optional };
             listeners.push(Listener { socket: bound.socket, context });
         }
-        Ok(tokio::spawn(serve::run(listeners, self.limits, workers, stop)))
+        Ok(workers.acceptor().spawn(serve::run(listeners, self.limits, workers, stop)))
     }
 }
 

@@ -5,5 +5,5 @@ pub mod listen;
 mod serve;
 mod socket;
 mod unavailable;
-mod workers;
+pub(crate) mod workers;
 mod write_coalescing;

@@ -27,6 +27,23 @@ pub(super) struct Workers {
     _until: DropGuard,
 }
 
+/// Ends the workers from outside, together with their listeners and connections.
+#[derive(Default)]
+pub(crate) struct WorkerThreads {
+    ended: CancellationToken,
+    threads: Vec<thread::JoinHandle<()>>,
+}
+
+impl WorkerThreads {
+    pub(crate) fn join(self) {
+        self.ended.cancel();
+        for thread in self.threads {
+            // The panic hook has reported any panic.
+            let _ = thread.join();
+        }
+    }
+}
+
 struct Worker {
     runtime: Handle,
     connections: Arc<AtomicUsize>,
@@ -38,12 +55,17 @@ impl Workers {
     ///
     /// # Errors
     /// Fails if a thread cannot be spawned.
-    pub(super) fn start() -> io::Result<Workers> {
-        let ended = CancellationToken::new();
+    pub(super) fn start(threads: &mut WorkerThreads) -> io::Result<Workers> {
+        let until = threads.ended.clone().drop_guard();
         let processors = thread::available_parallelism().map_or(1, usize::from);
         let workers =
-            (0..(processors - 1).max(1)).map(|_| Worker::start(ended.clone())).collect::<io::Result<_>>()?;
-        Ok(Workers { workers, _until: ended.drop_guard() })
+            (0..(processors - 1).max(1)).map(|_| Worker::start(threads)).collect::<io::Result<_>>()?;
+        Ok(Workers { workers, _until: until })
+    }
+
+    /// Returns the runtime that accepts connections. On the host's, a dropped node could not close its ports at once.
+    pub(super) fn acceptor(&self) -> Handle {
+        self.workers.first().map_or_else(Handle::current, |first| first.runtime.clone())
     }
 
     /// Creates an empty set of workers for a member without listeners, which uses only the host program's threads.
@@ -80,10 +102,11 @@ async fn tick() {
 }
 
 impl Worker {
-    fn start(ended: CancellationToken) -> io::Result<Worker> {
+    fn start(all: &mut WorkerThreads) -> io::Result<Worker> {
+        let ended = all.ended.clone();
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        thread::Builder::new().name("net".into()).spawn(move || {
+        let thread = thread::Builder::new().name("net".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     () = ended.cancelled() => {}
@@ -93,6 +116,7 @@ impl Worker {
             // Dropping the runtime would wait for its blocking threads.
             runtime.shutdown_background();
         })?;
+        all.threads.push(thread);
         Ok(Worker { runtime: handle, connections: Arc::default() })
     }
 }
@@ -121,7 +145,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_spread_and_end_with_the_workers() {
-        let workers = Workers::start().expect("threads");
+        let workers = Workers::start(&mut WorkerThreads::default()).expect("threads");
         let (tracker, stay) = (TaskTracker::new(), CancellationToken::new());
         let (told, threads) = mpsc::channel();
         for _ in 0..2 * workers.workers.len() {

@@ -1,0 +1,138 @@
+//! The API for programs that embed a member. Its guards are in `lease_guard` and `lock_guard`.
+use std::fmt;
+use std::time::Duration;
+
+use bramble_store::types::{
+    Compare, DeleteRequest, KeyRange, KeyValue, LeaseId, Op, PutRequest, RangeRequest, TxnReply, TxnRequest,
+    copied,
+};
+
+use super::handle::Client;
+use super::streams::Changes;
+use crate::error::Error;
+use crate::replica::answers::{Caller, Consistency, WatchCreate};
+
+/// Reads, writes and watches the keys of a member as one caller. It is cheap to clone, and can be sent to other tasks.
+///
+/// Keys and values are anything that is `AsRef<[u8]>`. Reads are linearizable, and writes are durable on a quorum when
+/// the call returns. [`Error::is_retryable`] says whether a failed call is worth repeating.
+#[derive(Clone)]
+pub struct Handle {
+    pub(super) client: Client,
+    pub(super) caller: Caller,
+}
+
+impl Client {
+    /// Returns a handle that makes all its requests as this caller.
+    pub fn with_caller(&self, caller: Caller) -> Handle {
+        Handle { client: self.clone(), caller }
+    }
+}
+
+// The type's documentation covers the errors of all methods.
+#[allow(clippy::missing_errors_doc)]
+impl Handle {
+    /// Returns a handle with the permissions of this user. The program has the data directory, so it needs no password.
+    /// The name is ignored while authentication is disabled.
+    pub fn as_user(&self, name: impl Into<String>) -> Handle {
+        self.client.with_caller(Caller::user(name))
+    }
+
+    /// Returns the client for the rest of etcd's API. Its methods take a [caller](Handle::caller).
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns who makes the requests.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the value of a key, with its revisions; `None` if there is no such key.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
+        Ok(self.read(RangeRequest::new(KeyRange::single(copied(key)))).await?.pop())
+    }
+
+    /// Returns all keys that begin with `prefix`, in key order.
+    pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, Error> {
+        self.read(RangeRequest::new(prefix_range(prefix))).await
+    }
+
+    pub(super) async fn read(&self, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {
+        Ok(self.client.range(&self.caller, request, Consistency::Linearizable).await?.body.kvs)
+    }
+
+    /// Writes a key. Returns the revision of the write.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Error> {
+        self.put_with_lease(key, value, LeaseId::NONE).await
+    }
+
+    /// Writes a key that is deleted when the lease ends. Returns the revision of the write.
+    pub async fn put_with_lease(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<i64, Error> {
+        let request = PutRequest { lease, ..PutRequest::new(key, value) };
+        Ok(self.client.put(&self.caller, request).await?.header.revision)
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let request = DeleteRequest { range: KeyRange::single(copied(key)), prev_kv: false };
+        Ok(self.client.delete(&self.caller, request).await?.body.deleted > 0)
+    }
+
+    /// Runs a transaction, as built with [`TxnRequest::when`] and [`TxnRequest::then`].
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnReply, Error> {
+        Ok(self.client.txn(&self.caller, request, Consistency::Linearizable).await?.body)
+    }
+
+    /// Writes a key if its current value is `expected`; `None` means that the key must not exist. Returns whether the
+    /// key was written.
+    pub async fn compare_and_swap(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Option<&[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        let condition =
+            expected.map_or_else(|| Compare::absent(&key), |expected| Compare::has_value(&key, expected));
+        Ok(self.txn(TxnRequest::default().when(condition).then(Op::put(key, value))).await?.succeeded)
+    }
+
+    /// Watches all keys that begin with `prefix` for future changes.
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Changes, Error> {
+        self.watch_prefix_from(prefix, 0).await
+    }
+
+    /// Like [`Handle::watch_prefix`], beginning with the changes at `revision`. Use it to resume a watch.
+    pub async fn watch_prefix_from(&self, prefix: impl AsRef<[u8]>, revision: i64) -> Result<Changes, Error> {
+        let create = WatchCreate { start_revision: revision, ..WatchCreate::new(prefix_range(prefix)) };
+        Changes::open(&self.client, &self.caller, create).await
+    }
+
+    /// Creates an invitation for one other member, valid for an hour. Pass the text to
+    /// [`Builder::join`](crate::Builder::join), or append it to `bramble join`. Needs a peer listener, and the role `root`.
+    pub async fn invite(&self) -> Result<String, Error> {
+        let invited = self.client.invite(&self.caller, Duration::ZERO).await?.body;
+        let address = invited.peer_urls.first().map_or("", String::as_str);
+        Ok(format!("{address} --token {}", self.client.token_text(&invited)))
+    }
+}
+
+/// Omits the caller, which may be a token.
+impl fmt::Debug for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle").field("client", &self.client).finish_non_exhaustive()
+    }
+}
+
+/// etcd's API refuses an empty key, and writes "all keys" with two zero bytes.
+fn prefix_range(prefix: impl AsRef<[u8]>) -> KeyRange {
+    match prefix.as_ref() {
+        [] => KeyRange::from_wire("\0".into(), "\0".into()),
+        prefix => KeyRange::prefix(copied(prefix)),
+    }
+}

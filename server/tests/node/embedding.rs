@@ -1,0 +1,182 @@
+//! What a program that embeds a member relies on: its settings, streams that end, and a stop that leaves nothing behind.
+use std::sync::Arc;
+use std::time::Duration;
+
+use bramble_server::{Config, Error, Handle, NewPassword, NotNow, Refusal};
+use bramble_store::disk::sim::{Fault, SimDisk};
+use bramble_store::engine::mem::Mem;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[tokio::test]
+async fn conflicts_and_empty_values_are_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let new = || builder(dir.path());
+    for (builder, cause) in [
+        (new().join(" "), "invitation is empty"),
+        (new().name(""), "--name"),
+        (new().data_dir(""), "--data-dir"),
+        (new().flag("memory-max", ""), "is empty"),
+        (new().flag("name", "other"), "set the same"),
+        (new().flag("log-level", "debug"), "no effect"),
+        (new().config(Config::default()), "call `config` first"),
+        (new().client_addr("127.0.0.1:0").in_process_only(), "contradict"),
+        (new().peer_addr("127.0.0.1:0"), "fixed port"),
+        (
+            new().client_addr("127.0.0.1:0").flag("cert-file", "c").flag("key-file", "k"),
+            "ignore the certificate",
+        ),
+    ] {
+        assert!(builder.problems().concat().contains(cause), "{cause}: {:?}", builder.problems());
+        assert!(builder.build().await.expect_err(cause).to_string().contains(cause));
+    }
+
+    let slow = Config { heartbeat: Some(HOUR), ..Config::default() };
+    assert!(Node::problems(&slow).concat().contains("--heartbeat-interval"));
+}
+
+async fn enable_authentication(client: &Client) {
+    client.user_add(&anyone(), "root", NewPassword::None).await.expect("added");
+    client.user_grant_role(&anyone(), "root", "root").await.expect("granted");
+    client.auth_enable(&anyone()).await.expect("enabled");
+}
+
+#[derive(Clone, Copy, Debug)]
+enum StreamKind {
+    Changes,
+    Leaders,
+    Range,
+    Snapshot,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Shutdown,
+    Drop,
+    DiskFailure,
+    Compaction,
+    Authentication,
+}
+
+/// Opens a stream that begins at revision 2.
+async fn open(handle: &Handle, kind: StreamKind) -> Result<BoxStream<'static, Result<(), Error>>, Error> {
+    Ok(match kind {
+        StreamKind::Changes => handle.watch_prefix_from("job/", 2).await?.map_ok(drop).boxed(),
+        StreamKind::Leaders => handle.watch_leader("job").map_ok(drop).boxed(),
+        StreamKind::Range => {
+            let request = RangeRequest { revision: 2, ..get("job/a") };
+            let chunks = handle.client().range_stream(handle.caller(), request, Default::default()).await?;
+            stream::unfold(chunks, |mut chunks| async { Some((chunks.next().await?.map(drop), chunks)) })
+                .boxed()
+        }
+        StreamKind::Snapshot => {
+            let blobs = handle.client().image(handle.caller()).await?;
+            stream::unfold(blobs, |mut blobs| async { Some((blobs.next().await?.map(drop), blobs)) }).boxed()
+        }
+    })
+}
+
+async fn errors_of(kind: StreamKind, ending: Ending) -> Vec<Error> {
+    let disk = SimDisk::new(1);
+    let node = builder(Path::new("/data"))
+        .storage(Arc::new(disk.clone()), Mem::new())
+        .build()
+        .await
+        .expect("started");
+    node.ready(PATIENCE).await.expect("ready");
+    let handle = node.handle();
+    for value in [b"1", b"2", b"3"] {
+        handle.put("job/a", value).await.expect("written");
+    }
+
+    match ending {
+        Ending::Compaction => drop(handle.client().compact(&anyone(), 4, false).await.expect("compacted")),
+        Ending::Authentication => enable_authentication(handle.client()).await,
+        Ending::Shutdown | Ending::Drop | Ending::DiskFailure => {}
+    }
+    let items = match open(&handle, kind).await {
+        Ok(items) => items,
+        Err(refusal) => return vec![refusal],
+    };
+    match ending {
+        Ending::Shutdown => node.shutdown().await,
+        Ending::Drop => drop(node),
+        Ending::DiskFailure => {
+            while handle.put("k", "v").await.is_ok() {
+                disk.fail_at_call(disk.calls() + 1, Fault::Io);
+            }
+            node.failed().await;
+        }
+        Ending::Compaction | Ending::Authentication => {}
+    }
+
+    let items: Vec<_> = within(&format!("{kind:?} after {ending:?}"), items.take(10).collect()).await;
+    items.into_iter().filter_map(Result::err).collect()
+}
+
+#[tokio::test]
+async fn every_stream_ends_with_one_error_that_names_the_cause() {
+    use StreamKind::{Changes, Leaders, Range, Snapshot};
+    let all = &[Changes, Leaders, Range, Snapshot][..];
+    for (ending, kinds, cause) in [
+        (Ending::Shutdown, all, Error::from(NotNow::Stopped)),
+        (Ending::Drop, all, NotNow::Stopped.into()),
+        (Ending::DiskFailure, all, NotNow::Failed.into()),
+        (Ending::Authentication, all, Refusal::UserEmpty.into()),
+        // The others need no history.
+        (Ending::Compaction, &[Changes, Range], Refusal::Compacted { wanted: 2, compacted: 4 }.into()),
+    ] {
+        assert!(!cause.is_retryable());
+        for kind in kinds {
+            assert_eq!(
+                errors_of(*kind, ending).await,
+                std::slice::from_ref(&cause),
+                "{kind:?} after {ending:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn guards_outlive_auth_enable_and_new_ones_need_a_permission() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = start(dir.path()).await;
+    let early = node.handle().acquire_lock("door", Duration::from_secs(4)).await.expect("locked");
+    enable_authentication(&node.client()).await;
+
+    assert!(tokio::time::timeout(early.lease().ttl() * 3 / 2, early.lost()).await.is_err());
+    let refused = node.handle().as_user("nobody").acquire_lock("door", HOUR).await.expect_err("no role");
+    assert_eq!(refused, Error::from(Refusal::PermissionDenied).into());
+
+    early.release().await.expect("released");
+    let leader = node.handle().as_user("root").acquire_leadership("door", b"a", HOUR).await.expect("elected");
+    leader.set_value(b"b").await.expect("proclaimed");
+}
+
+#[tokio::test]
+async fn a_stopped_node_has_released_its_guards_ports_and_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.58:0").expect("a port"));
+    let [client, peer] = sockets.map(|socket| socket.local_addr().expect("bound").to_string());
+    let mut held = Vec::new();
+
+    for round in 0..5 {
+        let member = builder(dir.path()).client_addr(&client).peer_addr(&peer).flag("peer-mdns", false);
+        let node = member.build().await.expect("nothing is in use");
+        node.ready(PATIENCE).await.expect("ready");
+        let handle = node.handle();
+        assert_eq!(handle.get_prefix("").await, Ok(Vec::new()), "round {round}");
+
+        held.push(handle.acquire_lock("held", HOUR).await.expect("locked"));
+        drop(handle.acquire_lock("dropped", HOUR).await.expect("locked"));
+        if round % 2 == 0 {
+            node.shutdown().await
+        } else {
+            drop(node)
+        }
+        assert!(held[round].lease().is_lost());
+    }
+}
