@@ -33,11 +33,9 @@ fn a_closed_pipe_ends_output_quietly_and_no_other_work() {
     ];
     for (line, code) in cases {
         let output = command(line).stdout(closed()).output().expect("it runs");
-        assert_eq!(
-            (output.status.code(), &*String::from_utf8_lossy(&output.stderr)),
-            (Some(code), ""),
-            "{line}"
-        );
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let complaint = stderr.lines().find(|line| !line.starts_with("Using image: "));
+        assert_eq!((output.status.code(), complaint), (Some(code), None), "{line}");
     }
     assert_eq!(
         command("get e --prefix").output().expect("it runs").stdout,

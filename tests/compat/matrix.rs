@@ -28,6 +28,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("/bramblepb.Certificates/Issue", "the same"),
     ("/bramblepb.Certificates/List", "the same"),
     ("/bramblepb.Certificates/Revoke", "the same"),
+    ("/bramblepb.Trust/IssueWithRole", "the same"),
+    ("/bramblepb.Trust/Rotate", "the same"),
     ("/bramblepb.Witness/Add", "the same"),
     ("/bramblepb.Witness/Remove", "the same"),
 ];

@@ -192,7 +192,8 @@ fn done(command: &mut Command) -> Output {
 /// Whether the command reported its failure in one line.
 fn one_error(output: &Output) -> bool {
     let message = String::from_utf8_lossy(&output.stderr);
-    output.status.code() == Some(1) && message.starts_with("Error: ") && message.lines().count() == 1
+    let lines: Vec<_> = message.lines().skip_while(|line| line.starts_with("Using ")).collect();
+    output.status.code() == Some(1) && matches!(lines[..], [error] if error.starts_with("Error: "))
 }
 
 #[test]

@@ -285,7 +285,7 @@ mod tests {
                     source
                         .split("\"/")
                         .skip(1)
-                        .filter_map(|rest| Some(format!("/{}", rest.split_once('"')?.0))),
+                        .filter_map(|rest| Some(format!("/{}", rest.split_once(['"', '?'])?.0))),
                 );
             }
         }

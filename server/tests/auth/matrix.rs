@@ -100,6 +100,7 @@ impl Matrix {
             "bramblepb.Backup" => self.backup(method, token).await,
             "bramblepb.Invitations" => self.invitations(method, token).await,
             "bramblepb.Certificates" => self.certificates(method, token).await,
+            "bramblepb.Trust" => self.trust(method, token).await,
             "bramblepb.Witness" => self.witness(method, token).await,
             "v3lockpb.Lock" => self.lock(method, token).await,
             "v3electionpb.Election" => self.election(method, token).await,

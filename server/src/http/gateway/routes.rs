@@ -100,15 +100,8 @@ mod tests {
         let routes = |path: &str| ROUTES.iter().filter(|route| route.rpc == path).count();
         for method in METHODS {
             let none_in_etcd = method.path == "/etcdserverpb.KV/RangeStream"
-                || [
-                    "grpc.health.v1.Health",
-                    "bramblepb.Backup",
-                    "bramblepb.Diagnosis",
-                    "bramblepb.Invitations",
-                    "bramblepb.Certificates",
-                    "bramblepb.Witness",
-                ]
-                .contains(&method.service);
+                || method.service == "grpc.health.v1.Health"
+                || method.service.starts_with("bramblepb.");
             assert_eq!(routes(method.path), usize::from(!none_in_etcd), "{}", method.path);
         }
         assert!(ROUTES.iter().all(|route| route.method().is_some()), "a route without an RPC");

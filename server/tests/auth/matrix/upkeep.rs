@@ -3,11 +3,13 @@ use bramble_proto::bramblepb::backup_client::BackupClient;
 use bramble_proto::bramblepb::certificates_client::CertificatesClient;
 use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
+use bramble_proto::bramblepb::trust_client::TrustClient;
 use bramble_proto::bramblepb::witness_client::WitnessClient;
 use bramble_proto::bramblepb::{
     AddWitnessRequest, FactsRequest, ImageRequest, InviteRequest, IssueRequest, ListRequest,
     RemoveWitnessRequest, RevokeRequest,
 };
+use bramble_proto::bramblepb::{IssueWithRoleRequest, RotateRequest};
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use bramble_proto::health::HealthCheckRequest;
@@ -102,6 +104,20 @@ impl Matrix {
             "Issue" => outcome(client.issue(with(token, IssueRequest::default())).await).map(drop),
             "List" => outcome(client.list(with(token, ListRequest {})).await).map(drop),
             "Revoke" => outcome(client.revoke(with(token, RevokeRequest::default())).await).map(drop),
+            _ => return None,
+        };
+        Some((Needs::Root, answer))
+    }
+
+    pub(super) async fn trust(&self, method: &str, token: Option<&str>) -> Option<Row> {
+        let mut client = TrustClient::new(self.world.front.clone());
+        let answer = match method {
+            "IssueWithRole" => {
+                let mut request = IssueWithRoleRequest::default();
+                request.role = "data".to_owned();
+                outcome(client.issue_with_role(with(token, request)).await).map(drop)
+            }
+            "Rotate" => outcome(client.rotate(with(token, RotateRequest::default())).await).map(drop),
             _ => return None,
         };
         Some((Needs::Root, answer))

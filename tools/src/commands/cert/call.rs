@@ -2,7 +2,7 @@
 
 use tonic::{Code, Response, Status};
 
-use crate::cli::report::{Failure, Report};
+use crate::cli::report::Failure;
 use crate::client::session::Session;
 use crate::commands::etcd::{CallFailure, RequestError};
 
