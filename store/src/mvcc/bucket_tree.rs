@@ -18,8 +18,17 @@ pub(crate) struct Bucket {
     pub(crate) live: u64,
     /// No key in the bucket was created or deleted after this main revision.
     pub(crate) changed: i64,
+    /// No key in the bucket was deleted after this main revision.
+    pub(crate) last_delete: i64,
     /// Number of deletes since the bucket was last split.
     pub(crate) deletes: u64,
+}
+
+impl Bucket {
+    /// Returns an empty bucket whose past up to main revision `main` is unknown.
+    pub(crate) fn known_after(main: i64) -> Bucket {
+        Bucket { live: 0, changed: main, last_delete: main, deletes: 0 }
+    }
 }
 
 /// A kind of bucket that a scan has to visit.
@@ -29,6 +38,8 @@ pub(crate) enum BucketKind {
     Occupied,
     /// Buckets in which a key may have been created or deleted after this main revision.
     ChangedAfter(i64),
+    /// Buckets in which a key may have been deleted after this main revision.
+    DeletedAfter(i64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +48,21 @@ struct Summary {
     live_min: u64,
     changed_min: i64,
     changed_max: i64,
+    last_delete_min: i64,
+    last_delete_max: i64,
 }
 
 impl Summary {
     fn of(bucket: Bucket) -> Summary {
-        let Bucket { live, changed, .. } = bucket;
-        Summary { live, live_min: live, changed_min: changed, changed_max: changed }
+        let Bucket { live, changed, last_delete, .. } = bucket;
+        Summary {
+            live,
+            live_min: live,
+            changed_min: changed,
+            changed_max: changed,
+            last_delete_min: last_delete,
+            last_delete_max: last_delete,
+        }
     }
 
     fn and(self, other: Summary) -> Summary {
@@ -51,6 +71,8 @@ impl Summary {
             live_min: self.live_min.min(other.live_min),
             changed_min: self.changed_min.min(other.changed_min),
             changed_max: self.changed_max.max(other.changed_max),
+            last_delete_min: self.last_delete_min.min(other.last_delete_min),
+            last_delete_max: self.last_delete_max.max(other.last_delete_max),
         }
     }
 
@@ -58,6 +80,7 @@ impl Summary {
         match wanted {
             BucketKind::Occupied => self.live > 0,
             BucketKind::ChangedAfter(main) => self.changed_max > main,
+            BucketKind::DeletedAfter(main) => self.last_delete_max > main,
         }
     }
 
@@ -65,6 +88,7 @@ impl Summary {
         match wanted {
             BucketKind::Occupied => self.live_min > 0,
             BucketKind::ChangedAfter(main) => self.changed_min > main,
+            BucketKind::DeletedAfter(main) => self.last_delete_min > main,
         }
     }
 }
@@ -281,8 +305,9 @@ mod tests {
         tree.set(key(0), Bucket::default());
         for _ in 0..2_000 {
             let (pinned, pinned_live) = (tree.clone(), tree.live_before(None));
-            let (start, bucket) =
-                (key(1 + below(99)), Bucket { live: below(3), changed: below(9) as i64, deletes: 0 });
+            let start = key(1 + below(99));
+            let bucket =
+                Bucket { live: below(3), changed: below(9) as i64, last_delete: below(9) as i64, deletes: 0 };
             if below(3) == 0 {
                 tree.remove(&start);
                 list.remove(&start);
@@ -299,7 +324,7 @@ mod tests {
             let whole = before(holding(to).0);
             let last = list.keys().rev().find(|start| before(start) + 5 <= whole);
             assert_eq!(tree.start_of_last(5, Some(&key(to))), last);
-            for wanted in [BucketKind::Occupied, BucketKind::ChangedAfter(4)] {
+            for wanted in [BucketKind::Occupied, BucketKind::ChangedAfter(4), BucketKind::DeletedAfter(4)] {
                 let mut rest = Some(KeyRange { start: key(from), end: RangeEnd::Before(key(to)) });
                 let mut visited = Vec::new();
                 while let Some((stretch, behind)) = rest.and_then(|rest| tree.stretch(&rest, wanted)) {

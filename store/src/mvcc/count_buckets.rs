@@ -103,7 +103,7 @@ impl CountBuckets {
         match on_disk {
             Some(then) if then <= revision && progress.intact_from() <= then + 1 => {
                 each_stored(rows, |start, live| {
-                    buckets.tree.set(start, Bucket { live, changed: then, deletes: 0 });
+                    buckets.tree.set(start, Bucket { live, ..Bucket::known_after(then) });
                 })?;
                 buckets.on_disk = on_disk;
                 buckets.catch_up(rows, then, revision)?;
@@ -117,7 +117,7 @@ impl CountBuckets {
             }
             Some(_) | None => {
                 each_stored(rows, |start, _| buckets.dirty.extend([start]))?;
-                buckets.build(rows, KeyRange::all(), revision)?;
+                buckets.build(rows, KeyRange::all(), Bucket::known_after(revision))?;
             }
         }
         Ok(buckets)
@@ -138,7 +138,8 @@ impl CountBuckets {
         if live > KEYS_MAX {
             self.overfull.insert(start.clone());
         }
-        self.set(start, Bucket { live, changed: main, deletes: deletes % DELETES_MAX });
+        let last_delete = if by < 0 { main } else { bucket.last_delete };
+        self.set(start, Bucket { live, changed: main, last_delete, deletes: deletes % DELETES_MAX });
         Ok(())
     }
 
@@ -146,8 +147,7 @@ impl CountBuckets {
     pub(crate) fn rebalance<R: Read>(&mut self, rows: &R) -> Result<(), Fatal> {
         for start in std::mem::take(&mut self.overfull) {
             let (start, bucket) = self.holding(&start)?;
-            if bucket.live > KEYS_MAX
-                && self.build(rows, self.tree.range_of(&start), bucket.changed)? != bucket.live
+            if bucket.live > KEYS_MAX && self.build(rows, self.tree.range_of(&start), bucket)? != bucket.live
             {
                 return Err(miscounted(&start));
             }
@@ -183,7 +183,12 @@ impl CountBuckets {
                 (start, bucket, erased) = (next, more, Some(there));
                 continue;
             }
-            bucket = Bucket { live, changed: bucket.changed.max(more.changed), deletes: here + there };
+            bucket = Bucket {
+                live,
+                changed: bucket.changed.max(more.changed),
+                last_delete: bucket.last_delete.max(more.last_delete),
+                deletes: here + there,
+            };
             erased = Some(here + there);
             self.tree.remove(&next);
             self.dirty.insert(next);
@@ -237,16 +242,16 @@ impl CountBuckets {
         Ok(())
     }
 
-    /// Builds buckets for `range` by scanning it. Returns the number of live keys.
-    fn build<R: Read>(&mut self, rows: &R, range: KeyRange, changed: i64) -> Result<u64, Fatal> {
+    /// Builds buckets for `range` by scanning it. They inherit the revisions of `parent`. Returns the number of live keys.
+    fn build<R: Read>(&mut self, rows: &R, range: KeyRange, parent: Bucket) -> Result<u64, Fatal> {
         let (mut bucket, mut total) = (CountBucket::at(range.start.clone()), 0);
         each_key(rows, &range, |key| {
             if let Some(full) = bucket.take(key) {
-                self.set(full.start, Bucket { live: full.live, changed, deletes: 0 });
+                self.set(full.start, Bucket { live: full.live, deletes: 0, ..parent });
             }
             total += 1;
         })?;
-        self.set(bucket.start, Bucket { live: bucket.live, changed, deletes: 0 });
+        self.set(bucket.start, Bucket { live: bucket.live, deletes: 0, ..parent });
         Ok(total)
     }
 

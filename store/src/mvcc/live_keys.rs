@@ -2,7 +2,12 @@
 //!
 //! A single key needs only a point lookup. A scan at the newest revision reads the live-keys table, skipping empty
 //! count buckets. A scan at an older revision must also find keys that have since been deleted. It therefore merges in
-//! the older-versions table, but only for buckets in which keys were created or deleted after that revision.
+//! the older-versions table, but only for buckets in which keys were deleted after that revision.
+//!
+//! A compaction leaves a deletion marker in that table for each version that it erases. So the scan proceeds in windows
+//! that end at each live key with many versions, and looks up such a key instead of stepping over its rows.
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use super::bucket_tree::{BucketKind, BucketTree};
@@ -15,6 +20,10 @@ use crate::types::{KeyRange, RangeEnd, Revision};
 
 /// Number of rows that a cursor steps over before it seeks instead.
 const STEPS_MAX: usize = 4;
+/// The maximum number of live keys in a window.
+const WINDOW_KEYS: usize = 32;
+/// A key with more versions than this ends a window: stepping over their markers would cost more than a new cursor.
+const VERSIONS_MAX: i64 = 12;
 
 /// An iterator over live keys.
 pub(crate) enum LiveKeys<'a, R: Read> {
@@ -33,13 +42,22 @@ impl<'a, R: Read> LiveKeys<'a, R> {
             let found = view.live_at(&range.start, main)?;
             return Ok(LiveKeys::One(found.map(|version| (range.start.clone(), version))));
         }
-        let newest = Stretches::of(view, range, BucketKind::Occupied)?;
+
+        let mut newest = Stretches::new(view, BucketKind::Occupied);
+        newest.open(range.clone())?;
         if main == view.revision {
             return Ok(LiveKeys::Now(newest));
         }
-        let older = Stretches::of(view, range, BucketKind::ChangedAfter(main))?;
-        let mut then = Then { newest, older, older_key: None, prefix: Vec::new(), main };
-        then.enter_older()?;
+
+        let then = Then {
+            newest,
+            window: VecDeque::new(),
+            rest: Some(range.clone()),
+            older: Stretches::new(view, BucketKind::DeletedAfter(main)),
+            older_key: None,
+            prefix: Vec::new(),
+            main,
+        };
         Ok(LiveKeys::Then(Box::new(then)))
     }
 
@@ -73,11 +91,15 @@ pub(crate) struct Stretches<'a, R: Read> {
 }
 
 impl<'a, R: Read> Stretches<'a, R> {
-    fn of(view: &StateView<'a, R>, range: &KeyRange, wanted: BucketKind) -> Result<Self, Fatal> {
-        let rest = Some(range.clone());
-        let mut stretches = Stretches { rows: view.rows, buckets: view.buckets, wanted, rest, cursor: None };
-        stretches.settle()?;
-        Ok(stretches)
+    fn new(view: &StateView<'a, R>, wanted: BucketKind) -> Self {
+        Stretches { rows: view.rows, buckets: view.buckets, wanted, rest: None, cursor: None }
+    }
+
+    /// Moves to the first row of `range`.
+    fn open(&mut self, range: KeyRange) -> Result<(), Fatal> {
+        self.cursor = None;
+        self.rest = Some(range);
+        self.settle()
     }
 
     fn row(&self) -> Option<(&[u8], &[u8])> {
@@ -102,7 +124,7 @@ impl<'a, R: Read> Stretches<'a, R> {
             let Some((stretch, rest)) = found else { break };
             let span = match self.wanted {
                 BucketKind::Occupied => rows::newest_span(&stretch),
-                BucketKind::ChangedAfter(_) => rows::older_span(&stretch),
+                BucketKind::ChangedAfter(_) | BucketKind::DeletedAfter(_) => rows::older_span(&stretch),
             };
             (self.cursor, self.rest) = (Some(self.rows.scan(span)?), rest);
         }
@@ -121,6 +143,11 @@ impl<'a, R: Read> Stretches<'a, R> {
 /// Iterates over the keys that were live at an older revision.
 pub(crate) struct Then<'a, R: Read> {
     newest: Stretches<'a, R>,
+    /// The remaining live keys of the window.
+    window: VecDeque<(Bytes, Version)>,
+    /// The part of the range after the window.
+    rest: Option<KeyRange>,
+    /// The older versions in the window, except those of the key that ends it.
     older: Stretches<'a, R>,
     /// The key at which `older` is positioned, and the prefix of its rows.
     older_key: Option<Bytes>,
@@ -131,26 +158,26 @@ pub(crate) struct Then<'a, R: Read> {
 impl<R: Read> Then<'_, R> {
     fn next(&mut self) -> Result<Option<(Bytes, Version)>, Fatal> {
         loop {
-            let older_first = self
-                .older_key
-                .as_ref()
-                .is_some_and(|older| self.newest.row().is_none_or(|(row, _)| older[..] < row[1..]));
-            let newest = if older_first { None } else { self.newest.take_newest(Bytes::copy_from_slice)? };
-            let (key, unchanged) = match (newest, &self.older_key) {
-                (Some((key, version)), _) => {
-                    (key, Some(version).filter(|version| version.at.main <= self.main))
+            let key = match (self.window.front(), &self.older_key) {
+                (Some((live, _)), Some(older)) => live.min(older).clone(),
+                (Some((key, _)), None) | (None, Some(key)) => key.clone(),
+                (None, None) => {
+                    let Some(rest) = self.rest.take() else { return Ok(None) };
+                    self.open_window(rest)?;
+                    continue;
                 }
-                (None, Some(key)) => (key.clone(), None),
-                (None, None) => return Ok(None),
             };
+            let is_live = self.window.front().is_some_and(|(live, _)| *live == key);
             let is_at_older = self.older_key.as_ref() == Some(&key);
-            let found = match unchanged {
-                Some(version) => Some(version),
-                None if is_at_older => self.older_at_main()?.filter(Version::is_live),
-                // In a changed bucket, the `older` cursor would already have found any older version of the key.
-                None if self.is_changed(&key) => None,
-                None => older_version(self.newest.rows, &key, self.main)?,
+
+            let newest = if is_live { self.window.pop_front() } else { None };
+            let found = match newest {
+                Some((_, version)) if version.at.main <= self.main => Some(version),
+                _ if is_at_older => self.older_at_main()?.filter(Version::is_live),
+                Some((_, version)) if version.row.create > self.main && !self.may_be_recreated(&key) => None,
+                _ => older_version(self.newest.rows, &key, self.main)?,
             };
+
             if is_at_older {
                 self.leave_older()?;
                 self.enter_older()?;
@@ -161,8 +188,26 @@ impl<R: Read> Then<'_, R> {
         }
     }
 
-    fn is_changed(&self, key: &[u8]) -> bool {
-        self.older.buckets.holding(key).is_some_and(|(_, bucket)| bucket.changed > self.main)
+    /// Opens the first window of `range`.
+    fn open_window(&mut self, mut range: KeyRange) -> Result<(), Fatal> {
+        while self.rest.is_none()
+            && let Some((key, version)) = self.newest.take_newest(Bytes::copy_from_slice)?
+        {
+            if version.row.version > VERSIONS_MAX || self.window.len() + 1 == WINDOW_KEYS {
+                self.rest = Some(range.rest_behind(&key));
+                range.end = RangeEnd::Before(key.clone());
+            }
+            self.window.push_back((key, version));
+        }
+
+        self.older.open(range)?;
+        self.enter_older()
+    }
+
+    /// Returns whether the key that just left the window can have been deleted after `main`, unseen by `older`.
+    fn may_be_recreated(&self, key: &[u8]) -> bool {
+        self.window.is_empty()
+            && self.older.buckets.holding(key).is_none_or(|(_, bucket)| bucket.last_delete > self.main)
     }
 
     /// Updates `older_key` from the row at which the `older` cursor is positioned.
@@ -179,8 +224,10 @@ impl<R: Read> Then<'_, R> {
     /// Moves `older` past the rows of the current key.
     fn leave_older(&mut self) -> Result<(), Fatal> {
         for _ in 0..STEPS_MAX {
-            if self.older_row().is_none() {
-                return Ok(());
+            let Some((row, value)) = self.older_row() else { return Ok(()) };
+            // A tombstone does not say how many versions, or markers, follow it.
+            if !(1..=VERSIONS_MAX).contains(&older_from(row, value)?.row.version) {
+                break;
             }
             self.older.next()?;
         }

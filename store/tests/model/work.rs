@@ -290,6 +290,39 @@ fn a_hash_needs_no_look_up_for_unchanged_keys() {
     assert!(work.seeks < 50, "{work:?}");
 }
 
+/// Like a paged list of Kubernetes' node leases, while nodes come and go.
+#[test]
+fn a_list_at_a_past_revision_does_not_pay_for_compacted_versions() {
+    for_seeds(6, |seed| {
+        let mut world = World::new(seed);
+        let keys: Vec<_> = (0..100).map(|_| world.new_key("/a/", false)).collect();
+        let hot_keys = &keys[..world.random.pick(&[1, 5, 100])];
+        world.put_all(&keys, LeaseId::NONE);
+        for _ in 0..8_000 / hot_keys.len() {
+            world.put_all(hot_keys, LeaseId::NONE);
+        }
+        world.compact();
+
+        let revision = world.writer().revision();
+        let list = RangeRequest { revision, ..RangeRequest::new(KeyRange::prefix("/a/")) };
+        let expected = world.read(list.clone()).kvs;
+        for _ in 0..12 {
+            let key = match world.random.below(3) {
+                0 => hot_keys[0].clone(),
+                1 => keys[world.random.below(100) as usize].clone(),
+                _ => world.new_key("/a/", false),
+            };
+            match world.random.below(5) {
+                0 | 1 => world.swap(&key, put(&key, LeaseId::NONE)),
+                2 | 3 => world.remove(&key),
+                _ => world.reopen(),
+            }
+
+            assert_eq!(world.read(list.clone()).kvs, expected);
+        }
+    });
+}
+
 /// The keys of a lease have no count buckets. There, readers pay for markers only until that has cost as much as
 /// rewriting the index.
 #[test]
