@@ -45,6 +45,14 @@ impl Hub {
     /// # Errors
     /// `Fatal` when the history cannot be read.
     pub fn catch_up<H: History>(&mut self, view: &H) -> Result<bool, Fatal> {
+        for stream in std::mem::take(&mut self.unblocking) {
+            self.unblock(stream);
+        }
+        Ok(self.step(view)? || !self.unblocking.is_empty())
+    }
+
+    /// Serves one window. Returns whether this view has more for the scheduled watchers.
+    fn step<H: History>(&mut self, view: &H) -> Result<bool, Fatal> {
         self.end_compacted(view.floor());
         let newest = view.revision().min(self.revision);
         if self.scan_large(view)? {
@@ -183,5 +191,60 @@ impl Hub {
             unsent = Some(Unsent::NoRoom(cut));
         }
         Ok(unsent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{ChangedKey, EventKind, KeyRange, KeyValue};
+    use crate::watch::{HubOptions, StreamId, WatchSpec};
+
+    const REVISIONS: i64 = 100;
+
+    /// A put of 4 KiB in each revision.
+    struct Puts;
+
+    impl History for Puts {
+        fn revision(&self) -> i64 {
+            REVISIONS
+        }
+
+        fn floor(&self) -> i64 {
+            0
+        }
+
+        fn changes(&self, from: i64, _: usize, _: usize) -> Result<Vec<Changes>, Fatal> {
+            let kv = KeyValue { key: "key".into(), value: vec![0; 4096].into(), ..KeyValue::default() };
+            let put = ChangedKey { sub: 0, kind: EventKind::Put, kv };
+            Ok((from..=REVISIONS).map(|main| Changes { main, changes: vec![put.clone()] }).collect())
+        }
+
+        fn before(&self, _: &[u8], _: i64) -> Result<Option<KeyValue>, Fatal> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn the_work_for_a_lagging_watcher_does_not_grow_with_the_watchers_of_its_stream() {
+        const WATCHERS: usize = 2_000;
+        let stream = StreamId(1);
+        let mut hub = Hub::at(REVISIONS, HubOptions::default());
+        let spec =
+            WatchSpec { range: KeyRange::all(), start: 1, no_put: false, no_delete: false, prev_kv: false };
+        for _ in 0..WATCHERS {
+            hub.watch(stream, spec.clone(), 0);
+        }
+
+        let mut scheduled = 0;
+        let mut events = 0;
+        while hub.wants_catch_up() {
+            scheduled += hub.behind.len();
+            while hub.catch_up(&Puts).expect("reads") {}
+            events += hub.take(stream, usize::MAX).iter().map(|delivery| delivery.events()).sum::<usize>();
+        }
+
+        assert_eq!(events, WATCHERS * REVISIONS as usize);
+        assert!(scheduled < 20 * WATCHERS, "{scheduled}");
     }
 }

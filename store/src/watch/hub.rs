@@ -9,6 +9,10 @@ use super::{Counts, Delivery, History, HubOptions, StreamId, WatchSpec, WatcherI
 use crate::error::Fatal;
 use crate::types::Changes;
 
+/// The number of a stream's blocked watchers that resume at a time. A few can fill the queue again, and the work on all
+/// others would be wasted.
+const UNBLOCKED_MAX: usize = 32;
+
 /// All watchers of one node. See the [module](super) for its guarantees.
 ///
 /// After any call has returned `Fatal`, the hub must no longer be used, because a revision may be partially published.
@@ -24,6 +28,8 @@ pub struct Hub {
     pub(super) synced: Groups,
     /// The watchers that are behind and not blocked by a full queue, ordered by the next revision that they need.
     pub(super) behind: BTreeSet<(i64, WatcherId)>,
+    /// The streams that have room, and blocked watchers that have not resumed yet.
+    pub(super) unblocking: BTreeSet<StreamId>,
     /// Number of watchers that are behind, including blocked ones.
     pub(super) behind_count: usize,
     /// The position at which the next catch-up step begins: see `catch_up`.
@@ -69,6 +75,7 @@ impl Hub {
             streams: BTreeMap::new(),
             synced: Groups::default(),
             behind: BTreeSet::new(),
+            unblocking: BTreeSet::new(),
             behind_count: 0,
             sweep: 0,
             total: Total::default(),
@@ -131,6 +138,7 @@ impl Hub {
             open.clear(&mut self.total);
         }
         self.ready.remove(&stream);
+        self.unblocking.remove(&stream);
     }
 
     /// Publishes `changes`, which are complete main revisions in ascending order. `view` must be at least as new as the
@@ -186,7 +194,7 @@ impl Hub {
     /// Returns whether a catch-up step would make progress, given a view at the hub's revision. This can become true
     /// after `publish`, `missed`, `watch`, `cancel` and `take`.
     pub fn wants_catch_up(&self) -> bool {
-        !self.behind.is_empty()
+        !self.behind.is_empty() || !self.unblocking.is_empty()
     }
 
     /// Returns the streams that have had deliveries queued since the last call, in ascending order. A stream whose
@@ -235,7 +243,7 @@ impl Hub {
         let mut counts = Counts { streams: self.streams.len(), ..Counts::default() };
         for (id, watcher) in &self.watchers {
             let stream = self.streams.get(&watcher.stream).expect("a watcher's stream is open");
-            let blocked = stream.blocked.contains(id);
+            let blocked = stream.blocked.iter().any(|(_, other)| other == id);
             assert!(stream.watchers.contains(id), "a watcher is listed in its stream");
             assert_eq!(self.synced.contains(&watcher.needs, *id), watcher.state == State::Synced);
             match watcher.state {
@@ -253,9 +261,9 @@ impl Hub {
             }
             counts.watchers += 1;
         }
-        for stream in self.streams.values() {
+        for (id, stream) in &self.streams {
             assert!(
-                stream.blocked.is_empty() || !stream.queue().is_empty(),
+                stream.blocked.is_empty() || !stream.queue().is_empty() || self.unblocking.contains(id),
                 "an empty queue blocks no watcher"
             );
             counts.queued += stream.queue().len();
@@ -360,7 +368,8 @@ impl Hub {
         let watcher = self.watchers.get_mut(&id).expect("the watcher exists");
         watcher.state = State::Behind(next);
         let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");
-        stream.blocked.insert(id);
+        stream.blocked.insert((next, id));
+        self.unblocking.remove(&watcher.stream);
     }
 
     /// Records that a watcher has received everything up to `through`. The watcher must be behind, and must not be
@@ -390,7 +399,7 @@ impl Hub {
             }
             State::Behind(next) => {
                 self.behind.remove(&(next, id));
-                stream.blocked.remove(&id);
+                stream.blocked.remove(&(next, id));
                 stream.parked.remove(&id);
                 self.behind_count -= 1;
             }
@@ -398,17 +407,19 @@ impl Hub {
         Some(watcher.stream)
     }
 
-    /// Called after a queue has shrunk. Reschedules the stream's blocked watchers if there is enough room.
-    fn unblock(&mut self, stream: StreamId) {
+    /// Reschedules some of a stream's blocked watchers if its queue has room. Each catch-up step reschedules more.
+    pub(super) fn unblock(&mut self, stream: StreamId) {
         let open = self.streams.get_mut(&stream).expect("the stream is open");
         if !open.has_room(&self.total, &self.options) {
             return;
         }
-        for id in std::mem::take(&mut open.blocked) {
-            let State::Behind(next) = self.watchers[&id].state else {
-                unreachable!("only unsynced watchers are blocked")
-            };
-            self.behind.insert((next, id));
+
+        let count = self.options.step_watchers_max.clamp(1, UNBLOCKED_MAX);
+        self.behind.extend(std::iter::from_fn(|| open.blocked.pop_first()).take(count));
+        if open.blocked.is_empty() {
+            self.unblocking.remove(&stream);
+        } else {
+            self.unblocking.insert(stream);
         }
     }
 }

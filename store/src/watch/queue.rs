@@ -7,9 +7,8 @@ use super::{Delivery, HubOptions, LargeRevision, WatcherId};
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) watchers: BTreeSet<WatcherId>,
-    /// Unsynced watchers that are blocked on a full queue. They do not catch up until the queue has room. Empty
-    /// whenever the queue is empty.
-    pub(super) blocked: BTreeSet<WatcherId>,
+    /// Unsynced watchers that are blocked on a full queue, ordered by the next revision that they need.
+    pub(super) blocked: BTreeSet<(i64, WatcherId)>,
     /// Unsynced watchers that are suspended until the caller has read a revision that is too large to queue. The value
     /// is `None` once the caller has taken the revision.
     pub(super) parked: BTreeMap<WatcherId, Option<LargeRevision>>,
