@@ -247,6 +247,8 @@ fn load(files: &ClientTls, pki: Option<&Pki>) -> Result<ServerConfig, TlsError> 
     })?;
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // ChaCha20 is used if either side lacks AES instructions.
+    config.ignore_client_order = !bramble_tls::has_aes_instructions();
     Ok(config)
 }
 

@@ -27,7 +27,7 @@ pub use explain::{explain, explain_refusal};
 pub use identity::{Unfit, certified, certified_pem};
 pub use names::verify_name;
 pub use pem::{certificates, private_key};
-pub use provider::provider;
+pub use provider::{has_aes_instructions, provider};
 pub use subject::{common_name, short_serial};
 pub use validity::{CertificateUse, ends_s, validity_s};
 pub use verifiers::{Clients, Servers, verify_tls12_signature, verify_tls13_signature};

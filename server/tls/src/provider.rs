@@ -6,7 +6,7 @@ use rustls::Error;
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, ring};
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use rustls::sign::{Signer, SigningKey};
-use rustls::{SignatureAlgorithm, SignatureScheme};
+use rustls::{CipherSuite, SignatureAlgorithm, SignatureScheme, SupportedCipherSuite};
 
 use crate::{p521, sha512};
 
@@ -22,7 +22,31 @@ pub fn provider() -> CryptoProvider {
         mapping: Vec::leak([of_ring.mapping, p521::MAPPING].concat()),
     });
     provider.key_provider = &AnyKeyProvider;
+
+    if !has_aes_instructions() {
+        prefer_chacha20(&mut provider.cipher_suites);
+    }
     provider
+}
+
+/// Returns whether the CPU accelerates AES. Those of the Raspberry Pi 3 and 4 do not.
+pub fn has_aes_instructions() -> bool {
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(target_arch = "x86_64")]
+    return std::arch::is_x86_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "aarch64", target_arch = "x86_64")))]
+    return false;
+}
+
+fn prefer_chacha20(suites: &mut [SupportedCipherSuite]) {
+    const CHACHA20: [CipherSuite; 3] = [
+        CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
+        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+    ];
+
+    suites.sort_by_key(|suite| !CHACHA20.contains(&suite.suite()));
 }
 
 /// Loads a private key of any supported kind.
@@ -59,5 +83,20 @@ impl SigningKey for WithoutPublicKey {
 
     fn algorithm(&self) -> SignatureAlgorithm {
         self.0.algorithm()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_aes_instructions_every_chacha20_suite_precedes_those_with_aes() {
+        let mut suites = ring::default_provider().cipher_suites;
+        prefer_chacha20(&mut suites);
+
+        let uses_aes: Vec<_> =
+            suites.iter().map(|suite| format!("{:?}", suite.suite()).contains("AES")).collect();
+        assert!(uses_aes.is_sorted() && !uses_aes[0], "{suites:?}");
     }
 }
