@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::idle::IDLE;
 use crate::session::{AFTER_SCENES, THREE_IDLE, THREE_MEMBERS, UPDATES};
+use crate::{card, fixed_rate};
 
 #[derive(Clone, Copy)]
 enum Bound {
@@ -18,7 +19,7 @@ type Goal = (&'static str, &'static str, &'static [Rival], Bound);
 const ETCD: &[Rival] = &[Rival::Etcd];
 const KINE: &[Rival] = &[Rival::Kine];
 
-const GOALS: [Goal; 13] = [
+const GOALS: [Goal; 23] = [
     (LONE_PUT.name, "p50 µs", ETCD, Bound::AtMost(0.6)),
     (LONE_PUT.name, "p50 µs", &[Rival::Echo, Rival::Bare], Bound::AtMost(1.15)),
     (PUTS.name, "per s", ETCD, Bound::AtLeast(2.5)),
@@ -32,6 +33,16 @@ const GOALS: [Goal; 13] = [
     (THREE_IDLE, "CPU ms/s", ETCD, Bound::AtMost(0.5)),
     (IDLE, "device MB/day", KINE, Bound::AtMost(0.33)),
     (IDLE, "CPU s, store", KINE, Bound::AtMost(0.5)),
+    (fixed_rate::UPDATE.name, fixed_rate::FIGURE, ETCD, Bound::AtMost(0.33)),
+    (fixed_rate::REPLICATED_UPDATE.name, fixed_rate::FIGURE, ETCD, Bound::AtMost(0.33)),
+    (fixed_rate::GET.name, fixed_rate::FIGURE, ETCD, Bound::AtMost(0.25)),
+    (fixed_rate::EVENT.name, fixed_rate::FIGURE, ETCD, Bound::AtMost(0.5)),
+    (fixed_rate::SHARED_STREAM_EVENT.name, fixed_rate::FIGURE, ETCD, Bound::AtMost(0.5)),
+    (fixed_rate::LAGGING_EVENT.name, fixed_rate::FIGURE, ETCD, Bound::AtMost(0.5)),
+    (card::ALONE, "per s", ETCD, Bound::AtLeast(3.0)),
+    (card::ALONE, "p99 µs", ETCD, Bound::AtMost(0.33)),
+    (card::WITH_IMAGE, "per s", ETCD, Bound::AtLeast(3.0)),
+    (card::WITH_IMAGE, "p99 µs", ETCD, Bound::AtMost(0.33)),
 ];
 
 /// A goal and what was measured for it.

@@ -4,6 +4,8 @@
 //! headline --within /var/tmp --json headline.json > headline.md
 //! headline --bramble before/bramble --bramble after/bramble --rivals bramble --parts single --only put
 //! ```
+mod card;
+mod fixed_rate;
 mod goals;
 mod idle;
 mod plane;
@@ -49,17 +51,25 @@ struct CommandLine {
     #[arg(long, value_enum, value_delimiter = ',', default_value = "bramble,etcd,kine,echo")]
     rivals: Vec<Rival>,
     /// Parts to run
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "kubernetes,members,single,million,idle")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "kubernetes,members,card,cpu,single,million,idle"
+    )]
     parts: Vec<Part>,
-    /// Runs only the scenes of the part `single` whose name contains this; may be repeated
+    /// Runs only the scenes of the parts `cpu` and `single` whose name contains this; may be repeated
     #[arg(long, default_value = "")]
     only: Vec<String>,
-    /// Turns of each server in the parts `kubernetes`, `members` and `single`
+    /// Turns of each server in all parts but `million` and `idle`
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     turns: u32,
     /// Seconds per scene
     #[arg(long, default_value = "2.5", value_parser = seconds)]
     seconds: Duration,
+    /// Seconds per scene on the card model
+    #[arg(long, default_value = "15", value_parser = seconds)]
+    card_seconds: Duration,
     /// Seconds of load before each scene
     #[arg(long, default_value = "1", value_parser = seconds)]
     warm_up_seconds: Duration,
@@ -99,6 +109,10 @@ enum Part {
     Kubernetes,
     /// The same on three members, and their CPU time without requests
     Members,
+    /// The same on one member with a modelled SD card, also during an image pull
+    Card,
+    /// CPU time per request and per event at fixed rates, with Bramble and etcd running at the same time
+    Cpu,
     /// Puts, gets, pages, updates and watchers on one member, without TLS
     Single,
     /// Memory, files and restart time with a million keys
@@ -156,7 +170,12 @@ impl CommandLine {
             return Ok(ExitCode::SUCCESS);
         }
         let entrants = self.entrants()?;
-        if self.parts.contains(&Part::Single) && session::selected(self).is_empty() {
+        let matches = |part: &Part| match part {
+            Part::Single => Some(session::selected(self).len()),
+            Part::Cpu => Some(fixed_rate::selected(self).len()),
+            _ => None,
+        };
+        if self.parts.iter().filter_map(matches).max() == Some(0) {
             return Err("--only matches no scene".into());
         }
         let (setup, mut session) = (Setup::describe(self, &entrants), Session::new(self, &entrants));

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use crate::goals::{Outcome, outcomes};
 use crate::session::{MANY_CREATORS, Session};
-use crate::{CommandLine, Entrant, Part};
+use crate::{CommandLine, Entrant, Part, card};
 
 /// When, where and on what the run took place.
 pub struct Setup {
@@ -145,7 +145,15 @@ fn method(part: Part, line: &CommandLine) -> String {
              before the load.",
             line.members_idle_seconds
         ),
-        Part::Single => format!(
+        Part::Card => format!(
+            "**Card model:** Kubernetes updates for {:?} on the simulated card `{}`, which is a model and no real card. \
+             Bramble runs without `--media`. The image pull writes up to {} MiB/s, and syncs each layer of {} MiB. \
+             Failed requests are counted. *elections* is the increase of the Raft term of the single member.",
+line.card_seconds, card::PRESET, card::IMAGE_MIB_PER_S, card::LAYER_MIB),
+Part::Cpu => "**Fixed rates:** all servers run at the same time, and get the same requests in an open loop. \
+             Only the Kubernetes updates use TLS. With watchers, an operation is a delivered event of 1 KiB, and \
+             includes its share of the put; a turn ends when all events have arrived.".to_owned(),
+Part::Single => format!(
             "**Single server:** the scenes run without TLS, one after the other on the same server with {} keys. \
              *echo* is a gRPC server without a store, and *bare* a synced overwrite of 4 KiB without a server. The put \
              of one client needs to reach only one of its two goals. kine executes a plain put, which API servers do \

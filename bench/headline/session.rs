@@ -9,7 +9,7 @@ use bramble_bench::versus::scenes::{GETS, KIB, KUBERNETES, LONE_PUT, PAGES, PUTS
 use bramble_bench::versus::{Column, Figures, ManyKeys, Report, Rival, Running, Scene, at_rest, data, scene};
 use bramble_bench::{BenchError, memory_figures};
 
-use crate::{CommandLine, Entrant, Part, idle};
+use crate::{CommandLine, Entrant, Part, card, fixed_rate, idle};
 
 pub const UPDATES: Scene = scene("update 4 KiB, 16 clients", Work::Update, data(KIB.keys, 4096), 16, &[]);
 /// The scenes of the part `single`. The reads come before the updates, which enlarge the values.
@@ -68,10 +68,13 @@ impl<'a> Session<'a> {
 
     /// Runs a part. The failure of a server goes into the report; an error means that no disk can be made.
     pub async fn run(&mut self, part: Part) -> Result<(), BenchError> {
-        if part == Part::Idle {
-            return idle::measure(self).await;
-        }
-        let turns = if part == Part::Million { 1 } else { self.line.turns };
+        let turns = match part {
+            Part::Idle => return idle::measure(self).await,
+            Part::Cpu => return fixed_rate::measure(self).await,
+            Part::Million => 1,
+            _ => self.line.turns,
+        };
+
         let takes_part = |entrant: &&Entrant| part == Part::Single || entrant.column.rival != Rival::Echo;
         let mut order: Vec<_> = self.entrants.iter().filter(takes_part).collect();
         for turn in 1..=turns {
@@ -81,12 +84,17 @@ impl<'a> Session<'a> {
                     continue;
                 }
                 self.progress(&format!("{part:?}, turn {turn} of {turns}: {}", entrant.column));
-                let disk = self.disk()?;
                 let (name, done) = match part {
-                    Part::Kubernetes => (ONE_MEMBER.to_owned(), self.one_member(entrant, &disk).await),
-                    Part::Members => (THREE_MEMBERS.to_owned(), self.three_members(entrant, &disk).await),
-                    Part::Million => (self.many().name(), self.million(entrant, &disk).await),
-                    Part::Single | Part::Idle => (AFTER_SCENES.to_owned(), self.single(entrant, &disk).await),
+                    Part::Kubernetes => {
+                        (ONE_MEMBER.to_owned(), self.one_member(entrant, &self.disk()?).await)
+                    }
+                    Part::Members => {
+                        (THREE_MEMBERS.to_owned(), self.three_members(entrant, &self.disk()?).await)
+                    }
+                    Part::Card => (card::ALONE.to_owned(), card::measure(self, entrant).await),
+                    Part::Million => (self.many().name(), self.million(entrant, &self.disk()?).await),
+                    Part::Single => (AFTER_SCENES.to_owned(), self.single(entrant, &self.disk()?).await),
+                    Part::Cpu | Part::Idle => unreachable!("their servers do not take turns"),
                 };
                 if let Err(why) = done {
                     self.failed(&name, &entrant.column, &why);
@@ -219,7 +227,7 @@ pub async fn start(entrant: &Entrant, disk: &Disk) -> Result<Running, BenchError
     Ok(server)
 }
 
-async fn create(server: &Running, data: &Data) -> Result<(), BenchError> {
+pub async fn create(server: &Running, data: &Data) -> Result<(), BenchError> {
     load::create(&[server.connect().await?], data, CREATORS, Duration::MAX).await?;
     Ok(())
 }
