@@ -9,7 +9,7 @@ use super::invited::{self, Subcommand};
 use super::resolved::Settings;
 use super::settings::Config;
 use super::sources::{self, Sources, Word};
-use super::table::Group;
+use super::table::{Flag, Group};
 use super::urls::{self, ListenUrl};
 use super::{check, file, secure};
 
@@ -25,6 +25,10 @@ pub(crate) struct Overrides {
     /// Describes a call that has undone an earlier one.
     pub(crate) conflict: Option<String>,
     pub(crate) has_own_transport: bool,
+}
+
+fn configures_log(flag: &Flag) -> bool {
+    flag.group == Group::Log || flag.name == "debug"
 }
 
 impl Overrides {
@@ -66,7 +70,7 @@ impl Overrides {
         let word = Word::new(name, value)?;
         let why = if let Some(method) = self.methods.get(word.flag.name) {
             format!("and `{method}` set the same; use one of them")
-        } else if word.flag.group == Group::Log {
+        } else if configures_log(word.flag) {
             "has no effect: the program's `tracing` subscriber writes the log".to_owned()
         } else if value.trim().is_empty() && word.flag.name != "auth-token" {
             "is empty; omit it for the default".to_owned()

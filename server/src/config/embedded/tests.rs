@@ -49,7 +49,7 @@ fn sample_values(flag: &Flag) -> &'static [&'static str] {
 #[test]
 fn every_flag_has_the_effect_that_it_has_on_the_command_line() {
     // SRV discovery would query DNS.
-    for flag in FLAGS.iter().filter(|flag| flag.name != "discovery-srv" && flag.group != Group::Log) {
+    for flag in FLAGS.iter().filter(|flag| flag.name != "discovery-srv" && !configures_log(flag)) {
         // The builder refuses empty values.
         for value in sample_values(flag).iter().filter(|value| !value.is_empty()) {
             for others in ["", EVERYTHING] {
