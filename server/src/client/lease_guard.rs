@@ -86,7 +86,7 @@ pub struct LeaseGuard {
 }
 
 impl LeaseGuard {
-    /// Returns the ID of the lease, for use in a [`PutRequest`].
+    /// Returns the ID of the lease, for [`Handle::put_with_lease`].
     pub fn id(&self) -> LeaseId {
         self.id
     }
