@@ -9,12 +9,15 @@ use std::fs::{self, File, OpenOptions};
 use std::hash::{Hash, Hasher};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 use std::{env, thread};
 
 /// The most sources in one group. Larger groups share more headers; smaller ones use more processors and less memory.
 const GROUP_SOURCES: usize = 28;
+/// The peak memory of the compiler for one group.
+const GROUP_MEMORY_MB: u32 = 1600;
 /// The optimization level, as in RocksDB's own release builds. It does not depend on cargo's profile, so all builds share
 /// one archive.
 const OPT_LEVEL: u32 = 2;
@@ -50,8 +53,6 @@ const PROCESSOR: [(&str, &str); 7] = [
     ("pclmulqdq", "-mpclmul"),
 ];
 const ARCHIVE: &str = "librocksdb.a";
-/// The time between two progress messages.
-const REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// Sets `ROCKSDB_LIB_DIR` for the calling build script to a directory with RocksDB's archive. Does nothing if the
 /// variable is set already, or if librocksdb-sys has to compile RocksDB itself.
@@ -186,53 +187,84 @@ fn compile(version: &str, mut build: cc::Build, out: &Path) -> Result<(), String
     let folder = out.join("groups");
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(&folder).map_err(failed)?;
-    let (rare_sources, frequent_sources): (Vec<_>, Vec<_>) =
-        sources.iter().partition(|source| RARE.iter().any(|prefix| source.starts_with(prefix)));
+
     let mut rare = build.clone();
     // For Clang, `g` means 1; and Zig, which builds the packages, would take it for a debug build.
     let is_gcc = build.get_compiler().is_like_gnu();
-    rare.opt_level_str(if is_gcc { RARE_OPT_LEVEL } else { "1" }).out_dir(&folder);
-    rare.files(write_groups(&folder, "rare", &rare_sources).map_err(failed)?);
-    build.files(write_groups(&folder, "frequent", &frequent_sources).map_err(failed)?);
-    build.file("build_version.cc").out_dir(&folder);
-    let parts = build.get_files().count() + rare.get_files().count();
+    rare.opt_level_str(if is_gcc { RARE_OPT_LEVEL } else { "1" });
+
+    let (rare_sources, frequent_sources): (Vec<_>, Vec<_>) =
+        sources.iter().partition(|source| RARE.iter().any(|prefix| source.starts_with(prefix)));
+    let mut groups = write_groups(&folder, "frequent", &frequent_sources, &build).map_err(failed)?;
+    groups.extend(write_groups(&folder, "rare", &rare_sources, &rare).map_err(failed)?);
+
     let begun = Instant::now();
-    let done = thread::scope(|scope| {
-        let (end, ended) = mpsc::channel::<()>();
-        scope.spawn(|| report(version, &folder, parts, ended));
-        let done = rare.try_compile_intermediates().and_then(|objects| {
-            build.objects(objects);
-            build.try_compile("rocksdb")
-        });
-        let done = done.map_err(|why| why.to_string());
-        drop(end);
-        done
-    });
-    done?;
+    say(&format!("compiling RocksDB (librocksdb-sys {version}), once for this account: some minutes"));
+    compile_groups(&groups)?;
+    build.objects(groups.iter().map(Group::object)).file("build_version.cc").out_dir(&folder);
+    build.try_compile("rocksdb").map_err(|why| why.to_string())?;
     say(&format!("RocksDB is compiled, after {} s", begun.elapsed().as_secs()));
+
     fs::rename(folder.join(ARCHIVE), out.join(ARCHIVE)).map_err(failed)?;
     fs::remove_dir_all(&folder).map_err(failed)
 }
 
-/// Writes files that include the sources between them, and returns their paths.
-fn write_groups(folder: &Path, name: &str, sources: &[&str]) -> io::Result<Vec<PathBuf>> {
+/// A file that includes several sources.
+struct Group {
+    file: PathBuf,
+    compiler: cc::Tool,
+}
+
+impl Group {
+    fn object(&self) -> PathBuf {
+        self.file.with_extension("o")
+    }
+
+    /// Waits until there is memory for the compiler, and runs it.
+    fn compile(&self) -> Result<(), String> {
+        let compiler = self.compiler.to_command();
+        let mut command = Command::new("bash");
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/reserve-memory")).arg(GROUP_MEMORY_MB.to_string());
+        command.arg(compiler.get_program()).args(compiler.get_args());
+        command.arg("-c").arg(&self.file).arg("-o").arg(self.object());
+
+        match command.status() {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(format!("the compiler failed on {}: {status}", self.file.display())),
+            Err(why) => Err(format!("cannot run bash: {why}")),
+        }
+    }
+}
+
+/// Writes files that include the sources between them.
+fn write_groups(folder: &Path, name: &str, sources: &[&str], build: &cc::Build) -> io::Result<Vec<Group>> {
     let groups = sources.len().div_ceil(GROUP_SOURCES);
     let write = |(number, group): (usize, &[&str])| {
         let text: String = group.iter().map(|source| format!("#include \"rocksdb/{source}\"\n")).collect();
         let file = folder.join(format!("{name}_{number}.cc"));
-        fs::write(&file, text).map(|()| file)
+        fs::write(&file, text).map(|()| Group { file, compiler: build.get_compiler() })
     };
     sources.chunks(sources.len().div_ceil(groups)).enumerate().map(write).collect()
 }
 
-/// Prints the progress until `ended` closes.
-fn report(version: &str, folder: &Path, parts: usize, ended: mpsc::Receiver<()>) {
-    say(&format!("compiling RocksDB (librocksdb-sys {version}), once for this account: some minutes"));
-    while ended.recv_timeout(REPORT_EVERY) == Err(RecvTimeoutError::Timeout) {
-        let files = fs::read_dir(folder).into_iter().flatten().flatten();
-        let objects = files.filter(|file| file.path().extension().is_some_and(|end| end == "o")).count();
-        say(&format!("compiling RocksDB: {objects} of {parts} parts are done"));
-    }
+/// Compiles as many groups at a time as cargo has jobs, and prints the progress.
+fn compile_groups(groups: &[Group]) -> Result<(), String> {
+    let next = AtomicUsize::new(0);
+    let finished = AtomicUsize::new(0);
+    let work = || {
+        while let Some(group) = groups.get(next.fetch_add(1, Ordering::Relaxed)) {
+            group.compile()?;
+            let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
+            say(&format!("compiling RocksDB: {count} of {} parts are done", groups.len()));
+        }
+        Ok(())
+    };
+
+    let jobs = cargo("NUM_JOBS").parse().unwrap_or(1);
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
+    })
 }
 
 /// Prints a message for the user who waits for cargo. Cargo shows a build script's output only when the script fails,
