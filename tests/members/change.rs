@@ -1,9 +1,11 @@
 //! Members that join and leave.
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_store::data_dir::peers::{PEERS, PeerNote};
+use bramble_store::disk::real::RealDisk;
 use bramble_store::members::Incarnation;
 use bramble_store::repair::Examination;
 use bramble_tests::cluster::Cluster;
@@ -296,17 +298,6 @@ async fn a_survivor_continues_alone_on_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_is_recovered() {
     let mut cluster = three_that_died().await;
-    // By its incarnation, a member knows later that a recovery has left it behind. All have to know it first.
-    let (begun, mut time) = (Instant::now(), Duration::from_secs(1));
-    while incarnation(&cluster, 0).id == 0 || incarnation(&cluster, 0) != incarnation(&cluster, 1) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the members agree on no incarnation");
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_all();
-        // Nobody outside sees when they agree, so each round gives them more time.
-        tokio::time::sleep(time).await;
-        time *= 2;
-        (0..3).for_each(|at| cluster.kill(at));
-    }
     for (typed, done) in [("n2", false), ("", false), ("n1", true)] {
         let mut recover = Command::new(tools::bramblectl());
         recover.args(["recover", "--single", "--data-dir"]).arg(cluster.dir(0));
@@ -365,6 +356,13 @@ async fn three_that_died() -> Cluster {
     let urls = cluster.all_endpoints();
     Wire::connect(&urls[0]).await.kv().put(put("k", "v")).await.expect("a write");
     agree(&urls).await;
+
+    // By the incarnation in its PEERS file, a member knows later that a recovery has left it behind.
+    for at in 0..3 {
+        let noted = async || PeerNote::read(&RealDisk, &cluster.dir(at), PEERS)?.incarnation.agreed();
+        eventually("the member notes its incarnation", noted).await;
+    }
+
     for at in 0..3 {
         cluster.kill(at);
     }
