@@ -55,10 +55,21 @@ pub(super) fn has_quorum(metrics: &RaftMetrics<TypeConfig>, within: Duration) ->
     is_sole_voter(metrics) || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < within)
 }
 
+/// Returns whether all other members have acknowledged a message that this leader sent in the last `within`.
+fn have_all_acknowledged(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
+    let mut others = metrics.membership_config.nodes().filter(|(id, _)| **id != metrics.id);
+    others.all(|(id, _)| has_acknowledged(metrics, *id, within))
+}
+
+fn has_acknowledged(metrics: &RaftMetrics<TypeConfig>, member: u64, within: Duration) -> bool {
+    let sent_at = metrics.heartbeat.as_ref().and_then(|members| *members.get(&member)?);
+    sent_at.is_some_and(|at| at.elapsed() < within)
+}
+
 /// Returns whether entries await their commit, and the other voters that respond within `within` are a quorum.
 fn is_replaceable_and_waiting(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
-    let last_ack = |id: &u64| *metrics.heartbeat.as_ref()?.get(id)?;
-    let responds = |id: &&u64| **id != metrics.id && last_ack(id).is_some_and(|at| at.elapsed() < within);
+    
+    let responds = |id: &&u64| **id != metrics.id && has_acknowledged(metrics, **id, within);
     let voters = metrics.membership_config.membership().get_joint_config();
 
     metrics.last_log_index > metrics.local_committed.map(|id| id.index)
@@ -107,16 +118,19 @@ impl Timers {
                 self.step_down().await;
             }
 
-            let is_stuck = self.with_metrics(|now| {
-                let before = std::mem::replace(&mut committed, now.local_committed);
-                before == committed && is_replaceable_and_waiting(now, self.election * 2)
-            });
+            let before = std::mem::replace(&mut committed, self.with_metrics(|now| now.local_committed));
+let has_committed = before != committed;
+let is_stuck = !has_committed && self.with_metrics(|now| is_replaceable_and_waiting(now, self.election * 2));
             without_commit = if is_stuck { without_commit + self.heartbeat } else { Duration::ZERO };
             if without_commit >= self.election * STUCK_AFTER {
                 return self.make_way().await;
             }
 
-            let _ = self.raft.trigger().heartbeat().await;
+            // Entries reset the followers' election timers as heartbeats do.
+let is_redundant = has_committed && self.with_metrics(|now| have_all_acknowledged(now, self.heartbeat / 2));
+if !is_redundant { let _ = self.raft.trigger().heartbeat().await; }
+
+
             self.single.until_replicated().await;
             sleep(self.heartbeat - self.slack).await;
         }
