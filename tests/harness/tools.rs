@@ -300,6 +300,11 @@ pub fn debian() -> Option<PathBuf> {
     existing(folder, &format!("bash .ci/debian {suite} (as root)"))
 }
 
+/// Returns the files of a Debian for an emulated arm64 board.
+pub fn board_debian() -> Option<PathBuf> {
+    existing(cache().join("tools/board"), "bash .ci/board (as root)")
+}
+
 /// Returns Valgrind, which counts instructions.
 pub fn valgrind() -> Option<PathBuf> {
     installed("valgrind", "valgrind")

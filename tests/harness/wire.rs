@@ -46,10 +46,14 @@ impl Wire {
     pub async fn connect_as(url: &str, certs: &Certs, client: &str) -> Wire {
         let read = |path| std::fs::read(path).expect("a file the harness made");
         let (cert, key) = certs.client(client);
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(read(&certs.authority)))
-            .identity(Identity::from_pem(read(&cert), read(&key)))
-            .domain_name("localhost");
+        let authority = Certificate::from_pem(read(&certs.authority));
+        Wire::connect_with_identity(url, authority, Identity::from_pem(read(&cert), read(&key))).await
+    }
+
+    /// Connects to an `https://` URL whose certificate is for `localhost`.
+    pub async fn connect_with_identity(url: &str, authority: Certificate, identity: Identity) -> Wire {
+        let tls =
+            ClientTlsConfig::new().ca_certificate(authority).identity(identity).domain_name("localhost");
         let endpoint = Endpoint::from_shared(url.to_string()).expect("a URL the harness made");
         let endpoint = endpoint.tcp_nodelay(true).tls_config(tls).expect("certificates the harness made");
         Wire { channel: endpoint.connect().await.expect("the server was ready") }

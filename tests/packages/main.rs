@@ -2,6 +2,7 @@
 //!
 //! The packages have the programs of this workspace. With `BRAMBLE_PACKAGES=DIR` the tests take those that
 //! `.ci/package` has made, and also run those for other processors.
+mod board;
 mod kubeadm;
 mod machine;
 mod migrate;
@@ -49,9 +50,11 @@ fn pack(debian: &Path, name: &str) -> PathBuf {
     folder
 }
 
-fn succeeds(command: &mut Command) {
+/// Returns what the command prints.
+fn succeeds(command: &mut Command) -> String {
     let output = command.output().expect("it runs");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Returns Debian's name for the processor of this machine.
@@ -242,13 +245,10 @@ fn the_same_programs_give_the_same_packages() {
 
 #[test]
 fn the_package_for_arm64_runs() {
-    if std::env::var_os("BRAMBLE_PACKAGES").is_none() || processor() == "arm64" {
-        return tools::skip("there is no arm64 package to emulate", ".ci/package --test, on amd64");
-    }
-    let Some((debian, packages)) = prepared() else { return };
-    let package = package(packages, "_arm64.deb").expect("a package");
+    let Some(package) = board::arm64_package() else { return };
+    let Some((debian, _)) = prepared() else { return };
     let folder = tempfile::tempdir().expect("a folder");
-    fs::copy(packages.join(&package), folder.path().join("arm64.deb")).expect("a copy");
+    fs::copy(package, folder.path().join("arm64.deb")).expect("a copy");
     fs::copy("/usr/bin/qemu-aarch64-static", folder.path().join("qemu"))
         .expect("Debian: apt install qemu-user-static");
     let machine = Machine::boot(&debian, folder.path());
