@@ -1,7 +1,9 @@
 //! Explains connection errors to users.
 use std::error::Error;
 
-use rustls::{AlertDescription, CertificateError, InvalidMessage, PeerIncompatible};
+use rustls::{AlertDescription, CertificateError, InvalidMessage};
+
+use crate::HandshakeFailure;
 
 /// Returns the root cause of an error, with advice for common TLS misconfigurations.
 pub fn explain(error: &(dyn Error + 'static)) -> String {
@@ -34,14 +36,11 @@ fn innermost(error: &(dyn Error + 'static), say: fn(&rustls::Error) -> Option<&'
 
 /// Explains to a client why it could not connect.
 fn of_server(error: &rustls::Error) -> Option<&'static str> {
-    Some(match error {
-        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+    Some(match HandshakeFailure::of(error) {
+        HandshakeFailure::Plaintext => {
             "the server does not use TLS at this address: use http:// instead of https://, and omit the certificates"
         }
-        // A different CA with the same name results in a bad-signature error.
-        rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => {
+        HandshakeFailure::UnknownAuthority => {
             "the server's certificate was signed by an authority that is not trusted; specify the correct CA"
         }
         _ => return None,
@@ -50,45 +49,36 @@ fn of_server(error: &rustls::Error) -> Option<&'static str> {
 
 /// Explains to a server's operator why a client's handshake failed.
 fn of_client(error: &rustls::Error) -> Option<&'static str> {
-    Some(match error {
-        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+    Some(match HandshakeFailure::of(error) {
+        HandshakeFailure::Plaintext => {
             "the client did not use TLS: its URL for this server must begin with https://"
         }
-        rustls::Error::NoCertificatesPresented => {
-            "the client presented no certificate, but this server requires one"
+        HandshakeFailure::NoCommonVersion => {
+            "the client supports none of the TLS versions that this server allows"
         }
-        rustls::Error::InvalidCertificate(why) => of_certificate(why)?,
-        rustls::Error::AlertReceived(alert) => of_alert(*alert)?,
-        rustls::Error::PeerIncompatible(
-            PeerIncompatible::Tls12NotOffered
-            | PeerIncompatible::Tls12NotOfferedOrEnabled
-            | PeerIncompatible::SupportedVersionsExtensionRequired,
-        ) => "the client supports none of the TLS versions that this server allows",
-        rustls::Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
+        HandshakeFailure::NoCommonCipherSuite => {
             "the client supports none of the cipher suites that this server allows"
         }
-        _ => return None,
-    })
-}
-
-fn of_certificate(why: &CertificateError) -> Option<&'static str> {
-    Some(match why {
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+        HandshakeFailure::Alert(alert) => of_alert(alert)?,
+        HandshakeFailure::NoCertificate => {
+            "the client presented no certificate, but this server requires one"
+        }
+        HandshakeFailure::UnknownAuthority => {
             "the client's certificate was signed by an authority that this server does not trust"
         }
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+        HandshakeFailure::Expired(_) => {
             "the client's certificate has expired according to this machine's clock: renew it, or set the clock"
         }
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+        HandshakeFailure::NotYetValid(_) => {
             "the client's certificate is not yet valid according to this machine's clock: set the clock"
         }
-        CertificateError::Revoked => "the client's certificate is revoked",
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+        HandshakeFailure::Revoked => "the client's certificate is revoked",
+        HandshakeFailure::WrongName(_) => {
             "the client's certificate has none of the names that this server allows"
         }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "the client's certificate is valid for servers only (extended key usage)"
-        }
+        HandshakeFailure::InvalidCertificate(
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+        ) => "the client's certificate is valid for servers only (extended key usage)",
         _ => return None,
     })
 }

@@ -11,6 +11,7 @@
 mod authorities;
 mod chain;
 mod explain;
+mod handshake_failure;
 mod identity;
 mod key_kinds;
 mod names;
@@ -24,10 +25,11 @@ mod verifiers;
 
 pub use authorities::{Authorities, Revoked};
 pub use explain::{explain, explain_refusal};
+pub use handshake_failure::HandshakeFailure;
 pub use identity::{Unfit, certified, certified_pem};
 pub use names::verify_name;
 pub use pem::{certificates, private_key};
 pub use provider::{has_aes_instructions, provider};
 pub use subject::{common_name, short_serial};
 pub use validity::{CertificateUse, ends_s, validity_s};
-pub use verifiers::{Clients, Servers, verify_tls12_signature, verify_tls13_signature};
+pub use verifiers::{Clients, PresentedChain, Servers, verify_tls12_signature, verify_tls13_signature};

@@ -1,4 +1,5 @@
 //! Verifies the certificates of clients and servers.
+use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -86,15 +87,30 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-/// Accepts servers whose certificate is signed by one of the authorities and valid for the server's name.
-#[derive(Debug)]
+/// What a server has presented in a handshake.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct PresentedChain<'a> {
+    /// The server's own certificate.
+    pub end_entity: &'a CertificateDer<'a>,
+    /// The certificates that should lead from it to a CA.
+    pub intermediates: &'a [CertificateDer<'a>],
+    /// The name that the client has dialled.
+    pub name: &'a ServerName<'a>,
+    /// The client's time.
+    pub now: UnixTime,
+}
+
+type TrustRule = dyn Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync;
+
+/// Accepts servers that hold the key of a trusted certificate. The constructor decides which are trusted.
 pub struct Servers {
-    authorities: Authorities,
+    rule: Box<TrustRule>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Servers {
-    /// Creates a verifier.
+    /// Trusts certificates that are signed by one of the authorities, and valid for the server's name.
     ///
     /// # Errors
     /// There is no trusted authority.
@@ -102,7 +118,54 @@ impl Servers {
         if authorities.anchors.is_empty() {
             return Err("no trusted certificate authority is configured".to_owned());
         }
-        Ok(Servers { authorities, algorithms: provider.signature_verification_algorithms })
+
+        let algorithms = provider.signature_verification_algorithms;
+        Ok(Servers {
+            rule: Box::new(move |chain| check_issuer_and_name(chain, &authorities, algorithms)),
+            algorithms,
+        })
+    }
+
+    /// Trusts the certificates that `rule` accepts.
+    pub fn trusted_by(
+        rule: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
+    ) -> Servers {
+        Servers { rule: Box::new(rule), algorithms: crate::provider().signature_verification_algorithms }
+    }
+
+    /// Trusts every certificate, whatever its names, dates and issuer.
+    pub fn unverified() -> Servers {
+        Servers::trusted_by(|_| Ok(()))
+    }
+
+    /// Checks that a chain is trusted.
+    pub fn check(&self, chain: PresentedChain<'_>) -> Result<(), Error> {
+        (self.rule)(chain)
+    }
+}
+
+fn check_issuer_and_name(
+    chain: PresentedChain<'_>,
+    authorities: &Authorities,
+    algorithms: WebPkiSupportedAlgorithms,
+) -> Result<(), Error> {
+    let PresentedChain { end_entity, intermediates, name, now } = chain;
+    let Authorities { anchors, whole } = authorities;
+
+    let strict = ParsedCertificate::try_from(end_entity).and_then(|parsed| {
+        verify_server_cert_signed_by_trust_anchor(&parsed, anchors, intermediates, now, algorithms.all)
+    });
+    if let Err(refused) = strict {
+        let check = ChainCheck::new(whole, algorithms, Purpose::Server, now);
+        check.reconsider(refused, end_entity, intermediates)?;
+    }
+
+    verify_name(end_entity, name)
+}
+
+impl fmt::Debug for Servers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Servers").finish_non_exhaustive()
     }
 }
 
@@ -115,21 +178,7 @@ impl ServerCertVerifier for Servers {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Authorities { anchors, whole } = &self.authorities;
-        let strict = ParsedCertificate::try_from(end_entity).and_then(|parsed| {
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                anchors,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )
-        });
-        if let Err(refused) = strict {
-            let check = ChainCheck::new(whole, self.algorithms, Purpose::Server, now);
-            check.reconsider(refused, end_entity, intermediates)?;
-        }
-        verify_name(end_entity, name)?;
+        self.check(PresentedChain { end_entity, intermediates, name, now })?;
         Ok(ServerCertVerified::assertion())
     }
 

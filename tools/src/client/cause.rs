@@ -3,10 +3,11 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::time::{Duration, SystemTime};
 
+use bramble_tls::HandshakeFailure;
 use bramble_tls::explain;
 use humantime::format_rfc3339_seconds as date;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use rustls::AlertDescription;
+use rustls::pki_types::CertificateDer;
 use tonic::Status;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -150,28 +151,18 @@ impl Cause {
     /// Explains a TLS error; `None` if the connection was simply closed. `own` is the client certificate's validity
     /// period.
     pub(super) fn of_tls(error: &io::Error, own: Option<Validity>) -> Option<Cause> {
-        Some(match error.get_ref()?.downcast_ref()? {
-            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => Cause::Plaintext,
-            rustls::Error::InvalidCertificate(why) => of_server_certificate(why, error),
-            rustls::Error::AlertReceived(alert) => of_alert(*alert, own, SystemTime::now()),
+        Some(match HandshakeFailure::of(error.get_ref()?.downcast_ref()?) {
+            HandshakeFailure::Plaintext => Cause::Plaintext,
+            HandshakeFailure::Alert(alert) => of_alert(alert, own, SystemTime::now()),
+            HandshakeFailure::UnknownAuthority => Cause::ServerAuthority,
+            HandshakeFailure::Expired(end) => Cause::ServerExpired(end),
+            HandshakeFailure::NotYetValid(begin) => Cause::ServerNotYetValid(begin),
+            HandshakeFailure::WrongName(why) => Cause::ServerName(why.to_string()),
+            HandshakeFailure::Revoked | HandshakeFailure::InvalidCertificate(_) => {
+                Cause::ServerUntrusted(explain(error))
+            }
             _ => Cause::Handshake(explain(error)),
         })
-    }
-}
-
-fn of_server_certificate(why: &CertificateError, error: &io::Error) -> Cause {
-    let time = |at: &UnixTime| Some(SystemTime::UNIX_EPOCH + Duration::from_secs(at.as_secs()));
-    match why {
-        CertificateError::Expired => Cause::ServerExpired(None),
-        CertificateError::ExpiredContext { not_after, .. } => Cause::ServerExpired(time(not_after)),
-        CertificateError::NotValidYet => Cause::ServerNotYetValid(None),
-        CertificateError::NotValidYetContext { not_before, .. } => Cause::ServerNotYetValid(time(not_before)),
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            Cause::ServerName(why.to_string())
-        }
-        // A different CA with the same subject name results in a signature error.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => Cause::ServerAuthority,
-        _ => Cause::ServerUntrusted(explain(error)),
     }
 }
 

@@ -18,7 +18,6 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
-use super::any_certificate::AnyCertificate;
 use super::cause::{Cause, Validity};
 use super::preface::{self, FirstBytes, Greeted, Socket};
 
@@ -161,7 +160,11 @@ impl Dialer {
         if self.tls.is_some() {
             return greet_in_plaintext(socket).await.ok().map(|_| Cause::Plaintext);
         }
-        let tls = Tls::new(ServerName::try_from("localhost").ok()?, AnyCertificate::verifier(), None);
+        let tls = Tls::new(
+            ServerName::try_from("localhost").ok()?,
+            Arc::new(bramble_tls::Servers::unverified()),
+            None,
+        );
         let speaks_tls = match tls.connector.connect(tls.name, socket).await {
             Ok(_) => true,
             Err(error) => !matches!(Cause::of_tls(&error, None), None | Some(Cause::Plaintext)),

@@ -1,5 +1,4 @@
 //! Connects to members: endpoints, TLS and timeouts, with etcdctl's flags.
-pub(crate) mod any_certificate;
 mod call_options;
 mod cause;
 mod dial;
@@ -26,7 +25,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::cli::boolean::parse_bool;
 use crate::cli::duration;
-use crate::client::any_certificate::AnyCertificate;
 pub use call_options::CallOptions;
 pub(crate) use cause::Cause;
 pub use cause::reason;
@@ -238,7 +236,7 @@ impl Connection {
 
     fn verifier(&self, endpoint: &str) -> Result<Arc<dyn ServerCertVerifier>, ConnectError> {
         if self.insecure_skip_tls_verify {
-            return Ok(AnyCertificate::verifier());
+            return Ok(Arc::new(bramble_tls::Servers::unverified()));
         }
         Ok(Arc::new(self.trusted(endpoint)?))
     }

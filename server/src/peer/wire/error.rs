@@ -1,6 +1,6 @@
 //! The errors of outgoing connection attempts.
 use bramble_health::LinkCause;
-use rustls::CertificateError;
+use bramble_tls::HandshakeFailure;
 
 use super::dns::LookupError;
 use crate::peer::tls::{ClientConfigError, PeerRejection};
@@ -54,9 +54,9 @@ impl DialError {
                     text: MissedRotation.to_string(),
                 };
             }
-            Some(rustls::Error::InvalidCertificate(
-                CertificateError::UnknownIssuer | CertificateError::BadSignature,
-            )) => LinkCause::UnknownAuthority,
+            Some(error) if matches!(HandshakeFailure::of(error), HandshakeFailure::UnknownAuthority) => {
+                LinkCause::UnknownAuthority
+            }
             Some(rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_)) => {
                 LinkCause::Certificate
             }

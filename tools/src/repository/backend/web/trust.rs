@@ -2,9 +2,9 @@
 use std::sync::{Arc, OnceLock};
 
 use bramble_tls::{Authorities, Servers};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, InvalidMessage, SignatureScheme};
+use bramble_tls::{HandshakeFailure, PresentedChain};
+use rustls::pki_types::CertificateDer;
+use rustls::{CertificateError, ClientConfig, Error};
 
 use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
@@ -43,17 +43,15 @@ impl Trust {
                     ))
                 };
                 let pem = std::fs::read(file).map_err(|error| unreadable(error.to_string()))?;
-                let first = Servers::new(Authorities::of_pem(&pem).map_err(unreadable)?, provider.clone())
+                let by_file = Servers::new(Authorities::of_pem(&pem).map_err(unreadable)?, provider.clone())
                     .map_err(BackendError::permanent)?;
                 let named = bramble_tls::certificates(&pem).map_err(BackendError::permanent)?;
-                TrustedServers { first, second: system.ok(), named }
+                let trusted = TrustedServers { by_file, by_system: system.ok(), named };
+                Servers::trusted_by(move |chain| trusted.check(chain))
             }
-            None => {
-                let first =
-                    system.map_err(|why| BackendError::permanent(format!("{why}; or {CACERT_ADVICE}")))?;
-                TrustedServers { first, second: None, named: Vec::new() }
-            }
+            None => system.map_err(|why| BackendError::permanent(format!("{why}; or {CACERT_ADVICE}")))?,
         };
+
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| BackendError::permanent(error.to_string()))?.dangerous();
         Ok(Arc::new(builder.with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()))
@@ -62,62 +60,30 @@ impl Trust {
 
 #[derive(Debug)]
 struct TrustedServers {
-    first: Servers,
-    second: Option<Servers>,
+    by_file: Servers,
+    by_system: Option<Servers>,
     /// The certificates from the user-specified CA file.
     named: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for TrustedServers {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let verify =
-            |servers: &Servers| servers.verify_server_cert(certificate, intermediates, name, ocsp, now);
-        match (verify(&self.first), &self.second) {
-            // `openssl req -x509` adds no subject alternative names by default.
-            (
-                Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
-                    presented, ..
-                })),
-                _,
-            ) if presented.is_empty()
-                && self.named.iter().any(|named| named[..] == certificate[..])
-                && has_common_name(certificate, &name.to_str()) =>
-            {
-                Ok(ServerCertVerified::assertion())
-            }
-            (Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)), Some(second)) => verify(second),
-            (Err(error), Some(second)) => verify(second).map_err(|_| error),
-            (result, _) => result,
+impl TrustedServers {
+    fn check(&self, chain: PresentedChain<'_>) -> Result<(), Error> {
+        let Err(error) = self.by_file.check(chain) else { return Ok(()) };
+
+        // `openssl req -x509` adds no subject alternative names by default.
+        if let Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) = &error
+            && presented.is_empty()
+            && self.named.iter().any(|named| named[..] == chain.end_entity[..])
+            && has_common_name(chain.end_entity, &chain.name.to_str())
+        {
+            return Ok(());
         }
-    }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.first.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.first.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.first.supported_verify_schemes()
+        match &self.by_system {
+            Some(system) if error == CertificateError::UnknownIssuer.into() => system.check(chain),
+            Some(system) => system.check(chain).map_err(|_| error),
+            None => Err(error),
+        }
     }
 }
 
@@ -129,31 +95,24 @@ fn has_common_name(certificate: &[u8], name: &str) -> bool {
 
 /// Explains a failed handshake.
 pub fn explain(error: &Error, host: &str) -> BackendError {
-    BackendError::permanent(match error {
-        Error::InvalidCertificate(why) => match why {
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                format!(
-                    "the certificate of {host} has expired; renew it, or set this machine's clock (`timedatectl`)"
-                )
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                format!(
-                    "the certificate of {host} is not valid yet; set this machine's clock (`timedatectl`)"
-                )
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                format!(
-                    "{why}; use a host name that the certificate lists, or reissue it with this name as subjectAltName"
-                )
-            }
-            CertificateError::UnknownIssuer | CertificateError::BadSignature | CertificateError::Other(_) => {
-                format!("the certificate of {host} is not trusted; {CACERT_ADVICE}")
-            }
-            _ => {
-                format!("the certificate of {host} is refused ({why}); issue a new one, and {CACERT_ADVICE}")
-            }
-        },
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+    BackendError::permanent(match HandshakeFailure::of(error) {
+        HandshakeFailure::Expired(_) => format!(
+            "the certificate of {host} has expired; renew it, or set this machine's clock (`timedatectl`)"
+        ),
+        HandshakeFailure::NotYetValid(_) => {
+            format!("the certificate of {host} is not valid yet; set this machine's clock (`timedatectl`)")
+        }
+        HandshakeFailure::WrongName(why) => format!(
+            "{why}; use a host name that the certificate lists, or reissue it with this name as subjectAltName"
+        ),
+        HandshakeFailure::UnknownAuthority
+        | HandshakeFailure::InvalidCertificate(CertificateError::Other(_)) => {
+            format!("the certificate of {host} is not trusted; {CACERT_ADVICE}")
+        }
+        HandshakeFailure::InvalidCertificate(why) => {
+            format!("the certificate of {host} is refused ({why}); issue a new one, and {CACERT_ADVICE}")
+        }
+        HandshakeFailure::Plaintext => {
             format!("{host} does not speak TLS on this port; check the port, or use http:// or webdav://")
         }
         _ => format!(
