@@ -12,6 +12,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bramble_machine::pasted::is_padding;
+use hex::FromHex;
 
 /// SHA-256 of a certificate.
 pub type Pin = [u8; 32];
@@ -54,7 +55,7 @@ impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{VERSION}.")?;
         match self.pin {
-            Some(pin) => pin.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?,
+            Some(pin) => f.write_str(&hex::encode(pin))?,
             None => f.write_str(NO_CERTIFICATE)?,
         }
         write!(f, ".{:032x}", self.secret)?;
@@ -110,23 +111,10 @@ impl FromStr for Token {
         else {
             return Err(NoToken);
         };
-        let pin = if pin == NO_CERTIFICATE { None } else { Some(parse_pin(pin).ok_or(NoToken)?) };
-        let secret = hex(secret, 32).and_then(|secret| u128::from_str_radix(secret, 16).ok());
-        Ok(Token { pin, secret: secret.ok_or(NoToken)?, own: own.is_some() })
+        let pin = if pin == NO_CERTIFICATE { None } else { Some(Pin::from_hex(pin).map_err(|_| NoToken)?) };
+        let secret = u128::from_be_bytes(FromHex::from_hex(secret).map_err(|_| NoToken)?);
+        Ok(Token { pin, secret, own: own.is_some() })
     }
-}
-
-fn hex(text: &str, digits: usize) -> Option<&str> {
-    Some(text).filter(|text| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit()))
-}
-
-fn parse_pin(text: &str) -> Option<Pin> {
-    let text = hex(text, 64)?;
-    let mut pin = Pin::default();
-    for (at, byte) in pin.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(pin)
 }
 
 /// A terminal may also have wrapped the line.

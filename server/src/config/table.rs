@@ -344,21 +344,9 @@ pub fn find_env(variable: &str) -> Option<&'static Flag> {
 /// Returns the known name that is closest to a misspelt name, if any is close enough.
 pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let far = 2.max(wrong.len() / 4);
-    names.map(|name| (distance(wrong, name), name)).filter(|(d, _)| *d <= far).min().map(|(_, name)| name)
-}
-
-/// Returns the Levenshtein distance: the number of insertions, deletions and substitutions between two words.
-fn distance(a: &str, b: &str) -> usize {
-    let b = b.as_bytes();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[b.len()]
+    names
+        .map(|name| (strsim::levenshtein(wrong, name), name))
+        .filter(|(d, _)| *d <= far)
+        .min()
+        .map(|(_, name)| name)
 }

@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use hex::FromHex;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +25,7 @@ pub struct Secret(pub [u8; 16]);
 impl Secret {
     /// Returns the form in which the witness stores and compares the secret.
     pub(crate) fn hashed(&self) -> String {
-        hex(&sha256(&self.0))
+        hex::encode(sha256(&self.0))
     }
 }
 
@@ -51,7 +52,7 @@ pub struct BadToken;
 
 impl fmt::Display for WitnessToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "w1.{}.{}", hex(&self.pin), hex(&self.invitation.0))
+        write!(f, "w1.{}.{}", hex::encode(self.pin), hex::encode(self.invitation.0))
     }
 }
 
@@ -66,8 +67,8 @@ impl FromStr for WitnessToken {
             .to_ascii_lowercase();
         let (pin, secret) = text.strip_prefix("w1.").and_then(|rest| rest.split_once('.')).ok_or(BadToken)?;
         Ok(WitnessToken {
-            pin: unhex(pin).ok_or(BadToken)?,
-            invitation: Secret(unhex(secret).ok_or(BadToken)?),
+            pin: FromHex::from_hex(pin).map_err(|_| BadToken)?,
+            invitation: Secret(FromHex::from_hex(secret).map_err(|_| BadToken)?),
         })
     }
 }
@@ -105,16 +106,6 @@ pub fn parse_address_or(text: &str, default_port: u16) -> Result<String, BadAddr
 pub(crate) fn sha256(bytes: &[u8]) -> Pin {
     let digest = digest(&SHA256, bytes);
     std::array::from_fn(|at| digest.as_ref()[at])
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-    (digits.len() == 2 * N)
-        .then(|| std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8))
 }
 
 #[cfg(test)]

@@ -10,13 +10,13 @@ use bramble_machine::credentials::ClusterCredentials;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, hex, lineage, passphrase};
+use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage, passphrase};
 use crate::cli::report::Failure;
 
 const PREFIX: &str = "credentials-";
 
 fn short_hash(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes)[..8])
+    hex::encode(&Sha256::digest(bytes)[..8])
 }
 
 fn suffix(stored: &[u8]) -> String {

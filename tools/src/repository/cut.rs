@@ -1,4 +1,4 @@
-//! Splits an image into chunks (called pieces in the code) and computes their ids.
+//! Splits an image into pieces (called pieces in the code) and computes their ids.
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 
@@ -40,15 +40,15 @@ impl Read for StreamedImage {
     }
 }
 
-/// The metadata and chunk ids of a split image.
+/// The metadata and piece ids of a split image.
 pub(super) struct SplitImage {
     pub(super) metadata: (Head, Ended),
     pub(super) secrets: Secrets,
     pub(super) pieces: Vec<PieceId>,
 }
 
-/// Returns a function that derives the hash key for chunk ids from an image's incarnation. Without that key, an
-/// attacker cannot use a chunk id to confirm a guess of the chunk's contents.
+/// Returns a function that derives the hash key for piece ids from an image's incarnation. Without that key, an
+/// attacker cannot use a piece id to confirm a guess of the piece's contents.
 pub(super) fn id_key_derivation(
     cluster: SavedCluster,
     recipients: Option<&Recipients>,
@@ -68,7 +68,7 @@ pub(super) fn id_key_derivation(
     }
 }
 
-/// Splits an image into chunks, and sends each distinct chunk to `new`.
+/// Splits an image into pieces, and sends each distinct piece to `new`.
 pub(super) fn cut(
     image: impl Read,
     key: impl Fn(Option<u64>) -> IdKey,

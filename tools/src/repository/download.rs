@@ -25,7 +25,7 @@ use crate::files::atomic_file::AtomicFile;
 /// under `scratch`.
 ///
 /// # Errors
-/// A chunk is missing or damaged, in which case no file is created.
+/// A piece is missing or damaged, in which case no file is created.
 pub async fn fetch(
     storage: &Storage,
     backup: &Backup,
@@ -41,7 +41,7 @@ impl Backup {
     /// empty.
     ///
     /// # Errors
-    /// A chunk is missing or damaged.
+    /// A piece is missing or damaged.
     pub async fn join<E: Engine<View: Send + Sync> + Send + 'static, W: io::Write + Send + 'static>(
         &self,
         storage: &Storage,
@@ -213,7 +213,7 @@ impl ClusterFolder {
         read.map_err(|error| Failure::new(format!("{backup_url} {error}; {}", backup.fallback_advice())))
     }
 
-    /// Reads a chunk from the first file that holds a valid copy. Returns the chunk and the length of that file.
+    /// Reads a piece from the first file that holds a valid copy. Returns the piece and the length of that file.
     async fn read_piece(
         &self,
         listing: &Listing,

@@ -1,4 +1,4 @@
-//! The backup directory of one cluster, which holds manifests, data chunks (pieces), and deletion markers for chunks.
+//! The backup directory of one cluster, which holds manifests, data pieces (pieces), and deletion markers for pieces.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -34,11 +34,11 @@ pub struct ClusterFolder {
 #[derive(Debug, Default)]
 struct Cache {
     manifests: BTreeMap<String, Decoded>,
-    /// Whether each chunk file is intact, keyed by file name.
+    /// Whether each piece file is intact, keyed by file name.
     pieces: BTreeMap<String, bool>,
-    /// Chunk files that were listed, but no longer existed when they were read.
+    /// Piece files that were listed, but no longer existed when they were read.
     gone: BTreeSet<String>,
-    /// Chunk files that are downloaded whatever the listing says; chosen at the first listing.
+    /// Piece files that are downloaded whatever the listing says; chosen at the first listing.
     sample: Option<BTreeSet<String>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Listing {
     pub(super) temporary: Vec<(String, Entry)>,
 }
 
-/// Which files are acceptable as a copy of a chunk.
+/// Which files are acceptable as a copy of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requirement<'a> {
     /// Only files with a checksum.
@@ -63,7 +63,7 @@ pub(super) enum Requirement<'a> {
 }
 
 impl<'a> Requirement<'a> {
-    /// Returns which chunk files are acceptable for a backup. `key` is the backup's [`Manifest::plain_key`].
+    /// Returns which piece files are acceptable for a backup. `key` is the backup's [`Manifest::plain_key`].
     pub(super) fn of(manifest: &Manifest, key: Option<&'a IdKey>) -> Requirement<'a> {
         if manifest.has_checksums() { Requirement::Checksum } else { Requirement::Any(key) }
     }
@@ -74,7 +74,7 @@ impl Listing {
         self.marks.contains_key(&file.entry.name)
     }
 
-    /// Returns the files that hold a chunk, in order of preference: files with a checksum come first, and files marked
+    /// Returns the files that hold a piece, in order of preference: files with a checksum come first, and files marked
     /// for deletion come after unmarked ones.
     pub(super) fn files(&self, id: PieceId, need: Requirement<'_>) -> Vec<&PieceFile> {
         let files = self.pieces.get(&id).into_iter().flatten();
@@ -84,12 +84,12 @@ impl Listing {
         files
     }
 
-    /// Returns the files that hold a chunk and are not marked for deletion.
+    /// Returns the files that hold a piece and are not marked for deletion.
     pub(super) fn unmarked(&self, id: PieceId, need: Requirement<'_>) -> Vec<&PieceFile> {
         self.files(id, need).into_iter().filter(|file| !self.is_marked(file)).collect()
     }
 
-    /// Returns whether each chunk of a backup has a file that is of the expected size and is not marked for deletion.
+    /// Returns whether each piece of a backup has a file that is of the expected size and is not marked for deletion.
     pub(super) fn is_complete(&self, manifest: &Manifest) -> bool {
         let need = Requirement::of(manifest, None);
         manifest.pieces.iter().all(|id| self.unmarked(*id, need).iter().any(|file| file.has_expected_size()))
@@ -160,8 +160,8 @@ impl ClusterFolder {
         Ok(marks)
     }
 
-    /// Lists the manifests, then the deletion markers, then the chunks. This order guarantees that a chunk listed as
-    /// unmarked is not deleted while a listed manifest references it. A prune can mark the chunk only after this
+    /// Lists the manifests, then the deletion markers, then the pieces. This order guarantees that a piece listed as
+    /// unmarked is not deleted while a listed manifest references it. A prune can mark the piece only after this
     /// listing, and will then see that manifest.
     pub(super) async fn list(&self) -> Result<Listing, BackendError> {
         let (own, marks) = (self.storage.list(&self.path).await?, self.marks().await?);
@@ -206,7 +206,7 @@ impl ClusterFolder {
         }
     }
 
-    /// Marks the files of a chunk that the storage lists and cannot read, so that no later backup relies on them.
+    /// Marks the files of a piece that the storage lists and cannot read, so that no later backup relies on them.
     pub(super) async fn mark_unreadable(&self, listing: &Listing, id: PieceId) -> Result<(), BackendError> {
         for file in listing.unmarked(id, Requirement::Checksum) {
             self.mark(&file.entry.name).await?;
@@ -252,7 +252,7 @@ impl ClusterFolder {
         Ok(read.into_iter().flatten().collect())
     }
 
-    /// Reads a chunk file, like [`Storage::read_as`].
+    /// Reads a piece file, like [`Storage::read_as`].
     pub(super) async fn read_file<T>(
         &self,
         file: &PieceFile,
@@ -265,7 +265,7 @@ impl ClusterFolder {
         Ok(read)
     }
 
-    /// Returns the error to report when no intact copy of a chunk exists.
+    /// Returns the error to report when no intact copy of a piece exists.
     pub(super) fn missing_piece_error(
         &self,
         listing: &Listing,
@@ -312,7 +312,7 @@ impl ClusterFolder {
         Ok(read == Some(Ok(())))
     }
 
-    /// Returns the first intact copy of a chunk. Fails if none is intact and at least one could not be read.
+    /// Returns the first intact copy of a piece. Fails if none is intact and at least one could not be read.
     pub(super) async fn first_intact<'a>(
         &self,
         files: Vec<&'a PieceFile>,
@@ -329,7 +329,7 @@ impl ClusterFolder {
         none
     }
 
-    /// Returns the chunks whose files are all missing, damaged or marked for deletion.
+    /// Returns the pieces whose files are all missing, damaged or marked for deletion.
     pub(super) async fn missing_pieces(
         &self,
         listing: &Listing,
@@ -355,7 +355,7 @@ impl ClusterFolder {
             .collect()
     }
 
-    /// Stores a chunk under a new name.
+    /// Stores a piece under a new name.
     pub(super) async fn store(&self, id: PieceId, packed: &Bytes) -> Result<(), BackendError> {
         let checksum = Checksum::of(packed);
         let attempt = || async {
@@ -368,7 +368,7 @@ impl ClusterFolder {
         self.storage.retried(attempt).await
     }
 
-    /// Marks a chunk file for deletion: later backups do not rely on it, and a prune deletes it once no backup needs
+    /// Marks a piece file for deletion: later backups do not rely on it, and a prune deletes it once no backup needs
     /// it.
     pub(super) async fn mark(&self, name: &str) -> Result<(), BackendError> {
         self.storage.touch(&self.mark_path(name)).await.map(drop)

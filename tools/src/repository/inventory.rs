@@ -1,4 +1,4 @@
-//! Checks the stored chunks of a backup against their recorded sizes and checksums. No decryption key is needed.
+//! Checks the stored pieces of a backup against their recorded sizes and checksums. No decryption key is needed.
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::folder::Requirement;
@@ -10,19 +10,19 @@ use crate::cli::report::Failure;
 pub struct Inventory {
     /// Number of keys.
     pub keys: u64,
-    /// The total stored size of the backup's chunks.
+    /// The total stored size of the backup's pieces.
     pub bytes: u64,
     /// Whether the backup is encrypted and no passphrase for it is set in the environment.
     pub needs_key: bool,
 }
 
 impl Backup {
-    /// Checks that each chunk of the backup has an intact file, at the configured [`super::Verification`] level. If the
+    /// Checks that each piece of the backup has an intact file, at the configured [`super::Verification`] level. If the
     /// storage is writable, damaged files are marked for deletion, so that the next save uploads them again regardless
     /// of its verification level.
     ///
     /// # Errors
-    /// A chunk is missing or damaged.
+    /// A piece is missing or damaged.
     pub async fn inventory(&self, storage: &Storage) -> Result<Inventory, Failure> {
         let folder = &ClusterFolder::at(storage, &self.folder);
         let (manifest, listing) = (folder.required_manifest(self).await?, &folder.list().await?);

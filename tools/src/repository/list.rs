@@ -29,7 +29,7 @@ pub struct Backup {
     summary: Option<Summary>,
 }
 
-/// A manifest without the list of chunks.
+/// A manifest without the list of pieces.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Summary {
     descent: Descent,
@@ -92,7 +92,7 @@ impl Backup {
         self.summary.is_some()
     }
 
-    /// Returns whether the backup's chunks can be verified without a key.
+    /// Returns whether the backup's pieces can be verified without a key.
     pub fn has_checksums(&self) -> bool {
         self.summary.as_ref().is_some_and(|summary| summary.has_checksums)
     }

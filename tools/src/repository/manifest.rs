@@ -1,4 +1,4 @@
-//! The manifest of a backup: a JSON file with the backup's totals and chunk ids, written after all chunks are stored.
+//! The manifest of a backup: a JSON file with the backup's totals and piece ids, written after all pieces are stored.
 use bramble_retention::History;
 use bramble_store::auth::AuthStatus;
 use bramble_store::snapshot::image::{Ended, Head, Label, Totals};
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::piece::{IdKey, PieceId};
-use super::{Identities, Recipients, hex};
+use super::{Identities, Recipients};
 use crate::cli::report::Failure;
 
-/// The format version used for new manifests. Format 1 does not record the size and checksum of chunks.
+/// The format version used for new manifests. Format 1 does not record the size and checksum of pieces.
 const FORMAT: u32 = 2;
 
 /// A backup manifest. Field names and field order are part of the file format.
@@ -35,9 +35,9 @@ pub(super) struct Manifest {
     /// could use it to confirm a guess of the contents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     content: Option<u32>,
-    /// Whether the chunks are encrypted.
+    /// Whether the pieces are encrypted.
     pub(super) encrypted: bool,
-    /// The [`Secrets`] in hexadecimal, encrypted like the chunks.
+    /// The [`Secrets`] in hexadecimal, encrypted like the pieces.
     key: String,
     /// The private key, if it is protected by a passphrase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,7 +63,7 @@ pub(super) struct Descent {
     pub(super) history: Option<History>,
 }
 
-/// Values that could reveal a backup's contents, and are therefore encrypted like its chunks.
+/// Values that could reveal a backup's contents, and are therefore encrypted like its pieces.
 #[derive(Clone, Copy)]
 pub(super) struct Secrets {
     pub(super) key: IdKey,
@@ -78,8 +78,8 @@ pub(super) struct Secrets {
 pub(super) enum ManifestError {
     #[error("is empty")]
     Empty,
-    /// The manifest is damaged. The error includes any chunk ids that are still readable, because a manual repair would
-    /// need those chunks.
+    /// The manifest is damaged. The error includes any piece ids that are still readable, because a manual repair would
+    /// need those pieces.
     #[error("is damaged: {0}")]
     Damaged(String, Vec<PieceId>),
     #[error("has format {0}, which requires a newer version of Bramble; upgrade bramblectl")]
@@ -119,7 +119,7 @@ impl Manifest {
             content_bytes,
             content: None,
             encrypted: recipients.is_some(),
-            key: hex(&secrets),
+            key: hex::encode(secrets),
             locked_key: recipients.and_then(|recipients| recipients.locked_key.clone()),
             descent,
             pieces,
@@ -132,7 +132,7 @@ impl Manifest {
     }
 
     fn checksum(&self) -> String {
-        hex(&Sha256::digest(Manifest { made_at_s: 0, checksum: String::new(), ..self.clone() }.json()))
+        hex::encode(Sha256::digest(Manifest { made_at_s: 0, checksum: String::new(), ..self.clone() }.json()))
     }
 
     /// Encodes the manifest file for a backup dated `made_at_s`.
@@ -165,12 +165,12 @@ impl Manifest {
         is_intact.then_some(manifest).ok_or_else(|| damaged(&"SHA-256 mismatch"))
     }
 
-    /// Returns whether the size and checksum of the backup's chunks were recorded.
+    /// Returns whether the size and checksum of the backup's pieces were recorded.
     pub(super) fn has_checksums(&self) -> bool {
         self.format == FORMAT
     }
 
-    /// Returns whether an image with the given header and chunks has the same contents as this backup.
+    /// Returns whether an image with the given header and pieces has the same contents as this backup.
     pub(super) fn holds(&self, head: &Head, pieces: &[PieceId]) -> bool {
         self.head() == *head && self.pieces == pieces
     }
@@ -194,7 +194,7 @@ impl Manifest {
         Some((self.head(), Ended { totals, content: secrets.content, label }))
     }
 
-    /// Returns the hash key for chunk ids, if the backup is not encrypted.
+    /// Returns the hash key for piece ids, if the backup is not encrypted.
     pub(super) fn plain_key(&self) -> Option<IdKey> {
         self.secrets(None, "").ok().map(|secrets| secrets.key)
     }
@@ -233,7 +233,7 @@ impl Manifest {
     }
 }
 
-/// Serializes chunk ids as strings.
+/// Serializes piece ids as strings.
 mod piece_ids {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

@@ -1,5 +1,5 @@
-//! Incremental backups at a URL. Each backup is split into chunks, called pieces in the code and in messages. The
-//! backups of one cluster share unchanged chunks, so each backup uploads only new data. `tools/docs/repository.md`
+//! Incremental backups at a URL. Each backup is split into pieces, called pieces in the code and in messages. The
+//! backups of one cluster share unchanged pieces, so each backup uploads only new data. `tools/docs/repository.md`
 //! describes the protocol and why it is safe.
 //!
 //! ```text
@@ -63,7 +63,7 @@ pub use upload::{SaveOptions, SaveReport, Saved, save};
 /// The number of requests run concurrently to hide latency.
 const CONCURRENCY: usize = 4;
 
-/// A cluster whose backups share chunks.
+/// A cluster whose backups share pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedCluster {
     /// The cluster's id.
@@ -82,11 +82,7 @@ impl SavedCluster {
 
 /// Returns the suffix of a cluster's directory name: a hash, so that the incarnation stays secret.
 fn folder_suffix(incarnation: u64) -> String {
-    hex(&Sha256::digest(incarnation.to_be_bytes())[..4])
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(incarnation.to_be_bytes())[..4])
 }
 
 /// Returns a file argument as a URL, if it is one.

@@ -1,4 +1,4 @@
-//! Passphrase-based encryption. Key derivation is deliberately slow, too slow to repeat for each chunk. The chunks are
+//! Passphrase-based encryption. Key derivation is deliberately slow, too slow to repeat for each piece. The pieces are
 //! therefore encrypted to a key pair whose private key is protected by the passphrase. Each backup contains a copy of
 //! the protected private key.
 use age::secrecy::{ExposeSecret, SecretString};

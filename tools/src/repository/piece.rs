@@ -1,4 +1,4 @@
-//! The chunks (pieces) into which an image is split, and the files that store them.
+//! The pieces (pieces) into which an image is split, and the files that store them.
 use std::fmt;
 
 use bytes::Bytes;
@@ -9,15 +9,15 @@ use super::backend::Entry;
 use super::{Identities, Recipients};
 use crate::cli::report::Failure;
 
-/// The zstd level. Chunks are compressed once and stored for a long time.
+/// The zstd level. Pieces are compressed once and stored for a long time.
 const LEVEL: i32 = 3;
-/// The maximum uncompressed size of a chunk; large enough for the largest record that a server accepts.
+/// The maximum uncompressed size of a piece; large enough for the largest record that a server accepts.
 const PIECE_BYTES_MAX: usize = 65 << 20;
 
-/// The secret from which chunk ids are derived.
+/// The secret from which piece ids are derived.
 pub(super) type IdKey = [u8; 32];
 
-/// A keyed hash of the contents of a chunk.
+/// A keyed hash of the contents of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PieceId(u128);
 
@@ -47,7 +47,7 @@ fn number(text: &str) -> Option<u128> {
 }
 
 /// The size and checksum of a file as uploaded. MD5 is used because object stores include it in their listings. It only
-/// has to detect accidental corruption, because a restore also verifies the chunk id.
+/// has to detect accidental corruption, because a restore also verifies the piece id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Checksum {
     pub(super) bytes: u64,
@@ -64,7 +64,7 @@ pub(super) fn md5(bytes: &[u8]) -> [u8; 16] {
     <Md5 as md5::Digest>::digest(bytes).into()
 }
 
-/// A file that holds a chunk. Its name is `ID-NONCE-BYTES-MD5`, or only `ID` in format 1.
+/// A file that holds a piece. Its name is `ID-NONCE-BYTES-MD5`, or only `ID` in format 1.
 #[derive(Clone, Debug)]
 pub(super) struct PieceFile {
     pub(super) id: PieceId,
@@ -78,7 +78,7 @@ impl PieceFile {
         format!("{id}-{nonce}-{}-{:032x}", checksum.bytes, u128::from_be_bytes(checksum.md5))
     }
 
-    /// Returns `None` if the entry is not a chunk file.
+    /// Returns `None` if the entry is not a piece file.
     pub(super) fn parse(entry: &Entry) -> Option<PieceFile> {
         let (id, checksum) = match entry.name.split('-').collect::<Vec<_>>()[..] {
             [id] => (id, None),
@@ -97,7 +97,7 @@ impl PieceFile {
     }
 }
 
-/// Compresses a chunk, and encrypts it if there are recipients.
+/// Compresses a piece, and encrypts it if there are recipients.
 pub(super) fn pack(piece: &[u8], recipients: Option<&Recipients>) -> Result<Bytes, Failure> {
     let packed = zstd::bulk::compress(piece, LEVEL)?;
     Ok(match recipients {
@@ -106,7 +106,7 @@ pub(super) fn pack(piece: &[u8], recipients: Option<&Recipients>) -> Result<Byte
     })
 }
 
-/// Unpacks the chunk with this id; `None` if `stored` does not contain that chunk.
+/// Unpacks the piece with this id; `None` if `stored` does not contain that piece.
 pub(super) fn unpack(
     stored: &[u8],
     id: PieceId,

@@ -10,7 +10,7 @@ use super::manifest::ManifestError;
 use super::{Backup, BackupList, ClusterFolder, Storage, Verification, folder_suffix, lineage};
 use crate::cli::report::Failure;
 
-/// The default grace period between marking a chunk for deletion and deleting it. Saves are safe without this delay. It
+/// The default grace period between marking a piece for deletion and deleting it. Saves are safe without this delay. It
 /// allows a running restore of a removed backup to finish, and protects format 1 writers, which ignore deletion
 /// markers.
 pub const GRACE: Duration = Duration::from_secs(24 * 3600);
@@ -20,7 +20,7 @@ pub const GRACE: Duration = Duration::from_secs(24 * 3600);
 pub struct Pruned {
     /// Number of backups.
     pub backups: usize,
-    /// Number of chunks.
+    /// Number of pieces.
     pub pieces: usize,
 }
 
@@ -30,7 +30,7 @@ pub struct Pruned {
 pub struct PruneReport {
     /// What was removed.
     pub removed: Pruned,
-    /// Number of unreferenced chunks left for a later prune to delete.
+    /// Number of unreferenced pieces left for a later prune to delete.
     pub marked: usize,
     /// Number of temporary files that were removed.
     pub temporary: usize,
@@ -129,7 +129,7 @@ impl ClusterFolder {
                 }
             }
         }
-        // Remove manifests before chunks: a manifest without its chunks would be listed as a valid backup.
+        // Remove manifests before pieces: a manifest without its pieces would be listed as a valid backup.
         for backup in expired {
             self.remove_all([backup.path()], options).await?;
             read.remove(backup);
@@ -139,7 +139,7 @@ impl ClusterFolder {
         refusal
     }
 
-    /// Checks that a backup can be restored, and that no other prune is about to delete one of its chunks.
+    /// Checks that a backup can be restored, and that no other prune is about to delete one of its pieces.
     async fn verify(&self, listing: &Listing, backup: &Backup) -> Result<(), Failure> {
         let manifest = self.required_manifest(backup).await?;
         let key = manifest.plain_key();
@@ -160,7 +160,7 @@ impl ClusterFolder {
 
 /// Returns the backups to keep, given the backups of one timeline history, newest first. An incomplete backup never
 /// displaces another backup. It is still kept for as long as a complete one would be, because a later save may upload
-/// its missing chunks.
+/// its missing pieces.
 fn kept<'a>(
     history: &[&'a Backup],
     retention: &Retention,

@@ -23,7 +23,7 @@ const BACKOFF_MS: [u64; 5] = [200, 1000, 2000, 4000, 8000];
 /// fail.
 const RETRY_FOR: Duration = Duration::from_secs(100);
 
-/// How stored chunks are compared with their recorded size and checksum.
+/// How stored pieces are compared with their recorded size and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Verification {
     /// Compares only the size, and downloads nothing
@@ -93,7 +93,7 @@ impl Storage {
         Storage { rate: rate.map(|rate| (rate, Arc::new(Mutex::new(Instant::now())))), ..self }
     }
 
-    /// Sets how stored chunks are verified.
+    /// Sets how stored pieces are verified.
     pub fn with_verification(self, verification: Verification) -> Storage {
         Storage { verification, ..self }
     }

@@ -1,4 +1,4 @@
-//! Garbage collection: marks unreferenced chunks for deletion, and deletes them a day later.
+//! Garbage collection: marks unreferenced pieces for deletion, and deletes them a day later.
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -22,7 +22,7 @@ impl ClusterFolder {
         self.sweep(listing, &read, options, &mut PruneReport::default()).await
     }
 
-    /// Reads all manifests. Fails if the chunks referenced by any manifest cannot be determined.
+    /// Reads all manifests. Fails if the pieces referenced by any manifest cannot be determined.
     pub(super) async fn all_manifests(
         &self,
         backups: impl Iterator<Item = Backup>,
@@ -36,7 +36,7 @@ impl ClusterFolder {
         Ok(read.into_iter().collect())
     }
 
-    /// Marks unreferenced chunks for deletion, deletes chunks whose grace period has expired, and removes leftover
+    /// Marks unreferenced pieces for deletion, deletes pieces whose grace period has expired, and removes leftover
     /// temporary files.
     pub(super) async fn sweep(
         &self,
@@ -48,7 +48,7 @@ impl ClusterFolder {
         let needed = Needed::by(backups);
         let is_old = |entry: &_| !self.storage.is_recent(entry, options.grace);
         let files: Vec<_> = listing.pieces.values().flatten().cloned().collect();
-        // Skip the new chunks of a save in progress. Marking them for deletion would be safe, but the save would have
+        // Skip the new pieces of a save in progress. Marking them for deletion would be safe, but the save would have
         // to upload them again.
         let is_in_progress = |file: &PieceFile| listing.is_after_backups(&file.entry) && !is_old(&file.entry);
         let unused: Vec<_> = files
@@ -61,7 +61,7 @@ impl ClusterFolder {
         report.temporary += self.remove_all(temporary, options).await?;
         self.remove_all(self.stale_marks(&listing), options).await?;
 
-        // Creating deletion markers may fail if the storage is full. Continue anyway: deleting chunks that are already
+        // Creating deletion markers may fail if the storage is full. Continue anyway: deleting pieces that are already
         // marked frees space for the next prune.
         let mut marked = Ok(());
         if !options.dry_run && !unmarked.is_empty() {
@@ -88,7 +88,7 @@ impl ClusterFolder {
         Ok(marked?)
     }
 
-    /// Returns the paths of stale marker files: obsolete reservations of backup names, and deletion markers for chunks
+    /// Returns the paths of stale marker files: obsolete reservations of backup names, and deletion markers for pieces
     /// that no longer exist.
     fn stale_marks(&self, listing: &Listing) -> Vec<String> {
         let pieces: BTreeSet<_> = listing.pieces.values().flatten().map(|file| &file.entry.name).collect();
@@ -125,7 +125,7 @@ impl ClusterFolder {
     }
 }
 
-/// The chunks referenced by any backup, and the subset referenced by format-1 backups.
+/// The pieces referenced by any backup, and the subset referenced by format-1 backups.
 struct Needed {
     all: BTreeSet<PieceId>,
     without_checksum: BTreeSet<PieceId>,

@@ -1,4 +1,4 @@
-//! Saves an image to a repository, uploading only the chunks for which no intact copy is stored yet.
+//! Saves an image to a repository, uploading only the pieces for which no intact copy is stored yet.
 use std::io::Read;
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
 
-/// The maximum number of chunks queued in memory.
+/// The maximum number of pieces queued in memory.
 const QUEUED_PIECES: usize = 8;
-/// The maximum number of rounds of copying chunks that a concurrent prune has marked for deletion.
+/// The maximum number of rounds of copying pieces that a concurrent prune has marked for deletion.
 const COPY_ROUNDS: usize = 3;
 /// A save that has stored nothing for this long is considered dead.
 const ACTIVE_SAVE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -37,7 +37,7 @@ pub struct Saved {
     pub keys: u64,
     /// The number of bytes uploaded.
     pub sent: u64,
-    /// Number of chunks sent, and total number of chunks.
+    /// Number of pieces sent, and total number of pieces.
     pub pieces: (usize, usize),
 }
 
@@ -95,7 +95,7 @@ pub async fn save(
 }
 
 impl ClusterFolder {
-    /// Saves an image of the directory's cluster. Chunks left by an interrupted save are reused by the next save.
+    /// Saves an image of the directory's cluster. Pieces left by an interrupted save are reused by the next save.
     ///
     /// # Errors
     /// The image cannot be read, or the repository cannot be written.
@@ -133,7 +133,7 @@ impl ClusterFolder {
                 let manifest =
                     Manifest::of(&metadata, secrets, recipients.as_ref(), descent, pieces.clone())?;
                 let backup = self.publish(&manifest, revision).await?;
-                // A prune that marked a chunk for deletion before the manifest existed may still delete that chunk.
+                // A prune that marked a piece for deletion before the manifest existed may still delete that piece.
                 self.ensure_unmarked(&pieces).await?;
                 backup
             }
@@ -178,7 +178,7 @@ impl ClusterFolder {
         Ok(is_enough.then(|| SaveReport { saved, warnings: listing.warning(now_s).into_iter().collect() }))
     }
 
-    /// Returns whether another save has recently stored a chunk but has not yet written its manifest.
+    /// Returns whether another save has recently stored a piece but has not yet written its manifest.
     ///
     /// # Errors
     /// The repository cannot be read.
@@ -190,7 +190,7 @@ impl ClusterFolder {
         }))
     }
 
-    /// Uploads the incoming chunks for which no intact copy is stored. Returns the number of chunks uploaded and their
+    /// Uploads the incoming pieces for which no intact copy is stored. Returns the number of pieces uploaded and their
     /// total size in bytes.
     async fn send(
         &self,
@@ -225,7 +225,7 @@ impl ClusterFolder {
         Ok((count, sent))
     }
 
-    /// Ensures that each chunk has an intact file that is not marked for deletion, copying marked files to new names if
+    /// Ensures that each piece has an intact file that is not marked for deletion, copying marked files to new names if
     /// necessary. Returns the final listing.
     async fn ensure_unmarked(&self, pieces: &[PieceId]) -> Result<Listing, Failure> {
         for _ in 0..COPY_ROUNDS {
@@ -242,7 +242,7 @@ impl ClusterFolder {
         Err(Failure::new(format!("{url}: a prune keeps marking the pieces of this backup; save again")))
     }
 
-    /// Stores a new copy of a chunk from a file that is marked for deletion.
+    /// Stores a new copy of a piece from a file that is marked for deletion.
     async fn copy(&self, listing: &Listing, id: PieceId) -> Result<(), Failure> {
         for file in listing.files(id, Requirement::Checksum) {
             let intact = |stored: &Bytes| {
@@ -258,7 +258,7 @@ impl ClusterFolder {
         )))
     }
 
-    /// Removes damaged chunk files for which an intact copy now exists. Returns a warning if there were any such files.
+    /// Removes damaged piece files for which an intact copy now exists. Returns a warning if there were any such files.
     async fn remove_damaged(&self, listing: &Listing, pieces: &[PieceId]) -> Option<String> {
         let files = pieces.iter().flat_map(|id| listing.files(*id, Requirement::Any(None)));
         for file in files.filter(|file| !file.has_expected_size()) {

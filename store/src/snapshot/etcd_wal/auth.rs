@@ -1,5 +1,6 @@
 //! Decodes user and role changes. The etcd member that receives a password hashes it and logs the hash in Base64.
 //! Before 3.5, etcd logs the plaintext password, and each member hashes it with its own salt.
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 
 use super::fields::{Field, for_known};
@@ -59,7 +60,7 @@ fn user_add(body: &[u8]) -> Option<Converted> {
     } else if hashed.is_empty() {
         return Some(Converted::Secret);
     } else {
-        base64(hashed.as_bytes())?.into()
+        BASE64_STANDARD.decode(&hashed).ok()?.into()
     };
     Some(Converted::ByUser(Action::Auth(AuthChange::UserAdd { name, password, no_password })))
 }
@@ -87,7 +88,7 @@ fn change_password(body: &[u8]) -> Option<Converted> {
     if hashed.is_empty() {
         return Some(Converted::Secret);
     }
-    let password = base64(hashed.as_bytes())?.into();
+    let password = BASE64_STANDARD.decode(&hashed).ok()?.into();
     Some(Converted::ByUser(Action::Auth(AuthChange::UserChangePassword { name, password })))
 }
 
@@ -116,51 +117,4 @@ fn role_revoke(body: &[u8]) -> Option<AuthChange> {
         Some(())
     })?;
     Some(AuthChange::RoleRevokePermission { role, range: KeyRange::from_wire(key, range_end) })
-}
-
-/// Decodes padded Base64.
-fn base64(text: &[u8]) -> Option<Vec<u8>> {
-    let (groups, []) = text.as_chunks::<4>() else { return None };
-    let mut bytes = Vec::with_capacity(groups.len() * 3);
-    for (at, group) in groups.iter().enumerate() {
-        let padding = group.iter().rev().take_while(|letter| **letter == b'=').count();
-        if padding > 2 || (padding > 0 && at + 1 != groups.len()) {
-            return None;
-        }
-        let mut number = 0_u32;
-        for letter in &group[..4 - padding] {
-            number = number << 6 | u32::from(digit(*letter)?);
-        }
-        number <<= 6 * padding;
-        bytes.extend_from_slice(&number.to_be_bytes()[1..4 - padding]);
-    }
-    Some(bytes)
-}
-
-fn digit(letter: u8) -> Option<u8> {
-    match letter {
-        b'A'..=b'Z' => Some(letter - b'A'),
-        b'a'..=b'z' => Some(letter - b'a' + 26),
-        b'0'..=b'9' => Some(letter - b'0' + 52),
-        b'+' => Some(62),
-        b'/' => Some(63),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_is_the_published_one() {
-        let pairs = [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")];
-        for (bytes, text) in pairs {
-            assert_eq!(base64(text.as_bytes()).as_deref(), Some(bytes.as_bytes()));
-        }
-        assert_eq!(base64(b"+/+/").as_deref(), Some(&[0xfb, 0xff, 0xbf][..]));
-        for wrong in ["Zg=", "Zg", "=Zg=", "Z===", "Zg==Zg==", "Zm9\n"] {
-            assert_eq!(base64(wrong.as_bytes()), None, "{wrong}");
-        }
-    }
 }
