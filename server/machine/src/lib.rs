@@ -6,6 +6,7 @@ pub mod credentials;
 pub mod layout;
 pub mod media;
 pub mod memory;
+pub mod part_file;
 pub mod pasted;
 pub mod size;
 pub mod startup;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::BackupTarget;
+use bramble_machine::part_file;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -153,10 +154,7 @@ impl BackupChecks {
     fn store(&self) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.dir.join(SCRATCH));
         let results = serde_json::to_vec(&*self.results.lock())?;
-        let mut file = fs::File::options();
-        let part = self.dir.join(RESULTS).with_extension("part");
-        file.write(true).create(true).truncate(true).mode(0o600).open(&part)?.write_all(&results)?;
-        fs::rename(part, self.dir.join(RESULTS))
+        part_file::replace(&self.dir.join(RESULTS), &results)
     }
 
     /// Starts a check, unless it would use disk space that the member needs.

@@ -68,7 +68,6 @@ fn has_acknowledged(metrics: &RaftMetrics<TypeConfig>, member: u64, within: Dura
 
 /// Returns whether entries await their commit, and the other voters that respond within `within` are a quorum.
 fn is_replaceable_and_waiting(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
-    
     let responds = |id: &&u64| **id != metrics.id && has_acknowledged(metrics, **id, within);
     let voters = metrics.membership_config.membership().get_joint_config();
 
@@ -119,17 +118,20 @@ impl Timers {
             }
 
             let before = std::mem::replace(&mut committed, self.with_metrics(|now| now.local_committed));
-let has_committed = before != committed;
-let is_stuck = !has_committed && self.with_metrics(|now| is_replaceable_and_waiting(now, self.election * 2));
+            let has_committed = before != committed;
+            let is_stuck =
+                !has_committed && self.with_metrics(|now| is_replaceable_and_waiting(now, self.election * 2));
             without_commit = if is_stuck { without_commit + self.heartbeat } else { Duration::ZERO };
             if without_commit >= self.election * STUCK_AFTER {
                 return self.make_way().await;
             }
 
             // Entries reset the followers' election timers as heartbeats do.
-let is_redundant = has_committed && self.with_metrics(|now| have_all_acknowledged(now, self.heartbeat / 2));
-if !is_redundant { let _ = self.raft.trigger().heartbeat().await; }
-
+            let is_redundant =
+                has_committed && self.with_metrics(|now| have_all_acknowledged(now, self.heartbeat / 2));
+            if !is_redundant {
+                let _ = self.raft.trigger().heartbeat().await;
+            }
 
             self.single.until_replicated().await;
             sleep(self.heartbeat - self.slack).await;

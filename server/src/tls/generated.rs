@@ -5,13 +5,14 @@
 //! authenticate the server.
 //!
 //! In a cluster with its own CA, every member has the CA's key and signs its own certificate with it.
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self};
+use std::io::{self};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::SystemTime;
 
 use bramble_machine::credentials::first_certificate;
+use bramble_machine::part_file::{self, directory_of};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
 };
@@ -106,18 +107,11 @@ pub(crate) fn save(path: &Path, text: &str) -> Result<(), TlsError> {
     write(path, text).map_err(|source| TlsError::Unwritable { path: path.to_owned(), source })
 }
 
-/// Writes a file atomically, readable only by this user.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    }
-    let temporary = path.with_extension("new");
-    let _ = fs::remove_file(&temporary);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    // The parent directory and `fixtures/` may be new, too.
-    let mut folders = path.ancestors().skip(1).take(2).filter(|folder| !folder.as_os_str().is_empty());
-    folders.try_for_each(|folder| fs::File::open(folder)?.sync_all())
+    let folder = directory_of(path);
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    part_file::replace(path, text.as_bytes())?;
+
+    // The folder may be new, too.
+    fs::File::open(directory_of(folder))?.sync_all()
 }

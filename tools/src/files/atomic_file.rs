@@ -1,24 +1,16 @@
-//! Writes a file atomically: it appears under its final name only when it is complete.
-//!
-//! The temporary file is created in the same directory and is locked. An unlocked temporary file is a leftover from a
-//! power failure or a killed process. The next write to the same name removes it, so that stale files do not fill up a
-//! backup disk.
-use std::fs::{self, File};
+//! A [`PartFile`] whose errors name the file and give advice.
+use std::fs::{self};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use tempfile::NamedTempFile;
-
-/// The suffix of unfinished files.
-const PART: &str = ".part";
+use bramble_machine::part_file::{PartFile, directory_of};
 
 /// A file being written under a temporary name. The file is removed if this value is dropped before the write is
 /// finished.
 #[derive(Debug)]
 pub struct AtomicFile {
-    part: NamedTempFile,
+    part: PartFile,
     path: PathBuf,
-    dir: PathBuf,
 }
 
 /// Why the file could not be written.
@@ -37,26 +29,11 @@ impl AtomicFile {
     /// # Errors
     /// [`AtomicFileError`].
     pub fn create(path: &Path) -> Result<AtomicFile, AtomicFileError> {
-        let name =
-            path.file_name().ok_or_else(|| failed("write", path, io::ErrorKind::IsADirectory.into()))?;
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let dir = parent.unwrap_or(Path::new(".")).to_owned();
-        if path.is_dir() {
-            return Err(failed("write", path, io::ErrorKind::IsADirectory.into()));
-        }
-        let prefix = format!(".{}.", name.to_string_lossy());
-        sweep(&dir, &prefix);
-        loop {
-            let part = tempfile::Builder::new().prefix(&prefix).suffix(PART).tempfile_in(&dir);
-            let part = part.map_err(|source| failed("write in", &dir, source))?;
-            // Some network file systems do not support locks. On those, `sweep` cannot lock files either, so it removes
-            // nothing.
-            let _ = part.as_file().lock();
-            // Another process may have removed the file before it was locked; if so, retry.
-            if part.path().exists() {
-                return Ok(AtomicFile { part, path: path.to_owned(), dir });
-            }
-        }
+        let part = PartFile::create(path).map_err(|source| match source.kind() {
+            io::ErrorKind::IsADirectory => failed("write", path, source),
+            _ => failed("write in", directory_of(path), source),
+        })?;
+        Ok(AtomicFile { part, path: path.to_owned() })
     }
 
     /// Returns the path of the temporary file, so that it can be read back.
@@ -74,7 +51,7 @@ impl AtomicFile {
     /// # Errors
     /// [`AtomicFileError`].
     pub fn sync(&self) -> Result<(), AtomicFileError> {
-        self.part.as_file().sync_all().map_err(|source| failed("write", &self.path, source))
+        self.part.file().sync_all().map_err(|source| failed("write", &self.path, source))
     }
 
     /// Flushes the data and renames the file to its final name, durably replacing any existing file.
@@ -82,39 +59,17 @@ impl AtomicFile {
     /// # Errors
     /// [`AtomicFileError`]. An existing file is unchanged, unless only the final sync of the directory failed.
     pub fn finish(self) -> Result<(), AtomicFileError> {
-        self.sync()?;
-        let AtomicFile { part, path, dir } = self;
-        part.persist(&path).map_err(|error| failed("write", &path, error.error))?;
-        let synced = File::open(&dir).and_then(|dir| dir.sync_all());
-        synced.map_err(|source| failed("sync", &dir, source))
+        self.part.finish().map_err(|source| failed("write", &self.path, source))
     }
 }
 
 impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.part.write(bytes)
+        self.part.file().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.part.flush()
-    }
-}
-
-/// Removes unfinished files that no process has locked. Failures only cost disk space.
-fn sweep(dir: &Path, prefix: &str) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        let random = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(PART));
-        let ours = random.is_some_and(|random| random.bytes().all(|byte| byte.is_ascii_alphanumeric()));
-        // Hold the lock until the file is removed. If another process has just created the file, it then detects the
-        // removal.
-        if ours
-            && let Ok(part) = File::open(entry.path())
-            && part.try_lock().is_ok()
-        {
-            let _ = fs::remove_file(entry.path());
-        }
+        self.part.file().flush()
     }
 }
 
