@@ -84,6 +84,7 @@ pub enum MembersError {
 /// The reason why this member cannot serve a request now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum NotNow {
     /// No leader is known.
     #[error("no leader")]
@@ -103,9 +104,8 @@ pub enum NotNow {
     /// The response to a read exceeds the per-connection limit.
     #[error("the response exceeds {bytes} bytes; the limit is {max}")]
     AnswerTooLarge {
-        /** What there was when reading stopped. */
+        /// The size in bytes at which the read was aborted.
         bytes: usize,
-        /** The most. */
         max: usize,
     },
     /// A read waited longer than the request timeout; nothing was written.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 /// The request is invalid. It is rejected before anything is proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum Invalid {
     /// A key is empty.
     #[error("key is not provided")]
@@ -20,18 +21,10 @@ pub enum Invalid {
     EmptyOp,
     /// More comparisons or operations than allowed. Nested transactions count towards the limit of their parent.
     #[error("too many operations in txn request: {count}, the limit is {max}")]
-    TooManyOps {
-        /** Their number. */
-        count: usize,
-        /** The limit. */
-        max: usize,
-    },
+    TooManyOps { count: usize, max: usize },
     /// Transactions are nested more deeply than allowed.
     #[error("txn nested too deeply: at most {max} levels")]
-    TooDeep {
-        /** The limit. */
-        max: usize,
-    },
+    TooDeep { max: usize },
     /// A key is written twice, or both put and deleted, in a way that etcd rejects.
     #[error("duplicate key given in txn request")]
     DuplicateKey,
@@ -47,7 +40,7 @@ pub enum Invalid {
     /// The time to live is above 9,000,000,000 s.
     #[error("too large lease TTL: {ttl_s} s")]
     TtlTooLarge {
-        /** The requested time in seconds. */
+        /// The requested time in seconds.
         ttl_s: i64,
     },
     /// The password is longer than the 72 bytes that bcrypt uses.
@@ -63,6 +56,7 @@ pub enum Invalid {
 
 /// The current state does not allow the request. Every replica rejects it in the same way, and nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum Refusal {
     /// `ignore_value` or `ignore_lease` was set for a key that does not exist.
     #[error("key not found")]
@@ -70,17 +64,15 @@ pub enum Refusal {
     /// The requested revision is below the compaction revision.
     #[error("revision {wanted} has been compacted: the compaction revision is {compacted}")]
     Compacted {
-        /** The requested revision. */
         wanted: i64,
-        /** The compaction floor. */
+        /// The compaction floor.
         compacted: i64,
     },
     /// The requested revision does not exist yet.
     #[error("revision {wanted} is a future revision: current is {current}")]
     Future {
-        /** The requested revision. */
         wanted: i64,
-        /** The newest revision. */
+        /// The newest revision.
         current: i64,
     },
     /// The lease does not exist.
@@ -159,27 +151,19 @@ pub enum Refusal {
 
 /// This node's disk failed or its data is damaged. The node stops; nothing is retried.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum Fatal {
     /// A file system operation failed.
     #[error("{call} on {path}: {source}")]
-    Io {
-        /** The call. */
-        call: &'static str,
-        /** Its path. */
-        path: PathBuf,
-        /** The system's error. */
-        source: std::io::Error,
-    },
+    Io { call: &'static str, path: PathBuf, source: std::io::Error },
     /// The bytes of a file differ from what was written.
     #[error("{path} is damaged at {offset}..{end}: {what}")]
     Damaged {
-        /** The file. */
         path: PathBuf,
-        /** First byte of the damaged range. */
+        /// First byte of the damaged range.
         offset: u64,
-        /** End of the damaged range. */
+        /// End of the damaged range.
         end: u64,
-        /** The damage. */
         what: String,
     },
     /// An engine file is missing, or its contents differ from what was written.
@@ -190,10 +174,7 @@ pub enum Fatal {
     Engine(String),
     /// A command or record has a kind or format that this version does not know.
     #[error("{what}: unknown to this version; start a newer bramble on this data")]
-    Unknown {
-        /** The unknown thing. */
-        what: String,
-    },
+    Unknown { what: String },
     /// The state is inconsistent: no sequence of log entries could have produced it.
     #[error("inconsistent state: {0}")]
     Inconsistent(String),

@@ -177,11 +177,13 @@ pub fn open<E: Engine>(engine: E) -> Result<(Writer<E>, Reader<E>), Fatal> {
         }
     };
     unfinished_write::take_back(&engine, meta.revision)?;
+
     let view = engine.view();
     let buckets =
         CountBuckets::load(&view, state_meta::buckets_revision(&view)?, &meta.scrub, meta.revision)?;
     let permissions = PermissionCache::default();
     let latest = view_of(view, &meta, &buckets, &permissions);
+
     let published = Arc::new(RwLock::new(latest.clone()));
     let reader = Reader { published: Arc::clone(&published) };
     let writer = Writer {
@@ -401,6 +403,7 @@ impl<E: Engine> Writer<E> {
         if entries.is_empty() {
             return Ok(Applied::default());
         }
+
         let engine = self.engine.now();
         let write_early = |batch| engine.write(batch).map(|()| engine.view());
         let mut state = State {
@@ -427,6 +430,7 @@ impl<E: Engine> Writer<E> {
                 break;
             }
         }
+
         let State { mut rows, meta, done, changes, early, was_split, .. } = state;
         early.finish(&mut rows, &meta);
         self.write(rows, meta)?;

@@ -79,21 +79,21 @@ impl CardOptions {
 /// Why an operation on a card failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum CardError {
     /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /** What was attempted. */
+        /// What was attempted.
         what: String,
-        /** The error of the operating system. */
         source: io::Error,
     },
     /// A command failed.
     #[error("{command} failed: {said}")]
     Command {
-        /** The command with its arguments. */
+        /// The command with its arguments.
         command: String,
-        /** Its standard error. */
+        /// Its standard error.
         said: String,
     },
 }

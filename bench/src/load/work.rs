@@ -19,6 +19,7 @@ use super::kubernetes::{self, Acknowledged};
 
 /// The kind of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum Work {
     /// Puts a random key.
     Put,
@@ -30,14 +31,11 @@ pub enum Work {
     Update,
     /// Lists a page of keys from a random one on.
     List {
-        /** Keys per page. */
+        /// Keys per page.
         limit: u32,
     },
     /// Puts random keys while watchers watch all keys.
-    Watch {
-        /** The number of watchers. */
-        watchers: u32,
-    },
+    Watch { watchers: u32 },
     /// Grants and revokes a lease.
     Lease,
     /// Updates random objects of several resources, while a watcher per resource verifies the events.

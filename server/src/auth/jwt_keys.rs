@@ -27,35 +27,27 @@ const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 /// Why the keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum KeyError {
     /// A file cannot be read.
     #[error("--auth-token: cannot read {what} {path}: {source}")]
     Unreadable {
-        /** "the private key" or "the public key". */
+        /// "the private key" or "the public key".
         what: &'static str,
-        /** Its path. */
         path: PathBuf,
-        /** The error of the operating system. */
         source: std::io::Error,
     },
     /// A file contains no key suitable for the signing method.
     #[error("--auth-token: {what} {path}: {why}")]
     Malformed {
-        /** "the private key" or "the public key". */
+        /// "the private key" or "the public key".
         what: &'static str,
-        /** Its path. */
         path: PathBuf,
-        /** What is wrong. */
         why: String,
     },
     /// The public and private keys do not match.
     #[error("--auth-token: the keys {public} and {private} do not match; specify a matching pair")]
-    NoPair {
-        /** The public key's file. */
-        public: PathBuf,
-        /** The private key's file. */
-        private: PathBuf,
-    },
+    NoPair { public: PathBuf, private: PathBuf },
 }
 
 const PRIVATE: &str = "the private key";

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -120,7 +120,7 @@ impl BackupChecks {
     }
 
     /// Reports the results as metrics.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         let results = self.results.lock();
         let mut gauge = |name, help, value: fn(&CheckResult) -> u64| {
             let rows =

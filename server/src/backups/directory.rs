@@ -25,55 +25,29 @@ const VERIFY_STEP_BYTES: usize = 256 << 10;
 
 /// Why a backup cannot be written. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum FolderError {
     /// The parent directory does not exist.
     #[error("--backup-dir {}: {} is not a directory; create it, or mount the backup disk", dir.display(), parent.display())]
-    NoParent {
-        /** The backup directory. */
-        dir: PathBuf,
-        /** Its parent. */
-        parent: PathBuf,
-    },
+    NoParent { dir: PathBuf, parent: PathBuf },
     /// The path is not a directory.
     #[error("--backup-dir {}: not a directory; specify another path", dir.display())]
-    NoFolder {
-        /** The backup directory. */
-        dir: PathBuf,
-    },
+    NoFolder { dir: PathBuf },
     /// The directory existed at startup and is missing now.
     #[error("{} does not exist; mount the backup disk, or create the directory", dir.display())]
-    Gone {
-        /** The backup directory. */
-        dir: PathBuf,
-    },
+    Gone { dir: PathBuf },
     /// The file system that holds the directory is not mounted.
     #[error("{} is no longer on its disk; mount the backup disk again. If the directory was moved, delete MOUNTS in the data directory and restart", dir.display())]
-    Elsewhere {
-        /** The backup directory. */
-        dir: PathBuf,
-    },
+    Elsewhere { dir: PathBuf },
     /// The disk is full, or its only free space is reserved for the member's data.
     #[error("{} has no space for another backup; free up space, or lower --backup-keep and remove the oldest backups", dir.display())]
-    Full {
-        /** The backup directory. */
-        dir: PathBuf,
-    },
+    Full { dir: PathBuf },
     /// The directory is mounted read-only, or belongs to another user.
     #[error("{} is not writable: {source}; check its mount options, owner and device", dir.display())]
-    NotWritable {
-        /** The backup directory. */
-        dir: PathBuf,
-        /** The underlying I/O error. */
-        source: io::Error,
-    },
+    NotWritable { dir: PathBuf, source: io::Error },
     /// Any other I/O error.
     #[error("{}: {source}; check the device and the kernel log", path.display())]
-    Io {
-        /** The file or directory. */
-        path: PathBuf,
-        /** The underlying I/O error. */
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// The written file cannot be read back.
     #[error("backup verification failed: {0}; check the backup device")]
     NotWhole(
@@ -83,10 +57,7 @@ pub enum FolderError {
     ),
     /// The data read back from the file differs from what was written.
     #[error("backup verification failed: the contents of {} differ from what was written; check the backup device", path.display())]
-    Differs {
-        /** The file. */
-        path: PathBuf,
-    },
+    Differs { path: PathBuf },
 }
 
 /// The backup directory and its retention policy.

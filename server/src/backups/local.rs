@@ -95,8 +95,8 @@ impl Backups {
     }
 
     /// Reports the status of backups as metrics.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
-        self.status.tell(scrape);
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
+        self.status.export_metrics(scrape);
         scrape.gauge(
             "bramble_backup_beside_data",
             "1 if scheduled backups are on the device that holds the data, and would be lost with it; otherwise 0.",

@@ -161,7 +161,7 @@ impl RemoteBackups {
     }
 
     /// Reports the status as metrics.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         let state = self.state.lock();
         scrape.gauge(
             "bramble_remote_backup_last_success_timestamp_seconds",

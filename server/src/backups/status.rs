@@ -148,7 +148,7 @@ impl BackupStatus {
     }
 
     /// Writes the metrics.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         let state = self.state.lock();
         scrape.gauge(
             "bramble_backup_last_success_timestamp_seconds",

@@ -46,7 +46,7 @@ impl<V: Into<Bytes>> Put for (Bytes, V) {
 
 #[allow(clippy::missing_errors_doc)]
 impl Client {
-    fn anonymous(&self) -> Handle {
+    pub(crate) fn anonymous(&self) -> Handle {
         self.with_caller(Caller::default())
     }
 

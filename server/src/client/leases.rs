@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::handle::Client;
 use crate::error::{Error, NotNow};
+use crate::lease::TimeLeft;
 use crate::lease::{read_keys, ttl_min_s};
 use crate::limits::budget::Kind;
 use crate::replica::answers::{Answer, Caller, Granted, Remaining};
@@ -117,9 +118,10 @@ impl Client {
         let left = loop {
             self.replica().admit(caller)?;
             match self.services.leases.remaining_anywhere(id, deadline).await? {
-                Some(left) => break left,
-                None if Instant::now() >= deadline => return Err(NotNow::NoLeader.into()),
-                None => self.services.leases.changed().await,
+                TimeLeft::Known(left) => break Some(left),
+                TimeLeft::NoLease => break None,
+                TimeLeft::NoLeader if Instant::now() >= deadline => return Err(NotNow::NoLeader.into()),
+                TimeLeft::NoLeader => self.services.leases.changed().await,
             }
         };
         let UserView { view, user } = self.replica().access.permitted(caller, &[]).await?;

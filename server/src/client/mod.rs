@@ -45,7 +45,7 @@ pub use maintenance::Alarm;
 pub(crate) use open_guards::OpenGuards;
 pub(crate) use open_snapshots::OpenSnapshots;
 pub use range_stream::{RangeChunk, RangeEndOfStream, RangeStream};
-pub(crate) use scrape::tell_at_each_scrape;
+pub(crate) use scrape::export_at_each_scrape;
 pub(crate) use services::Services;
 pub use snapshots::{Blob, SnapshotStream};
 pub use streams::{Changes, Observed};

@@ -15,45 +15,45 @@ use crate::replica::View;
 use crate::version;
 
 /// Registers the member as a metrics source for its lifetime.
-pub(crate) fn tell_at_each_scrape(services: &Arc<Services>) {
+pub(crate) fn export_at_each_scrape(services: &Arc<Services>) {
     let weak: Weak<Services> = Arc::downgrade(services);
     services.replica.metrics.add_source(move |scrape| {
         if let Some(services) = weak.upgrade() {
-            tell(&services, scrape);
+            export_metrics(&services, scrape);
         }
     });
 }
 
-fn tell(services: &Services, scrape: &mut Scrape) {
+fn export_metrics(services: &Services, scrape: &mut Scrape) {
     let standing = services.replica.raft.standing();
-    tell_identity(services, scrape);
-    tell_features(services, scrape);
-    tell_standing(services, &standing, scrape);
-    tell_log(services, scrape);
-    tell_contacts(services, scrape);
-    tell_limits(services, scrape);
-    services.watches.tell(scrape);
-    services.replica.tell(scrape);
-    tell_queues(services, scrape);
-    tell_budget(services, scrape);
+    export_identity(services, scrape);
+    export_features(services, scrape);
+    export_standing(services, &standing, scrape);
+    export_log(services, scrape);
+    export_contacts(services, scrape);
+    export_limits(services, scrape);
+    services.watches.export_metrics(scrape);
+    services.replica.export_metrics(scrape);
+    export_queues(services, scrape);
+    export_budget(services, scrape);
     // A stopping member can no longer read its state, but its counters are still reported.
     if let Ok(view) = services.replica.view() {
-        tell_state(services, &view, &standing, scrape);
+        export_state(services, &view, &standing, scrape);
     }
-    tell_engine(services, scrape);
-    services.wear().tell(scrape);
+    export_engine(services, scrape);
+    services.wear().export_metrics(scrape);
     if let Some(backups) = &services.backups {
-        backups.tell(scrape);
+        backups.export_metrics(scrape);
     }
     if let Some(checks) = &services.backup_checks {
-        checks.tell(scrape);
+        checks.export_metrics(scrape);
     }
     if let Some(backups) = &services.remote_backups {
-        backups.tell(scrape);
+        backups.export_metrics(scrape);
     }
 }
 
-fn tell_identity(services: &Services, scrape: &mut Scrape) {
+fn export_identity(services: &Services, scrape: &mut Scrape) {
     let mut info = |name: &str, help: &str, label: &str, value: &str| {
         scrape.family(Kind::Gauge, name, help, &[label], [([value], 1.0)]);
     };
@@ -85,7 +85,7 @@ fn tell_identity(services: &Services, scrape: &mut Scrape) {
     );
 }
 
-fn tell_standing(services: &Services, standing: &Standing, scrape: &mut Scrape) {
+fn export_standing(services: &Services, standing: &Standing, scrape: &mut Scrape) {
     let leads = standing.leader == Some(services.replica.ids.member);
     scrape.gauge(
         "etcd_server_has_leader",
@@ -104,7 +104,7 @@ fn tell_standing(services: &Services, standing: &Standing, scrape: &mut Scrape) 
     scrape.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", applied as f64);
 }
 
-fn tell_log(services: &Services, scrape: &mut Scrape) {
+fn export_log(services: &Services, scrape: &mut Scrape) {
     let counts = services.replica.raft.log_counts();
     scrape.gauge(
         "etcd_disk_wal_write_bytes_total",
@@ -135,7 +135,7 @@ fn tell_log(services: &Services, scrape: &mut Scrape) {
 }
 
 /// Reports round-trip times to the other members and, on the leader, their lag.
-fn tell_contacts(services: &Services, scrape: &mut Scrape) {
+fn export_contacts(services: &Services, scrape: &mut Scrape) {
     let round_trips = services.cluster.contacts.round_trips();
     scrape.family(
         Kind::Gauge,
@@ -160,7 +160,7 @@ fn tell_contacts(services: &Services, scrape: &mut Scrape) {
 }
 
 /// Reports the configured limits, for comparison with other metrics.
-fn tell_limits(services: &Services, scrape: &mut Scrape) {
+fn export_limits(services: &Services, scrape: &mut Scrape) {
     let (timing, config) = (services.replica.timing, &services.config);
     scrape.gauge(
         "bramble_heartbeat_interval_seconds",
@@ -186,7 +186,7 @@ fn tell_limits(services: &Services, scrape: &mut Scrape) {
     );
 }
 
-fn tell_queues(services: &Services, scrape: &mut Scrape) {
+fn export_queues(services: &Services, scrape: &mut Scrape) {
     let (feed, requests) = services.watches.waiting();
     let depths =
         [("barriers", services.replica.queued_readers()), ("watch_feed", feed), ("watch_requests", requests)];
@@ -200,7 +200,7 @@ fn tell_queues(services: &Services, scrape: &mut Scrape) {
 }
 
 /// Reports the clients' usage of the resource budget in `limits::budget`.
-fn tell_budget(services: &Services, scrape: &mut Scrape) {
+fn export_budget(services: &Services, scrape: &mut Scrape) {
     let budget = &services.budget;
     let mut usages = Vec::from(KINDS.map(|kind| (kind.exceeded().name(), budget.usage(kind))));
     let waiting = Usage { used: budget.waiting_bytes(), max: budget.waiting_bytes_max(), refused: 0 };
@@ -231,7 +231,7 @@ fn tell_budget(services: &Services, scrape: &mut Scrape) {
     );
 }
 
-fn tell_state(services: &Services, view: &View, standing: &Standing, scrape: &mut Scrape) {
+fn export_state(services: &Services, view: &View, standing: &Standing, scrape: &mut Scrape) {
     scrape.gauge(
         "etcd_server_is_learner",
         "1 if this member is a learner, otherwise 0.",
@@ -255,14 +255,14 @@ fn tell_state(services: &Services, view: &View, standing: &Standing, scrape: &mu
     let (revision, floor) = (view.revision() as f64, view.compacted() as f64);
     scrape.gauge("etcd_debugging_mvcc_current_revision", "Newest revision.", revision);
     scrape.gauge("etcd_debugging_mvcc_compact_revision", "Compaction revision; -1: never compacted.", floor);
-    tell_alarms(services, view, &local, scrape);
+    export_alarms(services, view, &local, scrape);
     let auth_revision = view.auth().revision as f64;
     scrape.gauge("etcd_debugging_auth_revision", "Current auth revision.", auth_revision);
     scrape.gauge("bramble_raft_term", "Newest term that this member knows.", standing.term as f64);
 }
 
 /// Reports all of this member's alarms, raised or not. For other members, reports only raised alarms.
-fn tell_alarms(services: &Services, view: &View, local: &str, scrape: &mut Scrape) {
+fn export_alarms(services: &Services, view: &View, local: &str, scrape: &mut Scrape) {
     let raised = |member: u64, kind| view.alarms().contains(&(member, kind));
     let kinds = [AlarmKind::NoSpace, AlarmKind::Corrupt];
     let own = kinds.map(|kind| (local.to_owned(), kind, claim(raised(services.replica.ids.member, kind))));
@@ -303,7 +303,7 @@ const FEATURES: [(&str, &str, bool); 11] = [
 /// The feature gates that are on if `lease_checkpoints` is set.
 const CHECKPOINTS: [&str; 2] = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
 
-fn tell_features(services: &Services, scrape: &mut Scrape) {
+fn export_features(services: &Services, scrape: &mut Scrape) {
     let on = |name: &str, always: bool| {
         always || (services.config.lease_checkpoints && CHECKPOINTS.contains(&name))
     };
@@ -316,7 +316,7 @@ fn tell_features(services: &Services, scrape: &mut Scrape) {
     );
 }
 
-fn tell_engine(services: &Services, scrape: &mut Scrape) {
+fn export_engine(services: &Services, scrape: &mut Scrape) {
     scrape.gauge(
         "etcd_server_quota_backend_bytes",
         "Storage quota: the database size at which writes are rejected.",

@@ -32,12 +32,10 @@ pub struct AuthSettings {
 
 /// The type of token issued to users when they log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum TokenKind {
     /// Random strings. Every member stores a token until it has been unused for the TTL.
-    Simple {
-        /** How long. */
-        ttl: Duration,
-    },
+    Simple { ttl: Duration },
     /// Signed claims, which members do not store.
     Jwt(JwtSettings),
     /// No tokens: login is disabled, and users must authenticate with certificates.

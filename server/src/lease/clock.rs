@@ -143,21 +143,19 @@ impl LeaseClock {
         (deadlines.leading(), deadlines.remaining(id, self.time.now()))
     }
 
-    /// Returns the ids of all leases, ordered by expiry. Returns `None` if this member is not the leader, and
-    /// `Some(None)` if the list exceeds the memory budget `room`. The list is sorted after the lock is released, so as
-    /// not to block the apply thread.
-    pub(super) fn by_expiry(&self, room: AnswerBudget<'_>) -> Option<Option<Vec<LeaseId>>> {
+    /// Lists all leases. They are sorted after the lock is released, so as not to block the apply thread.
+    pub(super) fn by_expiry(&self, room: AnswerBudget<'_>) -> ExpiryOrder {
         let deadlines = self.lock();
         if !deadlines.leading() {
-            return None;
+            return ExpiryOrder::NotLeader;
         }
         if !room(deadlines.len() * LISTED_BYTES) {
-            return Some(None);
+            return ExpiryOrder::OverBudget;
         }
         let mut order: Vec<_> = deadlines.all().collect();
         drop(deadlines);
         order.sort_unstable();
-        Some(Some(order.into_iter().map(|(_, id)| id).collect()))
+        ExpiryOrder::Listed(order.into_iter().map(|(_, id)| id).collect())
     }
 
     /// Waits until this member is the leader and there is a lease.
@@ -189,6 +187,13 @@ impl Observer for LeaseObserver {
     fn applied(&mut self, applied: &mut Applied) {
         self.0.take_effects(&applied.leases);
     }
+}
+
+/// The leases in the order in which they expire, which only the leader knows.
+pub(super) enum ExpiryOrder {
+    Listed(Vec<LeaseId>),
+    OverBudget,
+    NotLeader,
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::clock::ExpiryOrder;
 use crate::config::Config;
 use crate::environment::Environment;
 use crate::error::Error;
@@ -51,6 +52,14 @@ pub(crate) struct Leases {
     environment: Environment,
     /// The progress at the last confirmation of the service; `None` until clients are admitted.
     progress: Mutex<Option<service::ServiceProgress>>,
+}
+
+/// The time until a lease expires.
+#[derive(PartialEq)]
+pub(crate) enum TimeLeft {
+    Known(Duration),
+    NoLease,
+    NoLeader,
 }
 
 impl Leases {
@@ -86,40 +95,43 @@ impl Leases {
         Ok(self.replica.leads())
     }
 
-    /// Returns the remaining time of a lease. Returns `Some(None)` if there is no such lease, and `None` if this member
-    /// is not the leader.
-    async fn remaining(&self, id: LeaseId) -> Result<Option<Option<Duration>>, Error> {
+    /// Returns the remaining time of a lease, if this member is the leader.
+    async fn remaining(&self, id: LeaseId) -> Result<TimeLeft, Error> {
         if !self.knows_leases().await? {
-            return Ok(None);
+            return Ok(TimeLeft::NoLeader);
         }
-        let (still, left) = self.clock.remaining(id);
-        Ok(still.then_some(left))
+
+        let (is_leader, left) = self.clock.remaining(id);
+        Ok(if is_leader { left.map_or(TimeLeft::NoLease, TimeLeft::Known) } else { TimeLeft::NoLeader })
     }
 
-    /// Returns the remaining time of a lease according to the leader's clock: `Some(None)` if there is no such lease,
-    /// `None` if no leader responds.
+    /// Returns the remaining time of a lease according to the leader's clock.
     ///
     /// On return, this member's state is at least as recent as the leader's response.
-    pub(crate) async fn remaining_anywhere(
-        &self,
-        id: LeaseId,
-        deadline: Instant,
-    ) -> Result<Option<Option<Duration>>, Error> {
-        if let Some(left) = self.remaining(id).await? {
-            return Ok(Some(left));
+    pub(crate) async fn remaining_anywhere(&self, id: LeaseId, deadline: Instant) -> Result<TimeLeft, Error> {
+        let local = self.remaining(id).await?;
+        if local != TimeLeft::NoLeader {
+            return Ok(local);
         }
+
         let within = deadline.saturating_duration_since(Instant::now());
-        let said =
+        let response =
             self.replica.ask_leader(PeerRequest::Remaining(pb::Remaining { lease: id.0 }), within).await;
-        let Some(PeerResponse::Remaining(pb::Left { leads: true, left_ms })) = said else { return Ok(None) };
+        let Some(PeerResponse::Remaining(pb::Left { leads: true, left_ms })) = response else {
+            return Ok(TimeLeft::NoLeader);
+        };
+
         self.replica.barrier.pass().await?;
-        Ok(Some(u64::try_from(left_ms).ok().map(Duration::from_millis)))
+        Ok(u64::try_from(left_ms).map(Duration::from_millis).map_or(TimeLeft::NoLease, TimeLeft::Known))
     }
 
     /// Handles a TTL query forwarded by another member.
     pub(crate) async fn remaining_for_another(&self, id: LeaseId) -> pb::Left {
-        let said = self.remaining(id).await.ok().flatten();
-        pb::Left { leads: said.is_some(), left_ms: said.flatten().map_or(-1, |left| left.as_millis() as i64) }
+        match self.remaining(id).await {
+            Ok(TimeLeft::Known(left)) => pb::Left { leads: true, left_ms: left.as_millis() as i64 },
+            Ok(TimeLeft::NoLease) => pb::Left { leads: true, left_ms: -1 },
+            Ok(TimeLeft::NoLeader) | Err(_) => pb::Left { leads: false, left_ms: -1 },
+        }
     }
 
     /// Returns the ids of all leases, or `None` if the list exceeds the memory budget `room`. On the leader, the ids
@@ -131,9 +143,9 @@ impl Leases {
         room: AnswerBudget<'_>,
     ) -> Result<Option<Vec<LeaseId>>, ReadError> {
         let ordered = match self.clock.by_expiry(room) {
-            Some(None) => return Ok(None),
-            Some(Some(ids)) => Some(ids),
-            None => None,
+            ExpiryOrder::OverBudget => return Ok(None),
+            ExpiryOrder::Listed(ids) => Some(ids),
+            ExpiryOrder::NotLeader => None,
         };
         if user.is_none() && ordered.is_some() {
             return Ok(ordered);

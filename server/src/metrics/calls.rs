@@ -164,7 +164,7 @@ impl CallMeter {
     }
 
     /// Writes all metrics except the latency histograms, which the registry exports.
-    pub(super) fn tell(&self, scrape: &mut Scrape) {
+    pub(super) fn export_metrics(&self, scrape: &mut Scrape) {
         let labels = |method: &'static Method| [kind(method), method.service, method.method];
         let mut by_method = |name: &str, help: &str, count: fn(&MethodMeter) -> &AtomicU64| {
             let rows = METHODS.iter().zip(&self.methods);
@@ -197,7 +197,7 @@ impl CallMeter {
             "Bytes of messages received from clients.",
             self.received_bytes.load(Ordering::Relaxed),
         );
-        self.versions.tell(scrape);
+        self.versions.export_metrics(scrape);
     }
 }
 
@@ -265,7 +265,7 @@ impl ClientVersions {
         self.rows.iter().position(is_row).unwrap_or(VERSIONS_MAX)
     }
 
-    fn tell(&self, scrape: &mut Scrape) {
+    fn export_metrics(&self, scrape: &mut Scrape) {
         let known = self.rows.iter().map_while(|row| row.get().map(|version| &**version));
         let others = (OTHER, &self.counts[VERSIONS_MAX]);
         let rows = known.zip(&self.counts).chain([others]).flat_map(|(version, counts)| {
@@ -305,7 +305,7 @@ mod tests {
         versions.count("3.5.30", false);
         versions.count(&"x".repeat(100), false);
         let mut scrape = Scrape::default();
-        versions.tell(&mut scrape);
+        versions.export_metrics(&mut scrape);
         let families = scrape.into_families();
         let rows = families[0].get_metric();
         let value = |kind: &str, version: &str| {

@@ -108,7 +108,7 @@ impl Device {
     }
 
     /// Writes the metrics of these devices.
-    pub(crate) fn tell(devices: &[Device], scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(devices: &[Device], scrape: &mut Scrape) {
         let counted = devices.iter().filter_map(|device| Some((device.name(), device.counts()?)));
         let counted: Vec<_> = counted.collect();
         let mut row = |name: &str, help: &str, value: fn(&DeviceCounts) -> Option<u64>| {
@@ -182,7 +182,7 @@ mod tests {
         let device = Device::at(&folder);
         let told = |device: &Device| {
             let mut scrape = Scrape::default();
-            Device::tell(std::slice::from_ref(device), &mut scrape);
+            Device::export_metrics(std::slice::from_ref(device), &mut scrape);
             scrape.into_families()
         };
         assert!(told(&device).is_empty());

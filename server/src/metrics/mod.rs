@@ -121,10 +121,10 @@ impl Metrics {
             sources: RwLock::default(),
             registry,
         };
-        metrics.add_source(process::tell);
+        metrics.add_source(process::export_metrics);
         metrics.add_source(machine::source());
         let calls = metrics.calls.clone();
-        metrics.add_source(move |scrape| calls.tell(scrape));
+        metrics.add_source(move |scrape| calls.export_metrics(scrape));
         (metrics, apply)
     }
 

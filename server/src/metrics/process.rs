@@ -8,16 +8,16 @@ use rustix::process::{Resource, getrlimit};
 use super::families::{Kind, Scrape};
 
 /// Writes the metrics.
-pub(super) fn tell(scrape: &mut Scrape) {
-    tell_files(scrape);
+pub(super) fn export_metrics(scrape: &mut Scrape) {
+    export_files(scrape);
     if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse) {
-        tell_stat(scrape, &stat);
+        export_stat(scrape, &stat);
     }
     if let Ok(io) = fs::read_to_string("/proc/self/io") {
-        tell_io(scrape, &io);
+        export_io(scrape, &io);
     }
     if let Ok(netstat) = fs::read_to_string("/proc/self/net/netstat") {
-        tell_network(scrape, &netstat);
+        export_network(scrape, &netstat);
     }
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(kib.trim().parse::<u64>().ok()? << 10)
 }
 
-fn tell_files(scrape: &mut Scrape) {
+fn export_files(scrape: &mut Scrape) {
     let (used, limit) = open_descriptors();
     if let Some(used) = used {
         let used = used as f64;
@@ -48,7 +48,7 @@ fn tell_files(scrape: &mut Scrape) {
     }
 }
 
-fn tell_stat(scrape: &mut Scrape, stat: &Stat) {
+fn export_stat(scrape: &mut Scrape, stat: &Stat) {
     let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
     let cpu_s = stat.cpu_ticks as f64 / ticks_per_second;
     scrape.family(
@@ -72,7 +72,7 @@ fn tell_stat(scrape: &mut Scrape, stat: &Stat) {
 }
 
 /// Writes the kernel's counts of bytes that the process has read from and written to devices.
-fn tell_io(scrape: &mut Scrape, io: &str) {
+fn export_io(scrape: &mut Scrape, io: &str) {
     let value = |key: &str| {
         let line = io.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
         line.and_then(|number| number.parse().ok())
@@ -94,7 +94,7 @@ fn tell_io(scrape: &mut Scrape, io: &str) {
 }
 
 /// Writes the IP traffic of the network namespace, because the kernel does not count traffic per process.
-fn tell_network(scrape: &mut Scrape, netstat: &str) {
+fn export_network(scrape: &mut Scrape, netstat: &str) {
     if let Some(bytes) = ip_counter(netstat, "InOctets") {
         let help = "Bytes received in the network namespace of the process.";
         scrape.counter("process_network_receive_bytes_total", help, bytes);
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn this_process_has_memory_and_files_and_began_before_now() {
         let mut scrape = Scrape::default();
-        tell(&mut scrape);
+        export_metrics(&mut scrape);
         let families = scrape.into_families();
         let value = |name: &str| {
             let family = families.iter().find(|family| family.name() == name);

@@ -52,7 +52,7 @@ impl ScrubMeter {
     }
 
     /// Writes the time since the last complete pass. Writes nothing until the first pass completes.
-    pub(crate) fn tell(&self, clock: &dyn Clock, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, clock: &dyn Clock, scrape: &mut Scrape) {
         let finished_at = *self.finished_at.lock();
         if let Some(finished_at) = finished_at {
             scrape.gauge(

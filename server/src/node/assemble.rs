@@ -2,7 +2,7 @@
 use super::builder::{Builder, StartError, Storage};
 use super::client_tls;
 use super::hints::with_hints;
-use super::open::Opened;
+use super::open::OpenedDirectory;
 use super::parts::Parts;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
@@ -29,7 +29,7 @@ use crate::metrics::{Device, Metrics};
 use crate::peer::tls::PeerTls;
 use crate::peer::{PeerNet, Routes};
 use crate::replica::{self, Beginning, Hooks, Lookups, Replica, Setup};
-use crate::threads::{Tasks, Threads};
+use crate::threads::Tasks;
 use crate::tls::pki::Pki;
 use crate::upkeep::WearObserver;
 use crate::upkeep::quota::Quota;
@@ -73,7 +73,7 @@ impl SharedParts {
 /// The member's cluster membership, and its network endpoints for clients and peers.
 pub(super) struct Contact {
     pub(super) client_urls: Vec<String>,
-    pub(super) place: Placement,
+    pub(super) placement: Placement,
     pub(super) startup: Option<StartupInbox>,
     pub(super) net: Arc<dyn PeerNet>,
     pub(super) routes: Arc<Routes>,
@@ -86,25 +86,30 @@ pub(super) struct Contact {
 /// registered before any entry is applied.
 pub(super) async fn assemble(
     shared: &SharedParts,
-    Opened { dir, starts, media, device, memory, backups, earlier, since, .. }: Opened,
-    data: replica::Opened,
+    OpenedDirectory { dir, starts, media, device, memory, backups, remote_backups, earlier, since, .. }: OpenedDirectory,
+    data: replica::OpenedStore,
     contact: Contact,
 ) -> Result<(Arc<Services>, Arc<overview::Overview>, Parts), StartError> {
     let SharedParts { config, environment, metrics, failure, .. } = shared;
     let (ids, choice, client_urls) = (dir.ids(), media.choice, contact.client_urls.clone());
-    let wear = Arc::new(begin_wear(shared, device, choice.kind, data.log.1.note.as_ref()));
+
+    let wear = Arc::new(begin_wear(shared, device, choice.kind, data.recovered.note.as_ref()));
     let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
     let (lease_clock, piggyback) = lease::new_clock(environment, config, metrics);
     let quota = Arc::new(Quota::new(config.quota_bytes, environment.disk.clone(), &config.data_dir));
     let observers = vec![lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()];
     let hooks = Hooks { observers, piggyback: piggyback.clone(), gate: quota.clone() };
-    // Do this before `parts` owns the directory: if either step fails, the directory lock must outlive the engine.
+
+    // Do this before `parts` owns the directory: if a step fails, the directory lock must outlive the engine.
     let tokens = Arc::new(Tokens::open(&config.auth.tokens, environment.clock.clone())?);
-    let pools = pools(&*environment.threads).map_err(StartError::Thread)?;
+    let readers = BlockingPool::of_this_machine(&*environment.threads).map_err(StartError::Thread)?;
+    let scans = BlockingPool::new(&*environment.threads, 1).map_err(StartError::Thread)?;
     let lookups = Lookups::new(&*environment.threads).map_err(StartError::Thread)?;
+
     let (reader, hub) = (data.reader.clone(), shared.watch.unwrap_or(memory.watch));
     let pump = watches.run(environment, config, reader, hub, failure.clone()).map_err(StartError::Thread)?;
     let mut parts = Parts::new(watches.clone(), pump, dir, environment.threads.clone(), failure.clone());
+
     let budget =
         Budget::with_pool(memory.clients, Memory::pool_bytes(config.profile, config.memory_max_bytes));
     let setup = Setup {
@@ -114,19 +119,22 @@ pub(super) async fn assemble(
         media: choice.kind,
         memory,
         tokens,
-        pools,
+        readers,
+        scans,
         lookups,
         own_share: budget.in_process(),
         failure: failure.clone(),
         metrics: metrics.clone(),
         wear: wear.clone(),
     };
-    let restored = contact.place.restoration.as_ref().map(|agreed| agreed.data);
-    let handover = EtcdHandover::of(contact.place.etcd.as_ref());
+
+    let restored = contact.placement.restoration.as_ref().map(|agreed| agreed.data);
+    let handover = EtcdHandover::of(contact.placement.etcd.as_ref());
     let routes = contact.routes.clone();
     let pki = contact.pki.clone();
     let peer_tls = contact.peer_tls.clone();
     let replica = start_replica(setup, &starts, since, data, hooks, contact, &mut parts).await?;
+
     let leases = Arc::new(Leases::new(lease_clock, piggyback, replica.clone(), environment.clone()));
     let cluster = Cluster::new(ClusterParts {
         replica: replica.clone(),
@@ -149,8 +157,8 @@ pub(super) async fn assemble(
         watches,
         leases,
         cluster: Arc::new(cluster),
-        backups: backups.0,
-        remote_backups: backups.1,
+        backups,
+        remote_backups,
         backup_checks: BackupChecks::new(config, environment),
         timelines: Timelines::new(&config.data_dir, environment),
         wear,
@@ -163,6 +171,7 @@ pub(super) async fn assemble(
         media: choice,
         diagnosis: Diagnosis::default(),
     });
+
     let overview = overview::Overview::new(services.clone(), earlier, media.settings(&config.data_dir));
     parts.run_tasks(&services, overview.clone(), quota, media);
     Ok((services, overview, parts))
@@ -181,19 +190,14 @@ fn begin_wear(shared: &SharedParts, device: Option<Device>, media: Media, note: 
     Wear::begin(sources, wear::Medium { media, endurance_bytes: shared.config.card_endurance_bytes }, note)
 }
 
-/// Creates the pool of threads for large reads, and the single thread for reads of the whole history.
-fn pools(threads: &dyn Threads) -> std::io::Result<(BlockingPool, BlockingPool)> {
-    Ok((BlockingPool::of_this_machine(threads)?, BlockingPool::new(threads, 1)?))
-}
-
 /// Starts the replica according to how the member bootstraps or joins its cluster.
 async fn start_replica(
     setup: Setup,
     starts: &Starts,
     since: Option<SinceLastStart>,
-    mut data: replica::Opened,
+    mut data: replica::OpenedStore,
     hooks: Hooks,
-    Contact { client_urls, place, startup, net, tasks, .. }: Contact,
+    Contact { client_urls, placement, startup, net, tasks, .. }: Contact,
     parts: &mut Parts,
 ) -> Result<Arc<Replica>, StartError> {
     let (ids, environment) = (setup.ids, &setup.environment);
@@ -204,25 +208,28 @@ async fn start_replica(
         starts,
         since,
         client_urls: &client_urls,
-        place: &place,
+        place: &placement,
         net: &*net,
         startup,
         election: setup.config.timing(setup.media).election,
     };
-    let begun = starting.bootstrap(&mut data.writer, &mut data.log.0, &mut data.log.1).await?;
+    let begun = starting.bootstrap(&mut data.writer, &mut data.log, &mut data.recovered).await?;
+
     let label = Label {
         made_at_s: environment.calendar.now_s(),
         cluster: ids.cluster,
         member: ids.member,
         version: version::BRAMBLE.to_owned(),
     };
-    let (scans, entropy) = (setup.pools.1.clone(), environment.entropy.clone());
+    let (scans, entropy) = (setup.scans.clone(), environment.entropy.clone());
     let bytes_per_s = setup.media.settings().image_bytes_per_s;
     let images = state_transfer::snapshot_source(data.reader.clone(), scans, label, entropy, bytes_per_s);
+
     let InitialMembership { first, joined, alone } = begun;
     let beginning = Beginning { first, joined, alone, images, net, tasks };
     let config = setup.config.clone();
     let (replica, threads) = replica::start(setup, data, beginning, hooks).await?;
+
     if since.is_some() {
         // Record the boot only after a successful startup: after a failed startup, the next one must also wait for
         // other members.

@@ -30,6 +30,7 @@ use crate::tls::TlsError;
 /// The reason why a node cannot start. Each message explains how to fix the problem.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -43,11 +44,9 @@ pub enum StartError {
     /// Files are damaged.
     #[error("{what}; {}", crate::failure::advice(data_dir, log_partition.as_deref()))]
     Damaged {
-        /** Which, and how. */
         what: String,
-        /** The data directory. */
         data_dir: PathBuf,
-        /** The partition with its log, if that is not in it. */
+        /// The partition with its log, if that is not in it.
         log_partition: Option<PathBuf>,
     },
     /// The log is not in its expected location.

@@ -44,12 +44,15 @@ pub(super) fn made(config: &Config, pki: Option<Arc<Pki>>) -> Result<Option<Iden
 /// data. Otherwise a restart could find data but no settings, and serve the data without TLS.
 pub(super) async fn open(
     builder: &Builder,
-    place: &Placement,
+    placement: &Placement,
     network: &PeerNetwork,
 ) -> Result<Option<Arc<Pki>>, StartError> {
     let (config, dir) = (&builder.settings, &builder.settings.data_dir);
-    let pki =
-        if Pki::is_used(config) { Some(Arc::new(authority(config, place, network).await?)) } else { None };
+    let pki = if Pki::is_used(config) {
+        Some(Arc::new(authority(config, placement, network).await?))
+    } else {
+        None
+    };
     if let Some(settings) = builder.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
         match tls::save(&dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {
@@ -65,7 +68,7 @@ pub(super) async fn open(
 /// joins, or new ones.
 async fn new_credentials(
     config: &Config,
-    place: &Placement,
+    placement: &Placement,
     net: &dyn PeerNet,
 ) -> Result<Option<ClusterCredentials>, StartError> {
     let dir = &config.data_dir;
@@ -80,7 +83,7 @@ async fn new_credentials(
         return Ok(Some(restored));
     }
 
-    if config.cluster.joining && !place.is_stored {
+    if config.cluster.joining && !placement.is_stored {
         return match fetch(config, net).await {
             // This member has moved its old data aside to rejoin, but still has the CA.
             Err(_) if layout::has_authority(dir) && layout::has_settings(dir) => Ok(None),
@@ -89,7 +92,7 @@ async fn new_credentials(
     }
 
     // A member that has lost its CA file must not create a CA that differs from the cluster's.
-    if layout::has_authority(dir) || place.is_stored && layout::has_settings(dir) {
+    if layout::has_authority(dir) || placement.is_stored && layout::has_settings(dir) {
         return Ok(None);
     }
     let mut first = ClusterCredentials::default();
@@ -97,9 +100,9 @@ async fn new_credentials(
     Ok(Some(first))
 }
 
-async fn authority(config: &Config, place: &Placement, network: &PeerNetwork) -> Result<Pki, StartError> {
+async fn authority(config: &Config, placement: &Placement, network: &PeerNetwork) -> Result<Pki, StartError> {
     let dir = &config.data_dir;
-    let new = new_credentials(config, place, &*network.net).await?;
+    let new = new_credentials(config, placement, &*network.net).await?;
     if let Some(ClusterCredentials { authorities, .. }) = &new {
         Pki::save_authorities(dir, authorities)?;
         network.tls.iter().try_for_each(|tls| tls.install(authorities))?;
@@ -117,7 +120,7 @@ async fn authority(config: &Config, place: &Placement, network: &PeerNetwork) ->
 
     match pki.renew(hosts(config, &config.advertise_client)) {
         // The disk may be full. `keep_current` tries again, and logs the error.
-        Err(_) if place.is_stored && dir.join(layout::SERVER).exists() => {}
+        Err(_) if placement.is_stored && dir.join(layout::SERVER).exists() => {}
         renewed => renewed?,
     }
     Ok(pki)

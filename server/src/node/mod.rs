@@ -41,7 +41,7 @@ pub use crate::{client, error};
 pub use builder::{Builder, KeyError, StartError, TooFewDescriptors};
 
 use crate::client::Handle;
-use crate::client::{Caller, Services};
+use crate::client::Services;
 use crate::cluster::identity::boot;
 use crate::cluster::membership::reconcile;
 use crate::cluster::reachability::leadership;
@@ -190,7 +190,7 @@ impl Node {
 
     /// Returns a handle for keys, watches and locks. With authentication, continue with [`Handle::as_user`].
     pub fn handle(&self) -> Handle {
-        self.client().with_caller(Caller::default())
+        self.client().anonymous()
     }
 
     /// Returns an in-process client. Its requests behave the same as requests over the network.

@@ -28,14 +28,14 @@ use bramble_store::store;
 use std::sync::Arc;
 
 /// The opened data directory, with the detected device properties and the memory limits.
-pub(super) struct Opened {
+pub(super) struct OpenedDirectory {
     pub(super) dir: DataDir,
     pub(super) starts: Starts,
     pub(super) media: FoundDevice,
     pub(super) device: Option<Device>,
     pub(super) memory: Memory,
-    /// Scheduled backups to a directory, and to a URL.
-    pub(super) backups: (Option<Arc<Backups>>, Option<Arc<RemoteBackups>>),
+    pub(super) backups: Option<Arc<Backups>>,
+    pub(super) remote_backups: Option<Arc<RemoteBackups>>,
     /// How an earlier run of this member ended.
     pub(super) earlier: overview::Earlier,
     /// How the directory changed since the last startup. `None` = the data is in memory, or peers cannot connect.
@@ -62,12 +62,12 @@ pub(super) fn panicked() -> StartError {
 /// Opens the data directory outside the async threads, because opening blocks.
 pub(super) async fn open_store(
     builder: Builder,
-    place: Placement,
+    placement: Placement,
     metrics: Arc<Metrics>,
     apply_meter: ApplyMeter,
-) -> Result<(Opened, replica::Opened, Builder), StartError> {
+) -> Result<(OpenedDirectory, replica::OpenedStore, Builder), StartError> {
     let threads = builder.threads.clone();
-    let opening = run_blocking(&*threads, move || match open(&builder, place, &metrics, apply_meter) {
+    let opening = run_blocking(&*threads, move || match open(&builder, placement, &metrics, apply_meter) {
         Ok((opened, data)) => Ok((opened, data, builder)),
         Err(error) => {
             if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &builder.storage)
@@ -84,32 +84,22 @@ pub(super) async fn open_store(
 
 fn open(
     builder: &Builder,
-    place: Placement,
+    placement: Placement,
     metrics: &Metrics,
     apply_meter: ApplyMeter,
-) -> Result<(Opened, replica::Opened), StartError> {
+) -> Result<(OpenedDirectory, replica::OpenedStore), StartError> {
     let config = &builder.settings;
-    // 0 means that the instance id is unknown.
-    let instance = builder.entropy.next_u64().max(1);
-    let new_ids = Ids { cluster: place.cluster, member: place.member, instance };
     if let Some(backup) = &config.backup {
         check(&backup.dir)?;
     }
+
     let disk: Arc<dyn Disk> = Arc::new(MeteredDisk { disk: builder.disk(), meter: metrics.disk.clone() });
     let has_starts = matches!(builder.storage, Storage::Directory) && builder.has_peers();
     // `boot::since_last_start` must run before anything is written to the directory.
     let since = has_starts.then(|| boot::since_last_start(&config.data_dir));
 
-    let mut notes = place.notes(config, &*disk);
-    notes.extend(super::blank_card::marker(config, &*disk));
-    let dir = DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, &notes)?;
-    if matches!(builder.storage, Storage::Directory) {
-        guard_against_etcd(config)?;
-    }
-    if dir.fresh() {
-        let path = config.data_dir.display();
-        tracing::info!(%path, "no existing data; creating a new store in this directory");
-    }
+    let dir = open_directory(builder, &placement, disk.clone())?;
+
     let starts = if builder.has_peers() {
         Starts::next(&*disk, &config.data_dir, builder.entropy.next_u64())?
     } else {
@@ -120,9 +110,11 @@ fn open(
         // waiting for other members if this startup is interrupted.
         boot::record(&config.data_dir);
     }
+
     let is_given = matches!(builder.storage, Storage::Given { .. });
     let media = device_probe::find(config, builder.kernel.clone(), &*disk, is_given);
     let memory = Memory::within(config.profile, config.memory_max_bytes);
+
     // The log's location is checked before the engine is created, so that no engine is created in a directory that does
     // not match the partition.
     let log_place = log_place(builder, disk, &dir, media.choice.kind)?;
@@ -131,9 +123,13 @@ fn open(
     // Limit the responses for a batch of commands: they are built before the budget can account for their memory.
     writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
     writer.keep_changes(memory.feed_bytes);
-    let mut log = Log::open(log_place.disk, &log_place.dir, log_place.options)?;
-    log.1.fits(writer.applied())?;
-    let earlier = match (dir.fresh(), log.0.is_sealed()) {
+
+    let (mut log, mut recovered) = Log::open(log_place.disk, &log_place.dir, log_place.options)?;
+    recovered.fits(writer.applied())?;
+    if recovered.torn_frames > 0 {
+        tracing::warn!(frames = recovered.torn_frames, "truncated a torn write at the end of the Raft log");
+    }
+    let earlier = match (dir.fresh(), log.is_sealed()) {
         (true, _) => overview::Earlier::None,
         (false, true) => overview::Earlier::Quiet,
         (false, false) => overview::Earlier::Sudden,
@@ -146,8 +142,8 @@ fn open(
             &starts,
             builder.entropy.next_u64(),
             &mut writer,
-            &mut log.0,
-            &mut log.1,
+            &mut log,
+            &mut recovered,
         )?;
         PeerNote::after_replacement(&*builder.disk(), dir.path(), left).write(
             &*builder.disk(),
@@ -155,29 +151,47 @@ fn open(
             FORMER,
         )?;
     }
+
     let device = device(builder);
     let devices = devices(device.as_ref(), config);
-    metrics.add_source(move |scrape| Device::tell(&devices, scrape));
+    metrics.add_source(move |scrape| Device::export_metrics(&devices, scrape));
     if let Some(settings) = media.settings(&config.data_dir) {
-        metrics.add_source(move |scrape| settings.tell(scrape));
+        metrics.add_source(move |scrape| settings.export_metrics(scrape));
     }
-    if log.1.torn_frames > 0 {
-        tracing::warn!(frames = log.1.torn_frames, "truncated a torn write at the end of the Raft log");
-    }
+
     let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
     let backups = open_backups(builder, dir.ids(), known.incarnation().id)?;
-    let remote = builder.settings.remote_backup.clone();
-    let remote = remote.map(|settings| {
-        RemoteBackups::new(
-            settings,
-            &builder.settings.data_dir,
-            builder.calendar.clone(),
-            builder.threads.clone(),
-        )
-    });
-    let backups = (backups, remote.transpose().map_err(StartError::Thread)?.map(Arc::new));
-    let data = replica::Opened { writer, home, reader, log, apply_meter };
-    Ok((Opened { dir, starts, media, device, memory, backups, earlier, since }, data))
+    let remote_backups = open_remote_backups(builder)?;
+
+    let data = replica::OpenedStore { writer, home, reader, log, recovered, apply_meter };
+    Ok((
+        OpenedDirectory { dir, starts, media, device, memory, backups, remote_backups, earlier, since },
+        data,
+    ))
+}
+
+/// Locks the data directory, and creates it at the first start.
+fn open_directory(
+    builder: &Builder,
+    placement: &Placement,
+    disk: Arc<dyn Disk>,
+) -> Result<DataDir, DataDirError> {
+    let config = &builder.settings;
+    // 0 means that the instance id is unknown.
+    let instance = builder.entropy.next_u64().max(1);
+    let new_ids = Ids { cluster: placement.cluster, member: placement.member, instance };
+
+    let mut notes = placement.notes(config, &*disk);
+    notes.extend(super::blank_card::marker(config, &*disk));
+    let dir = DataDir::open_with_notes(disk, &config.data_dir, new_ids, &notes)?;
+    if matches!(builder.storage, Storage::Directory) {
+        guard_against_etcd(config)?;
+    }
+    if dir.fresh() {
+        let path = config.data_dir.display();
+        tracing::info!(%path, "no existing data; creating a new store in this directory");
+    }
+    Ok(dir)
 }
 
 fn guard_against_etcd(config: &Settings) -> Result<(), DataDirError> {
@@ -223,5 +237,13 @@ fn open_backups(builder: &Builder, ids: Ids, incarnation: u64) -> Result<Option<
     let (data_dir, calendar) = (&builder.settings.data_dir, builder.calendar.clone());
     let periods = builder.settings.backup_periods.clone();
     let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*builder.threads);
+    Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
+}
+
+fn open_remote_backups(builder: &Builder) -> Result<Option<Arc<RemoteBackups>>, StartError> {
+    let Some(settings) = builder.settings.remote_backup.clone() else { return Ok(None) };
+
+    let data_dir = &builder.settings.data_dir;
+    let opened = RemoteBackups::new(settings, data_dir, builder.calendar.clone(), builder.threads.clone());
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }

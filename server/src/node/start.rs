@@ -14,7 +14,7 @@ use super::open::open_store;
 use super::parts::Parts;
 use super::peer_network::PeerNetwork;
 use super::{admission, front};
-use crate::client::{Services, tell_at_each_scrape};
+use crate::client::{Services, export_at_each_scrape};
 use crate::cluster::identity::rivals;
 use crate::cluster::inbox;
 use crate::cluster::membership::trust_exchange;
@@ -55,24 +55,25 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let hints = take_hints(&mut builder.settings);
     let inbox = StartupInbox::default();
     let admitted = admission::run(&mut builder, &network, &inbox);
-    let place = listeners.refusing_during(admitted, inbox.stalled()).await?;
+    let placement = listeners.refusing_during(admitted, inbox.stalled()).await?;
     let startup = builder.has_peers().then_some(inbox);
 
-    let pki = client_tls::open(&builder, &place, &network).await?;
+    let pki = client_tls::open(&builder, &placement, &network).await?;
     let listeners = listeners.with_identity(client_tls::made(&builder.settings, pki.clone())?);
 
     let (mut opened, data, builder) =
-        open_store(builder, place.clone(), metrics.clone(), apply_meter).await?;
+        open_store(builder, placement.clone(), metrics.clone(), apply_meter).await?;
     admission::fence_witness(&builder, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 
     let PeerNetwork { net, routes, wire, tls: peer_tls } = network;
     let shared = SharedParts::new(builder, metrics, hints);
-    let contact = Contact { client_urls, place, startup: startup.clone(), net, routes, tasks, pki, peer_tls };
+    let contact =
+        Contact { client_urls, placement, startup: startup.clone(), net, routes, tasks, pki, peer_tls };
     let (services, overview, mut parts) = assemble(&shared, opened, data, contact).await?;
     vanished.check(services.replica.raft.members().peers.len())?;
-    tell_at_each_scrape(&services);
+    export_at_each_scrape(&services);
 
     serve_peers(&services, &mut parts, startup, wire);
     prepare_for_clients(&services, &listeners).await;

@@ -87,7 +87,7 @@ fn ended(problem: &Finding) {
     }
 }
 
-pub(super) fn tell_observations(cluster: &Cluster, scrape: &mut Scrape) {
+pub(super) fn export_observations(cluster: &Cluster, scrape: &mut Scrape) {
     if let Some(sags) = &cluster.health.lock().undervoltages {
         scrape.counter(
             "bramble_power_sags_total",
@@ -107,7 +107,7 @@ pub(super) fn tell_observations(cluster: &Cluster, scrape: &mut Scrape) {
 }
 
 /// Writes the metrics of the latest assessment.
-pub(super) fn tell(assessment: &Assessment, scrape: &mut Scrape) {
+pub(super) fn export_metrics(assessment: &Assessment, scrape: &mut Scrape) {
     let mut counts = BTreeMap::<_, f64>::new();
     for problem in assessment.problems() {
         *counts.entry([problem.check, problem.severity.name()]).or_default() += 1.0;

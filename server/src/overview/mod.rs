@@ -88,9 +88,9 @@ impl Overview {
         let weak = Arc::downgrade(&overview);
         overview.services.replica.metrics.add_source(move |scrape| {
             let Some(overview) = weak.upgrade() else { return };
-            findings::tell_observations(&overview.services.cluster, scrape);
+            findings::export_observations(&overview.services.cluster, scrape);
             if let Some(assessment) = overview.assessment.lock().clone() {
-                findings::tell(&assessment, scrape);
+                findings::export_metrics(&assessment, scrape);
             }
         });
         overview

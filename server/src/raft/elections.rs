@@ -50,7 +50,7 @@ pub struct Election {
 pub(super) struct Elections {
     pub(super) leader_contact: LeaderContact,
     pub(super) commit: KnownCommit,
-    newest: Mutex<(u64, Election)>,
+    newest: Mutex<NewestElection>,
     /// When the leader announced a leadership transfer.
     transfer_at: Mutex<Option<Instant>>,
     /// The reason for this member's own leadership transfer.
@@ -59,6 +59,12 @@ pub(super) struct Elections {
     round_trip: Mutex<Duration>,
     /// The reason why each voter rejected the last vote request.
     refusals: Mutex<BTreeMap<u64, String>>,
+}
+
+#[derive(Default)]
+struct NewestElection {
+    term: u64,
+    election: Election,
 }
 
 impl Elections {
@@ -79,14 +85,14 @@ impl Elections {
         let term = ballot.vote.map_or(0, |vote| vote.term);
         let silence = self.leader_contact.elapsed();
         let mut newest = self.newest.lock();
-        if term > newest.0 {
-            *newest = (term, Election::default());
+        if term > newest.term {
+            *newest = NewestElection { term, election: Election::default() };
         }
-        if term == newest.0 {
-            newest.1.silence = newest.1.silence.max(silence);
+        if term == newest.term {
+            newest.election.silence = newest.election.silence.max(silence);
             let transfer_at = self.transfer_at.lock().take();
             if transfer_at.is_some_and(|at| at.elapsed() > TRANSFER_TIMEOUT) {
-                newest.1.handed_over = None;
+                newest.election.handed_over = None;
             }
         }
     }
@@ -111,11 +117,11 @@ impl Elections {
     /// Records that the leader of `term` is transferring leadership.
     pub(super) fn record_transfer(&self, term: u64, reason: &str) {
         let mut newest = self.newest.lock();
-        if term + 1 > newest.0 {
-            *newest = (term + 1, Election::default());
+        if term + 1 > newest.term {
+            *newest = NewestElection { term: term + 1, election: Election::default() };
         }
-        if term + 1 == newest.0 {
-            newest.1.handed_over = Some(reason.to_owned());
+        if term + 1 == newest.term {
+            newest.election.handed_over = Some(reason.to_owned());
             *self.transfer_at.lock() = Some(Instant::now());
         }
     }
@@ -132,7 +138,7 @@ impl Elections {
     /// Returns the cause of the election for `term`, or `None` if this member did not observe that election.
     pub(super) fn of(&self, term: u64) -> Option<Election> {
         let newest = self.newest.lock();
-        (newest.0 == term).then(|| newest.1.clone())
+        (newest.term == term).then(|| newest.election.clone())
     }
 }
 

@@ -71,9 +71,9 @@ pub(super) struct Pace {
 /// Maximum time that the thread sleeps when idle.
 const IDLE: Duration = Duration::from_secs(3600);
 /// Time limit for one step of physical compaction, so that it does not delay committed entries.
-const SCRUB_STEP: Duration = Duration::from_millis(5);
+const ERASURE_STEP: Duration = Duration::from_millis(5);
 /// The time limit is checked after this many rows.
-const SCRUB_LOT_ROWS: usize = 128;
+const ERASURE_BATCH_ROWS: usize = 128;
 
 /// The applier, behind a mutex so that one thread uses it at a time; `None` after the applier has stopped or failed.
 pub(super) struct SharedApplier(Mutex<Option<Applier>>);
@@ -90,7 +90,7 @@ impl SharedApplier {
             let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             // After a panic in the middle of a group, nothing more may be applied.
             let Some(mut applier) = slot.take().filter(|_| !self.0.is_poisoned()) else { return };
-            let has_scrubbed = work.is_err();
+            let has_erased = work.is_err();
             if !applier.step(work) {
                 return;
             }
@@ -98,7 +98,7 @@ impl SharedApplier {
             drop(slot);
             // Alternate compaction steps with other work, so that compaction progresses even if the queue is never
             // empty.
-            work = if pause.is_zero() && !has_scrubbed {
+            work = if pause.is_zero() && !has_erased {
                 Err(RecvTimeoutError::Timeout)
             } else {
                 queue.recv_timeout(pause)
@@ -111,23 +111,23 @@ impl SharedApplier {
         let work = Work::Delivery(delivery);
         let Ok(mut slot) = self.0.try_lock() else { return Some(work) };
         let Some(applier) = slot.as_mut() else { return Some(work) };
-        let was_idle = applier.next_scrub.is_none();
+        let was_idle = applier.next_erasure.is_none();
         if !applier.step(Ok(work)) {
             *slot = None;
             return Some(Work::Stop);
         }
-        (was_idle && applier.next_scrub.is_some()).then_some(Work::Reschedule)
+        (was_idle && applier.next_erasure.is_some()).then_some(Work::Reschedule)
     }
 }
 
 pub(super) struct Applier {
     writer: Writer<AnyEngine>,
     home: EngineHome,
-    out: Listeners,
+    listeners: Listeners,
     pace: Pace,
     clock: Arc<dyn Clock>,
     /// When the next step of physical compaction is due; `None` if there is nothing to erase.
-    next_scrub: Option<Duration>,
+    next_erasure: Option<Duration>,
 }
 
 impl Applier {
@@ -135,18 +135,18 @@ impl Applier {
     pub(super) fn new(
         writer: Writer<AnyEngine>,
         home: EngineHome,
-        out: Listeners,
+        listeners: Listeners,
         pace: Pace,
         clock: Arc<dyn Clock>,
     ) -> Applier {
         // The previous process may have exited in the middle of a physical compaction.
-        let next_scrub = Some(clock.now());
-        Applier { writer, home, out, pace, clock, next_scrub }
+        let next_erasure = Some(clock.now());
+        Applier { writer, home, listeners, pace, clock, next_erasure }
     }
 
     /// Returns how long the thread may sleep.
     fn pause(&self) -> Duration {
-        self.next_scrub.map_or(IDLE, |due| due.saturating_sub(self.clock.now()))
+        self.next_erasure.map_or(IDLE, |due| due.saturating_sub(self.clock.now()))
     }
 
     /// Handles `work`, or runs a step of physical compaction if there is no work. Returns false if the applier must
@@ -158,16 +158,16 @@ impl Applier {
             Ok(Work::PrepareFlush(done)) => self.prepare_flush(&done),
             Ok(Work::Reschedule) => Ok(()),
             Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => {
-                if !self.out.failure.tripped()
+                if !self.listeners.failure.tripped()
                     && let Err(fatal) = self.writer.complete_files()
                 {
-                    self.out.failure.trip_fatal(&fatal);
+                    self.listeners.failure.trip_fatal(&fatal);
                 }
                 return false;
             }
-            Err(RecvTimeoutError::Timeout) => self.scrub(),
+            Err(RecvTimeoutError::Timeout) => self.erase_compacted(),
         };
-        done.inspect_err(|fatal| self.out.failure.trip_fatal(fatal)).is_ok()
+        done.inspect_err(|fatal| self.listeners.failure.trip_fatal(fatal)).is_ok()
     }
 
     fn prepare_flush(&mut self, done: &Sender<()>) -> Result<(), Fatal> {
@@ -181,7 +181,7 @@ impl Applier {
         while !rest.is_empty() {
             // Report the error before the group is dropped. Otherwise Raft would first report that this thread has exited,
             // without giving the reason.
-            match self.apply(rest).inspect_err(|fatal| self.out.failure.trip_fatal(fatal))? {
+            match self.apply(rest).inspect_err(|fatal| self.listeners.failure.trip_fatal(fatal))? {
                 Some(count) => rest = &rest[count..],
                 None => return Ok(()),
             }
@@ -197,7 +197,7 @@ impl Applier {
             Ok(last) => last,
             Err(InstallError::Fatal(fatal)) => return Err(fatal),
             // The state is unchanged, and the snapshot is no longer needed because the member is stopping.
-            Err(_) if self.out.closed.is_cancelled() => return Ok(()),
+            Err(_) if self.listeners.closed.is_cancelled() => return Ok(()),
             Err(error) => {
                 // The state is unchanged, but Raft considers the snapshot installed. Only a restart resolves this
                 // mismatch.
@@ -207,11 +207,12 @@ impl Applier {
             }
         };
         tracing::info!(entry = last.index, took = ?begun.elapsed(), "installed a snapshot from the leader");
+
         let revision = self.writer.revision();
-        self.out.observers.iter_mut().for_each(|observer| observer.replaced(revision));
-        self.out.position.send_replace(Some(last));
-        self.out.pending.skipped(last.term);
-        self.next_scrub = Some(self.clock.now());
+        self.listeners.observers.iter_mut().for_each(|observer| observer.replaced(revision));
+        self.listeners.position.send_replace(Some(last));
+        self.listeners.pending.skipped(last.term);
+        self.next_erasure = Some(self.clock.now());
         let _ = done.send(last);
         Ok(())
     }
@@ -219,9 +220,10 @@ impl Applier {
     /// Applies the first entries, notifies the listeners, and returns their number. Returns `None` if the member has failed
     /// in the meantime, for example because of a log write error. No request may be acknowledged after such a failure.
     fn apply(&mut self, entries: &[Entry]) -> Result<Option<usize>, Fatal> {
-        let (meter, mut watch) = (&mut self.out.meter, ApplyMeter::begin());
+        let (meter, mut watch) = (&mut self.listeners.meter, ApplyMeter::begin());
         let applied = self.writer.apply_some(entries, |entry| meter.entry(&mut watch, entry))?;
         let entries = &entries[..applied.answers.len()];
+
         let took = meter.batch(&mut watch, &applied);
         if took > self.pace.warn_after {
             meter.slow();
@@ -233,40 +235,43 @@ impl Applier {
                 "apply request took too long"
             );
         }
-        if self.out.failure.tripped() {
+
+        if self.listeners.failure.tripped() {
             return Ok(None);
         }
         if applied.answers.iter().any(is_compaction) {
-            self.next_scrub = Some(self.clock.now());
+            self.next_erasure = Some(self.clock.now());
         }
         self.notify(applied);
-        (self.out.nudge_flush)(entries.iter().map(crate::raft::entry_bytes).sum());
+        (self.listeners.nudge_flush)(entries.iter().map(crate::raft::entry_bytes).sum());
         Ok(Some(entries.len()))
     }
 
     fn notify(&mut self, mut applied: Applied) {
-        self.out.observers.iter_mut().for_each(|observer| observer.applied(&mut applied));
+        self.listeners.observers.iter_mut().for_each(|observer| observer.applied(&mut applied));
         for omitted in self.writer.omitted() {
-            self.out.meter.count_bytes(omitted.put_bytes, omitted.deleted_bytes);
-            self.out.observers.iter_mut().for_each(|observer| observer.omitted(omitted));
+            self.listeners.meter.count_bytes(omitted.put_bytes, omitted.deleted_bytes);
+            self.listeners.observers.iter_mut().for_each(|observer| observer.omitted(omitted));
         }
+
         let last = applied.answers.last().map(|answer| answer.id);
         let term = last.map_or(0, |last| last.term);
-        self.out.position.send_replace(last.or(self.writer.applied()));
-        let member = self.out.member;
-        let of_ours = applied.answers.into_iter().filter_map(|answer| {
+        self.listeners.position.send_replace(last.or(self.writer.applied()));
+
+        let member = self.listeners.member;
+        let own_outcomes = applied.answers.into_iter().filter_map(|answer| {
             let request = answer.request.filter(|request| request.member == member)?;
             Some((request.counter, answer.outcome))
         });
-        self.out.pending.applied(of_ours);
-        self.out.pending.reached(term);
+        self.listeners.pending.applied(own_outcomes);
+        self.listeners.pending.reached(term);
     }
 
-    fn scrub(&mut self) -> Result<(), Fatal> {
+    fn erase_compacted(&mut self) -> Result<(), Fatal> {
         let (begun, erased) = (Instant::now(), self.writer.erased());
-        let (mut rows_left, until) = (self.pace.rows_max, self.clock.now() + SCRUB_STEP);
+        let (mut rows_left, until) = (self.pace.rows_max, self.clock.now() + ERASURE_STEP);
         let scrubbed = loop {
-            let rows = rows_left.min(SCRUB_LOT_ROWS);
+            let rows = rows_left.min(ERASURE_BATCH_ROWS);
             rows_left -= rows;
             match self.writer.scrub(rows)? {
                 Scrub::More if rows_left > 0 && self.clock.now() < until => {}
@@ -275,13 +280,13 @@ impl Applier {
         };
         if scrubbed != Scrub::Idle {
             let (rows, done) = (self.writer.erased() - erased, scrubbed != Scrub::More);
-            self.out.meter.scrubbed(begun.elapsed(), rows, done);
+            self.listeners.meter.scrubbed(begun.elapsed(), rows, done);
         }
-        self.next_scrub = match scrubbed {
+        self.next_erasure = match scrubbed {
             Scrub::Idle => None,
             Scrub::More => Some(self.clock.now() + self.pace.pause),
             Scrub::Done { revision } => {
-                self.out.erased.send_replace(revision);
+                self.listeners.erased.send_replace(revision);
                 None
             }
         };

@@ -57,7 +57,7 @@ pub(crate) use observers::Observer;
 use proposals::Proposer;
 pub(crate) use proposals::{OnSettled, Piggyback};
 pub(crate) use reads::{COPIES, Larger, Reads, Size};
-pub(crate) use start::{Beginning, Hooks, Opened, ReplicaThreads, Setup, start};
+pub(crate) use start::{Beginning, Hooks, OpenedStore, ReplicaThreads, Setup, start};
 pub(crate) use state::{ReplicaState, View};
 
 /// Decides whether there is space for a change before the change is proposed.
@@ -121,7 +121,7 @@ impl Replica {
         let cost = cost_bytes(&action);
         let proposal = self.proposer.encode(origin, None, action)?;
         self.admit_space(cost).await?;
-        let reply = self.proposer.agree(proposal, Some(&permit)).await;
+        let reply = self.proposer.commit(proposal, Some(&permit)).await;
         trace::step("process raft request");
         Ok(reply?.complete(self, &permit).await?)
     }
@@ -129,7 +129,7 @@ impl Replica {
     /// Proposes an action on behalf of `origin`. Permissions are not checked until the entry is applied.
     pub(crate) async fn propose_as(&self, origin: Origin, action: Action) -> Result<Reply, Error> {
         self.alive()?;
-        Ok(self.proposer.agree(self.proposer.encode(origin, None, action)?, None).await?.reply)
+        Ok(self.proposer.commit(self.proposer.encode(origin, None, action)?, None).await?.reply)
     }
 
     /// Proposes an action on behalf of the member itself.
@@ -143,7 +143,7 @@ impl Replica {
         self.alive()?;
         Ok(self
             .proposer
-            .agree(self.proposer.encode(Origin::default(), Some(term), action)?, None)
+            .commit(self.proposer.encode(Origin::default(), Some(term), action)?, None)
             .await?
             .reply)
     }
@@ -153,7 +153,7 @@ impl Replica {
     /// outcome.
     pub(crate) async fn append_for_another(&self, term: u64, command: Bytes) -> Option<ConsensusError> {
         // The follower repeats the proposal, so it learns well within its request timeout that nothing was appended.
-        if tokio::time::timeout(self.timing.election, self.proposer.make_room()).await.is_err() {
+        if tokio::time::timeout(self.timing.election, self.proposer.wait_for_log_space()).await.is_err() {
             return Some(ConsensusError::Busy);
         }
         let (settle, settled) = oneshot::channel();
@@ -210,7 +210,7 @@ impl Replica {
     }
 
     /// Reports metrics for in-flight proposals.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
-        self.proposer.tell(scrape);
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
+        self.proposer.export_metrics(scrape);
     }
 }

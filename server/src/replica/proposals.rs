@@ -130,22 +130,22 @@ impl Proposer {
 
     /// Proposes a command and returns its reply, charged to `permit`. The request timeout starts once the command is
     /// admitted. The command is repeated only if it is guaranteed not to be in the log.
-    pub(super) async fn agree(
+    pub(super) async fn commit(
         &self,
         proposal: Proposal,
         permit: Option<&Arc<BudgetPermit>>,
     ) -> Result<KeptReply, Error> {
-        let asked = self.metrics.agreement.request(proposal.op);
+        let timer = self.metrics.agreement.request(proposal.op);
         // If the caller cancels, this future is dropped, and the proposal is also counted as failed.
         let unanswered = Unanswered(&self.metrics.agreement.proposals_failed);
-        let mut hopeless = pin!(async { Box::pin(self.hopeless(permit)).await });
+        let mut admission_failure = pin!(async { Box::pin(self.admission_failure(permit)).await });
         let mut timeout = None;
 
         loop {
             let in_flight = tokio::select! {
                 biased;
                 in_flight = self.admit(proposal.bytes.len()) => in_flight,
-                refusal = &mut hopeless => return Err(refusal.into()),
+                refusal = &mut admission_failure => return Err(refusal.into()),
             };
             let deadline = *timeout.get_or_insert_with(|| self.state.deadline());
 
@@ -153,13 +153,13 @@ impl Proposer {
                 Settled::Applied(outcome) => {
                     unanswered.answered();
                     let reply = outcome.map_err(Error::from)?;
-                    asked.answered();
+                    timer.answered();
                     return Ok(reply);
                 }
                 Settled::Failed(ConsensusError::NotLeader) => sleep(RETRY_PAUSE).await,
                 // The leader has not admitted it.
                 Settled::Failed(ConsensusError::Busy) => {
-                    if let Ok(refusal) = tokio::time::timeout(HELD_PAUSE, &mut hopeless).await {
+                    if let Ok(refusal) = tokio::time::timeout(HELD_PAUSE, &mut admission_failure).await {
                         return Err(refusal.into());
                     }
                     timeout = None;
@@ -180,13 +180,13 @@ impl Proposer {
     async fn admit(&self, bytes: usize) -> OwnedSemaphorePermit {
         let kib = bytes.div_ceil(1024).min(self.limits.in_flight_kib_max) as u32;
         let in_flight = self.in_flight.clone().acquire_many_owned(kib).await;
-        self.make_room().await;
+        self.wait_for_log_space().await;
         in_flight.expect("the semaphore is never closed")
     }
 
     /// Completes when a proposal should stop waiting for admission: the node stops, or its caller has no deadline and no
     /// entry has been applied for a whole request timeout.
-    async fn hopeless(&self, permit: Option<&Arc<BudgetPermit>>) -> NotNow {
+    async fn admission_failure(&self, permit: Option<&Arc<BudgetPermit>>) -> NotNow {
         let has_deadline = permit.is_some_and(|permit| permit.has_deadline.load(Ordering::Relaxed));
         loop {
             let applied = *self.state.position.borrow();
@@ -262,18 +262,18 @@ impl Proposer {
         } else {
             None
         };
-        let Some((command, tell_attached)) = attached else {
+        let Some((command, settle_attached)) = attached else {
             return self.state.raft.propose_here(term, command, on_settled).await;
         };
-        let tell_both = move |error| {
-            tell_attached(error);
+        let settle_both = move |error| {
+            settle_attached(error);
             on_settled(error);
         };
-        self.state.raft.propose_here(term, command, tell_both).await;
+        self.state.raft.propose_here(term, command, settle_both).await;
     }
 
     /// Delays a proposal while flushing, applying or purging the log is falling behind.
-    pub(super) async fn make_room(&self) {
+    pub(super) async fn wait_for_log_space(&self) {
         let raft = &self.state.raft;
         loop {
             let committed = raft.standing().committed.map_or(0, |id| id.index);
@@ -300,7 +300,7 @@ impl Proposer {
         self.pending.abandon();
     }
 
-    pub(super) fn tell(&self, scrape: &mut Scrape) {
+    pub(super) fn export_metrics(&self, scrape: &mut Scrape) {
         scrape.gauge(
             "etcd_server_proposals_pending",
             "Number of pending proposals.",

@@ -68,14 +68,14 @@ pub(crate) enum Larger {
 /// The memory that one read has reserved from the budget.
 struct ReadBudget {
     permit: Arc<BudgetPermit>,
-    asked: Cell<usize>,
+    requested: Cell<usize>,
     granted: Cell<usize>,
     /// The part of `granted` that was reserved before the read, and is released separately.
     prepaid: usize,
     /// Maximum number of bytes that the read may reserve.
-    most: usize,
+    bytes_max: usize,
     /// Whether the read may exceed the budget if it has to.
-    alone: bool,
+    is_exclusive: bool,
     demand: Demand,
 }
 
@@ -92,33 +92,33 @@ impl Demand {
         Demand { caller: Arc::downgrade(caller), end: end.clone() }
     }
 
-    fn lasts(&self) -> bool {
+    fn is_wanted(&self) -> bool {
         self.caller.strong_count() > 0 && !self.end.is_cancelled()
     }
 }
 
 impl ReadBudget {
-    fn more(&self, bytes: usize) -> bool {
+    fn reserve(&self, bytes: usize) -> bool {
         if bytes == 0 {
-            return self.demand.lasts();
+            return self.demand.is_wanted();
         }
-        self.asked.set(self.asked.get() + bytes);
-        let (needed, granted) = (self.asked.get() * COPIES, self.granted.get());
+        self.requested.set(self.requested.get() + bytes);
+        let (needed, granted) = (self.requested.get() * COPIES, self.granted.get());
         if needed <= granted {
             return true;
         }
-        if needed > self.most {
+        if needed > self.bytes_max {
             return false;
         }
         let exactly = needed - granted;
         let step = exactly.max(granted.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX));
         for step in [step, exactly] {
-            if self.demand.lasts() && self.permit.take(Kind::AnswerBytes, step) {
+            if self.demand.is_wanted() && self.permit.take(Kind::AnswerBytes, step) {
                 self.granted.set(granted + step);
                 return true;
             }
         }
-        let continues = (self.alone || needed <= SMALL_BYTES) && self.demand.lasts();
+        let continues = (self.is_exclusive || needed <= SMALL_BYTES) && self.demand.is_wanted();
         if continues {
             self.permit.take_anyway(Kind::AnswerBytes, exactly);
             self.granted.set(granted + exactly);
@@ -128,7 +128,7 @@ impl ReadBudget {
 
     /// Returns the memory that the response needs, if there is one, and releases the rest.
     fn settle(&self, answered: bool) -> Loan {
-        let needed = if answered { self.asked.get() * COPIES } else { 0 };
+        let needed = if answered { self.requested.get() * COPIES } else { 0 };
         let taken = self.granted.get() - self.prepaid;
         if needed > taken {
             self.permit.take_anyway(Kind::AnswerBytes, needed - taken);
@@ -142,8 +142,8 @@ impl ReadBudget {
 /// Where a read runs, and how much memory it may use.
 struct Attempt {
     size: Size,
-    most: usize,
-    alone: bool,
+    bytes_max: usize,
+    is_exclusive: bool,
     reserved: Option<Loan>,
 }
 
@@ -151,14 +151,14 @@ struct Attempt {
 /// response can still be discarded, if any part of the read missed the caches.
 type Attempted<T> = Result<Result<(T, Loan), usize>, ReadError>;
 
-fn within<T>(
+fn read_within<T>(
     budget: &ReadBudget,
     view: &View,
     read: impl FnOnce(&View, AnswerBudget<'_>) -> Result<Option<T>, ReadError>,
 ) -> Attempted<T> {
-    let answer = read(view, &|bytes| budget.more(bytes));
+    let answer = read(view, &|bytes| budget.reserve(bytes));
     let memory = budget.settle(matches!(answer, Ok(Some(_))));
-    Ok(answer?.map(|answer| (answer, memory)).ok_or(budget.asked.get()))
+    Ok(answer?.map(|answer| (answer, memory)).ok_or(budget.requested.get()))
 }
 
 /// Reads the state of the replica.
@@ -196,8 +196,8 @@ impl Reads {
         T: Send + 'static,
         R: Fn(&View, AnswerBudget<'_>) -> Result<Option<T>, ReadError> + Clone + Send + 'static,
     {
-        let most = if permit.others_wait() { permit.passing_max(Kind::AnswerBytes) } else { usize::MAX };
-        let mut attempt = Attempt { size, most, alone: false, reserved: None };
+        let bytes_max = if permit.others_wait() { permit.passing_max(Kind::AnswerBytes) } else { usize::MAX };
+        let mut attempt = Attempt { size, bytes_max, is_exclusive: false, reserved: None };
         let mut needed = 0;
         loop {
             match self.attempt(permit, view, attempt, read.clone()).await? {
@@ -223,9 +223,10 @@ impl Reads {
         // The read may have been aborted because the node is stopping.
         self.state.alive()?;
         let limit = permit.most(Kind::AnswerBytes);
-        let alone = needed > limit;
-        let may_run_alone = larger == Larger::Alone && self.may_exceed && needed / COPIES <= ANSWER_BYTES_MAX;
-        if alone && !may_run_alone {
+        let is_exclusive = needed > limit;
+        let may_run_exclusively =
+            larger == Larger::Alone && self.may_exceed && needed / COPIES <= ANSWER_BYTES_MAX;
+        if is_exclusive && !may_run_exclusively {
             if larger == Larger::Alone {
                 permit.count_refusal(Kind::AnswerBytes);
             }
@@ -234,7 +235,7 @@ impl Reads {
 
         let growth = if size == Size::Small { 2 } else { 4 };
         let reserved = Some(self.reserve(permit, needed.saturating_mul(growth)).await?);
-        Ok(Attempt { size, most: COPIES * ANSWER_BYTES_MAX, alone, reserved })
+        Ok(Attempt { size, bytes_max: COPIES * ANSWER_BYTES_MAX, is_exclusive, reserved })
     }
 
     /// Waits for response memory, unless the node stops.
@@ -250,7 +251,7 @@ impl Reads {
         &self,
         permit: &Arc<BudgetPermit>,
         view: View,
-        Attempt { size, most, alone, reserved }: Attempt,
+        Attempt { size, bytes_max, is_exclusive, reserved }: Attempt,
         read: R,
     ) -> Result<Result<(T, Loan), usize>, Error>
     where
@@ -264,14 +265,14 @@ impl Reads {
             let prepaid = reserved.as_ref().map_or(0, Loan::bytes);
             let budget = ReadBudget {
                 permit: charged.clone(),
-                asked: Cell::new(0),
+                requested: Cell::new(0),
                 granted: Cell::new(prepaid),
                 prepaid,
-                most,
-                alone,
+                bytes_max,
+                is_exclusive,
                 demand: demand.clone(),
             };
-            within(&budget, view, &read)
+            read_within(&budget, view, &read)
         };
         let ended = match size {
             Size::Small => self.state.lookups.run(&view, read).await?,
@@ -314,7 +315,7 @@ impl Reads {
         let caller = Arc::new(());
         // The read is aborted as soon as shutdown begins, because it would take too long to finish.
         let demand = Demand::until(&self.state.stop, &caller);
-        let read = thread.work(move || read(&view, &|_| demand.lasts())).await?;
+        let read = thread.work(move || read(&view, &|_| demand.is_wanted())).await?;
         read.map_err(|error| self.state.read_error(error))?.ok_or(NotNow::Stopped.into())
     }
 
@@ -375,21 +376,21 @@ mod tests {
             let caller = Arc::new(());
             let read_budget = || ReadBudget {
                 permit: permit.clone(),
-                asked: Cell::new(0),
+                requested: Cell::new(0),
                 granted: Cell::new(prepaid),
                 prepaid,
-                most: MOST,
-                alone: false,
+                bytes_max: MOST,
+                is_exclusive: false,
                 demand: Demand::until(&CancellationToken::new(), &caller),
             };
 
             let aborted = read_budget();
-            assert!(aborted.more(MOST / COPIES) && !aborted.more(1));
+            assert!(aborted.reserve(MOST / COPIES) && !aborted.reserve(1));
             aborted.settle(false);
             assert_eq!(permit.taken(Kind::AnswerBytes), 0);
 
             let answered = read_budget();
-            assert!(answered.more(30_000));
+            assert!(answered.reserve(30_000));
             let memory = answered.settle(true);
             assert_eq!(permit.taken(Kind::AnswerBytes), 30_000 * COPIES);
             drop(memory);

@@ -65,11 +65,12 @@ pub(crate) struct Hooks {
 }
 
 /// The opened store and log, and the apply thread's metrics.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStore {
     pub(crate) writer: Writer<AnyEngine>,
     pub(crate) home: EngineHome,
     pub(crate) reader: Reader<AnyEngine>,
-    pub(crate) log: (Log, Recovered),
+    pub(crate) log: Log,
+    pub(crate) recovered: Recovered,
     pub(crate) apply_meter: ApplyMeter,
 }
 
@@ -82,8 +83,10 @@ pub(crate) struct Setup {
     pub(crate) media: Media,
     pub(crate) memory: Memory,
     pub(crate) tokens: Arc<Tokens>,
-    /// The thread pool for large reads, and the thread for reads of the whole history.
-    pub(crate) pools: (BlockingPool, BlockingPool),
+    /// The threads for large reads.
+    pub(crate) readers: BlockingPool,
+    /// The thread for reads of the whole history.
+    pub(crate) scans: BlockingPool,
     pub(crate) lookups: Lookups,
     /// The share of the memory budget for in-process callers.
     pub(crate) own_share: Arc<Share>,
@@ -99,22 +102,24 @@ pub(crate) struct Setup {
 /// [`StartError`]; the threads that were already started are stopped.
 pub(crate) async fn start(
     setup: Setup,
-    Opened { writer, home, reader, log, apply_meter }: Opened,
+    OpenedStore { writer, home, reader, log, recovered, apply_meter }: OpenedStore,
     beginning: Beginning,
     hooks: Hooks,
 ) -> Result<(Replica, ReplicaThreads), StartError> {
     let (config, environment) = (&setup.config, &setup.environment);
-    let (limits, ids) = (proposal_limits(&setup, &log.0), setup.ids);
+    let (limits, ids) = (proposal_limits(&setup, &log), setup.ids);
     let (applied, membership) = (writer.applied(), reader.view().membership().cloned());
+
     let (engine, engine_queue) = EngineTasks::queue(environment.threads.bell());
     let (position_sender, position) = watch::channel(applied);
     let (erased_sender, erased) = watch::channel(-1);
     let (pending, closed) = (Arc::new(PendingProposals::default()), CancellationToken::new());
-    let born_after = log.1.last.map_or(0, |last| last.index);
+
+    let born_after = recovered.last.map_or(0, |last| last.index);
     let mut observers: Vec<Box<dyn Observer>> =
         vec![Box::new(TokenObserver { tokens: setup.tokens.clone(), born_after })];
     observers.extend(hooks.observers);
-    let nudge_flush = engine.nudger(setup.media.settings().frame_align, log.0.usage().ring_bytes);
+    let nudge_flush = engine.nudger(setup.media.settings().frame_align, log.usage().ring_bytes);
     let listeners = Listeners {
         member: ids.member,
         observers,
@@ -126,18 +131,22 @@ pub(crate) async fn start(
         closed: closed.clone(),
         meter: apply_meter,
     };
+
     let flusher = writer.flusher();
     let mut threads = ReplicaThreads::new(engine.clone(), pending.clone(), flusher.clone());
     let applier = Applier::new(writer, home, listeners, pace(config), environment.clock.clone());
     let (work, apply) = threads.run_applier(applier, environment)?;
-    let raft = start_raft(&setup, beginning, log, applied, membership, apply).await?;
+
+    let raft = start_raft(&setup, beginning, (log, recovered), applied, membership, apply).await?;
     threads.raft = Some(raft.clone());
+
     let engine_thread = engine_thread(&setup, engine.clone(), flusher.clone(), raft.clone(), &position, work);
     let scrub = Scrubber::new(environment.clock.clone(), config.scrub_interval, setup.metrics.scrub.clone());
     threads.engine =
         Some(engine_thread.spawn(&*environment.threads, engine_queue, scrub, raft.log_reader())?);
     let (meter, clock) = (setup.metrics.scrub.clone(), environment.clock.clone());
-    setup.metrics.add_source(move |scrape| meter.tell(&*clock, scrape));
+    setup.metrics.add_source(move |scrape| meter.export_metrics(&*clock, scrape));
+
     let state = Arc::new(ReplicaState {
         ids,
         timing: config.timing(setup.media),
@@ -152,14 +161,23 @@ pub(crate) async fn start(
     });
     let (barrier, served) = ReadBarrier::start(state.clone(), setup.metrics.clone());
     threads.barrier = Some(served);
-    let first = environment.entropy.next_u64() >> 8;
+
+    let first_counter = environment.entropy.next_u64() >> 8;
     let (metrics, piggyback) = (setup.metrics, hooks.piggyback);
-    let proposer =
-        Proposer::new(state.clone(), pending, engine.clone(), piggyback, limits, first, metrics.clone());
+    let proposer = Proposer::new(
+        state.clone(),
+        pending,
+        engine.clone(),
+        piggyback,
+        limits,
+        first_counter,
+        metrics.clone(),
+    );
+
     let replica = Replica {
         barrier,
         access: AccessControl::new(state.clone(), setup.tokens),
-        reads: Reads::new(state.clone(), setup.pools.0, setup.pools.1, config.memory_max_bytes.is_none()),
+        reads: Reads::new(state.clone(), setup.readers, setup.scans, config.memory_max_bytes.is_none()),
         engine,
         erased,
         proposer,
@@ -203,7 +221,7 @@ async fn start_raft(
     log: (Log, Recovered),
     applied: Option<LogId>,
     membership: Option<(LogId, Bytes)>,
-    [apply, apply_in_place]: [raft::Inbox; 2],
+    ApplySinks { apply, apply_in_place }: ApplySinks,
 ) -> Result<Arc<Consensus>, StartError> {
     let timing = setup.config.timing(setup.media);
     let raft = Consensus::start(raft::Start {
@@ -270,14 +288,24 @@ fn notes(wear: Arc<Wear>) -> raft::Notes {
     })
 }
 
-/// Returns two sinks for committed entries. The first queues them for the apply thread; the second tries to apply them
-/// on the calling thread.
-fn inboxes(applier: Arc<SharedApplier>, thread: Sender<Work>) -> [raft::Inbox; 2] {
-    let rest = thread.clone();
-    [
-        Box::new(move |delivery| thread.send(Work::Delivery(delivery)).is_ok()),
-        Box::new(move |delivery| applier.try_in_place(delivery).is_none_or(|work| rest.send(work).is_ok())),
-    ]
+/// The two ways in which Raft passes on committed entries.
+struct ApplySinks {
+    /// Queues them for the apply thread.
+    apply: raft::Inbox,
+    /// Applies them on the calling thread, if the applier is free.
+    apply_in_place: raft::Inbox,
+}
+
+impl ApplySinks {
+    fn new(applier: Arc<SharedApplier>, thread: Sender<Work>) -> ApplySinks {
+        let rest = thread.clone();
+        ApplySinks {
+            apply: Box::new(move |delivery| thread.send(Work::Delivery(delivery)).is_ok()),
+            apply_in_place: Box::new(move |delivery| {
+                applier.try_in_place(delivery).is_none_or(|work| rest.send(work).is_ok())
+            }),
+        }
+    }
 }
 
 /// The threads of a replica. Dropping this value stops the threads and waits for them to exit.
@@ -306,13 +334,13 @@ impl ReplicaThreads {
         &mut self,
         applier: Applier,
         environment: &Environment,
-    ) -> io::Result<(Sender<Work>, [raft::Inbox; 2])> {
+    ) -> io::Result<(Sender<Work>, ApplySinks)> {
         let (work, queue) = queue(environment.threads.bell());
         let applier = SharedApplier::new(applier);
-        let inboxes = inboxes(applier.clone(), work.clone());
+        let sinks = ApplySinks::new(applier.clone(), work.clone());
         let thread = environment.threads.spawn("apply", Box::new(move || applier.run(&queue)))?;
         self.applier = Some((work.clone(), thread));
-        Ok((work, inboxes))
+        Ok((work, sinks))
     }
 
     /// Stops the read barrier and Raft, which drops the proposals in progress.

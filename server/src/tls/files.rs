@@ -9,46 +9,33 @@ pub(super) const TRUSTED: &str = "the trusted CA";
 /// Why TLS cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {what} {path}: {source}")]
     Unreadable {
-        /** Which of the files. */
+        /// Which of the files.
         what: &'static str,
-        /** Its path. */
         path: PathBuf,
-        /** The operating system error. */
         source: std::io::Error,
     },
     /// A file has no usable content.
     #[error("{what} {path}: {why}")]
     Malformed {
-        /** Which of the files. */
+        /// Which of the files.
         what: &'static str,
-        /** Its path. */
         path: PathBuf,
-        /** What is wrong. */
         why: String,
     },
     /// The key does not match the certificate.
     #[error("the key {key} does not match the certificate {cert}; specify a matching pair")]
-    Mismatch {
-        /** The certificate's file. */
-        cert: PathBuf,
-        /** The key's file. */
-        key: PathBuf,
-    },
+    Mismatch { cert: PathBuf, key: PathBuf },
     /// A certificate cannot be generated.
     #[error("cannot generate a certificate: {0}")]
     Made(String),
     /// A generated certificate cannot be saved.
     #[error("cannot write {path}: {source}")]
-    Unwritable {
-        /** Where to. */
-        path: PathBuf,
-        /** The operating system error. */
-        source: std::io::Error,
-    },
+    Unwritable { path: PathBuf, source: std::io::Error },
     /// No cipher suite is allowed.
     #[error("--cipher-suites: {0}")]
     Suites(String),

@@ -58,7 +58,7 @@ impl DeviceSettings {
     }
 
     /// Reports the checks as metrics.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         scrape.family(
             Kind::Gauge,
             "bramble_device_problem",

@@ -120,7 +120,7 @@ impl Watches {
     }
 
     /// Reports metrics for the streams, the watchers and their queues.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         let counts = self.pump.counts();
         let (unread, unread_bytes) = self.backlog.size();
         let pending = counts.hub.queued_events + unread;

@@ -63,7 +63,7 @@ struct PumpInput {
     feed_bytes: usize,
     /// The newest main revision whose changes were dropped.
     lost: Option<i64>,
-    asks: VecDeque<StreamRequest>,
+    requests: VecDeque<StreamRequest>,
     /// Whether the pump went to sleep with no open streams. If so, changes are dropped without waking it.
     unwatched: bool,
     closing: bool,
@@ -96,12 +96,12 @@ impl PumpHandle {
     }
 
     /// Sends a request to the pump. Returns false if the pump has stopped.
-    pub(super) fn ask(&self, ask: StreamRequest) -> bool {
+    pub(super) fn ask(&self, request: StreamRequest) -> bool {
         let mut inbox = self.lock();
         if inbox.closing {
             return false;
         }
-        inbox.asks.push_back(ask);
+        inbox.requests.push_back(request);
         drop(inbox);
         self.bell.ring();
         true
@@ -121,18 +121,18 @@ impl PumpHandle {
     /// Returns the number of changed keys and the number of stream requests in the queue.
     pub(super) fn waiting(&self) -> (usize, usize) {
         let inbox = self.lock();
-        (inbox.feed_keys, inbox.asks.len())
+        (inbox.feed_keys, inbox.requests.len())
     }
 
     fn wait(&self, pause: Duration) -> PumpInput {
-        let quiet = |inbox: &PumpInput| {
-            let heard = inbox.feed.is_empty() && (inbox.lost.is_none() || inbox.unwatched);
-            heard && inbox.asks.is_empty() && !inbox.closing
+        let is_idle = |inbox: &PumpInput| {
+            let has_no_changes = inbox.feed.is_empty() && (inbox.lost.is_none() || inbox.unwatched);
+            has_no_changes && inbox.requests.is_empty() && !inbox.closing
         };
         let unwatched = self.counts().streams == 0;
         self.lock().unwatched = unwatched;
         // The wakeup may be for input that an earlier iteration already consumed.
-        while quiet(&self.lock()) && self.bell.wait(pause) {}
+        while is_idle(&self.lock()) && self.bell.wait(pause) {}
         let mut inbox = self.lock();
         let closing = inbox.closing;
         std::mem::replace(&mut *inbox, PumpInput { closing, ..PumpInput::default() })
@@ -172,6 +172,7 @@ impl Feed {
             inbox.lost = Some(newest);
             return;
         }
+
         let keys: usize = changes.iter().map(|one| one.changes.len()).sum();
         let bytes: usize = changes.iter().flat_map(|one| &one.changes).map(changed_bytes).sum();
         let bytes_max = self.0.feed_bytes_max;
@@ -216,11 +217,12 @@ impl Pump {
         let mut hub = Hub::at(self.reader.view().revision(), self.hub_options);
         hub.limit_revisions(self.fragment_bytes.max(self.shared.feed_bytes_max));
         let mut sessions = WatchSessions::new(hub, self.progress_every, self.fragment_bytes);
+
         let mut pause = IDLE;
-        let untaken = loop {
+        let unhandled = loop {
             let inbox = self.shared.wait(pause);
             if inbox.closing {
-                break inbox.asks;
+                break inbox.requests;
             }
             let turned = self.turn(&mut sessions, inbox);
             self.backlog.wake_readers();
@@ -233,10 +235,11 @@ impl Pump {
                 }
             }
         };
+
         self.shared.close();
         // Also close the streams whose `Open` was still queued when the pump closed, or arrived later.
-        for ask in untaken.into_iter().chain(self.shared.wait(Duration::ZERO).asks) {
-            if let StreamRequest::Open(_, outbox, _) = ask {
+        for request in unhandled.into_iter().chain(self.shared.wait(Duration::ZERO).requests) {
+            if let StreamRequest::Open(_, outbox, _) = request {
                 outbox.end();
             }
         }
@@ -249,10 +252,12 @@ impl Pump {
         // changes.
         let view = self.reader.view();
         sessions.publish(&view, &inbox.feed, inbox.lost)?;
+
         let now = self.clock.now();
-        for ask in inbox.asks {
-            sessions.handle(ask, now);
+        for request in inbox.requests {
+            sessions.handle(request, now);
         }
+
         sessions.catch_up(&view)?;
         sessions.tick(now);
         sessions.deliver();

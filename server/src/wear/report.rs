@@ -136,7 +136,7 @@ impl Report {
     }
 
     /// Writes the metrics.
-    pub(crate) fn tell(&self, scrape: &mut Scrape) {
+    pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         self.write_window_metrics(scrape);
         let causes = CAUSES.map(|(count, cause)| ([cause], self.total.get(count) as f64));
         scrape.family(

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// The reason why a data directory could not be opened, and what the user can do about it.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum DataDirError {
     /// Another process is using the directory.
     #[error(
@@ -11,9 +12,8 @@ pub enum DataDirError {
          another directory with --data-dir"
     )]
     Locked {
-        /** The directory. */
         path: PathBuf,
-        /** The text that the other process left in LOCK: its process id. */
+        /// The text that the other process left in LOCK: its process id.
         holder: String,
     },
     /// The directory was created by a newer version.
@@ -22,11 +22,9 @@ pub enum DataDirError {
          newer bramble that wrote it; if no newer version has run here, the file is damaged"
     )]
     Newer {
-        /** The directory. */
         path: PathBuf,
-        /** Its format. */
         found: u32,
-        /** The newest format that this version opens. */
+        /// The newest format that this version opens.
         known: u32,
     },
     /// The file system is read-only.
@@ -35,13 +33,13 @@ pub enum DataDirError {
          became read-only by itself is worn out and must be replaced"
     )]
     ReadOnly {
-        /** The path that could not be written. */
+        /// The path that could not be written.
         path: PathBuf,
     },
     /// The file system is full.
     #[error("no space left for the data directory {path}: free some space and start again; no data was lost")]
     Full {
-        /** The path that could not be written. */
+        /// The path that could not be written.
         path: PathBuf,
     },
     /// The user lacks the required file permissions.
@@ -50,7 +48,7 @@ pub enum DataDirError {
          (chown -R <user> <directory>) with mode 0700"
     )]
     Permission {
-        /** The path that could not be used. */
+        /// The path that could not be used.
         path: PathBuf,
     },
     /// The directory holds etcd's data.
@@ -58,33 +56,25 @@ pub enum DataDirError {
         "{path} contains etcd's data (member/): the server imports it at startup if member/ has snap/db and \
          wal/; otherwise run `bramblectl import {path} --data-dir <another>`, or move member/ away"
     )]
-    Etcd {
-        /** The directory. */
-        path: PathBuf,
-    },
+    Etcd { path: PathBuf },
     /// The directory does not contain a store, or an unrelated file uses a name that the store needs.
     #[error(
         "{path} contains {name}, which does not belong to bramble: choose another directory with \
          --data-dir, or move that file elsewhere"
     )]
     Foreign {
-        /** The directory. */
         path: PathBuf,
-        /** A name in it that bramble did not make. */
+        /// A name in it that bramble did not make.
         name: String,
     },
     /// The path is a file.
     #[error("{path} is not a directory: choose another with --data-dir")]
-    NotADirectory {
-        /** The path. */
-        path: PathBuf,
-    },
+    NotADirectory { path: PathBuf },
     /// The directory is not empty.
     #[error("{path} is not empty: it contains {name}; import into an empty or new directory")]
     NotEmpty {
-        /** The directory. */
         path: PathBuf,
-        /** A name in it. */
+        /// A name in it.
         name: String,
     },
     /// The log is on a partition, so a restore cannot replace it.
@@ -92,76 +82,44 @@ pub enum DataDirError {
         "the log of {path} is on a partition (--log-partition), which a restore does not modify: restore \
          into a new directory"
     )]
-    LogElsewhere {
-        /** The directory. */
-        path: PathBuf,
-    },
+    LogElsewhere { path: PathBuf },
     /// The log is on a partition, so the data cannot be moved aside.
     #[error(
         "the data in {path} is older than the cluster's record of this member, or unknown to the cluster, \
          and its log is on a partition (--log-partition): start the member with an empty partition and an \
          empty data directory, and keep the old ones unchanged until it has rejoined the cluster"
     )]
-    LogNotAside {
-        /** The directory. */
-        path: PathBuf,
-    },
+    LogNotAside { path: PathBuf },
     /// An unrelated directory occupies the path that a restore needs for its files.
     #[error(
         "{path} already exists and was not created by a restore, which needs this name for its own files; \
          rename it and restore again"
     )]
-    InTheWay {
-        /** The directory. */
-        path: PathBuf,
-    },
+    InTheWay { path: PathBuf },
     /// The system cannot exchange the two directories.
     #[error(
         "{path} cannot be replaced atomically ({source}) and is unchanged. If it is a mount point, restore \
          into a subdirectory; otherwise restore into a new directory"
     )]
-    NoExchange {
-        /** The directory. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
+    NoExchange { path: PathBuf, source: io::Error },
     /// An import or a restore was interrupted.
     #[error(
         "an import into {path} was interrupted: run the same `bramblectl import` or `bramblectl snapshot \
          restore` again to start over"
     )]
-    Unimported {
-        /** The directory. */
-        path: PathBuf,
-    },
+    Unimported { path: PathBuf },
     /// A repair was interrupted.
     #[error(
         "a repair of {path} was interrupted: run `bramblectl repair --data-dir {path}` to finish it; no \
          data was lost"
     )]
-    Unrepaired {
-        /** The directory. */
-        path: PathBuf,
-    },
+    Unrepaired { path: PathBuf },
     /// A file in the directory is missing or unreadable.
     #[error("{path} is damaged: {what}")]
-    Damaged {
-        /** The file. */
-        path: PathBuf,
-        /** The damage. */
-        what: String,
-    },
+    Damaged { path: PathBuf, what: String },
     /// Another failure.
     #[error("cannot {call} {path}: {source}")]
-    Io {
-        /** The call that failed. */
-        call: &'static str,
-        /** Its path. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Io { call: &'static str, path: PathBuf, source: io::Error },
 }
 
 pub(crate) fn failed<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> DataDirError + 'a {

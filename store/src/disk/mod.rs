@@ -170,7 +170,7 @@ pub enum LockError {
     /// Another process holds the lock.
     #[error("held by {holder}")]
     Held {
-        /** The text in the lock file (a process id), or empty. */
+        /// The text in the lock file (a process id), or empty.
         holder: String,
     },
     /// The file could not be created or opened.

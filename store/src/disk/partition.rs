@@ -46,27 +46,22 @@ pub struct Claimed {
 
 /// The content of a partition.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum Contents {
     /// The partition is empty: the region that would hold any signature is all zeros.
     Blank,
     /// A log.
     Log {
-        /** The parameters that it was formatted with. */
+        /// The parameters that it was formatted with.
         label: Label,
     },
     /// A log written by a newer version.
-    Newer {
-        /** Its format. */
-        format: u16,
-    },
+    Newer { format: u16 },
     /// A log that has no readable copy of its file table, or that is larger than the device.
-    Damaged {
-        /** The damage. */
-        what: String,
-    },
+    Damaged { what: String },
     /// Foreign data.
     Foreign {
-        /** The kind of data, if it is known. */
+        /// The kind of data, if it is known.
         what: &'static str,
     },
 }

@@ -61,6 +61,7 @@ pub struct EmbeddedOptions {
 
 /// The reason why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum EmbeddedError {
     /// The data directory cannot be used; the message says what to do.
     #[error(transparent)]
@@ -70,21 +71,13 @@ pub enum EmbeddedError {
     Place(Arc<PlaceError>),
     /// The data directory belongs to a server.
     #[error("{path} was created by a cluster member; embed the server (bramble-server) to use it")]
-    NotOurs {
-        /** The directory. */
-        path: PathBuf,
-    },
+    NotOurs { path: PathBuf },
     /// The request is invalid; nothing was written.
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// The request exceeds the maximum size of a log entry; nothing was written.
     #[error("request of {bytes} bytes is too large: the limit is {bytes_max}")]
-    TooLarge {
-        /** Its size in bytes. */
-        bytes: u64,
-        /** The limit in bytes. */
-        bytes_max: u64,
-    },
+    TooLarge { bytes: u64, bytes_max: u64 },
     /// The current state does not allow the request; nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),

@@ -6,6 +6,7 @@ use crate::data_dir::DataDirError;
 
 /// The reason why a log cannot be opened, with a message that says what to do.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum PlaceError {
     /// The file in the data directory that records the log's location cannot be read or written.
     #[error(transparent)]
@@ -16,11 +17,10 @@ pub enum PlaceError {
          --log-partition {device}"
     )]
     Elsewhere {
-        /** The data directory. */
         dir: PathBuf,
-        /** The id of the partition. */
+        /// The id of the partition.
         id: u64,
-        /** The path at which the partition was last seen. */
+        /// The path at which the partition was last seen.
         device: PathBuf,
     },
     /// The specified partition does not hold this directory's log.
@@ -31,13 +31,12 @@ pub enum PlaceError {
         of_id(found)
     )]
     Wrong {
-        /** The path that was given. */
+        /// The path that was given.
         path: PathBuf,
-        /** The data directory. */
         dir: PathBuf,
-        /** The id of that partition; `None`: it is empty. */
+        /// The id of that partition; `None`: it is empty.
         found: Option<u64>,
-        /** The id that the directory has recorded. */
+        /// The id that the directory has recorded.
         id: u64,
     },
     /// The partition belongs to another data directory.
@@ -48,15 +47,14 @@ pub enum PlaceError {
         how_to_clear(path)
     )]
     Others {
-        /** The partition. */
         path: PathBuf,
-        /** The member that it belongs to. */
+        /// The member that it belongs to.
         member: u64,
-        /** The instance that it belongs to. */
+        /// The instance that it belongs to.
         instance: u64,
-        /** The data directory that was given. */
+        /// The data directory that was given.
         dir: PathBuf,
-        /** The instance of the data directory that was given. */
+        /// The instance of the data directory that was given.
         own_instance: u64,
     },
     /// The partition contains unrelated data.
@@ -66,9 +64,8 @@ pub enum PlaceError {
         how_to_clear(path)
     )]
     Occupied {
-        /** The partition. */
         path: PathBuf,
-        /** The kind of data, if it is known. */
+        /// The kind of data, if it is known.
         what: &'static str,
     },
     /// The partition was formatted by a newer version.
@@ -76,34 +73,22 @@ pub enum PlaceError {
         "{path} has format {format}, which this version does not support: start the newer bramble that \
          created it"
     )]
-    Newer {
-        /** The partition. */
-        path: PathBuf,
-        /** Its format. */
-        format: u16,
-    },
+    Newer { path: PathBuf, format: u16 },
     /// The metadata table on the partition is damaged.
     #[error("{path} is damaged: {what}; the log on it is lost, so restore a backup into an empty --data-dir")]
-    Damaged {
-        /** The partition. */
-        path: PathBuf,
-        /** The damage. */
-        what: String,
-    },
+    Damaged { path: PathBuf, what: String },
     /// The partition is too small for the log.
     #[error("{path} is too small for the log: it has {bytes} bytes, and {needed} are needed ({} MiB)", needed.div_ceil(1 << 20))]
     TooSmall {
-        /** The partition. */
         path: PathBuf,
-        /** Its size in bytes. */
         bytes: u64,
-        /** The required size in bytes. */
+        /// The required size in bytes.
         needed: u64,
     },
     /// The partition does not exist.
     #[error("{path} does not exist: `lsblk -o NAME,SIZE,PARTLABEL` lists the available partitions")]
     Missing {
-        /** The path that was given. */
+        /// The path that was given.
         path: PathBuf,
     },
     /// The partition is mounted or in use by another process.
@@ -111,29 +96,19 @@ pub enum PlaceError {
         "{path} is in use: it is mounted or open in another process; check with `lsblk {path}` and `fuser \
          {path}`"
     )]
-    Busy {
-        /** The partition. */
-        path: PathBuf,
-    },
+    Busy { path: PathBuf },
     /// The user lacks permission to access the partition.
     #[error(
         "permission denied on {path}: the user that runs bramble needs read and write access (through a \
          udev rule with OWNER=, or the device's group)"
     )]
     Permission {
-        /** The path that could not be used. */
+        /// The path that could not be used.
         path: PathBuf,
     },
     /// Another failure.
     #[error("cannot {call} {path}: {source}")]
-    Io {
-        /** The call that failed. */
-        call: &'static str,
-        /** Its path. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Io { call: &'static str, path: PathBuf, source: io::Error },
 }
 
 fn of_id(found: &Option<u64>) -> String {

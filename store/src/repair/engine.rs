@@ -129,7 +129,7 @@ pub(super) enum List {
     Old,
     /// A rebuilt manifest that lacks some of the tables.
     New {
-        /** The names of those tables. */
+        /// The names of those tables.
         without: Vec<String>,
     },
 }

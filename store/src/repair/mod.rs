@@ -155,6 +155,7 @@ pub struct Repaired {
 
 /// The reason why a repair is impossible.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum RepairError {
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -165,7 +166,7 @@ pub enum RepairError {
     /// The damage is too extensive to repair.
     #[error("cannot repair: {what}; restore the data directory from a backup")]
     Hopeless {
-        /** The missing data. */
+        /// The missing data.
         what: String,
     },
     /// The log is not at the recorded location.
@@ -174,19 +175,12 @@ pub enum RepairError {
     /// The member cannot form a new single-member cluster.
     #[error("this member cannot form a new cluster by itself: {why}")]
     NotAlone {
-        /** The reason, and what to do. */
+        /// The reason, and what to do.
         why: String,
     },
     /// A call failed.
     #[error("cannot {call} {path}: {source}")]
-    Io {
-        /** The call that failed. */
-        call: &'static str,
-        /** Its path. */
-        path: PathBuf,
-        /** The system's error. */
-        source: std::io::Error,
-    },
+    Io { call: &'static str, path: PathBuf, source: std::io::Error },
 }
 
 /// A locked and examined data directory. Dropping it leaves the directory unchanged.

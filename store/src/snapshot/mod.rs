@@ -80,7 +80,7 @@ pub enum ExportError {
     /// The file format cannot represent the state.
     #[error("the file cannot hold this state: {what}")]
     Unfit {
-        /** The part that does not fit. */
+        /// The part that does not fit.
         what: String,
     },
 }

@@ -35,9 +35,9 @@ pub enum InstallError {
     /// The current state is newer. Nothing has changed.
     #[error("the image ends at entry {}, but this member has already applied entry {}", image.index, applied.index)]
     Older {
-        /** The last entry in the image. */
+        /// The last entry in the image.
         image: LogId,
-        /** The last entry that is applied here. */
+        /// The last entry that is applied here.
         applied: LogId,
     },
     /// A state cannot be built from the image, because the image is damaged or the disk is full. Nothing has changed.

@@ -130,7 +130,7 @@ pub enum What {
     Events(Arc<[Event]>),
     /// The watcher was cancelled because it needed a revision older than this compaction revision.
     Compacted {
-        /** The compaction revision. */
+        /// The compaction revision.
         floor: i64,
     },
     /// Everything up to the header's revision has been sent.

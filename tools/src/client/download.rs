@@ -23,24 +23,19 @@ const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 
 /// Why the download failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum DownloadError {
     /// The member cannot be reached.
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The member rejected the request, or the connection was lost.
     #[error("cannot download a snapshot from {endpoint}: {}{}", reason(status), advice(status))]
-    Refused {
-        /** The endpoint. */
-        endpoint: String,
-        /** The member's error. */
-        status: Box<Status>,
-    },
+    Refused { endpoint: String, status: Box<Status> },
     /// The member stopped sending data.
     #[error("{endpoint} has sent nothing for {} s, after {got} bytes of the snapshot; try again", SILENCE_MAX.as_secs())]
     Silent {
-        /** The endpoint. */
         endpoint: String,
-        /** Bytes received before that. */
+        /// Bytes received before that.
         got: u64,
     },
     /// The file cannot be written.

@@ -67,16 +67,12 @@ impl CallFailure {
 
 /// Why a request failed. The error messages match those of etcd's Go client.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum RequestError {
     /// The request timed out, or no endpoint could be reached in time.
     Deadline,
     /// The member returned an error.
-    Refused {
-        /** The gRPC code. */
-        code: Code,
-        /** The error text. */
-        text: String,
-    },
+    Refused { code: Code, text: String },
 }
 
 impl RequestError {

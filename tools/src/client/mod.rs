@@ -148,35 +148,25 @@ fn trimmed(endpoint: &str) -> Result<String, std::convert::Infallible> {
 
 /// Why a connection to a member failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum ConnectError {
     /// A certificate or key cannot be read.
     #[error("cannot read {path}: {source}")]
-    File {
-        /** The file. */
-        path: PathBuf,
-        /** The error of the operating system. */
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     /// The endpoint is not a valid address.
     #[error("{endpoint} is not a valid endpoint; use HOST:PORT, http://HOST:PORT or https://HOST:PORT")]
     Endpoint {
-        /** The endpoint as given. */
+        /// The endpoint as given.
         endpoint: String,
     },
     /// The certificates cannot be used.
     #[error("invalid TLS configuration for {endpoint}: {source}")]
-    Tls {
-        /** The endpoint. */
-        endpoint: String,
-        /** The TLS error. */
-        source: tonic::transport::Error,
-    },
+    Tls { endpoint: String, source: tonic::transport::Error },
     /// No member responded at the endpoint, or the client or the server rejected the connection.
     #[error("cannot connect to {endpoint}: {reason}")]
     Connect {
-        /** The endpoint. */
         endpoint: String,
-        /** The cause, and what to do. */
+        /// The cause, and what to do.
         reason: String,
     },
 }

@@ -17,34 +17,32 @@ pub const DAMAGED: u8 = 3;
 
 /// The result of a check or repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum RepairReport {
     /// Nothing is damaged.
     Whole {
-        /** The data directory. */
         data_dir: PathBuf,
-        /** Where the damaged files are, if this run finished a repair that was interrupted. */
+        /// Where the damaged files are, if this run finished a repair that was interrupted.
         finished: Option<PathBuf>,
     },
     /// There is damage, and nothing was changed.
     Damaged {
-        /** The data directory. */
         data_dir: PathBuf,
-        /** The partition that holds the log, if it is not in the data directory. */
+        /// The partition that holds the log, if it is not in the data directory.
         log_partition: Option<PathBuf>,
-        /** The damage, and what a repair would lose. */
+        /// The damage, and what a repair would lose.
         findings: Findings,
-        /** The cluster that the member belongs to; `None` if that cannot be read. */
+        /// The cluster that the member belongs to; `None` if that cannot be read.
         cluster: Option<ClusterRecord>,
     },
     /// The directory was repaired.
     Repaired {
-        /** The data directory. */
         data_dir: PathBuf,
-        /** The damage, and what is lost. */
+        /// The damage, and what is lost.
         findings: Findings,
-        /** What the repair did. */
+        /// What the repair did.
         repaired: Repaired,
-        /** The cluster that the member belongs to; `None` if that cannot be read. */
+        /// The cluster that the member belongs to; `None` if that cannot be read.
         cluster: Option<ClusterRecord>,
     },
 }

@@ -11,23 +11,16 @@ use bramble_store::disk;
 
 /// Why a temporary file could not be created or written.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum ScratchFileError {
     /// The file cannot be written.
     #[error(
         "cannot write {path}: {source}; the import needs space for this file next to the new data directory"
     )]
-    Write {
-        /** The file. */
-        path: PathBuf,
-        /** The error of the operating system. */
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// Another import is using the file.
     #[error("{path} is in use: another import into that directory is running")]
-    InUse {
-        /** The file. */
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
 }
 
 /// A temporary file, readable only by its owner and removed on drop.

@@ -10,24 +10,24 @@ const MB: f64 = 1e6;
 pub enum Ftl {
     /// Maps whole blocks; writes that are smaller than a page or not aligned go to a log of pages.
     Hybrid {
-        /** The most blocks open for writing at a time. */
+        /// The most blocks open for writing at a time.
         open_max: usize,
-        /** The pages of the log; when all are used, a block is merged with its logged pages. */
+        /// The pages of the log; when all are used, a block is merged with its logged pages.
         log_pages: u64,
-        /** The additional seconds for a write to the log. */
+        /// The additional seconds for a write to the log.
         small_s: f64,
     },
     /// Maps single pages; garbage collection reclaims the blocks with the fewest valid pages.
     Paged {
-        /** Spare space, as a fraction of the capacity. */
+        /// Spare space, as a fraction of the capacity.
         spare: f64,
-        /** Used space at the start, as a fraction of the capacity. */
+        /// Used space at the start, as a fraction of the capacity.
         filled: f64,
-        /** A buffer of single-level cells takes small writes. */
+        /// A buffer of single-level cells takes small writes.
         slc: bool,
-        /** The bytes of small writes after which the buffer is emptied. */
+        /// The bytes of small writes after which the buffer is emptied.
         fold_bytes: u64,
-        /** The seconds that this takes. */
+        /// The seconds that this takes.
         fold_s: f64,
     },
 }

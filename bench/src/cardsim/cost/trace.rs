@@ -29,6 +29,7 @@ pub struct Trace {
 
 /// Why a trace could not be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum TraceError {
     /// The file cannot be read.
     #[error("cannot read the trace: {0}")]
@@ -36,9 +37,8 @@ pub enum TraceError {
     /// A line has a wrong format.
     #[error("line {line} of the trace is not \"seconds letters offset length\": {text}")]
     Line {
-        /** The line number, counted from 1. */
+        /// The line number, counted from 1.
         line: usize,
-        /** The line. */
         text: String,
     },
 }

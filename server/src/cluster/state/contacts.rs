@@ -155,9 +155,9 @@ impl Contacts {
             self.has_moved.store(false, Ordering::Relaxed);
             return None;
         }
-        let is_behind =
+        let is_outdated =
             self.has_moved.load(Ordering::Relaxed) || self.former_urls.lock().as_deref() == Some(recorded);
-        let is_due = is_behind && self.book().is_reached_only_at(start, &urls);
+        let is_due = is_outdated && self.book().is_reached_only_at(start, &urls);
         self.is_move_confirmed.fetch_or(is_due, Ordering::Relaxed);
         is_due.then_some(urls)
     }

@@ -30,24 +30,17 @@ use crate::tls::{Identity, TlsError};
 /// Why a listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum ListenError {
     /// The address cannot be bound.
     #[error("cannot listen on {url}: {source}{}", hint(.source))]
-    Bind {
-        /** As configured. */
-        url: String,
-        /** The operating system error. */
-        source: io::Error,
-    },
+    Bind { url: String, source: io::Error },
     /// The TLS files cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// An `https` or `unixs` address without certificate files.
     #[error("{url} uses TLS, but no certificate is configured")]
-    NoCertificate {
-        /** As configured. */
-        url: String,
-    },
+    NoCertificate { url: String },
 }
 
 fn hint(error: &io::Error) -> String {

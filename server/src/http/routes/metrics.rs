@@ -36,7 +36,7 @@ struct RequestCounts {
 pub fn routes(metrics: Arc<Metrics>) -> Router {
     let counts = Arc::new(RequestCounts::default());
     let told = counts.clone();
-    metrics.add_source(move |scrape| told.tell(scrape));
+    metrics.add_source(move |scrape| told.export_metrics(scrape));
     let scraper = Arc::new(Scraper { metrics, turn: Semaphore::new(1), counts });
     Router::new().route(
         "/metrics",
@@ -89,7 +89,7 @@ impl Drop for InProgress<'_> {
 }
 
 impl RequestCounts {
-    fn tell(&self, scrape: &mut Scrape) {
+    fn export_metrics(&self, scrape: &mut Scrape) {
         let codes = [("200", &self.answered), ("500", &self.failed), ("503", &self.refused)];
         scrape.family(
             Kind::Counter,

@@ -34,47 +34,33 @@ const KEY_BYTES_MAX: usize = 32_768;
 
 /// The reason why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum BboltError {
     /// An I/O error occurred while reading the file.
     #[error("cannot read {bytes} bytes at {offset}: {source}")]
-    Io {
-        /** The offset of the read. */
-        offset: u64,
-        /** Its length. */
-        bytes: usize,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Io { offset: u64, bytes: usize, source: io::Error },
     /// The file is not an etcd database.
     #[error("not an etcd database: {what}")]
     Foreign {
-        /** What is missing or unexpected. */
+        /// What is missing or unexpected.
         what: String,
     },
     /// The file is shorter than its page count requires.
     #[error("the file is truncated: it has {bytes} bytes, but its pages need {needed}")]
     Truncated {
-        /** Its length. */
         bytes: u64,
-        /** The length that it should have at least. */
+        /// The length that it should have at least.
         needed: u64,
     },
     /// A page has invalid content.
     #[error("page {page} is damaged: {what}")]
-    Damaged {
-        /** The number of the page. */
-        page: u64,
-        /** The damage. */
-        what: String,
-    },
+    Damaged { page: u64, what: String },
     /// A page and its overflow pages exceed the size limit for a single read.
     #[error("page {page} spans {bytes} bytes; the limit is {max}")]
     TooLarge {
-        /** The page in which it begins. */
+        /// The page in which it begins.
         page: u64,
-        /** Its size in bytes. */
         bytes: u64,
-        /** The limit in bytes. */
         max: u64,
     },
 }

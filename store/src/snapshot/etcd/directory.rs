@@ -23,43 +23,26 @@ pub struct ImportOptions {
 
 /// The reason why a file was not imported. The directory is either unchanged or safe to import into again.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum DirectoryError {
     /// The directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The file cannot be opened.
     #[error("cannot open {path}: {source}")]
-    Open {
-        /** The file. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Open { path: PathBuf, source: io::Error },
     /// The file was damaged or modified after it was saved.
     #[error("{path} is damaged: {source}; use another backup")]
-    Hash {
-        /** The file. */
-        path: PathBuf,
-        /** The difference. */
-        source: TrailerError,
-    },
+    Hash { path: PathBuf, source: TrailerError },
     /// The file has no SHA-256 checksum, so it cannot be verified.
     #[error(
         "{path} does not end with the SHA-256 that `etcdctl snapshot save` appends: it is truncated, or it \
          is a copy of etcd's database file; to import such a copy, use --skip-hash-check"
     )]
-    NoHash {
-        /** The file. */
-        path: PathBuf,
-    },
+    NoHash { path: PathBuf },
     /// The file is damaged, or has content that etcd does not write.
     #[error("{path}: {source}; nothing was imported")]
-    Import {
-        /** The file. */
-        path: PathBuf,
-        /** The reason. */
-        source: ImportError,
-    },
+    Import { path: PathBuf, source: ImportError },
 }
 
 /// Imports the etcd snapshot `file` into a new data directory at `dir`, which must be missing or empty. The ids are

@@ -31,6 +31,7 @@ pub(crate) const BEGINS_BEHIND: LogId = LogId { term: 0, index: 0 };
 
 /// The reason why a database cannot be imported.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum ImportError {
     /// The file is damaged, or not a database.
     #[error(transparent)]
@@ -38,9 +39,8 @@ pub enum ImportError {
     /// The file is a database with content that etcd could not have written.
     #[error("{bucket}: {what}")]
     Content {
-        /** The bucket with that content. */
+        /// The bucket with that content.
         bucket: &'static str,
-        /** The content. */
         what: String,
     },
     /// The engine failed.

@@ -39,6 +39,7 @@ const WAL: &str = "member/wal";
 /// existing store were changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum AdoptError {
     /// The directory cannot be used.
     #[error(transparent)]
@@ -57,9 +58,8 @@ pub enum AdoptError {
          etcd's data, move member/ into an empty data directory"
     )]
     Conflict {
-        /** The directory. */
         path: PathBuf,
-        /** Why etcd's data do not replace the store. */
+        /// Why etcd's data do not replace the store.
         why: String,
     },
     /// Two etcd WALs were found, and only one of them can belong to the database.
@@ -69,9 +69,8 @@ pub enum AdoptError {
          one in --wal-dir"
     )]
     TwoLogs {
-        /** The directory. */
         path: PathBuf,
-        /** The other directory with a log. */
+        /// The other directory with a log.
         wal_dir: PathBuf,
     },
     /// A restored `member/` directory was copied over etcd's existing one, so it contains both sets of files.
@@ -79,17 +78,14 @@ pub enum AdoptError {
         "{path}/member contains both a restored store and etcd's files: to use the restored store, move \
          member/snap and member/wal away; otherwise remove member/restored"
     )]
-    Mixed {
-        /** The directory. */
-        path: PathBuf,
-    },
+    Mixed { path: PathBuf },
     /// A restore into `member/` has not finished.
     #[error(
         "{path} is an unfinished restore: run `etcdutl snapshot restore` again, or remove that directory to \
          abandon the restore"
     )]
     Unrestored {
-        /** The directory in `member/`. */
+        /// The directory in `member/`.
         path: PathBuf,
     },
     /// etcd has marked its own data as corrupt.
@@ -98,21 +94,13 @@ pub enum AdoptError {
          member with an empty data directory; `bramblectl import {path} --data-dir <another>` imports the \
          data despite the alarm"
     )]
-    Corrupt {
-        /** The directory. */
-        path: PathBuf,
-    },
+    Corrupt { path: PathBuf },
     /// The members of etcd's cluster cannot be read.
     #[error(
         "cannot read the etcd cluster's membership in {path}/member: {why}; or save a snapshot of that etcd \
          and restore it"
     )]
-    Members {
-        /** The directory. */
-        path: PathBuf,
-        /** The reason. */
-        why: String,
-    },
+    Members { path: PathBuf, why: String },
     /// `member/` was treated as if it held the data.
     #[error(transparent)]
     Placeholder(

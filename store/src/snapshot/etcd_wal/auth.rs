@@ -68,7 +68,7 @@ fn user_add(body: &[u8]) -> Option<Converted> {
 fn options(body: &[u8]) -> Option<bool> {
     let mut no_password = false;
     for_known(body, |number, field| {
-        no_password = (number == 1).then(|| field.truth())??;
+        no_password = (number == 1).then(|| field.as_bool())??;
         Some(())
     })?;
     Some(no_password)

@@ -17,7 +17,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub(super) fn truth(self) -> Option<bool> {
+    pub(super) fn as_bool(self) -> Option<bool> {
         self.number().map(|number| number != 0)
     }
 

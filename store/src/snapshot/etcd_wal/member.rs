@@ -20,6 +20,7 @@ use crate::snapshot::etcd::{Given, ImportError, Imported};
 /// The reason why an etcd data directory was not imported. The source directory is unchanged; the target directory is
 /// either unchanged or safe to import into again.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum MemberError {
     /// The new directory cannot be used.
     #[error(transparent)]
@@ -27,9 +28,8 @@ pub enum MemberError {
     /// The old directory does not exist or cannot be read.
     #[error("cannot open {path}: {source}; an etcd data directory contains member/snap/db and member/wal")]
     Open {
-        /** The path that cannot be opened. */
+        /// The path that cannot be opened.
         path: PathBuf,
-        /** The system's error. */
         source: io::Error,
     },
     /// The log is missing, so the newest writes may be missing, too.
@@ -39,7 +39,7 @@ pub enum MemberError {
          missing; to import the database alone, run `bramblectl import {path}/../snap/db --skip-hash-check`"
     )]
     NoLog {
-        /** The directory in which it should be. */
+        /// The directory in which it should be.
         path: PathBuf,
     },
     /// etcd is still running.
@@ -48,17 +48,12 @@ pub enum MemberError {
          `bramblectl import` instead of the directory"
     )]
     InUse {
-        /** The file that it has locked. */
+        /// The file that it has locked.
         path: PathBuf,
     },
     /// The database and the log are not sufficient to reconstruct the state with certainty.
     #[error("{path}: {source}; nothing was imported: {}", source.advice())]
-    Log {
-        /** The directory. */
-        path: PathBuf,
-        /** The reason. */
-        source: WalError,
-    },
+    Log { path: PathBuf, source: WalError },
 }
 
 /// Creates a data directory from an etcd data directory. `from` is etcd's data directory or its `member` subdirectory;

@@ -52,41 +52,31 @@ use crate::error::Fatal;
 
 /// The reason why a log cannot be replayed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum WalError {
     /// The file cannot be read.
     #[error("{file}: cannot read {bytes} bytes at {offset}: {source}")]
-    Io {
-        /** The file. */
-        file: String,
-        /** The offset of the read. */
-        offset: u64,
-        /** Its length. */
-        bytes: usize,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Io { file: String, offset: u64, bytes: usize, source: io::Error },
     /// The file differs from what etcd wrote.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Damaged {
-        /** The file. */
         file: String,
-        /** The offset of the damaged record. */
+        /// The offset of the damaged record.
         offset: u64,
-        /** The damage. */
         what: String,
     },
     /// Files are missing, or belong to another log.
     #[error("the log is incomplete: {what}")]
     Files {
-        /** The missing files. */
+        /// The missing files.
         what: String,
     },
     /// The database and the log come from different members or different points in time.
     #[error("the database holds everything up to entry {held}, {what}")]
     Apart {
-        /** The last entry that the database includes. */
+        /// The last entry that the database includes.
         held: u64,
-        /** The contradiction in the log. */
+        /// The contradiction in the log.
         what: String,
     },
     /// One member's log is not enough to determine whether the cluster committed or overwrote these entries.
@@ -95,19 +85,14 @@ pub enum WalError {
          several and was not stopped cleanly"
     )]
     Uncommitted {
-        /** The first of these entries. */
+        /// The first of these entries.
         first: u64,
-        /** The last of these entries. */
+        /// The last of these entries.
         last: u64,
     },
     /// The entry can only be applied by etcd itself.
     #[error("entry {index} cannot be replayed: {what}")]
-    Entry {
-        /** Its index. */
-        index: u64,
-        /** The reason. */
-        what: String,
-    },
+    Entry { index: u64, what: String },
     /// The database is damaged, or has content that etcd does not write.
     #[error(transparent)]
     Database(#[from] ImportError),

@@ -123,9 +123,9 @@ pub(super) fn put(body: &[u8]) -> Option<PutRequest> {
             1 => put.key = Bytes::copy_from_slice(field.bytes()?),
             2 => put.value = Bytes::copy_from_slice(field.bytes()?),
             3 => put.lease = LeaseId(field.number()?),
-            4 => put.prev_kv = field.truth()?,
-            5 => put.ignore_value = field.truth()?,
-            6 => put.ignore_lease = field.truth()?,
+            4 => put.prev_kv = field.as_bool()?,
+            5 => put.ignore_value = field.as_bool()?,
+            6 => put.ignore_lease = field.as_bool()?,
             _ => return None,
         }
         Some(())
@@ -141,7 +141,7 @@ pub(super) fn delete(body: &[u8]) -> Option<DeleteRequest> {
         match number {
             1 => key = Bytes::copy_from_slice(field.bytes()?),
             2 => range_end = Bytes::copy_from_slice(field.bytes()?),
-            3 => prev_kv = field.truth()?,
+            3 => prev_kv = field.as_bool()?,
             _ => return None,
         }
         Some(())

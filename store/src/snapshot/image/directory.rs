@@ -48,48 +48,26 @@ pub struct Proven {
 
 /// The reason why an image cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum ImageFileError {
     /// The directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The file cannot be opened.
     #[error("cannot open {path}: {source}")]
-    Open {
-        /** The file. */
-        path: PathBuf,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Open { path: PathBuf, source: io::Error },
     /// The file is damaged, or not an image.
     #[error("{path}: {source}")]
-    Image {
-        /** The file. */
-        path: PathBuf,
-        /** The reason. */
-        source: ImageError,
-    },
+    Image { path: PathBuf, source: ImageError },
     /// A state cannot be built from the image.
     #[error("{path}: {source}; nothing was restored")]
-    Load {
-        /** The file. */
-        path: PathBuf,
-        /** The reason. */
-        source: ImageLoadError,
-    },
+    Load { path: PathBuf, source: ImageLoadError },
     /// The image cannot be converted to another format.
     #[error("{path}: {source}")]
-    Export {
-        /** The file. */
-        path: PathBuf,
-        /** The reason. */
-        source: WriteError,
-    },
+    Export { path: PathBuf, source: WriteError },
     /// The restored state differs from the image.
     #[error("{path}: the restored state differs from the image; use another backup")]
-    Differs {
-        /** The file. */
-        path: PathBuf,
-    },
+    Differs { path: PathBuf },
 }
 
 /// Opens an image.

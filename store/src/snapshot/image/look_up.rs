@@ -45,7 +45,7 @@ impl<S: Source> LiveKeys<'_, S> {
     pub fn next_key(&mut self) -> Result<Option<(Bytes, Revision)>, ImageError> {
         loop {
             let Some(row) = self.next_row()? else { return Ok(None) };
-            if self.is_behind(&row.key) {
+            if self.is_past_end(&row.key) {
                 return Ok(None);
             }
             if row.key >= self.range.start {
@@ -130,7 +130,7 @@ impl<S: Source> LiveKeys<'_, S> {
         }
     }
 
-    fn is_behind(&self, key: &Bytes) -> bool {
+    fn is_past_end(&self, key: &Bytes) -> bool {
         match &self.range.end {
             RangeEnd::Single => *key > self.range.start,
             RangeEnd::Before(end) => key >= end,

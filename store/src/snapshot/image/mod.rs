@@ -83,29 +83,17 @@ mod kind {
 
 /// The reason why an image cannot be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum ImageError {
     /// An I/O error occurred while reading the image.
     #[error("cannot read {bytes} bytes at {offset}: {source}")]
-    Io {
-        /** The offset of the read. */
-        offset: u64,
-        /** Its length. */
-        bytes: usize,
-        /** The system's error. */
-        source: io::Error,
-    },
+    Io { offset: u64, bytes: usize, source: io::Error },
     /// The file is not an image.
     #[error("not a Bramble image: {what}")]
-    Foreign {
-        /** The contradiction. */
-        what: &'static str,
-    },
+    Foreign { what: &'static str },
     /// The image was created by a newer version.
     #[error("{what} requires a newer version of Bramble")]
-    Newer {
-        /** The unknown part. */
-        what: String,
-    },
+    Newer { what: String },
     /// The image is a backup, so a member cannot install it.
     #[error(
         "the image is a backup, which does not record the applied entry, so a member cannot install it as a \
@@ -115,17 +103,15 @@ pub enum ImageError {
     /// The end of the file is missing.
     #[error("the image is incomplete: its {bytes} bytes have no end block; use another backup")]
     CutOff {
-        /** The length of the file. */
+        /// The length of the file.
         bytes: u64,
     },
     /// A block differs from what was written.
     #[error("block {block} at byte {offset} is damaged: {what}; use another backup")]
     Damaged {
-        /** The number of the block, from 0. */
+        /// The number of the block, from 0.
         block: u32,
-        /** Its offset. */
         offset: u64,
-        /** The damage. */
         what: String,
     },
 }

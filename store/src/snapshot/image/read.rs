@@ -27,36 +27,35 @@ pub struct Image<S> {
 
 /// An element of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum Item {
     /// A row of a table.
     Row {
-        /** The table. */
         table: Table,
-        /** The name of the row. */
+        /// The name of the row.
         name: Bytes,
-        /** The value, encoded as in etcd. */
+        /// The value, encoded as in etcd.
         value: Bytes,
     },
     /// A version of a key.
     Record {
-        /** The revision that wrote it. */
+        /// The revision that wrote it.
         at: Revision,
-        /** Whether the version is a delete. */
+        /// Whether the version is a delete.
         tombstone: bool,
-        /** The encoded KeyValue: see `codec::decode_key_value`. */
+        /// The encoded KeyValue: see `codec::decode_key_value`.
         record: Bytes,
     },
     /// A key that exists at the newest revision.
     Key {
-        /** The key. */
         key: Bytes,
-        /** The revision of its newest version. */
+        /// The revision of its newest version.
         at: Revision,
-        /** The revision that created the key. */
+        /// The revision that created the key.
         create_revision: i64,
-        /** The number of the version, from 1. */
+        /// The number of the version, from 1.
         version: i64,
-        /** The lease that the key is attached to. */
+        /// The lease that the key is attached to.
         lease: LeaseId,
     },
 }

@@ -116,22 +116,35 @@ impl Restore {
             return done(Outcome { data_dir, restored: Restored::LeftAlone, trust: RestoredTrust::None });
         }
 
-        if !stands_in_for_etcd() {
-            let unknown_witness = former_witness::unknown_witness(&data_dir);
-            let mut former = former_cluster(&data_dir);
-            let named = self.etcdutl.cluster().ok().flatten();
-            former.add_machines(named.into_iter().flat_map(|cluster| cluster.peer_urls.into_iter().skip(1)));
-
-            let report = self.restore(&data_dir, &data_dir, Given { raise }, former, connection).await?;
-            former_witness::fence(&data_dir).or(unknown_witness).iter().for_each(|text| eprintln!("{text}"));
-            return Ok(report);
+        if stands_in_for_etcd() {
+            self.restore_member_folder(&data_dir, Given { raise }, connection).await
+        } else {
+            self.replace_store(&data_dir, Given { raise }, connection).await
         }
+    }
 
-        // The old store is replaced at the next start.
+    async fn replace_store(&self, data_dir: &Path, given: Given, connection: &Connection) -> CommandResult {
+        let unknown_witness = former_witness::unknown_witness(data_dir);
+        let mut former = former_cluster(data_dir);
+        let named = self.etcdutl.cluster().ok().flatten();
+        former.add_machines(named.into_iter().flat_map(|cluster| cluster.peer_urls.into_iter().skip(1)));
+
+        let report = self.restore(data_dir, data_dir, given, former, connection).await?;
+        former_witness::fence(data_dir).or(unknown_witness).iter().for_each(|text| eprintln!("{text}"));
+        Ok(report)
+    }
+
+    /// Restores into `member/`, as etcdutl does. The old store is replaced at the next start.
+    async fn restore_member_folder(
+        &self,
+        data_dir: &Path,
+        given: Given,
+        connection: &Connection,
+    ) -> CommandResult {
         let cluster = self.etcdutl.cluster()?;
-        let former = former_cluster(&data_dir);
-        let member = MemberRestore::begin(&data_dir)?;
-        let result = self.restore(&data_dir, &member.path(), Given { raise }, former, connection).await;
+        let former = former_cluster(data_dir);
+        let member = MemberRestore::begin(data_dir)?;
+        let result = self.restore(data_dir, &member.path(), given, former, connection).await;
         match result {
             Ok(_) => member.finish(cluster.as_ref())?,
             Err(_) => member.clear(),

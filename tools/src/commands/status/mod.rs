@@ -54,20 +54,14 @@ pub struct Status {
 
 /// Why a member's status could not be retrieved.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
 pub enum StatusError {
     /// The member cannot be reached.
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The member refused.
     #[error("{endpoint} returned {code:?}: {text}")]
-    Refused {
-        /** The endpoint. */
-        endpoint: String,
-        /** The gRPC code. */
-        code: tonic::Code,
-        /** The error text. */
-        text: String,
-    },
+    Refused { endpoint: String, code: tonic::Code, text: String },
 }
 
 /// Requests the status of the member at one endpoint.

@@ -86,7 +86,7 @@ fn value(answer: &Answer, digits: Digits) -> String {
         Answer::UserRevoke { response, .. } => answered(response.header).end(),
         Answer::UserDelete { response, .. } => answered(response.header).end(),
         Answer::Auth(response) => {
-            let on = answered(response.header).truth("enabled", response.enabled);
+            let on = answered(response.header).boolean("enabled", response.enabled);
             on.number("authRevision", response.auth_revision).end()
         }
     }
@@ -145,8 +145,8 @@ impl Object {
         if stands_in_for_etcd() { add(self) } else { self }
     }
 
-    fn truth(self, name: &str, truth: bool) -> Object {
-        self.some(name, truth.then(|| "true".into()))
+    fn boolean(self, name: &str, value: bool) -> Object {
+        self.some(name, value.then(|| "true".into()))
     }
 
     fn text(self, name: &str, text: &str) -> Object {
@@ -209,7 +209,7 @@ fn record(kv: &KeyValue) -> String {
 
 fn range(response: &RangeResponse) -> String {
     let found = answered(response.header).list("kvs", &response.kvs, record);
-    found.truth("more", response.more).number("count", response.count).end()
+    found.boolean("more", response.more).number("count", response.count).end()
 }
 
 fn put(response: &PutResponse) -> String {
@@ -222,7 +222,7 @@ fn deleted(response: &DeleteRangeResponse) -> String {
 }
 
 fn txn(response: &TxnResponse) -> String {
-    let outcome = answered(response.header).truth("succeeded", response.succeeded);
+    let outcome = answered(response.header).boolean("succeeded", response.succeeded);
     outcome.list("responses", &response.responses, part).end()
 }
 
@@ -266,7 +266,7 @@ fn member(member: &Member, ids: Digits) -> String {
     let named = Object::new().id("ID", member.id, ids).text("name", &member.name);
     let named = named.list("peerURLs", &member.peer_ur_ls, |url| quoted(url));
     let named = named.list("clientURLs", &member.client_ur_ls, |url| quoted(url));
-    named.truth("isLearner", member.is_learner).end()
+    named.boolean("isLearner", member.is_learner).end()
 }
 
 fn membership(
@@ -313,9 +313,9 @@ fn status(endpoint: &EndpointResponse<StatusResponse>) -> String {
     let raft =
         raft.number("raftTerm", status.raft_term).number("raftAppliedIndex", status.raft_applied_index);
     let whole = raft.list("errors", &status.errors, |error| quoted(error));
-    let whole = whole.number("dbSizeInUse", status.db_size_in_use).truth("isLearner", status.is_learner);
+    let whole = whole.number("dbSizeInUse", status.db_size_in_use).boolean("isLearner", status.is_learner);
     let downgrade = status.downgrade_info.as_ref().map(|info| {
-        Object::new().truth("enabled", info.enabled).text("targetVersion", &info.target_version).end()
+        Object::new().boolean("enabled", info.enabled).text("targetVersion", &info.target_version).end()
     });
     let whole = whole.newer(|whole| {
         whole
