@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bramble_tests::process::free_port;
 use bramble_tests::tools;
+use bramble_tests::wait::retry_for;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 
@@ -120,15 +121,10 @@ impl Browser {
 
     /// Waits until the visible text has all these words, and returns it.
     pub fn until(&self, words: &[&str]) -> String {
-        let begun = Instant::now();
-        loop {
+        retry_for(WITHIN, &format!("the page says {words:?}"), || {
             let text = self.text();
-            if words.iter().all(|word| text.contains(word)) {
-                return text;
-            }
-            assert!(begun.elapsed() < WITHIN, "the page does not say {words:?}:\n{text}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            if words.iter().all(|word| text.contains(word)) { Ok(text) } else { Err(text) }
+        })
     }
 
     fn emulate(&self, command: &str, parameters: &Value) {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::http_get::fetch;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -207,15 +208,8 @@ watchdog: {{mode: 'off'}}
 
     /// Whether Patroni reports this role for its database.
     fn is(&self, role: &str) -> bool {
-        let asked = || -> std::io::Result<String> {
-            let mut stream = TcpStream::connect(("127.0.0.1", self.rest))?;
-            stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-            write!(stream, "GET /{role} HTTP/1.0\r\n\r\n")?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            Ok(answer)
-        };
-        asked().is_ok_and(|answer| answer.split(' ').nth(1) == Some("200"))
+        fetch(("127.0.0.1", self.rest), &format!("/{role}"), Duration::from_secs(2))
+            .is_ok_and(|page| page.status == 200)
     }
 
     fn sql(&self, statement: &str) -> Result<String, String> {

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use bramble_tests::machines::until;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
+use bramble_tests::wait::until;
 use bramble_tests::witness::{bramblectl, until_status_says};
 
 use crate::backups::{backups_when, status};

@@ -1,9 +1,8 @@
 //! Memory that clients take from the budget is counted once, and given back.
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::http_get;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wire::Wire;
 
@@ -25,10 +24,7 @@ fn put(n: usize) -> pb::PutRequest {
 
 /// Returns the bytes of answers that clients hold now, according to `/metrics`.
 fn answer_bytes(server: &Server) -> f64 {
-    let mut stream = TcpStream::connect(server.address()).expect("connected");
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("asked");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).expect("a page");
+    let page = http_get::page(server.address(), "/metrics");
     let line = page.lines().find_map(|line| line.strip_prefix("bramble_budget_used{kind=\"answer_bytes\"} "));
     line.expect("the budget of answers").parse().expect("a number")
 }

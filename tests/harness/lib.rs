@@ -9,7 +9,9 @@ pub mod cards;
 pub mod certs;
 pub mod cgroup;
 pub mod cluster;
+pub mod daemon;
 pub mod history;
+pub mod http_get;
 pub mod isolated;
 pub mod kine;
 pub mod machines;
@@ -27,6 +29,7 @@ pub mod small_disk;
 pub mod stalls;
 pub mod times;
 pub mod tools;
+pub mod wait;
 pub mod wire;
 pub mod witness;
 

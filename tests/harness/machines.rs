@@ -1,22 +1,24 @@
 //! Machines on one switch, each with its own network namespace, working directory and `/var/lib`. Programs get exactly
 //! the command lines of the manual.
-use std::fs::{self, File};
+use std::fs::{self};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
+use crate::daemon::Daemon;
 use crate::networks::Networks;
 use crate::tools;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::wait::until;
 
 /// The machines. Dropping them kills their programs.
 pub struct Machines {
-    running: Vec<Option<Child>>,
+    running: Vec<Option<Daemon>>,
     /// The arguments of each machine's last start.
     pub lines: Vec<String>,
     /// `NAME=VALUE` for all programs.
     pub environment: Vec<String>,
+    /// `NAME=VALUE` for the member of each machine.
+    pub member_environment: Vec<Vec<String>>,
     /// The `bramble` that machines start from now on.
     pub server: PathBuf,
     folder: tempfile::TempDir,
@@ -34,6 +36,7 @@ impl Machines {
             running: (0..count).map(|_| None).collect(),
             lines: vec![String::new(); count],
             environment: Vec::new(),
+            member_environment: vec![Vec::new(); count],
             server: tools::bramble(),
             folder: tempfile::tempdir().expect("a temporary directory"),
             networks: Networks::create(count),
@@ -63,6 +66,26 @@ impl Machines {
         Some(machines)
     }
 
+    /// Returns a cluster that has grown by invitation, without `bramble init`. `flags` go to all members.
+    pub fn invited(count: usize, scheme: &str, flags: &str) -> Option<Machines> {
+        let mut machines = Machines::new(count)?;
+        machines.found_with_peer_url(scheme, flags);
+
+        for at in 1..count {
+            machines.start(at, &format!("{} {flags}", machines.invitation(0)));
+            machines.serves(&[at]);
+        }
+        Some(machines)
+    }
+
+    /// Like [`Machines::found`], with a peer listener at the first machine's address.
+    pub fn found_with_peer_url(&mut self, scheme: &str, flags: &str) {
+        let url = format!("{scheme}://{}:2380", self.networks.host(0));
+        self.found(&format!(
+            "--name=b0 --listen-peer-urls={url} --initial-advertise-peer-urls={url} {flags}"
+        ));
+    }
+
     /// Starts the first member, and sets `k` to `before`.
     pub fn found(&mut self, line: &str) {
         self.start(0, line);
@@ -78,9 +101,25 @@ impl Machines {
 
     /// Starts a machine with the command that `member invite` prints on another, and waits until it serves.
     pub fn invite(&mut self, from: usize, at: usize) {
-        let join = join_line(&self.ctl(from, "member invite").expect("an invitation"));
-        self.start(at, &join);
+        self.start(at, &self.invitation(from));
         self.serves(&[at]);
+    }
+
+    /// Returns the arguments of the `bramble join` that `member invite` prints on a machine.
+    pub fn invitation(&self, from: usize) -> String {
+        join_line(&self.ctl(from, "member invite").expect("an invitation"))
+    }
+
+    /// Waits until the membership has a peer URL at this address.
+    pub fn is_listed(&self, address: IpAddr) {
+        let url = format!("//{address}:2380");
+        until(&url, || self.ctl(0, "member list").is_ok_and(|list| list.contains(&url)));
+    }
+
+    /// Sets the `/etc/hosts` of all machines.
+    pub fn set_hosts(&self, lines: &str) {
+        fs::write(self.folder.path().join("hosts"), format!("127.0.0.1 localhost\n{lines}"))
+            .expect("written");
     }
 
     /// Returns a machine's working directory.
@@ -94,6 +133,7 @@ impl Machines {
         command.arg(format!("--net={}", self.networks.file(at).display())).current_dir(self.home(at));
         let script = format!(
             r#"[ ! -d etc ] || mount --bind etc /etc
+            [ ! -f ../hosts ] || mount --bind ../hosts /etc/hosts
             mount --bind lib /var/lib && echo b{at} >/proc/sys/kernel/hostname && exec "$0" "$@""#
         );
         command.args(["unshare", "--mount", "--uts", "sh", "-c", &script, "env", "ETCD_MEDIA=ssd"]);
@@ -116,10 +156,10 @@ impl Machines {
     /// Starts `bramble` with these arguments, in place of the one that runs.
     pub fn start(&mut self, at: usize, line: &str) {
         self.kill(at);
-        let log = File::create(self.home(at).join("log")).expect("a log file");
-        let mut command = self.command(at, &self.server, line);
-        command.stdout(log.try_clone().expect("a log file")).stderr(log);
-        self.running[at] = Some(command.spawn().expect("it starts"));
+
+        let mut command = self.command(at, Path::new("env"), "");
+        command.args(&self.member_environment[at]).arg(&self.server).args(line.split_whitespace());
+        self.running[at] = Some(Daemon::spawn(&mut command, &self.home(at).join("log")));
         line.clone_into(&mut self.lines[at]);
     }
 
@@ -130,21 +170,17 @@ impl Machines {
 
     /// Returns whether no member runs on a machine.
     pub fn has_ended(&mut self, at: usize) -> bool {
-        self.running[at].as_mut().is_none_or(|child| child.try_wait().is_ok_and(|ended| ended.is_some()))
+        self.running[at].as_mut().is_none_or(|member| member.exit_status().is_some())
     }
 
-    /// Sends a signal, such as `-STOP`, to a member.
-    pub fn signal(&self, at: usize, signal: &str) {
-        let pid = self.running[at].as_ref().expect("it runs").id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().expect("it runs").success());
+    /// Returns the process of a machine's member.
+    pub fn member(&self, at: usize) -> &Daemon {
+        self.running[at].as_ref().expect("it runs")
     }
 
     /// Ends a member with SIGKILL.
     pub fn kill(&mut self, at: usize) {
-        if let Some(mut child) = self.running[at].take() {
-            child.kill().ok();
-            child.wait().ok();
-        }
+        self.running[at] = None;
     }
 
     /// Returns the data directory of a machine that has one.
@@ -176,32 +212,10 @@ impl Machines {
     }
 }
 
-/// Waits for a condition, and panics after a minute.
-pub fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_done() {
-        assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
-}
-
 /// Returns the arguments of the `bramble join` in a text.
 pub fn join_line(printed: &str) -> String {
     let line = printed
         .lines()
         .find_map(|line| line.trim().trim_start_matches("sudo ").strip_prefix("bramble join "));
     format!("join {}", line.expect("a line to paste"))
-}
-
-impl Drop for Machines {
-    fn drop(&mut self) {
-        for at in 0..self.running.len() {
-            self.kill(at);
-            if std::thread::panicking() {
-                let log = self.log(at);
-                let lines: Vec<_> = log.lines().collect();
-                eprintln!("--- machine {at}\n{}", lines[lines.len().saturating_sub(15)..].join("\n"));
-            }
-        }
-    }
 }

@@ -1,17 +1,16 @@
 //! Real server processes: Bramble, and etcd as the reference, each on free loopback ports and with its own
 //! directory. A server is ready when its log says so and its port accepts connections. Dropping a [`Server`]
 //! kills that process, by its id, and removes the directory.
-use std::fs::File;
-use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
+use crate::daemon::Daemon;
 use crate::tools;
 
 /// How long a server may take to become ready on a busy machine.
@@ -206,7 +205,7 @@ impl Setup {
         let log = scratch.path().join("log");
         let url = format!("{}://{}:{client}", self.scheme, self.host);
         let peer_url = format!("http://{}:{peer}", self.host);
-        let output = File::create(&log).expect("a log file");
+
         let initial = format!("n1={peer_url}");
         // With a peer listener, Bramble waits for the other members before it starts. Without one, it runs
         // alone.
@@ -216,27 +215,22 @@ impl Setup {
         } else {
             &[]
         };
-        let child = self
-            .command()
+        let mut command = self.command();
+        command
             .args(["--name", "n1", "--data-dir"])
             .arg(&data_dir)
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
             .args(["--initial-advertise-peer-urls", &peer_url])
             .args(peers)
             .args(&self.arguments)
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(output.try_clone().expect("a second handle on the log"))
-            .stderr(output)
-            .spawn()
-            .unwrap_or_else(|error| panic!("{} does not start: {error}", self.program.display()));
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+        let daemon = Daemon::spawn(&mut command, &log);
         let started = Instant::now();
         Server {
             kind: self.kind,
-            child,
+            daemon,
             url,
             data_dir,
-            log,
             host: self.host,
             ports: (client, peer),
             started,
@@ -259,8 +253,7 @@ pub struct Server {
     /// When it was started.
     pub started: Instant,
     host: IpAddr,
-    child: Child,
-    log: PathBuf,
+    daemon: Daemon,
     _scratch: tempfile::TempDir,
 }
 
@@ -272,47 +265,40 @@ impl Server {
 
     /// Returns everything that the server has printed.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        self.daemon.log()
     }
 
     /// Returns the process id.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.daemon.pid()
     }
 
     /// Sends SIGTERM and waits. Returns `None` if the server still runs after `within`.
     pub fn terminate(&mut self, within: Duration) -> Option<ExitStatus> {
-        self.signal(Signal::TERM);
+        self.daemon.signal(Signal::TERM);
         self.wait_exit(within)
     }
 
     /// Suspends the process (SIGSTOP).
     pub fn pause(&self) {
-        self.signal(Signal::STOP);
+        self.daemon.signal(Signal::STOP);
     }
 
     /// Resumes it after [`Server::pause`].
     pub fn resume(&self) {
-        self.signal(Signal::CONT);
-    }
-
-    fn signal(&self, signal: Signal) {
-        let id = i32::try_from(self.child.id()).expect("a process id fits an i32");
-        let pid = Pid::from_raw(id).expect("a process id is not 0");
-        kill_process(pid, signal).expect("a signal to our own child");
+        self.daemon.signal(Signal::CONT);
     }
 
     /// Kills the process (SIGKILL) and waits for its end.
     pub fn kill(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.daemon.stop(Signal::KILL);
     }
 
     /// Waits for the end of the process. Returns `None` if it still runs after `within`.
     pub fn wait_exit(&mut self, within: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + within;
         loop {
-            if let Some(status) = self.child.try_wait().expect("our own child can be waited for") {
+            if let Some(status) = self.daemon.exit_status() {
                 return Some(status);
             }
             if Instant::now() >= deadline {
@@ -324,7 +310,7 @@ impl Server {
 
     /// Whether the process still runs.
     pub fn alive(&mut self) -> bool {
-        self.child.try_wait().expect("our own child can be waited for").is_none()
+        self.daemon.exit_status().is_none()
     }
 
     pub(crate) fn wait_ready(&mut self) {
@@ -342,21 +328,6 @@ impl Server {
             // Each look reads the whole log, so a slow start gets fewer of them.
             let pause = self.started.elapsed() / 50;
             std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(20)));
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            let log = self.log();
-            let tail: Vec<&str> = log.lines().rev().take(15).collect();
-            let mut stderr = std::io::stderr().lock();
-            writeln!(stderr, "--- end of the {:?} log", self.kind).ok();
-            for line in tail.iter().rev() {
-                writeln!(stderr, "{line}").ok();
-            }
         }
     }
 }

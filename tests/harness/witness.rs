@@ -1,17 +1,15 @@
 //! A real `bramble-witness` process, and the commands with which an operator adds it and looks at the cluster.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use serde_json::Value;
 
+use crate::daemon::Daemon;
 use crate::networks::Networks;
 use crate::process::free_port;
 use crate::tools;
-
-/// How long a busy machine may take to reach a state.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::wait::{retry, until};
 
 /// A witness. It keeps its address and its directory while it is stopped. Dropping it kills the process.
 pub struct Witness {
@@ -21,8 +19,8 @@ pub struct Witness {
     pub program: PathBuf,
     /// The file of its network namespace, if it has one.
     net: Option<PathBuf>,
+    daemon: Option<Daemon>,
     folder: tempfile::TempDir,
-    child: Option<Child>,
 }
 
 impl Witness {
@@ -42,8 +40,13 @@ impl Witness {
     }
 
     fn start_at(program: PathBuf, address: SocketAddr, net: Option<PathBuf>) -> Witness {
-        let mut witness =
-            Witness { address, program, net, folder: tempfile::tempdir().expect("a directory"), child: None };
+        let mut witness = Witness {
+            address,
+            program,
+            net,
+            folder: tempfile::tempdir().expect("a directory"),
+            daemon: None,
+        };
         witness.restart();
         witness
     }
@@ -60,7 +63,7 @@ impl Witness {
 
     /// Returns its process id.
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
+        self.daemon.as_ref().expect("it runs").pid()
     }
 
     /// Starts it again, and waits until it listens.
@@ -74,21 +77,14 @@ impl Witness {
             .arg("--data-dir")
             .arg(self.dir())
             .arg(format!("--listen={}", self.address));
-        let log = self.folder.path().join("log");
-        let output = std::fs::File::create(&log).expect("a log file");
-        self.child = Some(command.stdin(Stdio::null()).stderr(output).spawn().expect("it starts"));
-        until("the witness listens", || match std::fs::read_to_string(&log).unwrap_or_default() {
-            text if text.contains("listening at") => Ok(()),
-            text => Err(text),
-        });
+
+        let daemon = self.daemon.insert(Daemon::spawn(&mut command, &self.folder.path().join("log")));
+        until("the witness listens", || daemon.log().contains("listening at"));
     }
 
     /// Ends it with SIGKILL.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().ok();
-            child.wait().ok();
-        }
+        self.daemon = None;
     }
 
     /// Runs one of its commands, and returns the output.
@@ -107,14 +103,8 @@ impl Witness {
     /// Adds it to the cluster of this member, and waits until either member may fail.
     pub fn add_to(&self, url: &str) {
         let command = self.invite();
-        until("the witness is added", || bramblectl(url, &command));
+        retry("the witness is added", || bramblectl(url, &command));
         until_protected(url);
-    }
-}
-
-impl Drop for Witness {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
@@ -127,21 +117,9 @@ pub fn bramblectl(url: &str, line: &str) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text + &errors) }
 }
 
-/// Repeats `once` until it succeeds. Panics with its last error after a minute.
-pub fn until<T>(what: &str, mut once: impl FnMut() -> Result<T, String>) -> T {
-    let begun = Instant::now();
-    loop {
-        match once() {
-            Ok(done) => return done,
-            Err(last) => assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}: {last}"),
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 /// Waits until `bramblectl status` says that the cluster tolerates the failure of a member.
 pub fn until_protected(url: &str) {
-    until("the cluster tolerates a failure", || {
+    retry("the cluster tolerates a failure", || {
         let text = bramblectl(url, "status -o json")?;
         let told: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
         told.to_string().contains(r#""tolerated_failures":1"#).then_some(()).ok_or(text)
@@ -150,7 +128,7 @@ pub fn until_protected(url: &str) {
 
 /// Waits until `bramblectl status` prints this text, and returns all that it prints.
 pub fn until_status_says(url: &str, wanted: &str) -> String {
-    until(wanted, || {
+    retry(wanted, || {
         let text = bramblectl(url, "status").unwrap_or_else(|text| text);
         if text.contains(wanted) { Ok(text) } else { Err(text) }
     })

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
-use bramble_tests::witness::{bramblectl, until};
+use bramble_tests::wait::retry;
+use bramble_tests::witness::bramblectl;
 use serde_json::Value;
 
 use crate::tools::done;
@@ -88,7 +89,7 @@ impl Past {
     }
 
     fn ctl(&self, at: usize, line: &str) -> String {
-        until(line, || {
+        retry(line, || {
             bramblectl(self.url(at), line).map_err(|error| {
                 let last = |member: &Member| Some(member.server.as_ref()?.log().lines().last()?.to_owned());
                 format!("{error}{:#?}", self.members.iter().map(last).collect::<Vec<_>>())
@@ -112,7 +113,7 @@ impl Past {
         let lease = self.ctl(0, "lease grant 3600").split(' ').nth(1).expect("an id").to_owned();
         self.ctl(0, &format!("put {key} v --lease={lease}"));
         for at in 0..self.members.len() {
-            until("a member catches up", || {
+            retry("a member catches up", || {
                 let found = self.ctl(at, &format!("get {key} --consistency=s"));
                 if found.is_empty() { Err(found) } else { Ok(()) }
             });
@@ -190,7 +191,7 @@ impl Past {
 
     /// etcd can be upgraded only one minor version above that of its cluster.
     fn wait_for_cluster_version(&self) {
-        until("the cluster has its members' version", || {
+        retry("the cluster has its members' version", || {
             let versions = self.http("/version");
             let minor = |key: &str| versions[key].as_str().and_then(|version| version.get(..3));
             if minor("etcdserver") == minor("etcdcluster") { Ok(()) } else { Err(versions.to_string()) }

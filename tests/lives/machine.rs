@@ -1,15 +1,16 @@
 //! A machine: its addresses, its disk, and its service's flags.
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::daemon::Daemon;
 use bramble_tests::process::free_port;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 /// How long a request may take.
 const ANSWER: Duration = Duration::from_secs(3);
@@ -25,9 +26,7 @@ pub struct Machine {
     pub member: bool,
     pub votes: bool,
     pub whole: bool,
-    process: Option<Child>,
-    /// Position in the log where the last start begins.
-    log_from: usize,
+    process: Option<Daemon>,
 }
 
 /// A member's status.
@@ -53,7 +52,6 @@ impl Machine {
             votes: false,
             whole: false,
             process: None,
-            log_from: 0,
         }
     }
 
@@ -75,33 +73,29 @@ impl Machine {
     pub fn start(&mut self, service: Option<Vec<String>>) {
         self.stop(Signal::KILL);
         self.service = service.unwrap_or_else(|| self.service.clone());
-        let log = File::options().append(true).create(true).open(self.log()).expect("a log file");
-        self.log_from = log.metadata().expect("its length").len() as usize;
-        let child = Command::new(tools::bramble())
+
+        let mut command = Command::new(tools::bramble());
+        command
             .args(&self.service)
             .args(["--name", &self.name, "--listen-client-urls", &self.client])
             .args(["--advertise-client-urls", &self.client, "--listen-peer-urls", &self.peer])
             .args(["--initial-advertise-peer-urls", &self.peer, "--data-dir"])
-            .arg(&self.disk)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a second handle on the log"))
-            .stderr(log)
-            .spawn();
-        (self.process, self.on) = (Some(child.expect("it starts")), true);
+            .arg(&self.disk);
+        self.process = Some(Daemon::spawn(&mut command, &self.log()));
+        self.on = true;
     }
 
     pub fn stop(&mut self, how: Signal) {
         self.on = false;
-        self.signal(how);
-        let Some(mut process) = self.process.take() else { return };
-        process.wait().expect("our own child can be waited for");
+        if let Some(mut process) = self.process.take() {
+            process.stop(how);
+        }
     }
 
     pub fn signal(&self, signal: Signal) {
-        let Some(process) = &self.process else { return };
-        let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw).expect("a process id");
-        // The process may have ended by itself.
-        let _ = kill_process(pid, signal);
+        if let Some(process) = &self.process {
+            process.signal(signal);
+        }
     }
 
     pub fn wipe(&mut self) {
@@ -113,13 +107,13 @@ impl Machine {
 
     pub fn has_ended(&mut self) -> bool {
         let process = self.process.as_mut();
-        process.is_some_and(|process| process.try_wait().expect("our own child").is_some())
+        process.is_some_and(|process| process.exit_status().is_some())
     }
 
     /// Returns whether its log asks for an invitation.
     pub fn waits_for_an_invitation(&self) -> bool {
         let log = fs::read(self.log()).unwrap_or_default();
-        String::from_utf8_lossy(&log[self.log_from..]).contains("member invite`")
+        String::from_utf8_lossy(&log).contains("member invite`")
     }
 
     /// Returns the last error in its log.
@@ -158,11 +152,5 @@ impl Machine {
         let put = pb::PutRequest { key: key.into(), value: "v".into(), ..pb::PutRequest::default() };
         let mut kv = Wire::connect_later(client).kv();
         tokio::time::timeout(ANSWER, kv.put(put)).await.is_ok_and(|put| put.is_ok())
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        self.stop(Signal::KILL);
     }
 }

@@ -3,7 +3,9 @@ use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
 
-use bramble_tests::machines::{Machines, until};
+use bramble_tests::daemon::Signal;
+use bramble_tests::machines::Machines;
+use bramble_tests::wait::until;
 
 /// Runs a test with a cluster of `bramble init`, and with one that has grown by invitation from a member with flags.
 fn for_both_kinds(count: usize, test: impl Fn(Machines)) {
@@ -57,10 +59,10 @@ fn an_old_image_and_a_snapshot_of_a_card_are_put_back() {
     for_both_kinds(3, |mut cluster| {
         let (dir, copy) = (cluster.data_dir(2), cluster.home(2).join("copy"));
         for is_of_last_run in [true, false] {
-            cluster.signal(2, "-STOP");
+            cluster.member(2).signal(Signal::STOP);
             assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("it runs").success());
             if is_of_last_run {
-                cluster.signal(2, "-CONT");
+                cluster.member(2).signal(Signal::CONT);
             } else {
                 cluster.restart(2);
             }

@@ -2,7 +2,6 @@
 mod addresses;
 mod alone;
 mod board_dies;
-mod boards;
 mod cards;
 mod change;
 mod dns;
@@ -32,6 +31,7 @@ mod witness;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
+use bramble_tests::wait::eventually;
 use bramble_tests::wire::Wire;
 
 /// Returns settings with which no member loses its leadership by chance on a busy machine.
@@ -55,18 +55,6 @@ async fn here(url: &str, key: &str) -> Option<Vec<u8>> {
 async fn status(url: &str) -> Option<pb::StatusResponse> {
     let answer = Wire::connect_later(url).maintenance().status(pb::StatusRequest {}).await;
     answer.ok().map(tonic::Response::into_inner)
-}
-
-/// Calls `once` until it returns something. Panics with `what` after a minute.
-async fn eventually<T>(what: &str, mut once: impl AsyncFnMut() -> Option<T>) -> T {
-    let begun = std::time::Instant::now();
-    loop {
-        if let Some(done) = once().await {
-            return done;
-        }
-        assert!(begun.elapsed().as_secs() < 60, "{what}: not within a minute");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
 }
 
 /// Waits until one of these members has logged that a rebuilt member votes again. The list of members shows its vote

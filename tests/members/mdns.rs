@@ -2,14 +2,15 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use super::boards::Boards;
+use bramble_tests::machines::Machines;
+use bramble_tests::wait::until;
 
 /// Restarts all boards with their old command lines in another network.
-fn change_router(boards: &mut Boards, count: usize) {
+fn change_router(boards: &mut Machines, count: usize) {
     (0..count).for_each(|at| boards.kill(at));
     for at in 0..count {
         boards.networks.readdress(at, new_address(at));
-        boards.start(at);
+        boards.restart(at);
     }
 }
 
@@ -17,8 +18,13 @@ fn new_address(at: usize) -> IpAddr {
     IpAddr::from([192, 168, 7, 20 + at as u8])
 }
 
+fn thread_names(pid: u32) -> String {
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it runs").flatten();
+    tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok()).collect()
+}
+
 /// Returns a socket on the switch that receives the boards' mDNS packets.
-fn overhear(boards: &Boards) -> UdpSocket {
+fn overhear(boards: &Machines) -> UdpSocket {
     let listen = || {
         boards.networks.enter();
         let socket = UdpSocket::bind("0.0.0.0:5353").expect("a socket");
@@ -32,7 +38,7 @@ fn overhear(boards: &Boards) -> UdpSocket {
 
 /// Kills one of two members, and returns whether the other one sends an mDNS packet in this time.
 fn is_searched_for(flags: &str, within: Duration) -> Option<bool> {
-    let mut boards = Boards::invited(2, "https", flags)?;
+    let mut boards = Machines::invited(2, "https", flags)?;
     let socket = overhear(&boards);
     boards.kill(1);
     socket.set_read_timeout(Some(within)).expect("set");
@@ -41,13 +47,15 @@ fn is_searched_for(flags: &str, within: Duration) -> Option<bool> {
 
 #[test]
 fn members_find_each_other_behind_a_new_router() {
-    let Some(mut boards) = Boards::invited(3, "https", "") else { return };
+    let Some(mut boards) = Machines::invited(3, "https", "") else { return };
     change_router(&mut boards, 3);
     for at in 0..3 {
-        boards.serves(at);
+        boards.serves(&[at]);
         boards.is_listed(new_address(at));
     }
-    boards.until("a healthy cluster has no mDNS", || (0..3).all(|at| !boards.threads(at).contains("mDNS")));
+    until("a healthy cluster has no mDNS", || {
+        (0..3).all(|at| !thread_names(boards.member(at).pid()).contains("mDNS"))
+    });
 }
 
 #[test]

@@ -1,75 +1,74 @@
 //! Boards whose addresses change, and boards that are known by name.
 use std::net::IpAddr;
 
-use super::boards::Boards;
+use bramble_tests::machines::Machines;
+use bramble_tests::wait::until;
 
 #[test]
 fn a_running_member_follows_its_machine_to_a_new_address_and_back() {
-    let Some(boards) = Boards::invited(3, "https", "") else { return };
+    let Some(boards) = Machines::invited(3, "https", "") else { return };
     for address in [IpAddr::from([10, 77, 0, 53]), boards.networks.host(2)] {
         boards.networks.readdress(2, address);
         boards.is_listed(address);
-        boards.serves(2);
+        boards.serves(&[2]);
     }
 }
 
 #[test]
 fn a_member_starts_with_flags_that_name_its_old_address() {
-    let Some(mut boards) = Boards::invited(2, "https", "") else { return };
+    let Some(mut boards) = Machines::invited(2, "https", "") else { return };
     boards.kill(0);
     let (old, new) = (boards.networks.host(0), IpAddr::from([10, 77, 0, 51]));
     boards.networks.readdress(0, new);
     boards.lines[0] += &format!(
         " --listen-client-urls=http://127.0.0.1:2379,http://{old}:2379 --advertise-client-urls=http://{old}:2379"
     );
-    boards.start(0);
-    boards.serves(0);
+    boards.restart(0);
+    boards.serves(&[0]);
     boards.is_listed(new);
-    assert!(boards.invitation().contains("10.77.0.51"));
+    assert!(boards.invitation(0).contains("10.77.0.51"));
 }
 
 #[test]
 fn a_listener_without_certificates_stays_and_the_log_says_what_to_do() {
-    let Some(mut boards) = Boards::invited(2, "http", "") else { return };
+    let Some(mut boards) = Machines::invited(2, "http", "") else { return };
     boards.networks.readdress(0, IpAddr::from([10, 77, 0, 51]));
     let advises =
         |log: String| log.contains("(it has 10.77.0.51") && log.contains("with the new address in the flags");
-    boards.until("the running member's advice", || advises(boards.log(0)));
+    until("the running member's advice", || advises(boards.log(0)));
     boards.kill(0);
-    boards.start(0);
-    boards.until("the start's advice", || advises(boards.log(0)) && boards.log(0).contains("cannot listen"));
+    boards.restart(0);
+    until("the start's advice", || advises(boards.log(0)) && boards.log(0).contains("cannot listen"));
     boards.kill(0);
     boards.lines[0] = boards.lines[0].replace("10.77.0.1", "10.77.0.51");
-    boards.start(0);
-    boards.serves(0);
+    boards.restart(0);
+    boards.serves(&[0]);
 }
 
 #[test]
 fn a_single_member_does_not_start_without_its_address() {
-    let Some(mut boards) = Boards::invited(1, "https", "") else { return };
+    let Some(mut boards) = Machines::invited(1, "https", "") else { return };
     boards.kill(0);
     boards.networks.readdress(0, IpAddr::from([10, 77, 0, 51]));
-    boards.start(0);
-    boards.until("the start's advice", || {
-        boards.log(0).contains("does not have this address (it has 10.77.0.51")
-    });
+    boards.restart(0);
+    until("the start's advice", || boards.log(0).contains("does not have this address (it has 10.77.0.51"));
 }
 
 #[test]
 fn boards_join_by_name_and_restart_when_the_inviter_has_none() {
-    let Some(mut boards) = Boards::new(3) else { return };
+    let Some(mut boards) = Machines::new(3) else { return };
     // The inviter's IPv6 address has a route, and nobody answers there.
     boards.set_hosts("fd00::1 first\n10.77.0.1 first\n10.77.0.3 third\n");
     boards.networks.add_address(1, "fd00::2/64");
-    boards.found("https", "");
+    boards.found_with_peer_url("https", "");
     for (at, flags) in [(1, ""), (2, "--initial-advertise-peer-urls=https://third:2390")] {
-        boards.lines[at] = format!("{} {flags}", boards.invitation().replace("10.77.0.1", "first"));
-        boards.start(at);
-        boards.serves(at);
+        boards.lines[at] = format!("{} {flags}", boards.invitation(0).replace("10.77.0.1", "first"));
+        boards.restart(at);
+        boards.serves(&[at]);
     }
     boards.is_listed(boards.networks.host(1));
     boards.kill(1);
     boards.set_hosts("10.77.0.3 third\n");
-    boards.start(1);
-    boards.serves(1);
+    boards.restart(1);
+    boards.serves(&[1]);
 }

@@ -5,8 +5,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::process::Stdio;
 
 use bramble_tests::tools;
+use bramble_tests::wait::until;
 
-use bramble_tests::machines::{Machines, until};
+use bramble_tests::machines::Machines;
 
 #[test]
 fn three_commands_make_a_cluster_that_serves_only_its_clients() {

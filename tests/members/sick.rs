@@ -1,5 +1,6 @@
 //! A half-dead board does not stop a cluster from `bramble init`, and failing clients are reported.
-use bramble_tests::machines::{Machines, join_line, until};
+use bramble_tests::machines::{Machines, join_line};
+use bramble_tests::wait::until;
 
 fn status(machines: &Machines, at: usize) -> String {
     machines.ctl(at, "status").unwrap_or_else(|text| text)

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use bramble_tests::machines::{Machines, until};
+use bramble_tests::machines::Machines;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools::{self, Release};
+use bramble_tests::wait::until;
 
 /// Returns the flags of the client whose files are in `dir`. curl and `bramblectl` spell them alike.
 fn files(dir: &str) -> String {

@@ -9,6 +9,7 @@ use bramble_store::codec::STATE_VERSION;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::tools::{self, Release};
+use bramble_tests::wait::until;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::Witness;
 
@@ -16,7 +17,7 @@ use super::change::votes;
 use super::failover::{has_all, write};
 use super::reachability::serves;
 use super::{agree, eventually, here, put, status, votes_again};
-use bramble_tests::machines::{Machines, until};
+use bramble_tests::machines::Machines;
 
 /// One member goes back to the old version once, as operators do to compare. Another one has lost its data,
 /// so that the versions send each other whole snapshots. The leader is upgraded last.

@@ -1,9 +1,8 @@
 //! A member that waits for an invitation tells its clients and probes so.
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use bramble_tests::cluster::Cluster;
+use bramble_tests::http_get::fetch;
 use bramble_tests::process::Setup;
 use bramble_tests::wire::Wire;
 
@@ -34,15 +33,8 @@ async fn a_member_without_its_certificate_refuses_requests_with_what_to_do() {
     eventually("it waits", async || server.log().contains("member invite`").then_some(())).await;
 
     for path in ["/health", "/readyz", "/status.json"] {
-        let mut probe = TcpStream::connect(server.address()).expect("it listens");
-        probe.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-        write!(probe, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("sent");
-        let mut answer = String::new();
-        probe.read_to_string(&mut answer).expect("an answer");
-        assert!(
-            answer.starts_with("HTTP/1.1 503") && REASON.iter().all(|part| answer.contains(part)),
-            "{answer}"
-        );
+        let page = fetch(server.address(), path, Duration::from_secs(10)).expect("an answer");
+        assert!(page.status == 503 && REASON.iter().all(|part| page.body.contains(part)), "{page:?}");
     }
     let refusal = Wire::connect(&server.url).await.kv().put(put("k", "w")).await.expect_err("no data");
     assert_eq!(refusal.code(), tonic::Code::Unavailable);

@@ -11,12 +11,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bramble_tests::cluster::Cluster;
+use bramble_tests::http_get;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::times::promised;
 use bramble_tests::tools;
+use bramble_tests::wait::retry;
 use bramble_tests::wire::Wire;
-use bramble_tests::witness::{Witness, bramblectl, until, until_protected, until_status_says};
+use bramble_tests::witness::{Witness, bramblectl, until_protected, until_status_says};
 
 use super::failover::{has_all, write};
 use super::{agree, eventually, put};
@@ -39,13 +41,11 @@ async fn writes(url: &str, key: &str) -> Duration {
 }
 
 fn has(url: &str, key: &str) -> bool {
-    until("a read", || bramblectl(url, &format!("get {key}"))).contains(key)
+    retry("a read", || bramblectl(url, &format!("get {key}"))).contains(key)
 }
 
 fn page(url: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("it listens");
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").expect("sent");
-    std::io::read_to_string(stream).expect("an answer")
+    http_get::page(url.trim_start_matches("http://"), path)
 }
 
 fn record(witness: &Witness) -> PathBuf {
@@ -72,7 +72,7 @@ async fn either_member_can_fail_and_no_write_is_lost() {
             assert!(page(stays, "/status.json").contains("only one copy"));
             assert!(bramblectl(stays, "doctor --time=1s").is_err_and(|text| text.contains("only one copy")));
             let finding = r#"bramble_health_findings{check="copies",severity="fault"} 1"#;
-            until(finding, || {
+            retry(finding, || {
                 Some(()).filter(|()| page(stays, "/metrics").contains(finding)).ok_or_else(String::new)
             });
         }
@@ -125,7 +125,7 @@ async fn a_forced_cluster_and_a_restore_delete_the_record() {
         let (mut cluster, urls, witness) = pair();
         let (dir, image) = (cluster.dir(1), witness.dir().with_file_name("image"));
         bramblectl(&urls[1], &format!("snapshot save {}", image.display())).expect("saved");
-        until("it has met the witness", || {
+        retry("it has met the witness", || {
             Some(()).filter(|()| dir.join("WITNESS").exists()).ok_or_else(String::new)
         });
         cluster.kill(0);
@@ -160,11 +160,11 @@ async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
     let (urls, dir) = (cluster.all_endpoints(), cluster.dir(1));
     writes(&urls[1], "Before#It").await;
     witness.add_to(&urls[0]);
-    until("it has met the witness", || dir.join("WITNESS").exists().then_some(()).ok_or_else(String::new));
+    retry("it has met the witness", || dir.join("WITNESS").exists().then_some(()).ok_or_else(String::new));
     for key in ["After#It", "later", "last"] {
         writes(&urls[1], key).await;
     }
-    until("it has recorded the witness", || {
+    retry("it has recorded the witness", || {
         let noted = fs::read_to_string(dir.join("PEERS")).unwrap_or_default();
         if noted.contains("witness") { Ok(()) } else { Err(noted) }
     });
@@ -200,7 +200,7 @@ async fn a_witness_that_was_lost_or_rolled_back_votes_only_after_both_members_ad
     cluster.kill(1);
     writes(&urls[0], "alone").await;
     let generation = |text: &str| text.split("\"generation\":").nth(1)?.split(',').next().map(str::to_owned);
-    until("n1 has saved the generation", || {
+    retry("n1 has saved the generation", || {
         let newest = generation(&fs::read_to_string(&record).expect("a record")).expect("a generation");
         let saved = fs::read_to_string(cluster.dir(0).join("WITNESS")).unwrap_or_default();
         saved.contains(&format!(" {newest}\n")).then_some(()).ok_or(saved)
@@ -244,27 +244,27 @@ async fn a_disk_is_replaced_and_the_cluster_grows_and_shrinks() {
     cluster.kill(1);
     until_status_says(&urls[0], "only one copy");
     let (third, peer_url) = cluster.add_member_slot();
-    until("a third member", || bramblectl(&urls[0], &format!("member add n3 --peer-urls={peer_url}")));
+    retry("a third member", || bramblectl(&urls[0], &format!("member add n3 --peer-urls={peer_url}")));
     cluster.join(third);
     cluster.wait_all();
     cluster.restart(1);
     cluster.wait_all();
     let doctor = || bramblectl(&urls[0], "doctor -o json --time=1s").unwrap_or_else(|text| text);
-    until("the witness is idle", || {
+    retry("the witness is idle", || {
         Some(()).filter(|()| doctor().contains("votes only while")).ok_or_else(doctor)
     });
     assert!(bramblectl(&urls[0], &witness.invite()).is_err_and(|text| text.contains("this cluster has 3")));
 
     // With two members, it votes again.
     cluster.kill(third);
-    until("a removal", || bramblectl(&urls[0], "member remove n3"));
+    retry("a removal", || bramblectl(&urls[0], "member remove n3"));
     until_protected(&urls[1]);
     cluster.kill(0);
     assert!(has(&urls[1], "first") && has(&urls[1], "alone"));
     cluster.restart(0);
     until_protected(&urls[1]);
     assert!(
-        until("it is removed", || bramblectl(&urls[1], "witness remove")).starts_with("Removed the witness")
+        retry("it is removed", || bramblectl(&urls[1], "witness remove")).starts_with("Removed the witness")
     );
     assert_eq!(witness.run(&["list"]).lines().count(), 1);
     until_status_says(&urls[1], "two voters tolerates no failure");
@@ -276,7 +276,7 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
     let (mut cluster, witness) = (Cluster::start(&Setup::bramble_at(&released), 2), Witness::start());
     let (urls, add) = (cluster.all_endpoints(), witness.invite());
     let refuses = |line: &str, wanted: &str| {
-        until(wanted, || match bramblectl(&urls[0], line) {
+        retry(wanted, || match bramblectl(&urls[0], line) {
             Err(text) if text.contains(wanted) => Ok(()),
             other => Err(format!("{:?}", other.expect_err("it is refused"))),
         });
@@ -294,7 +294,7 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
     refuses(&add[..add.len() - 1], "copy the whole token");
     refuses(&add.replace(&witness.address.to_string(), "127.0.0.1:1"), "check the address");
     refuses("witness remove", "has no witness");
-    until("the same token still works", || bramblectl(&urls[0], &add));
+    retry("the same token still works", || bramblectl(&urls[0], &add));
     assert_eq!(witness.run(&["list"]).lines().count(), 2, "a failed attempt has left a record");
     for at in [0, 1] {
         until_protected(&urls[at]);
@@ -337,10 +337,10 @@ async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() 
     let (cluster, witness) = (Cluster::start(&super::patient(), 2), Witness::start());
     let (url, (address, sent)) = (&cluster.all_endpoints()[0], tap(witness.address));
     let add = witness.invite().replace(&witness.address.to_string(), &address.to_string());
-    until("the witness is added", || bramblectl(url, &add));
+    retry("the witness is added", || bramblectl(url, &add));
     until_protected(url);
     let floor = || fs::read_to_string(record(&witness)).expect("a record");
-    until("its floor covers the membership", || {
+    retry("its floor covers the membership", || {
         Some(()).filter(|()| !floor().contains(r#""generation":0"#)).ok_or_else(floor)
     });
     tokio::time::sleep(Duration::from_secs(2)).await;

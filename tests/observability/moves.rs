@@ -1,11 +1,12 @@
 //! Each request must change the right metrics by the right amount, and no others.
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::request_op::Request as Op;
+use bramble_tests::http_get;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::text::{Scraped, get};
+use crate::text::Scraped;
 use crate::world::{World, grew, grew_somehow, grown, noise};
 
 const KV: &str = "etcdserverpb.KV";
@@ -279,8 +280,8 @@ async fn proposals_are_pending_while_they_wait_and_failed_when_given_up() {
 async fn health_checks_and_scrapes_are_counted_and_write_nothing() {
     let world = World::start(&[]).await;
     let before = world.scrape();
-    get(world.server.address(), "/health");
-    get(world.server.address(), "/readyz");
+    http_get::page(world.server.address(), "/health");
+    http_get::page(world.server.address(), "/readyz");
     let after = world.scrape();
     grew(&before, &after, &[("etcd_server_health_success", 1.0), ("etcd_server_health_failures", 0.0)]);
     let check = [("type", "readyz"), ("name", "linearizable_read")];

@@ -1,10 +1,11 @@
 //! Bramble must have every metric of a new etcd, with the same type, labels and buckets, unless the list
 //! below excludes it.
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::http_get;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wire::Wire;
 
-use crate::text::{Scraped, get};
+use crate::text::Scraped;
 
 /// Excluded are metrics about Go, bbolt's internals, the steps of etcd's watch loop, the v2 store and the proxy.
 const LEFT_OUT: &[&str] = &[
@@ -65,7 +66,7 @@ async fn some_of_everything(server: &Server) {
     wire.lease().lease_revoke(pb::LeaseRevokeRequest { id: 1 }).await.expect("answered");
     let raise = pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 };
     wire.maintenance().alarm(raise).await.expect("answered");
-    get(server.address(), "/readyz");
+    http_get::page(server.address(), "/readyz");
 }
 
 /// Compares the series of all calls: method, type, code.

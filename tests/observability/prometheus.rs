@@ -3,18 +3,18 @@
 //! `alerts.test.yml` tests when each alert fires and when not.
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::http_get;
+use bramble_tests::http_get::fetch;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use serde_json::Value;
 
-use crate::text::get;
 use crate::world::noise;
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -122,7 +122,7 @@ fn promtool_has_nothing_against_our_text_and_our_rules() {
         return;
     }
     let server = Setup::bramble().start();
-    let text = get(server.address(), "/metrics");
+    let text = http_get::page(server.address(), "/metrics");
     let (_, printed) = promtool(&["check", "metrics"], &text).expect("it is there");
     for complaint in printed.lines() {
         let about = complaint.split_whitespace().next().unwrap_or_default();
@@ -182,14 +182,9 @@ impl Prometheus {
 
     /// Calls its API. Returns `data`, or the text of the error.
     fn ask(&self, path: &str) -> Result<Value, String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).map_err(|error| error.to_string())?;
-        stream.set_read_timeout(Some(WITHIN)).map_err(|error| error.to_string())?;
-        write!(stream, "GET /api/v1/{path} HTTP/1.0\r\nHost: localhost\r\n\r\n")
+        let fetched = fetch(("127.0.0.1", self.port), &format!("/api/v1/{path}"), WITHIN)
             .map_err(|error| error.to_string())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).map_err(|error| error.to_string())?;
-        let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        let body: Value = serde_json::from_str(body).map_err(|_| answer.clone())?;
+        let body: Value = serde_json::from_str(&fetched.body).map_err(|_| fetched.body.clone())?;
         match body["status"].as_str() {
             Some("success") => Ok(body["data"].clone()),
             _ => Err(body["error"].to_string()),

@@ -2,6 +2,7 @@
 //! match them, name by name.
 use std::collections::BTreeSet;
 
+use bramble_tests::http_get;
 use bramble_tests::process::Setup;
 
 use crate::text::Scraped;
@@ -122,7 +123,7 @@ async fn every_metric_has_etcds_type_labels_and_buckets() {
     let wire = bramble_tests::wire::Wire::connect(&server.url).await;
     let put = bramble_proto::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
     wire.kv().put(put).await.expect("answered");
-    crate::text::get(server.address(), "/readyz");
+    http_get::page(server.address(), "/readyz");
     let scraped = Scraped::of(server.address());
     let family = |name: &str| {
         let family = scraped.families.get(name).unwrap_or_else(|| panic!("{name} is missing"));

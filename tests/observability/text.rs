@@ -1,8 +1,8 @@
 //! A strict parser for Prometheus' text format.
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::SocketAddr;
+
+use bramble_tests::http_get;
 
 /// The labels of a sample.
 pub type Labels = BTreeMap<String, String>;
@@ -45,7 +45,7 @@ pub struct Scraped {
 impl Scraped {
     /// Scrapes a server.
     pub fn of(address: SocketAddr) -> Scraped {
-        Scraped::parse(&get(address, "/metrics"))
+        Scraped::parse(&http_get::page(address, "/metrics"))
     }
 
     /// Parses a text. Panics if it violates the format.
@@ -99,17 +99,4 @@ fn sample(line: &str) -> (String, Labels, f64) {
         (label.to_owned(), value.trim_end_matches('"').to_owned())
     };
     (name.to_owned(), labels.split("\",").map(pair).collect(), value)
-}
-
-/// Returns the body of a GET request, which must succeed with status 200.
-pub fn get(address: SocketAddr, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("the server listens");
-    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
-    // With HTTP/1.0, the body ends with the connection.
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("answered");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a header and a body");
-    assert!(head.lines().next().is_some_and(|line| line.contains(" 200 ")), "{path}: {head}");
-    body.to_owned()
 }

@@ -1,17 +1,15 @@
 //! A member under load, and the changes of its metrics between two scrapes.
-use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::process::{Server, Setup};
+use bramble_tests::wait::eventually;
 use bramble_tests::wire::Wire;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::text::Scraped;
-
-const WITHIN: Duration = Duration::from_secs(60);
 
 /// A member, and a connection to it.
 pub struct World {
@@ -33,15 +31,7 @@ impl World {
 
     /// Scrapes until `holds`.
     pub async fn until(&self, what: &str, holds: impl Fn(&Scraped) -> bool) -> Scraped {
-        let deadline = Instant::now() + WITHIN;
-        loop {
-            let scraped = self.scrape();
-            if holds(&scraped) {
-                return scraped;
-            }
-            assert!(Instant::now() < deadline, "not within {WITHIN:?}: {what}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        eventually(what, async || Some(self.scrape()).filter(&holds)).await
     }
 
     pub async fn put(&self, key: &str, value: Vec<u8>) {

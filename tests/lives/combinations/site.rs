@@ -1,8 +1,9 @@
 //! The boards of one life, their service manager, and an operator who does what the members print.
 use std::time::{Duration, Instant};
 
-use bramble_tests::machines::{Machines, join_line, until};
+use bramble_tests::machines::{Machines, join_line};
 use bramble_tests::tools;
+use bramble_tests::wait::until;
 use bramble_tests::witness::Witness;
 
 use super::ledger::Ledger;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-use bramble_tests::machines::until;
 use bramble_tests::tools;
+use bramble_tests::wait::until;
 
 use super::site::{DIR, Site};
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 use bramble_tests::rng::Rng;
 use bramble_tests::small_disk::SmallDisk;
 use bramble_tests::tools;
+use bramble_tests::wait::until;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::rig::Rig;
@@ -30,7 +31,7 @@ pub fn firewall(rig: &mut Rig) {
 
 pub fn new_address(rig: &mut Rig) {
     rig.boards.networks.readdress(rig.victim, [10, 77, 0, 53].into());
-    rig.boards.until("the cluster notices", || {
+    until("the cluster notices", || {
         let page = rig.terminals[0].page().unwrap_or_default();
         page["verdict"]["level"] != "ok" || page["members"].to_string().contains("10.77.0.53")
     });
@@ -50,7 +51,7 @@ pub fn expired_certificate(rig: &mut Rig) {
 pub fn clock_in_1970(rig: &mut Rig) {
     let library = tools::faketime().expect("libfaketime");
     restart(rig, |rig| {
-        rig.boards.variables[rig.victim] = vec![
+        rig.boards.member_environment[rig.victim] = vec![
             format!("LD_PRELOAD={}", library.display()),
             "FAKETIME=@1970-01-02 00:00:00".to_owned(),
             "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
@@ -76,7 +77,7 @@ pub fn disk_was_full(rig: &mut Rig) {
 fn fill_and_write_elsewhere(rig: &Rig) -> std::path::PathBuf {
     let junk = rig.disks[rig.victim].fill(32 << 20);
     let other = &rig.terminals[(rig.victim + 1) % 3];
-    rig.boards.until("the others write without it", || {
+    until("the others write without it", || {
         other.status().contains("continue without it") && other.put("k", "v")
     });
     junk
@@ -94,7 +95,7 @@ pub fn client_without_tls(rig: &mut Rig) {
 
 pub fn full_quota(rig: &mut Rig) {
     let mut rng = Rng::from_seed(1);
-    rig.boards.until("a put is refused", || {
+    until("a put is refused", || {
         // Random, so that compression does not help.
         let value: String = (0..7000).map(|_| format!("{:016x}", rng.next_u64())).collect();
         let output = rig.terminals[0].ctl(&format!("put {} {value}", rng.next_u64()));
@@ -125,5 +126,5 @@ pub fn failing_backups(rig: &mut Rig) {
 fn restart(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {
     rig.boards.kill(rig.victim);
     meanwhile(rig);
-    rig.boards.start(rig.victim);
+    rig.boards.restart(rig.victim);
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bramble_bench::cardsim::{Card, CardOptions};
 use bramble_tests::certs::Certs;
+use bramble_tests::machines::Machines;
 use bramble_tests::small_disk::SmallDisk;
+use bramble_tests::wait::until;
 use bramble_tests::{cards, networks, slow_link, tools};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::terminal::{PAGE_ADDRESS, Terminal};
-use crate::boards::Boards;
 
 /// Enough for the log and far more than the reserve. Only what is written takes memory.
 const DISK_BYTES: u64 = 512 << 20;
@@ -42,7 +43,7 @@ pub enum Build {
 /// A running cluster.
 pub struct Rig {
     /// Declared first, so that the members end before their disks.
-    pub boards: Boards,
+    pub boards: Machines,
     pub terminals: Vec<Terminal>,
     /// The board that gets the fault.
     pub victim: usize,
@@ -77,7 +78,7 @@ impl Rig {
         if build == Build::ClientTls {
             tools::faketime()?;
         }
-        let boards = Boards::new(count)?;
+        let boards = Machines::new(count)?;
         let disks: Vec<_> = (0..count).map(|_| SmallDisk::mount(DISK_BYTES)).collect();
         let terminal = |at: usize| Terminal {
             namespace: boards.networks.file(at),
@@ -97,9 +98,11 @@ impl Rig {
         };
         for at in 0..count {
             let (dir, flags) = (rig.data_dir(at), rig.prepare(build, at));
-            rig.boards.lines[at] =
-                format!("{flags} --data-dir={} --listen-metrics-urls=http://{PAGE_ADDRESS}", dir.display());
-            rig.boards.start(at);
+            rig.boards.lines[at] = format!(
+                "{flags} --name=b{at} --data-dir={} --listen-metrics-urls=http://{PAGE_ADDRESS}",
+                dir.display()
+            );
+            rig.boards.restart(at);
             if matches!(build, Build::Invited | Build::Added) {
                 rig.wait_for(at);
             }
@@ -135,7 +138,7 @@ impl Rig {
             members.any(|member| member["is_this"] == true && member["role"] == "leader")
         };
         let mut leader = None;
-        self.boards.until("a leader", || {
+        until("a leader", || {
             leader = self.terminals.iter().position(leads);
             leader.is_some()
         });
@@ -149,7 +152,7 @@ impl Rig {
     }
 
     fn wait_for(&self, at: usize) {
-        self.boards.until(&format!("board {at} takes writes"), || self.terminals[at].put("k", "v"));
+        until(&format!("board {at} takes writes"), || self.terminals[at].put("k", "v"));
     }
 
     /// Does what has to happen before a board starts, and returns its flags.
@@ -175,11 +178,11 @@ impl Rig {
             Build::Listed(_) | Build::OnCard => format!("{plain} {all}"),
             Build::SmallQuota => format!("{plain} {all} --quota-backend-bytes=2000000"),
             Build::Invited if at == 0 => peer("https"),
-            Build::Invited => self.boards.invitation(),
+            Build::Invited => self.boards.invitation(0),
             Build::Added if at == 0 => format!("{plain} {}", members(1)),
             Build::Added => {
                 let add = format!("member add b{at} --peer-urls=http://{host}:2380");
-                self.boards.until(&add, || self.terminals[0].ctl(&add).status.success());
+                until(&add, || self.terminals[0].ctl(&add).status.success());
                 format!("{plain} {} --initial-cluster-state=existing", members(at + 1))
             }
             Build::ClientTls => format!("{} {} {all} {}", peer("http"), client("https"), self.use_tls(at)),

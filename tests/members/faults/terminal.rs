@@ -1,10 +1,9 @@
 //! What a user can do on one board: run `bramblectl` without flags, and load the status page.
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use bramble_tests::http_get::fetch;
 use bramble_tests::{networks, tools};
 use serde_json::Value;
 
@@ -43,19 +42,12 @@ impl Terminal {
 
     /// Returns `/status.json`, or `None` if the member does not serve it.
     pub fn page(&self) -> Option<Value> {
-        let connect = || {
+        let request = || {
             networks::enter(&self.namespace);
-            TcpStream::connect(PAGE_ADDRESS).ok()
+            fetch(PAGE_ADDRESS, "/status.json", HANGS_AFTER).ok().filter(|page| page.status == 200)
         };
-        let mut stream = std::thread::scope(|scope| scope.spawn(connect).join()).expect("no panic")?;
-        stream.set_read_timeout(Some(HANGS_AFTER)).expect("a timeout");
-        stream
-            .write_all(b"GET /status.json HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-            .ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let (_, body) = answer.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
-        serde_json::from_str(body).ok()
+        let page = std::thread::scope(|scope| scope.spawn(request).join()).expect("no panic")?;
+        serde_json::from_str(&page.body).ok()
     }
 
     /// Returns the doctor's facts, without those about the machine that runs the tests.

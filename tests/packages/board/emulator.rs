@@ -3,10 +3,12 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
+use bramble_tests::daemon::Daemon;
 use bramble_tests::process::free_port;
+use bramble_tests::wait::retry_for;
 use tempfile::TempDir;
 
 use crate::succeeds;
@@ -62,8 +64,7 @@ impl Disks {
 
 /// A running board. Dropping it cuts the power: what the board's kernel has not written is lost.
 pub struct Board {
-    qemu: Child,
-    console: PathBuf,
+    _qemu: Daemon,
     shell_port: u16,
     /// Leads to the board's port 2379.
     pub client_port: u16,
@@ -77,20 +78,23 @@ impl Board {
             format!("hostfwd=tcp:127.0.0.1:{shell_port}-:2222,hostfwd=tcp:127.0.0.1:{client_port}-:2379");
 
         let mut qemu = Command::new("qemu-system-aarch64");
-        qemu.current_dir(disks.folder.path()).stdin(Stdio::null());
-        qemu.args(["-nodefaults", "-display", "none", "-serial", "file:console"]);
+        qemu.current_dir(disks.folder.path());
+        qemu.args(["-nodefaults", "-display", "none", "-serial", "stdio"]);
         qemu.args(["-machine", "virt", "-cpu", model.cpu, "-smp", "2", "-m", "1G"]);
         qemu.arg("-kernel").arg(disks.boot_file("vmlinuz", model));
         qemu.arg("-initrd").arg(disks.boot_file("initrd", model));
-        qemu.args(["-append", "root=/dev/vda rw console=ttyAMA0 quiet"]);
+        qemu.args([
+            "-append",
+            "root=/dev/vda rw console=ttyAMA0 quiet systemd.default_device_timeout_sec=900",
+        ]);
         qemu.args(["-drive", "file=system,format=raw,if=virtio"]);
         qemu.args(["-drive", "file=card,format=raw,if=none,id=card"]);
         qemu.args(["-device", "sdhci-pci", "-device", "sd-card,drive=card"]);
         qemu.args(["-netdev", &format!("user,id=net,restrict=on,{forwards}")]);
         qemu.args(["-device", "virtio-net-pci,netdev=net,romfile="]);
 
-        let qemu = qemu.spawn().expect("Debian: apt install qemu-system-arm");
-        let board = Board { qemu, console: disks.folder.path().join("console"), shell_port, client_port };
+        let console = disks.folder.path().join("console");
+        let board = Board { _qemu: Daemon::spawn(&mut qemu, &console), shell_port, client_port };
         board.until("test -b /dev/mmcblk0");
         board
     }
@@ -102,24 +106,17 @@ impl Board {
 
         let Some(printed) = output.strip_suffix(SUCCESS) else {
             let journal = self.run("journalctl --no-pager --lines=40 --output=cat");
-            panic!(
-                "{script}\n{}",
-                journal.or_else(|_| fs::read_to_string(&self.console)).unwrap_or_default()
-            );
+            panic!("{script}\n{}", journal.unwrap_or_default());
         };
         printed.trim().to_owned()
     }
 
     /// Waits until a script succeeds.
     pub fn until(&self, script: &str) {
-        let deadline = Instant::now() + WITHIN;
-        while Instant::now() < deadline {
-            if self.run(script).is_ok_and(|output| output.ends_with(SUCCESS)) {
-                return;
-            }
-            std::thread::sleep(Duration::from_secs(2));
-        }
-        self.sh(script);
+        retry_for(WITHIN, script, || {
+            let output = self.run(script).map_err(|error| error.to_string())?;
+            if output.ends_with(SUCCESS) { Ok(()) } else { Err(output) }
+        });
     }
 
     fn run(&self, script: &str) -> io::Result<String> {
@@ -131,12 +128,5 @@ impl Board {
         let mut output = String::new();
         shell.read_to_string(&mut output)?;
         Ok(output)
-    }
-}
-
-impl Drop for Board {
-    fn drop(&mut self) {
-        let _ = self.qemu.kill();
-        let _ = self.qemu.wait();
     }
 }
