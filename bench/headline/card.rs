@@ -44,7 +44,7 @@ pub async fn measure(session: &mut Session<'_>, entrant: &Entrant) -> Result<(),
 
     // Unlike in the other parts, Bramble detects the medium itself.
     let mut programs = entrant.programs.with_tls()?;
-    programs.bramble_flags.clone_from(&line.bramble_flag);
+    programs.bramble_flags.clone_from(&line.programs.bramble_flag);
     let mut server = Running::start(entrant.column.rival, &programs, &folder).await?;
     create(&server, &KUBERNETES.data).await?;
     at_rest(|| io::Result::Ok(card.counts().writes), QUIET, QUIET_WITHIN).await?;

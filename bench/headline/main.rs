@@ -12,15 +12,16 @@ mod plane;
 mod report;
 mod session;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_bench::BenchError;
-use bramble_bench::versus::programs::{beside, cached, default_etcd, default_kine};
+use bramble_bench::versus::baselines::Serve;
+use bramble_bench::versus::programs::ProgramFlags;
+use bramble_bench::versus::programs::{beside, cached};
 use bramble_bench::versus::{Column, Programs, Rival, baselines};
-use clap::{Parser, Subcommand, ValueEnum, value_parser};
+use clap::{Parser, ValueEnum, value_parser};
 
 use crate::report::Setup;
 use crate::session::Session;
@@ -35,15 +36,8 @@ struct CommandLine {
     /// Path of `bramble`; may be repeated to compare several binaries
     #[arg(long, default_values_os_t = [beside("bramble")])]
     bramble: Vec<PathBuf>,
-    /// Additional flag for `bramble`; may be repeated
-    #[arg(long, allow_hyphen_values = true)]
-    bramble_flag: Vec<String>,
-    /// Path of `etcd`
-    #[arg(long, default_value_os_t = default_etcd())]
-    etcd: PathBuf,
-    /// Path of `kine`
-    #[arg(long, default_value_os_t = default_kine())]
-    kine: PathBuf,
+    #[command(flatten)]
+    programs: ProgramFlags,
     /// Path of the program with Kubernetes' control plane
     #[arg(long, default_value_os_t = cached("control-plane"))]
     control_plane: PathBuf,
@@ -91,16 +85,12 @@ struct CommandLine {
     /// Directory for the disk images, on the disk to measure
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     within: PathBuf,
+    /// Begins the report with the goals, and whether they are reached
+    #[arg(long)]
+    goals: bool,
     /// Also writes the report to this JSON file, after each part
     #[arg(long)]
     json: Option<PathBuf>,
-}
-
-#[derive(Subcommand)]
-enum Serve {
-    /// Runs the echo server
-    #[command(hide = true)]
-    ServeEcho { listen: SocketAddr },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -141,8 +131,7 @@ impl CommandLine {
 
     /// Returns the servers, with each binary of Bramble. Fails if a program is missing.
     fn entrants(&self) -> Result<Vec<Entrant>, BenchError> {
-        let (etcd, kine, bramble_flags) = (self.etcd.clone(), self.kine.clone(), self.bramble_flag.clone());
-        let mut programs = Programs { etcd, kine, bramble_flags, ..Programs::default() };
+        let mut programs = self.programs.with(None);
         programs.skip_media_probe();
         let mut entrants = Vec::new();
         for rival in self.rivals.iter().copied() {

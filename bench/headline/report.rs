@@ -5,12 +5,13 @@ use std::process::Command;
 use bramble_bench::BenchError;
 use bramble_bench::load::RESOURCES;
 use bramble_bench::machine::Board;
+use bramble_bench::versus::goals::{Outcome, outcomes, table};
 use bramble_bench::versus::programs::version;
 use bramble_bench::versus::scenes::{KIB, KUBERNETES};
 use bramble_bench::versus::{Column, DURABILITY, Rival};
 use serde_json::{Map, Value, json};
 
-use crate::goals::{Outcome, outcomes};
+use crate::goals;
 use crate::session::{MANY_CREATORS, Session};
 use crate::{CommandLine, Entrant, Part, card};
 
@@ -56,15 +57,9 @@ impl Setup {
             text += "**Some measurements failed.** The reasons are below their tables.\n\n";
         }
         let _ = writeln!(text, "{DURABILITY}\n");
-        for bramble in binaries(session) {
-            let outcomes = outcomes(&session.report, bramble);
-            let is_selected = |outcome: &&Outcome| outcome.is_measured() || session.has_failed;
-            let rows: String = outcomes.iter().filter(is_selected).map(Outcome::row).collect();
-            if !rows.is_empty() {
-                let head =
-                    format!("| | {bramble} | rival | its figure | ratio | goal | |\n{}|", "|---".repeat(7));
-                let _ = writeln!(text, "## Goals of {bramble}\n\n{head}\n{rows}");
-            }
+        for bramble in binaries(session).filter(|_| session.line.goals) {
+            let _ =
+                writeln!(text, "## Goals of {bramble}\n\n{}", table(&goals::all(), &session.report, bramble));
         }
         let _ = write!(text, "## Figures\n\n{}## Method\n\n", session.report.markdown(""));
         let line = session.line;
@@ -82,7 +77,10 @@ impl Setup {
         let goals = binaries(session).map(|bramble| {
             (
                 bramble.to_string(),
-                outcomes(&session.report, bramble).iter().map(Outcome::json).collect::<Value>(),
+                outcomes(&goals::all(), &session.report, bramble)
+                    .iter()
+                    .map(Outcome::json)
+                    .collect::<Value>(),
             )
         });
         let all = json!({
@@ -155,8 +153,8 @@ Part::Cpu => "**Fixed rates:** all servers run at the same time, and get the sam
              includes its share of the put; a turn ends when all events have arrived.".to_owned(),
 Part::Single => format!(
             "**Single server:** the scenes run without TLS, one after the other on the same server with {} keys. \
-             *echo* is a gRPC server without a store, and *bare* a synced overwrite of 4 KiB without a server. The put \
-             of one client needs to reach only one of its two goals. kine executes a plain put, which API servers do \
+             *echo* is a gRPC server without a store, and *bare* a synced overwrite of 4 KiB without a server. \
+             kine executes a plain put, which API servers do \
              not send, as a create, a get and an update, and acknowledges it even if a concurrent put prevents it.",
             KIB.keys
         ),

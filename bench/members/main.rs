@@ -11,9 +11,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use bramble_bench::load::{self, Plan, Work};
+use bramble_bench::versus::Scene;
 use bramble_bench::versus::cluster::{Cluster, SIZE};
-use bramble_bench::versus::programs::default_etcd;
-use bramble_bench::versus::{Figures, Programs, Report, Rival, WARM_UP, data};
+use bramble_bench::versus::programs::ProgramFlags;
+use bramble_bench::versus::scenes::{GETS, LONE_PUT, PUTS};
+use bramble_bench::versus::{Figures, Programs, Report, Rival, data};
 use bramble_bench::{BenchError, memory_figures};
 use clap::Parser;
 use tonic::transport::Channel;
@@ -25,12 +27,8 @@ struct CommandLine {
     /// Path of `bramble`; default: next to this program
     #[arg(long)]
     bramble: Option<PathBuf>,
-    /// Additional flags for `bramble`
-    #[arg(long, default_value = "--media=ssd", allow_hyphen_values = true)]
-    bramble_flag: Vec<String>,
-    /// Path of `etcd`
-    #[arg(long, default_value_os_t = default_etcd())]
-    etcd: PathBuf,
+    #[command(flatten)]
+    programs: ProgramFlags,
     /// Number of runs
     #[arg(long, default_value_t = 1)]
     runs: u32,
@@ -54,12 +52,15 @@ struct CommandLine {
     json: Option<PathBuf>,
 }
 
-/// The scenes: name, kind of request, and number of clients.
-const SCENES: [(&str, Work, u32); 4] = [
-    ("put 1 KiB, 1 client", Work::Put, 1),
-    ("put 1 KiB, 16 clients", Work::Put, 16),
-    ("put 1 KiB, 64 clients", Work::Put, 64),
-    ("get 1 KiB, 64 clients", Work::Get, 64),
+const SCENES: [Scene; 4] =
+    [LONE_PUT, Scene { name: "put 1 KiB, 16 clients", clients: 16, ..PUTS }, PUTS, GETS];
+
+/// The figures of a scene that the report shows, and their names in it.
+const SHOWN: [(&str, &str); 4] = [
+    ("per s", "per s"),
+    ("p50 µs", "p50 µs"),
+    ("p99 µs", "p99 µs"),
+    ("CPU µs/op", "CPU µs/op of all members"),
 ];
 
 #[tokio::main]
@@ -77,15 +78,11 @@ async fn main() -> ExitCode {
 }
 
 impl CommandLine {
-    fn programs(&self) -> Result<Programs, BenchError> {
-        let beside = || std::env::current_exe().ok().map(|own| own.with_file_name("bramble"));
-        let bramble = self.bramble.clone().or_else(beside).ok_or("cannot locate bramble; set --bramble")?;
-        let (etcd, bramble_flags) = (self.etcd.clone(), self.bramble_flag.clone());
-        Ok(Programs { bramble, etcd, bramble_flags, ..Programs::default() })
-    }
-
     async fn measure(&self) -> Result<Report, BenchError> {
-        let (programs, mut report) = (self.programs()?, Report::default());
+        let mut programs = self.programs.with(self.bramble.as_deref());
+        programs.skip_media_probe();
+
+        let mut report = Report::default();
         for run in 0..self.runs {
             for rival in [Rival::Bramble, Rival::Etcd] {
                 eprintln!("run {} of {}: {}", run + 1, self.runs, rival.name());
@@ -95,7 +92,7 @@ impl CommandLine {
                 }
                 let folder = tempfile::tempdir_in(&self.within)?;
                 let cluster = Cluster::start(rival, &programs, folder.path()).await?;
-                self.scenes(rival, cluster, u64::from(run), &mut report).await?;
+                self.scenes(rival, cluster, &mut report).await?;
             }
         }
         if let Some(path) = &self.json {
@@ -124,42 +121,20 @@ impl CommandLine {
         &self,
         rival: Rival,
         mut cluster: Cluster,
-        seed: u64,
+
         report: &mut Report,
     ) -> Result<(), BenchError> {
         cluster.settled().await?;
-        let channels = cluster.connect_all().await?;
-        for (name, work, clients) in SCENES {
-            let measured = Duration::from_secs(self.seconds);
-            let plan = Plan {
-                work,
-                data: data(10_000, 1024),
-                clients,
-                rate: None,
-                measured,
-                warm_up: WARM_UP,
-                seed,
-            };
-            let before = cluster.usage()?.cpu_s;
-            let told = load::run(&channels, &plan).await?;
-            if !told.failed.is_empty() {
-                return Err(BenchError::Failed(format!("{name}: {told}")));
-            }
-            // The rate during the warm-up is the same, so its requests can be added.
-            let worked = (measured + WARM_UP).as_secs_f64() * told.requests.per_s;
-            let usage = cluster.usage()?;
-            let cpu_us = (usage.cpu_s - before) * 1e6 / worked;
-            let [p50_us, _, p99_us, _] = told.requests.quantiles_us;
-            let mut figures = Figures::from([
-                ("per s", told.requests.per_s),
-                ("p50 µs", p50_us as f64),
-                ("p99 µs", p99_us as f64),
-                ("CPU µs/op of all members", cpu_us),
-            ]);
-            figures.extend(memory_figures!(usage, " of a member"));
-            report.add(name, rival, figures);
+        for scene in SCENES {
+            let channels = scene.connect(&cluster).await?;
+            let measured =
+                scene.measure(&cluster, &channels, None, Duration::from_secs(self.seconds)).await?;
+
+            let mut figures = Figures::from(SHOWN.map(|(name, shown)| (shown, measured.figures[name])));
+            figures.extend(memory_figures!(cluster.usage()?, " of a member"));
+            report.add(scene.name, rival, figures);
         }
-        drop(channels);
+
         for _ in 0..self.kills {
             let took = cluster.fail_over().await?;
             report.add(FAIL_OVER, rival, Figures::from([("ms", took.as_secs_f64() * 1e3)]));

@@ -11,17 +11,18 @@ mod other_writers;
 mod quiet;
 mod report;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_bench::BenchError;
 use bramble_bench::machine::{Board, word};
-use bramble_bench::versus::programs::{beside, default_etcd, default_kine, version};
+use bramble_bench::versus::baselines::Serve;
+use bramble_bench::versus::programs::ProgramFlags;
+use bramble_bench::versus::programs::version;
 use bramble_bench::versus::{Programs, Rival, baselines};
 use bramble_machine::throttling::Throttling;
-use clap::{Parser, Subcommand};
+use clap::Parser;
 
 use crate::board::Kind;
 use crate::location::Location;
@@ -60,15 +61,8 @@ struct CommandLine {
     /// Path of `bramble`; default: next to this program
     #[arg(long)]
     bramble: Option<PathBuf>,
-    /// Additional flag for `bramble`, besides --profile=pi; may be repeated
-    #[arg(long, allow_hyphen_values = true)]
-    bramble_flag: Vec<String>,
-    /// Path of `etcd`; left out if it does not exist
-    #[arg(long, default_value_os_t = default_etcd())]
-    etcd: PathBuf,
-    /// Path of `kine`; left out if it does not exist
-    #[arg(long, default_value_os_t = default_kine())]
-    kine: PathBuf,
+    #[command(flatten)]
+    programs: ProgramFlags,
     /// Servers to compare
     #[arg(long, value_enum, value_delimiter = ',', default_value = "bramble,etcd,kine")]
     rivals: Vec<Rival>,
@@ -78,13 +72,6 @@ struct CommandLine {
     /// Emulator with its arguments, to run Bramble and the echo server
     #[arg(long, default_value = "")]
     through: String,
-}
-
-#[derive(Subcommand)]
-enum Serve {
-    /// Runs the echo server
-    #[command(hide = true)]
-    ServeEcho { listen: SocketAddr },
 }
 
 fn minutes(text: &str) -> Result<f64, BenchError> {
@@ -105,15 +92,10 @@ impl CommandLine {
     }
 
     fn programs(&self) -> Result<Programs, BenchError> {
-        let own = self.bramble_flag.iter().cloned();
-        let programs = Programs {
-            bramble: self.bramble.clone().unwrap_or_else(|| beside("bramble")),
-            etcd: self.etcd.clone(),
-            kine: self.kine.clone(),
-            bramble_flags: std::iter::once("--profile=pi".to_owned()).chain(own).collect(),
-            through: self.through.split_whitespace().map(str::to_owned).collect(),
-            ..Programs::default()
-        };
+        let mut programs = self.programs.with(self.bramble.as_deref());
+        programs.bramble_flags.insert(0, "--profile=pi".to_owned());
+        programs.through = self.through.split_whitespace().map(str::to_owned).collect();
+
         match programs.missing(Rival::Bramble) {
             Some(why) if self.rivals.contains(&Rival::Bramble) => Err(why.into()),
             _ => Ok(programs),

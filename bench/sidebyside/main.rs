@@ -4,12 +4,10 @@
 //! ```text
 //! sidebyside --within /var/tmp --runs 3 --paced-seconds 600 --json figures.json > figures.md
 //! ```
-mod goals;
 mod scenes;
 mod soak;
 mod storage;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,13 +16,15 @@ use bramble_bench::cardsim::cost::{PRESETS, Preset};
 use bramble_bench::cardsim::{Card, CardOptions};
 use bramble_bench::disk::Disk;
 use bramble_bench::shape::{Log, Shape};
-use bramble_bench::versus::programs::{beside, default_etcd, default_kine};
+use bramble_bench::versus::baselines::Serve;
+use bramble_bench::versus::goals;
+use bramble_bench::versus::programs::ProgramFlags;
 use bramble_bench::versus::scenes::LONE_PUT;
 use bramble_bench::versus::{
     Figures, ManyKeys, Programs, Report, Rival, Running, Scene, WARM_UP, at_rest, baselines,
 };
 use bramble_bench::{BenchError, memory_figures};
-use clap::{Parser, Subcommand};
+use clap::Parser;
 
 use crate::scenes::{Lengths, SCENES};
 use crate::storage::Storage;
@@ -49,15 +49,8 @@ struct CommandLine {
     /// Path of `bramble`; default: next to this program
     #[arg(long)]
     bramble: Option<PathBuf>,
-    /// Additional flag for `bramble`; may be repeated
-    #[arg(long, allow_hyphen_values = true)]
-    bramble_flag: Vec<String>,
-    /// Path of `etcd`
-    #[arg(long, default_value_os_t = default_etcd())]
-    etcd: PathBuf,
-    /// Path of `kine`; left out if it does not exist
-    #[arg(long, default_value_os_t = default_kine())]
-    kine: PathBuf,
+    #[command(flatten)]
+    programs: ProgramFlags,
     /// Servers to compare
     #[arg(long, value_enum, value_delimiter = ',', default_value = "bramble,etcd,kine,echo")]
     rivals: Vec<Rival>,
@@ -125,13 +118,6 @@ fn positive(text: &str) -> Result<f64, BenchError> {
     }
 }
 
-#[derive(Subcommand)]
-enum Serve {
-    /// Runs the echo server
-    #[command(hide = true)]
-    ServeEcho { listen: SocketAddr },
-}
-
 impl CommandLine {
     fn lengths(&self) -> Lengths {
         let (paced, closed) = (Duration::from_secs(self.paced_seconds), Duration::from_secs(self.seconds));
@@ -154,13 +140,7 @@ impl CommandLine {
     }
 
     fn programs(&self) -> Result<Programs, BenchError> {
-        let mut programs = Programs {
-            bramble: self.bramble.clone().unwrap_or_else(|| beside("bramble")),
-            etcd: self.etcd.clone(),
-            kine: self.kine.clone(),
-            bramble_flags: self.bramble_flag.clone(),
-            ..Programs::default()
-        };
+        let mut programs = self.programs.with(self.bramble.as_deref());
         if let Some(why) = self.rivals.iter().find_map(|rival| programs.missing(*rival)) {
             return Err(why.into());
         }
@@ -340,16 +320,14 @@ fn pin_and_run<T>(
 }
 
 fn compare_with_goals(mut line: CommandLine) -> Result<(), BenchError> {
-    line.only = goals::GOALS.map(|(scene, ..)| scene.to_owned()).into();
+    line.only = goals::COMMON.map(|goal| goal.scene.to_owned()).into();
     let shared = pin_and_run(&line, line.compare())?;
     line.pinned = true;
     let pinned = pin_and_run(&line, line.compare())?;
-    println!(
-        "{}\n{}{}",
-        goals::table(&shared, &pinned),
-        shared.markdown("shared"),
-        pinned.markdown("pinned")
-    );
+    for (name, report) in [("shared", &shared), ("pinned", &pinned)] {
+        let table = goals::table(&goals::COMMON, report, &Rival::Bramble.into());
+        println!("## CPUs {name}\n\n{table}\n{}", report.markdown(name));
+    }
     if let Some(path) = &line.json {
         write(
             path,
@@ -361,10 +339,10 @@ fn compare_with_goals(mut line: CommandLine) -> Result<(), BenchError> {
 
 fn main() -> ExitCode {
     let mut line = CommandLine::parse();
-    let kine = Programs { kine: line.kine.clone(), ..Programs::default() };
+
     if line.serve.is_none()
         && line.rivals.contains(&Rival::Kine)
-        && let Some(why) = kine.missing(Rival::Kine)
+        && let Some(why) = line.programs.with(None).missing(Rival::Kine)
     {
         eprintln!("sidebyside: left out: {why}");
         line.rivals.retain(|rival| *rival != Rival::Kine);

@@ -56,3 +56,14 @@ impl Kv for Echo {
         not_compared()
     }
 }
+
+/// The subcommand with which a comparison starts itself as the echo server.
+#[derive(clap::Subcommand)]
+pub enum Serve {
+    /// Runs the echo server
+    #[command(hide = true)]
+    ServeEcho {
+        /// Address to listen on
+        listen: SocketAddr,
+    },
+}

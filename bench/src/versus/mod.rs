@@ -6,6 +6,7 @@
 pub mod baselines;
 mod certificates;
 pub mod cluster;
+pub mod goals;
 mod many;
 mod plots;
 pub mod programs;

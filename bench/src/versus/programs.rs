@@ -9,6 +9,33 @@ use super::{Certificates, Rival};
 const ETCD_MODULE: &str = include_str!("../../../tests/clients/oracle/go.mod");
 const KINE_MODULE: &str = include_str!("../../../tests/clients/kine/go.mod");
 
+/// The flags with which every comparison finds its servers.
+#[derive(clap::Args)]
+pub struct ProgramFlags {
+    /// Additional flag for `bramble`; may be repeated
+    #[arg(long, allow_hyphen_values = true)]
+    pub bramble_flag: Vec<String>,
+    /// Path of `etcd`
+    #[arg(long, default_value_os_t = default_etcd())]
+    pub etcd: PathBuf,
+    /// Path of `kine`
+    #[arg(long, default_value_os_t = default_kine())]
+    pub kine: PathBuf,
+}
+
+impl ProgramFlags {
+    /// Returns the programs, with this `bramble` or else the one next to this program.
+    pub fn with(&self, bramble: Option<&Path>) -> Programs {
+        Programs {
+            bramble: bramble.map_or_else(|| beside("bramble"), Path::to_owned),
+            etcd: self.etcd.clone(),
+            kine: self.kine.clone(),
+            bramble_flags: self.bramble_flag.clone(),
+            ..Programs::default()
+        }
+    }
+}
+
 /// The programs of the servers, and how they are started.
 #[derive(Clone, Default)]
 pub struct Programs {

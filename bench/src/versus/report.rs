@@ -72,15 +72,16 @@ impl Spread {
         Some(Spread { median: (seen[(seen.len() - 1) / 2] + seen[seen.len() / 2]) / 2.0, least, most })
     }
 
-    /// Returns the median, with minimum and maximum in brackets if they differ.
+    /// Returns the median, with minimum and maximum in brackets if they differ. A spread above 2 % supports two digits.
     pub fn text(self) -> String {
-        let Spread { median, least, most } = self;
-        if least == most {
-            short(median)
-        } else {
-            format!("{} ({}–{})", short(median), short(least), short(most))
-        }
+        let digits = if self.most - self.least > self.median.abs() * 0.02 { 2 } else { 3 };
+        let [median, least, most] = [self.median, self.least, self.most].map(|value| rounded(value, digits));
+        if least == most { median.to_string() } else { format!("{median} ({least}–{most})") }
     }
+}
+
+fn rounded(value: f64, significant_digits: usize) -> f64 {
+    format!("{value:.*e}", significant_digits - 1).parse().unwrap_or(value)
 }
 
 /// Formats a value with about four digits.
@@ -157,11 +158,6 @@ impl Report {
         results.and_then(|results| results.rivals.get(column)).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the median of a server's figure divided by that of etcd; `None` if one of them was not measured.
-    pub fn ratio_to_etcd(&self, scene: &str, rival: Rival, figure: &str) -> Option<f64> {
-        ratio(self.runs(scene, &rival.into()), self.runs(scene, &Rival::Etcd.into()), figure)
-    }
-
     /// Returns every figure of every run.
     pub fn json(&self) -> Value {
         let scenes = self.scenes.iter().map(|scene| {
@@ -232,7 +228,7 @@ mod tests {
         }
         let text = report.markdown("board");
         assert!(text.contains("| board | Bramble | etcd | Bramble ÷ etcd |"), "{text}");
-        assert!(text.contains("| per s | 20.00 (10.00–30.00) | 80.00 | 0.25 |"), "{text}");
+        assert!(text.contains("| per s | 20 (10–30) | 80 | 0.25 |"), "{text}");
         assert_eq!(report.json()["scene"]["Bramble"][1]["per s"], 10.0);
         let even = [1.0, 2.0, 4.0, 9.0].map(|value| Figures::from([("x", value)]));
         assert_eq!(Spread::of(&even, "x").map(|spread| spread.median), Some(3.0));
@@ -254,7 +250,7 @@ mod tests {
             text.contains("| Bramble | Bramble 2 | kine | Bramble ÷ kine | Bramble 2 ÷ Bramble |"),
             "{text}"
         );
-        assert!(text.contains("| per s | 10.00 | 15.00 | – | – | 1.50 |\n\nkine: no leases\n"), "{text}");
+        assert!(text.contains("| per s | 10 | 15 | – | – | 1.50 |\n\nkine: no leases\n"), "{text}");
         assert_eq!(report.compact_json()["scene"]["servers"]["Bramble 2"]["per s"], json!([15.0]));
     }
 }
