@@ -108,14 +108,19 @@ fn unions_lists_and_nesting() {
     let Some(Request::RequestPut(put)) = &inner.failure[0].request else { panic!("{txn:?}") };
     assert_eq!((put.key.as_ref(), put.value.as_ref()), (&b"a"[..], &b"1"[..]));
     let twice = r#"{"request_put":{},"request_range":{}}"#;
-    assert!(serde_json::from_str::<pb::RequestOp>(twice).is_err(), "one of them only");
+    assert!(serde_json::from_str::<pb::RequestOp>(twice).expect_err("one of them only").is_data());
     let filters: pb::WatchCreateRequest =
         serde_json::from_str(r#"{"filters":["NODELETE",0]}"#).expect("filters");
     assert_eq!(filters.filters, [1, 0]);
     let none: pb::WatchCreateRequest = serde_json::from_str(r#"{"filters":null}"#).expect("no filters");
     assert!(none.filters.is_empty());
-    let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(60), "}]}".repeat(60));
-    assert!(serde_json::from_str::<pb::TxnRequest>(&deep).is_err(), "too deep");
+
+    let nested = |depth| {
+        let json = r#"{"success":[{"request_txn":"#.repeat(depth) + "{}" + &"}]}".repeat(depth);
+        serde_json::from_str::<pb::TxnRequest>(&json)
+    };
+    nested(10).expect("not too deep");
+    assert!(nested(60).expect_err("too deep").to_string().contains("recursion limit"));
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn leases_end_when_the_program_advances_the_time() {
     let gone = store.lease_keep_alive(lease, seconds(116)).expect_err("it ended");
     assert!(matches!(gone, EmbeddedError::Refused(Refusal::LeaseNotFound)));
     let chosen = store.lease_grant(LeaseId(77), 5).expect("grant");
-    assert!(store.lease_grant(chosen, 5).is_err(), "the id is taken");
+    assert!(matches!(store.lease_grant(chosen, 5), Err(EmbeddedError::Refused(Refusal::LeaseExists))));
     store.lease_revoke(chosen).expect("revoke");
     assert_eq!(store.maintain(seconds(500)).expect("maintain").next_lease_end, None);
 }

@@ -99,7 +99,8 @@ impl Lab {
         assert_eq!(state(&store), self.states[&saved]);
         assert!(store.revision() >= self.newest() + LEAP / 2, "{}", store.revision());
         let old = RangeRequest { revision: saved.max(2), ..RangeRequest::new(KeyRange::single("key/000")) };
-        assert!(store.range(&old).is_err(), "history of another meaning");
+        let refusal = store.range(&old).expect_err("history of another meaning").to_string();
+        assert!(refusal.contains("compacted"), "{refusal}");
         // The store must keep working until the old history has been deleted.
         self.put(&store, "after", "the repair");
         while store.maintain(std::time::Duration::ZERO).expect("the disk works").more {}

@@ -1,8 +1,7 @@
 //! Debian's Patroni manages two PostgreSQL servers with Bramble, through its `etcd3` section and the JSON
 //! gateway. They elect a leader, replicate, and fail over when the leader and its database are killed.
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -36,7 +35,7 @@ fn patroni_fails_over() {
     one.sql(&format!("create table rows as select generate_series(1, {ROWS}) as i"))
         .expect("a leader writes");
     two.wait("has the rows", |node| node.rows() == Some(ROWS));
-    assert!(two.sql("insert into rows values (0)").is_err(), "a follower writes");
+    assert!(two.sql("insert into rows values (0)").expect_err("a follower").contains("read-only"));
 
     one.kill();
     two.wait("leads", |node| node.is("primary"));

@@ -38,7 +38,7 @@ async fn more_streams_than_the_flag_allows_are_refused() {
     }
 }
 
-/// Sends pings at this interval, with a stream open, until the connection ends or enough have been answered.
+/// Sends pings at this interval, with a stream open, and returns the GOAWAY; `None` if all were answered.
 async fn ping_every(server: std::net::SocketAddr, pause: Duration) -> Option<(u32, String)> {
     let mut raw = Raw::connect(1, server, &[]).await.expect("a connection");
     raw.begin(1, WATCH).await.expect("sent");
@@ -46,7 +46,7 @@ async fn ping_every(server: std::net::SocketAddr, pause: Duration) -> Option<(u3
     while answered < 6 {
         raw.send(PING, 0, 0, &[7; 8]).await.expect("sent");
         loop {
-            let frame = raw.next().await?;
+            let frame = raw.next().await.expect("the connection ends only after a GOAWAY");
             match frame.kind {
                 GOAWAY => {
                     let code = u32::from_be_bytes(frame.payload[4..8].try_into().expect("four bytes"));

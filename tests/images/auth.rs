@@ -13,10 +13,10 @@ fn assert_alice(server: &Server) {
         |arguments: &[&str]| etcdctl(server, &[&alice[..], arguments].concat()).output().expect("it runs");
     let read = run(&["get", "tea/cup"]);
     assert!(read.status.success() && read.stdout == b"tea/cup\nfull\n", "{read:?}");
-    assert!(!run(&["put", "tea/cup", "empty"]).status.success(), "she may only read");
+    assert_refused(&run(&["put", "tea/cup", "empty"]), "permission denied");
     let wrong =
         etcdctl(server, &["--user", "alice:looking-glass", "get", "tea/cup"]).output().expect("it runs");
-    assert!(!wrong.status.success(), "not her password");
+    assert_refused(&wrong, "authentication failed");
     done(&mut etcdctl(server, &["--user", "root:queen", "put", "tea/pot", "warm"]));
 }
 
@@ -40,7 +40,7 @@ async fn users_keep_passwords_and_permissions() {
     assert_alice(&bramble);
     let save = |server: &Server, file: &Path| {
         let refused = etcdctl(server, &["--user", "alice:wonderland", "snapshot", "save"]).arg(file).output();
-        assert!(!refused.expect("it runs").status.success(), "a snapshot is root's");
+        assert_refused(&refused.expect("it runs"), "etcdserver: ");
         done(etcdctl(server, &["--user", "root:queen", "snapshot", "save"]).arg(file));
     };
     let file = scratch.path().join("ours.db");
@@ -52,4 +52,11 @@ async fn users_keep_passwords_and_permissions() {
     let dir = scratch.path().join("bramble");
     tools.import(&file, &dir, &[]);
     assert_alice(&Setup::bramble().data_dir(&dir).start());
+}
+
+fn assert_refused(output: &std::process::Output, reason: &str) {
+    assert!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason),
+        "{output:?}"
+    );
 }

@@ -71,7 +71,8 @@ async fn all_go_at_once(members: usize, by_lease: bool) {
     let is_small = async || status(&urls[members - 1]).await.filter(|status| status.db_size < 2 << 20);
     eventually("the files are small again", is_small).await;
     let ended = stalled.message().await;
-    assert!(ended.is_err(), "{:?}", ended.map(|response| response.map(|response| response.events.len())));
+    let events = ended.map(|response| response.map(|response| response.events.len()));
+    assert_eq!(events.map_err(|status| status.code()), Err(tonic::Code::Unavailable));
     boards.assert_within_memory();
 }
 

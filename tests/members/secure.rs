@@ -31,8 +31,12 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
     assert!(cluster.ctl(1, "cert issue other").expect_err("files exist").contains("already exists"));
     assert!(cluster.ctl(1, "cert issue ../x --dir x").expect_err("a bad name").contains("not a valid name"));
     assert!(!cluster.home(1).join("x/client.key").exists());
-    for stranger in ["--endpoints=http://10.77.0.1:2379", "--endpoints=10.77.0.1:2379 --cacert=ca.crt"] {
-        cluster.ctl(1, &format!("{stranger} get k")).expect_err("no certificate");
+    for (stranger, cause) in [
+        ("--endpoints=http://10.77.0.1:2379", "expects TLS"),
+        ("--endpoints=10.77.0.1:2379 --cacert=ca.crt", "requires a client certificate"),
+    ] {
+        let refusal = cluster.ctl(1, &format!("{stranger} get k")).expect_err("no certificate");
+        assert!(refusal.contains(cause), "{refusal}");
     }
 
     // The peer port refuses the client's certificate in the handshake.
@@ -113,7 +117,8 @@ fn a_revocation_closes_connections_and_reaches_members_that_were_down() {
     // A new card gets the revocation, too.
     cluster.wipe(2);
     cluster.invite(0, 2);
-    cluster.ctl(0, &format!("{} get k", client(".", 2))).expect_err("revoked");
+    let refusal = cluster.ctl(0, &format!("{} get k", client(".", 2))).expect_err("revoked");
+    assert!(refusal.contains("was revoked"), "{refusal}");
     cluster.ctl(0, &format!("{} get k", client("kept", 2))).expect("the same authority");
 
     cluster.kill(1);

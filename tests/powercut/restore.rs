@@ -352,7 +352,8 @@ fn a_card_that_fails_or_is_full_keeps_its_store() {
 fn full(bench: &Bench) {
     let filler = bench.card.files().join("filler");
     let mut written = std::fs::File::create(&filler).expect("made");
-    std::io::copy(&mut std::io::repeat(7), &mut written).expect_err("it is full");
+    let error = std::io::copy(&mut std::io::repeat(7), &mut written).expect_err("it is full");
+    assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     drop(written);
     let output = bench.restore(1).output().expect("it runs");
     let message = String::from_utf8_lossy(&output.stderr).to_lowercase();

@@ -173,7 +173,7 @@ async fn roles_and_their_errors() {
     world.revoke(None, "a", "m", "\0").await.expect("revoked");
     assert_eq!(permissions_of(&world, None, "a").await.expect("permissions"), granted[..2]);
 
-    assert!(permissions_of(&world, None, "root").await.is_err(), "it was never added");
+    assert_eq!(permissions_of(&world, None, "root").await, Err(failed("etcdserver: role name not found")));
     world.add_role(None, "root").await.expect("added");
     assert_eq!(permissions_of(&world, None, "root").await.expect("everything"), [permission(2, "", "\0")]);
     world.stop().await;

@@ -83,7 +83,10 @@ async fn invalid_requests_are_refused_and_write_nothing() {
 #[tokio::test]
 async fn compaction_forgets_and_a_physical_one_waits_for_it() {
     let dir = tempfile::tempdir().expect("a directory");
-    let node = start(dir.path()).await;
+    // The erasure takes 25 steps, with pauses between them.
+    let node =
+        super::builder(dir.path()).flag("compaction-batch-limit", "100").build().await.expect("started");
+    node.ready(super::PATIENCE).await.expect("ready");
     let client = node.client();
     for n in 0..3000 {
         client.put(&anyone(), put("k", &n.to_string())).await.expect("answered");
@@ -91,6 +94,11 @@ async fn compaction_forgets_and_a_physical_one_waits_for_it() {
     let before = client.hash_kv(&anyone(), 0).await.expect("hashed").body;
     assert_eq!((before.compact_revision, before.hash_revision), (-1, 3001));
     within("physical compaction", client.compact(&anyone(), 2500, true)).await.expect("compacted");
+    let metrics = node.metrics_text();
+    let erased =
+        metrics.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_db_compaction_keys_total "));
+    assert_eq!(erased, Some("2498"));
+
     let old = RangeRequest { revision: 2000, ..get("k") };
     let refused = client.range(&anyone(), old, Consistency::Linearizable).await.map(|_| ());
     assert_eq!(refused, Err(Refusal::Compacted { wanted: 2000, compacted: 2500 }.into()));

@@ -60,7 +60,10 @@ async fn a_node_that_was_dropped_lost_nothing_it_had_acknowledged() {
         // A client that still exists does not keep the engine open.
         let client = node.client();
         drop(node);
-        assert!(client.put(&anyone(), put("late", "v")).await.is_err());
+        assert_eq!(
+            client.put(&anyone(), put("late", "v")).await.err(),
+            Some(bramble_server::NotNow::Stopped.into())
+        );
     }
 }
 

@@ -199,7 +199,7 @@ async fn streams_end_with_the_node_and_shutdown_is_quick() {
     for mut stream in streams {
         assert!(within("the end", stream.next()).await.is_none());
     }
-    assert!(client.watch(&anyone()).await.is_err());
+    assert_eq!(client.watch(&anyone()).await.err(), Some(bramble_server::NotNow::Stopped.into()));
 }
 
 /// The records before these deletes take more memory than the hub holds for one revision.

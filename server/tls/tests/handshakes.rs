@@ -163,7 +163,8 @@ fn nobody_else_is_let_in() {
             ("a server without a name", "version1", "server", "ca", "ca", none(), "localhost"),
         ] {
             let handshake = Handshake { server, client, server_trusts, client_trusts, revoked, version };
-            assert!(handshake.run(name).is_err(), "{what} with {version:?}");
+            let refusal = handshake.run(name).expect_err(what).to_string();
+            assert!(refusal.contains("invalid peer certificate"), "{what} with {version:?}: {refusal}");
         }
     }
 }

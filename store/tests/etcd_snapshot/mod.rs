@@ -5,6 +5,7 @@ pub mod state;
 
 use crate::common::with_seeds;
 use bramble_store::engine::mem::Mem;
+use bramble_store::error::{ReadError, Refusal};
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{
     EtcdExport, Given, ImportError, Imported, check_trailer, has_trailer, import,
@@ -59,7 +60,8 @@ fn raised_revisions_leave_nothing_to_watch_from() {
         let raised = view.revision() + raise;
         assert_eq!((done.file_revision, done.revision, done.compacted), (view.revision(), raised, raised));
         assert_eq!((copy.view().revision(), copy.view().compacted()), (raised, raised));
-        assert!(copy.view().changes(view.revision(), 10).is_err(), "compacted");
+        let history = copy.view().changes(view.revision(), 10);
+        assert!(matches!(history, Err(ReadError::Refused(Refusal::Compacted { .. }))), "{history:?}");
         state::assert_same_keys(&view, &copy.view());
         while writer.scrub(50).expect("memory") != store::Scrub::Idle {}
         assert_eq!(writer.erased() > 0, done.versions > done.keys, "what is compacted goes");

@@ -12,6 +12,7 @@ use crate::etcd_snapshot::state::{
 };
 use bramble_store::engine::Read;
 use bramble_store::engine::mem::Mem;
+use bramble_store::error::{ReadError, Refusal};
 use bramble_store::snapshot::etcd::{Given, Imported};
 use bramble_store::snapshot::image::{Image, ImageExport, ImageLoadError, Label, load};
 use bramble_store::store::{self, ReadView};
@@ -75,7 +76,8 @@ fn raised_revisions_leave_nothing_to_watch_from() {
         let raised = view.revision() + raise;
         assert_eq!((done.file_revision, done.revision, done.compacted), (view.revision(), raised, raised));
         assert_eq!((copy.view().revision(), copy.view().compacted()), (raised, raised));
-        assert!(copy.view().changes(view.revision(), 10).is_err(), "compacted");
+        let history = copy.view().changes(view.revision(), 10);
+        assert!(matches!(history, Err(ReadError::Refused(Refusal::Compacted { .. }))), "{history:?}");
         while writer.scrub(50).expect("memory") != store::Scrub::Idle {}
         assert_same_keys(&view, &copy.view());
         write_and_delete_everything(&mut writer, &copy);

@@ -340,6 +340,7 @@ mod tests {
 
     #[test]
     fn a_certificate_needs_its_key() {
-        assert!(Line::try_parse_from(["x", "--cert", "c.pem"]).is_err());
+        let without_key = Line::try_parse_from(["x", "--cert", "c.pem"]).err().map(|error| error.kind());
+        assert_eq!(without_key, Some(clap::error::ErrorKind::MissingRequiredArgument));
     }
 }
