@@ -116,7 +116,8 @@ fn anywhere(source: &Source) -> Vec<String> {
 }
 
 fn length(source: &Source) -> Option<String> {
-    let lines = source.text.lines().count();
+    let before_tests = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = before_tests.lines().filter(|line| !line.is_empty()).count();
     let long = source.is_rust() && !source.is_generated() && lines > FILE_LINES_MAX;
     long.then(|| format!("{}: {lines} lines; a file holds one idea, {FILE_LINES_MAX} at most", source.path))
 }
@@ -188,6 +189,10 @@ fn planted_breaches_are_seen() {
     }
     let long = Source { path: "store/src/state.rs".to_string(), text: "//\n".repeat(FILE_LINES_MAX + 1) };
     assert!(!breaches_in(&[long]).is_empty(), "a long file is not seen");
+
+    let text = "//\n\n".repeat(FILE_LINES_MAX) + "#[cfg(test)]\nmod tests {\n}\n";
+    assert_eq!(length(&Source { path: "store/src/state.rs".to_string(), text }), None);
+
     let comment =
         Source { path: "store/src/state.rs".to_string(), text: "// as openraft does\n".to_string() };
     assert_eq!(breaches_in(&[comment]), Vec::<String>::new(), "comments may name anything");

@@ -15,7 +15,7 @@ pub const TOP_LEVEL: &[&str] = &[
     "tools",
 ];
 
-/// The maximum number of lines in a file, except for generated code.
+/// The maximum number of lines in a file. Blank lines, inline tests and generated code do not count.
 pub const FILE_LINES_MAX: usize = 600;
 
 /// Forbids the files under `under`, except for those under `except`, to name these crates or modules in code.
