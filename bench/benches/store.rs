@@ -73,12 +73,14 @@ fn apply_to<E: Engine>(criterion: &mut Criterion, name: &str, engine: impl Fn() 
         group.throughput(Throughput::Elements(entries));
         group.bench_function(BenchmarkId::from_parameter(entries), |bench| {
             let fresh = || filled(engine(), KEYS, VALUE_BYTES).expect("a filled store").0;
-            let (mut writer, mut next) = (fresh(), KEYS);
+            let mut writer = fresh();
+            let mut next = KEYS;
             bench.iter_custom(|iterations| {
                 let mut spent = Duration::ZERO;
                 for _ in 0..iterations {
                     if next > KEYS + APPLIED_MAX {
-                        (writer, next) = (fresh(), KEYS);
+                        writer = fresh();
+                        next = KEYS;
                     }
                     let batch = puts(next, entries, KEYS, VALUE_BYTES);
                     next += entries;
@@ -180,7 +182,9 @@ fn permit(criterion: &mut Criterion) {
         assert!(applied.answers[0].outcome.is_ok(), "{:?}", applied.answers);
     };
     for name in ["root", "user"] {
-        let (name, password, no_password) = (name.to_owned(), "hash".into(), false);
+        let name = name.to_owned();
+        let password = "hash".into();
+        let no_password = false;
         change(AuthChange::UserAdd { name, password, no_password });
     }
     change(AuthChange::UserGrantRole { user: "root".into(), role: "root".into() });

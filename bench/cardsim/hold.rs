@@ -74,7 +74,8 @@ fn parse(line: &str) -> Option<HoldCommand> {
     Some(match words.as_slice() {
         ["cut", rest @ ..] => cut(rest).map(|(cut, seed)| HoldCommand::Cut(cut, seed))?,
         ["cut-at", count, rest @ ..] => {
-            let ((cut, seed), after) = (cut(rest)?, nth(count)?);
+            let (cut, seed) = cut(rest)?;
+            let after = nth(count)?;
             HoldCommand::CutAt(after, cut, seed)
         }
         ["on"] => HoldCommand::On,

@@ -115,7 +115,9 @@ impl Slot {
             FileSystem::Ext4 => CardOptions::ext4(),
             FileSystem::Xfs => CardOptions::xfs(),
         };
-        let (bytes, mount_options, within) = (self.mib << 20, self.mount_options, self.within);
+        let bytes = self.mib << 20;
+        let mount_options = self.mount_options;
+        let within = self.within;
         CardOptions { bytes, mount_options, within, preset, ..usual }
     }
 }

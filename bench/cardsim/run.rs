@@ -69,7 +69,8 @@ struct Signals {
 
 impl Signals {
     fn new() -> io::Result<Signals> {
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
         Ok(Signals { interrupt, terminate })
     }
 

@@ -65,20 +65,22 @@ impl Site {
     async fn read(&mut self) -> Result<Reading, BenchError> {
         let (revision, renewed) = self.revisions(&format!("/registry/leases/kube-node-lease/{NODE}")).await?;
         rustix::fs::syncfs(File::open(self.disk.files())?).map_err(std::io::Error::from)?;
-        let (asked, store) = (self.disk.device().io_counts()?, self.server.process_usage()?);
+        let asked = self.disk.device().io_counts()?;
+        let store = self.server.process_usage()?;
         Ok(Reading { at: Instant::now(), revision, renewed, asked, store, plane_cpu_s: self.plane.cpu_s()? })
     }
 }
 
 impl Reading {
     fn since(&self, before: &Reading) -> Result<Figures, BenchError> {
-        let (length, asked) = (self.at - before.at, self.asked - before.asked);
+        let length = self.at - before.at;
+        let asked = self.asked - before.asked;
         if length >= RENEWED_WITHIN && self.renewed == before.renewed {
             return Err("the node did not renew its lease".into());
         }
         let minutes = length.as_secs_f64() / 60.0;
-        let (store_s, plane_s) =
-            (self.store.cpu_s - before.store.cpu_s, self.plane_cpu_s - before.plane_cpu_s);
+        let store_s = self.store.cpu_s - before.store.cpu_s;
+        let plane_s = self.plane_cpu_s - before.plane_cpu_s;
         let mut figures = Figures::from([
             ("device MB/day", asked.bytes as f64 / 1e6 / minutes * 1440.0),
             ("flushes/min", asked.flushes as f64 / minutes),

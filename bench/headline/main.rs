@@ -167,7 +167,8 @@ impl CommandLine {
         if self.parts.iter().filter_map(matches).max() == Some(0) {
             return Err("--only matches no scene".into());
         }
-        let (setup, mut session) = (Setup::describe(self, &entrants), Session::new(self, &entrants));
+        let setup = Setup::describe(self, &entrants);
+        let mut session = Session::new(self, &entrants);
         setup.save(&session)?;
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
         for part in &self.parts {

@@ -27,8 +27,10 @@ pub struct Plane {
 impl Plane {
     /// Starts the API server on the store at `url`.
     pub fn start(program: &Path, url: &str) -> Result<Plane, BenchError> {
-        let (program, dir) = (std::path::absolute(program)?, tempfile::tempdir()?);
-        let (port, token) = (free_ports(1)?[0], fs::read_to_string("/proc/sys/kernel/random/uuid")?);
+        let program = std::path::absolute(program)?;
+        let dir = tempfile::tempdir()?;
+        let port = free_ports(1)?[0];
+        let token = fs::read_to_string("/proc/sys/kernel/random/uuid")?;
         let cluster =
             json!({ "server": format!("https://127.0.0.1:{port}"), "insecure-skip-tls-verify": true });
         let config = json!({

@@ -24,7 +24,9 @@ impl Setup {
     pub fn describe(line: &CommandLine, entrants: &[Entrant]) -> Setup {
         let Board { facts: machine, .. } = Board::find();
         let fact = |name: &str| machine.get(name).map_or("unknown", String::as_str);
-        let (cpus, cpu, memory) = (fact("processors"), fact("processor"), fact("memory"));
+        let cpus = fact("processors");
+        let cpu = fact("processor");
+        let memory = fact("memory");
         let command: Vec<_> =
             std::iter::once("headline".to_owned()).chain(std::env::args().skip(1).map(quoted)).collect();
         let mut facts = vec![

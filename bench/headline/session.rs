@@ -154,9 +154,11 @@ impl<'a> Session<'a> {
         let cluster =
             Cluster::start(entrant.column.rival, &entrant.programs.with_tls()?, &disk.files()).await?;
         cluster.settled().await?;
-        let (begun, before) = (Instant::now(), cluster.usage()?);
+        let begun = Instant::now();
+        let before = cluster.usage()?;
         tokio::time::sleep(self.line.members_idle_seconds).await;
-        let (usage, seconds) = (cluster.usage()?, begun.elapsed().as_secs_f64());
+        let usage = cluster.usage()?;
+        let seconds = begun.elapsed().as_secs_f64();
         let mut idle = Figures::from(memory_figures!(usage, ""));
         idle.insert("CPU ms/s", (usage.cpu_s - before.cpu_s) * 1e3 / seconds);
         create(&cluster.as_ref()[0], &KUBERNETES.data).await?;
@@ -166,8 +168,10 @@ impl<'a> Session<'a> {
     }
 
     async fn single(&mut self, entrant: &Entrant, disk: &Disk) -> Result<(), BenchError> {
-        let (column, mut server) = (&entrant.column, start(entrant, disk).await?);
-        let (is_store, mut scenes) = (column.rival != Rival::Echo, selected(self.line));
+        let column = &entrant.column;
+        let mut server = start(entrant, disk).await?;
+        let is_store = column.rival != Rival::Echo;
+        let mut scenes = selected(self.line);
         if is_store {
             self.report.add(STARTED, column.clone(), memory_figures!(server.process_usage()?, "").into());
             create(&server, &KIB).await?;
@@ -201,10 +205,12 @@ impl<'a> Session<'a> {
     }
 
     async fn million(&mut self, entrant: &Entrant, disk: &Disk) -> Result<(), BenchError> {
-        let (many, Entrant { column, programs }) = (self.many(), entrant);
+        let many = self.many();
+        let Entrant { column, programs } = entrant;
         // SQLite has one writer. Concurrent clients keep it from resetting its WAL, which would fill the disk.
         let many = if column.rival == Rival::Kine { ManyKeys { clients: 1, ..many } } else { many };
-        let (folder, io_counts) = (disk.files().join("data"), || Ok(disk.device().io_counts()?));
+        let folder = disk.files().join("data");
+        let io_counts = || Ok(disk.device().io_counts()?);
         let mut figures = many.measure(column.rival, programs, &folder, io_counts).await?;
         figures.retain(|name, _| SHOWN_OF_MANY.iter().any(|begin| name.starts_with(begin)));
         let keys = figures["keys"];

@@ -109,7 +109,8 @@ impl CommandLine {
     async fn one(&self, rival: Rival, programs: &Programs) -> Result<OfOne, BenchError> {
         let disk = Disk::make(self.mib << 20, &self.within, "")?;
         let elsewhere = tempfile::tempdir_in(self.elsewhere.as_ref().unwrap_or(&self.within))?;
-        let (folder, file) = (disk.files().join("data"), elsewhere.path().join("backup"));
+        let folder = disk.files().join("data");
+        let file = elsewhere.path().join("backup");
         std::fs::create_dir(&folder)?;
         let server = Running::start(rival, programs, &folder).await?;
         let mut channels = Vec::new();
@@ -165,13 +166,15 @@ impl Tool<'_> {
 
     /// Measures a save without other load.
     async fn save(&self, disk: &Disk, file: &Path) -> Result<Figures, BenchError> {
-        let (asked, before) = (disk.device().io_counts()?, self.server.process_usage()?);
+        let asked = disk.device().io_counts()?;
+        let before = self.server.process_usage()?;
         self.server.forget_peak()?;
         let (took, own_peak) = run(self.saving(file)).await?;
         // Waits for the server's delayed writes, which belong to the save.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let wrote = disk.device().io_counts()? - asked;
-        let (after, peak) = (self.server.process_usage()?, self.server.peak_bytes()?);
+        let after = self.server.process_usage()?;
+        let peak = self.server.peak_bytes()?;
         let mb = |bytes: u64| bytes as f64 / 1e6;
         Ok(Figures::from([
             ("save s", took.as_secs_f64()),
@@ -213,7 +216,8 @@ impl Tool<'_> {
             Ok::<f64, BenchError>(count)
         };
         let (beside, saves) = tokio::join!(load::run(channels, &plan), saves);
-        let (beside, saves) = (beside?, saves?);
+        let beside = beside?;
+        let saves = saves?;
         for summary in [&alone, &beside] {
             if !summary.failed.is_empty() {
                 return Err(BenchError::Failed(format!("a put failed: {summary}")));
@@ -283,7 +287,8 @@ async fn run(command: Command) -> Result<(Duration, u64), BenchError> {
     let mut command = tokio::process::Command::from(command);
     let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let id = child.id().ok_or("the command exited immediately")?;
-    let (mut ended, mut peak) = (std::pin::pin!(child.wait_with_output()), 0);
+    let mut ended = std::pin::pin!(child.wait_with_output());
+    let mut peak = 0;
     let output = loop {
         tokio::select! {
             output = &mut ended => break output?,

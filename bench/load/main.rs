@@ -119,7 +119,8 @@ fn value_bytes(text: &str) -> Result<usize, BenchError> {
 
 impl CommandLine {
     fn plan(&self, work: Work) -> Plan {
-        let (value_bytes, noise_percent) = (self.value_bytes, self.noise_percent);
+        let value_bytes = self.value_bytes;
+        let noise_percent = self.noise_percent;
         Plan {
             work,
             data: Data { keys: self.keys, value_bytes, noise_percent, mixed: false },
@@ -163,7 +164,8 @@ impl CommandLine {
     }
 
     async fn work(&self, work: Work) -> Result<Summary, BenchError> {
-        let (channels, plan) = (self.channels(self.connections).await?, self.plan(work));
+        let channels = self.channels(self.connections).await?;
+        let plan = self.plan(work);
         if self.fill {
             load::fill(&channels, &plan.data, plan.seed)
                 .await

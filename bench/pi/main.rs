@@ -84,7 +84,10 @@ impl CommandLine {
         let of = Duration::from_secs_f64;
         let window = |length, within| Window { length: of(length), within: of(within) };
         if self.quick {
-            let (paced, closed, shape, window) = (of(2.0), of(0.5), of(0.3), window(0.3, 1.0));
+            let paced = of(2.0);
+            let closed = of(0.5);
+            let shape = of(0.3);
+            let window = window(0.3, 1.0);
             return Lengths { paced, closed, shape, window, workloads: 2 };
         }
         let paced = of(self.minutes * 60.0);
@@ -128,7 +131,8 @@ impl CommandLine {
         let location = Location::find(dir).map_err(|why| format!("{}: {why}", dir.display()))?;
         let room = if self.quick { ROOM_QUICK_BYTES } else { ROOM_BYTES };
         if location.free_bytes < room {
-            let (free, room) = (location.free_bytes >> 20, room >> 20);
+            let free = location.free_bytes >> 20;
+            let room = room >> 20;
             return Err(BenchError::Failed(format!(
                 "{} has {free} MiB free; {room} MiB are needed",
                 dir.display()
@@ -138,10 +142,13 @@ impl CommandLine {
     }
 
     async fn measure(&self, dir: &Path) -> Result<Results, BenchError> {
-        let (location, board, programs) = (self.location(dir)?, Board::find(), self.programs()?);
+        let location = self.location(dir)?;
+        let board = Board::find();
+        let programs = self.programs()?;
         let kind = board::kind(&board, &location, &programs.through);
         eprintln!("source of the figures: {kind}");
-        let (clock, mut facts) = (Throttling::find(), board.facts);
+        let clock = Throttling::find();
+        let mut facts = board.facts;
         facts.insert("clock held back, before".to_owned(), clock.describe());
         let (rivals, left_out) = self.rivals(&programs);
         let plan = Plan {

@@ -187,7 +187,8 @@ impl Plan<'_> {
     }
 
     fn quiet(&self, server: Option<u32>) -> Result<Option<String>, BenchError> {
-        let (location, window) = (self.location, self.lengths.window);
+        let location = self.location;
+        let window = self.lengths.window;
         quiet::wait(&location.dir, location.device.as_ref(), server, window).map_err(BenchError::from)
     }
 

@@ -115,8 +115,11 @@ struct Seen {
 impl Seen {
     fn begin(device: Option<Device>, server: Option<u32>) -> Seen {
         let clock = Throttling::find();
-        let (look, writers) = (clock.look(), Writers::look(&ours(server)));
-        let (begun, written, watched) = (Instant::now(), Vec::new(), Observations::default());
+        let writers = Writers::look(&ours(server));
+        let look = clock.look();
+        let begun = Instant::now();
+        let written = Vec::new();
+        let watched = Observations::default();
         let mut seen = Seen { device, server, begun, clock, look, writers, written, watched };
         seen.sample();
         seen
@@ -158,7 +161,8 @@ impl Seen {
         }
         let writers = Writers::look(&ours(self.server));
         self.written = sum(std::mem::take(&mut self.written), self.writers.until(&writers));
-        (self.look, self.writers) = (look, writers);
+        self.look = look;
+        self.writers = writers;
     }
 
     fn end(mut self) -> Observations {

@@ -57,9 +57,12 @@ fn look(device: Option<&Device>, server: Option<u32>, length: Duration) -> io::R
     let bytes =
         || Ok::<_, io::Error>(device.map(Device::io_counts).transpose()?.map_or(0, |asked| asked.bytes));
     let own = || server.and_then(written_by).unwrap_or(0);
-    let (before, of_device, of_server) = (Writers::look(&ours), bytes()?, own());
+    let before = Writers::look(&ours);
+    let of_device = bytes()?;
+    let of_server = own();
     std::thread::sleep(length);
-    let (device, server) = (bytes()? - of_device, own().saturating_sub(of_server));
+    let device = bytes()? - of_device;
+    let server = own().saturating_sub(of_server);
     Ok(Written { device, server, others: before.until(&Writers::look(&ours)) })
 }
 

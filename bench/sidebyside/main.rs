@@ -120,7 +120,8 @@ fn positive(text: &str) -> Result<f64, BenchError> {
 
 impl CommandLine {
     fn lengths(&self) -> Lengths {
-        let (paced, closed) = (Duration::from_secs(self.paced_seconds), Duration::from_secs(self.seconds));
+        let paced = Duration::from_secs(self.paced_seconds);
+        let closed = Duration::from_secs(self.seconds);
         Lengths { paced, closed }
     }
 
@@ -163,7 +164,8 @@ impl CommandLine {
         let storage = match self.card {
             None => Disk::make(bytes, &self.within, &self.mount_options).map(Storage::Loop),
             Some(_) => {
-                let (within, mount_options) = (self.within.clone(), self.mount_options.clone());
+                let within = self.within.clone();
+                let mount_options = self.mount_options.clone();
                 let options =
                     CardOptions { bytes, within, mount_options, preset: self.card, ..CardOptions::ext4() };
                 Card::make(options).map(|card| Storage::Card(Box::new(card)))
@@ -173,7 +175,8 @@ impl CommandLine {
     }
 
     async fn compare(&self) -> Result<Report, BenchError> {
-        let (programs, mut report) = (self.programs()?, Report::default());
+        let programs = self.programs()?;
+        let mut report = Report::default();
         for run in 1..=self.runs {
             self.overwrites(&mut report).await?;
             for rival in &self.rivals {
@@ -189,7 +192,8 @@ impl CommandLine {
         for scene in self.scenes().filter(|scene| scene.rate.is_some() || scene.name == LONE_PUT.name) {
             let storage = self.storage()?;
             let mut bare = Log::make(Shape::Overwrite4k, &storage.files())?;
-            let (before, measured) = (storage.io_counts()?, self.lengths().of(scene));
+            let before = storage.io_counts()?;
+            let measured = self.lengths().of(scene);
             storage.open_account();
             let times = tokio::task::spawn_blocking(move || bare.run(scene.rate, measured));
             let times = times.await??;
@@ -216,7 +220,8 @@ impl CommandLine {
                 continue;
             }
             let channels = scene.connect(&server).await?;
-            let (device, length) = (storage.device(), self.lengths().of(scene));
+            let device = storage.device();
+            let length = self.lengths().of(scene);
             storage.open_account();
             let mut measured = scene.measure(&server, &channels, device.as_ref(), length).await?;
             let per_s = measured.figures.get("per s").copied().unwrap_or_default();
@@ -236,7 +241,8 @@ impl CommandLine {
 impl CommandLine {
     /// Creates this many keys on each server, in turn, and restarts it.
     async fn many(&self, keys: u64) -> Result<Report, BenchError> {
-        let (programs, mut report) = (self.programs()?, Report::default());
+        let programs = self.programs()?;
+        let mut report = Report::default();
         let many = ManyKeys { keys, clients: 16, within: Duration::MAX, quiet: IDLE };
         for run in 1..=self.runs {
             for rival in self.rivals.iter().filter(|rival| **rival != Rival::Echo) {
@@ -254,9 +260,11 @@ impl CommandLine {
     async fn left_alone(&self, server: &Running, storage: &Storage) -> Result<Figures, BenchError> {
         tokio::time::sleep(QUIET_AFTER).await;
         let usage = || server.process_usage();
-        let (before, cpu_s) = (storage.io_counts()?, usage()?.cpu_s);
+        let before = storage.io_counts()?;
+        let cpu_s = usage()?.cpu_s;
         tokio::time::sleep(Duration::from_secs(self.idle_seconds)).await;
-        let (asked, per_s) = (storage.io_counts()? - before, 1.0 / self.idle_seconds as f64);
+        let asked = storage.io_counts()? - before;
+        let per_s = 1.0 / self.idle_seconds as f64;
         Ok(Figures::from([
             ("device B in all", asked.bytes as f64),
             ("writes in all", asked.writes as f64),

@@ -37,7 +37,8 @@ pub async fn soak(line: &CommandLine, minutes: f64) -> Result<(), BenchError> {
     let programs = Arc::new(line.programs()?);
     let mut rivals = JoinSet::new();
     for rival in line.rivals.iter().filter(|rival| **rival != Rival::Echo) {
-        let (storage, programs) = (line.storage()?, programs.clone());
+        let storage = line.storage()?;
+        let programs = programs.clone();
         rivals.spawn(one(
             *rival,
             storage,
@@ -71,7 +72,8 @@ async fn one(
     storage.open_account();
     let mut samples = Samples(vec![Sample::look(&server, storage.io_counts()?, 0.0)?]);
     let cpu_s = || server.process_usage().map(|usage| usage.cpu_s);
-    let (begun, cpu_before_s) = (Instant::now(), cpu_s()?);
+    let begun = Instant::now();
+    let cpu_before_s = cpu_s()?;
     let playing = tokio::spawn(async move { idle::play(&channels, &plan).await });
     let mut looks = tokio::time::interval(LOOK.min(plan.measured / LOOKS));
     looks.tick().await;
@@ -94,7 +96,8 @@ async fn one(
 /// Returns what was written, per write and per time.
 fn written(samples: &Samples, played: &IdleSummary) -> Figures {
     let (Some(first), Some(last)) = (samples.0.first(), samples.0.last()) else { return Figures::new() };
-    let (asked, minutes) = (last.asked - first.asked, last.minute - first.minute);
+    let asked = last.asked - first.asked;
+    let minutes = last.minute - first.minute;
     let writes = played.writes.requests.count as f64;
     let mut figures = Figures::from([
         ("writes", writes),

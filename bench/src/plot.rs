@@ -264,7 +264,8 @@ mod tests {
             shown.and_then(|line| line.split_once("points=\"")?.1.split_once('"')).expect("a line").0;
         let y: Vec<f64> =
             points.split_whitespace().filter_map(|at| at.split_once(',')?.1.parse().ok()).collect();
-        let (bottom, top) = (y[0], y[1]);
+        let bottom = y[0];
+        let top = y[1];
         assert!(bottom > top && bottom < 300.0, "half as high, and not at the bottom: {y:?}");
     }
 }

@@ -117,7 +117,8 @@ impl Log {
 
     /// Writes for the time `measured`, at `rate` writes per second or without pause; returns the latencies.
     pub fn run(&mut self, rate: Option<f64>, measured: Duration) -> io::Result<Times> {
-        let (begun, mut tally) = (Instant::now(), Tally::default());
+        let begun = Instant::now();
+        let mut tally = Tally::default();
         let mut due = Duration::ZERO;
         while due < measured {
             std::thread::sleep(due.saturating_sub(begun.elapsed()));

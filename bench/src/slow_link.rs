@@ -26,7 +26,8 @@ pub async fn relay(listener: TcpListener, to: u16, round_trip: Duration) {
             sleep(round_trip).await;
             let Ok(far) = TcpStream::connect(("127.0.0.1", to)).await else { return };
             let _ = (near.set_nodelay(true), far.set_nodelay(true));
-            let ((from_near, to_near), (from_far, to_far)) = (near.into_split(), far.into_split());
+            let (from_near, to_near) = near.into_split();
+            let (from_far, to_far) = far.into_split();
             tokio::join!(carry(from_near, to_far, round_trip / 2), carry(from_far, to_near, round_trip / 2));
         });
     }

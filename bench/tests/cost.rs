@@ -36,7 +36,8 @@ fn recorded_traces_cost_what_the_fitted_model_says() {
         let number = |at: usize| words[at].parse::<f64>().expect("a number");
         let report = Report::replay(&mut Model::new(preset(words[0])), &trace(words[1]), 3);
         let puts = report.puts as f64;
-        let (kb, ms) = (1e3 * puts, 1e3);
+        let kb = 1e3 * puts;
+        let ms = 1e3;
         let found = [
             ("host KB", report.host_bytes as f64 / kb, 0.06),
             ("ms", report.busy_s() / puts * ms, 0.006),
@@ -56,7 +57,8 @@ fn recorded_traces_cost_what_the_fitted_model_says() {
 
 /// Returns the speed of these writes in KB/s.
 fn speed(model: &mut Model, writes: impl Iterator<Item = (u64, u64)>) -> f64 {
-    let (mut bytes, mut seconds) = (0, 0.0);
+    let mut bytes = 0;
+    let mut seconds = 0.0;
     for (offset, length) in writes {
         bytes += length;
         seconds += model.write(offset, length);
@@ -85,7 +87,8 @@ const USUALLY_OFF: std::ops::RangeInclusive<f64> = 0.8..=1.2;
 
 #[test]
 fn published_speeds_are_met() {
-    let (mut all, mut near) = (0, 0);
+    let mut all = 0;
+    let mut near = 0;
     for (card, in_a_row, anywhere) in PUBLISHED {
         let model = || Model::new(Preset { flush_s: preset(card).flush_s.map(|_| 0.0), ..preset(card) });
         for (at, size) in SIZES.into_iter().map(|kib| kib * KIB).enumerate() {

@@ -16,7 +16,9 @@ use crate::idle::{programs, revision};
 const DATA: Data = Data { keys: 32, ..KUBERNETES.data };
 
 fn plan() -> Plan {
-    let (work, clients, measured) = (KUBERNETES.work, KUBERNETES.clients, Duration::from_millis(500));
+    let work = KUBERNETES.work;
+    let clients = KUBERNETES.clients;
+    let measured = Duration::from_millis(500);
     Plan { work, data: DATA, clients, rate: None, measured, warm_up: Duration::ZERO, seed: 1 }
 }
 
@@ -58,7 +60,8 @@ async fn events_that_differ_from_the_acknowledged_writes_fail_the_scene() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_load_that_is_stopped_reports_how_far_it_got() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-    let (within, quiet) = (Duration::from_millis(300), Duration::from_millis(10));
+    let within = Duration::from_millis(300);
+    let quiet = Duration::from_millis(10);
     let many = ManyKeys { keys: 1 << 40, clients: 4, within, quiet };
     let folder = dir.path().join("data");
     let figures = many.measure(Rival::Bramble, &programs(), &folder, || Ok(IoCounts::default())).await;

@@ -19,7 +19,8 @@ fn bramble() -> PathBuf {
 #[test]
 fn a_quick_run_tells_all_its_parts_and_whether_it_counts() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-    let (report, bramble) = (dir.path().join("report"), bramble());
+    let report = dir.path().join("report");
+    let bramble = bramble();
     let bramble = bramble.to_str().expect("a path of letters");
     let quick = [
         "--quick",

@@ -87,7 +87,10 @@ impl Contestant {
 
     /// Plays a month. `before` and the second result are the totals of CPU time and bytes written.
     async fn month(&mut self, days: u32, before: (f64, u64)) -> Result<(Month, (f64, u64)), Box<dyn Error>> {
-        let (mut memory_bytes, mut anonymous_bytes, mut file_backed_bytes, mut files) = (0, 0, 0, 0);
+        let mut memory_bytes = 0;
+        let mut anonymous_bytes = 0;
+        let mut file_backed_bytes = 0;
+        let mut files = 0;
         for _ in 0..days {
             self.year.day().await?;
             let usage = self.server.process_usage()?;
@@ -96,7 +99,8 @@ impl Contestant {
             file_backed_bytes += usage.file_backed_bytes;
             files += file_bytes(self.server.data(), &["log", "wal"])?;
         }
-        let (tally, now) = (self.year.take_tally(), self.totals()?);
+        let tally = self.year.take_tally();
+        let now = self.totals()?;
         let month = Month {
             requests: tally.latencies_us.len(),
             writes: tally.writes,
@@ -122,7 +126,8 @@ async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
     let mut programs =
         Programs { bramble, etcd: line.etcd, bramble_flags: line.bramble_flag, ..Programs::default() };
     programs.skip_media_probe();
-    let (mut contestants, mut years) = (Vec::new(), Vec::new());
+    let mut contestants = Vec::new();
+    let mut years = Vec::new();
     for rival in line.rivals {
         if !matches!(rival, Rival::Bramble | Rival::Etcd) {
             return Err(

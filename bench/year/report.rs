@@ -46,10 +46,14 @@ pub fn tables(years: &[(Rival, Vec<Month>)]) -> String {
     for (_, label, value) in FIGURES {
         for (rival, months) in years {
             let mut values: Vec<f64> = months.iter().map(value).collect();
-            let (first, last) = (values[0], values[values.len() - 1]);
+            let first = values[0];
+            let last = values[values.len() - 1];
             values.sort_by(f64::total_cmp);
-            let (least, median, most) = (values[0], values[values.len() / 2], values[values.len() - 1]);
-            let (name, growth) = (rival.name(), last / first);
+            let least = values[0];
+            let median = values[values.len() / 2];
+            let most = values[values.len() - 1];
+            let name = rival.name();
+            let growth = last / first;
             text += &format!(
                 "| {label} | {name} | {first:.1} | {last:.1} | {growth:.2} | {median:.1} ({least:.1} to {most:.1}) |\n"
             );
@@ -57,9 +61,10 @@ pub fn tables(years: &[(Rival, Vec<Month>)]) -> String {
     }
     for (rival, months) in years {
         let sum = |of: fn(&Month) -> u64| months.iter().map(of).sum::<u64>();
-        let (requests, writes) = (sum(|month| month.requests), sum(|month| month.writes));
-        let (payload, written) =
-            (sum(|month| month.payload_bytes) / writes, sum(|month| month.written_bytes) / writes);
+        let requests = sum(|month| month.requests);
+        let writes = sum(|month| month.writes);
+        let payload = sum(|month| month.payload_bytes) / writes;
+        let written = sum(|month| month.written_bytes) / writes;
         text += &format!(
             "\n{}: {requests} requests, {writes} writes; per write {payload} B of keys and values, {written} B to the device.\n",
             rival.name()

@@ -314,8 +314,10 @@ mod tests {
 
     #[tokio::test]
     async fn joined_tasks_hold_nothing() {
-        let (tasks, held) = (SystemThreads.tasks().expect("a runtime"), Arc::new(()));
-        let (holds, (begun, has_begun)) = (held.clone(), oneshot::channel());
+        let tasks = SystemThreads.tasks().expect("a runtime");
+        let held = Arc::new(());
+        let holds = held.clone();
+        let (begun, has_begun) = oneshot::channel();
         tasks.handle().spawn(async move {
             begun.send(()).expect("the test waits");
             // Simulates a thread that gets no CPU time for a while.

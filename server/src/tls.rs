@@ -236,7 +236,8 @@ fn load(files: &ClientTls, pki: Option<&Pki>) -> Result<ServerConfig, TlsError> 
     };
     const CERTIFICATE: &str = "the certificate";
     const KEY: &str = "the key";
-    let (cert_file, key_file) = (&files.cert_file, &files.key_file);
+    let cert_file = &files.cert_file;
+    let key_file = &files.key_file;
     let chain = bramble_tls::certificates(&read(CERTIFICATE, cert_file)?)
         .map_err(|why| malformed(CERTIFICATE, cert_file, why))?;
     let key = bramble_tls::private_key(&read(KEY, key_file)?).map_err(|why| malformed(KEY, key_file, why))?;
@@ -301,7 +302,8 @@ fn verifier(
     let signed =
         Clients::new(authorities(ca)?, revoked, provider).map_err(|why| malformed(TRUSTED, ca, why))?;
     let hostnames = hostnames(files)?;
-    let (names, members) = (files.allowed_names.clone(), files.authority().is_some());
+    let names = files.allowed_names.clone();
+    let members = files.authority().is_some();
     Ok(Arc::new(ClientVerifier { signed, hostnames, names, members, issued }))
 }
 

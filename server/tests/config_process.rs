@@ -360,7 +360,8 @@ fn the_unit_of_the_packages_is_right() {
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path))
             .expect("a file of the server")
     };
-    let (unit, about_backups) = (read("package/bramble.service"), read("docs/backups.md"));
+    let unit = read("package/bramble.service");
+    let about_backups = read("docs/backups.md");
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("bramble.service");
     std::fs::write(&path, unit.replace("/usr/bin/bramble", env!("CARGO_BIN_EXE_bramble"))).expect("written");

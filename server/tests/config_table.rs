@@ -29,7 +29,8 @@ fn every_flag_of_etcds_help_is_known() {
 fn the_manual_has_this_very_table() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/flags.md");
     let page = std::fs::read_to_string(path).expect("server/docs/flags.md");
-    let (begin, end) = ("<!-- flags: begin -->\n", "<!-- flags: end -->");
+    let begin = "<!-- flags: begin -->\n";
+    let end = "<!-- flags: end -->";
     let (head, rest) = page.split_once(begin).expect("the table's begin mark");
     let (table, tail) = rest.split_once(end).expect("the table's end mark");
     if std::env::var_os("UPDATE_README").is_some() {

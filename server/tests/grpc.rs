@@ -201,7 +201,8 @@ async fn no_list_is_too_large_for_the_memory_that_there_is() {
         let config = Config { profile: Profile::Pi, memory_max_bytes: ceiling, ..Config::default() };
         let served = Served::with(config).await;
         for n in 0..count {
-            let (key, value) = (format!("k{n:02}").into(), vec![n; 1_500_000].into());
+            let key = format!("k{n:02}").into();
+            let value = vec![n; 1_500_000].into();
             served.kv().put(pb::PutRequest { key, value, ..Default::default() }).await.expect("put");
         }
         let all = pb::RangeRequest { range_end: bytes("l"), ..get("k") };
@@ -396,7 +397,9 @@ async fn alarms_are_raised_listed_and_cleared_one_by_one() {
         assert!(answer.header.is_some_and(|header| header.revision > 0 && header.member_id != 0));
         Ok(answer.alarms.iter().map(|it| (it.member_id, it.alarm)).collect::<Vec<_>>())
     };
-    let (get, activate, deactivate) = (0, 1, 2);
+    let get = 0;
+    let activate = 1;
+    let deactivate = 2;
     let nothing: Result<Vec<(u64, i32)>, Status> = ask(get, 0, 0).await;
     assert_eq!(nothing.expect("listed"), []);
     assert_eq!(ask(activate, 7, 0).await.expect("no alarm is no change"), []);
@@ -478,7 +481,8 @@ async fn a_snapshot_is_a_file_and_its_hash() {
     served.put("k", &"v".repeat(100_000)).await;
     let mut stream =
         served.maintenance().snapshot(pb::SnapshotRequest {}).await.expect("a stream").into_inner();
-    let (mut file, mut remaining) = (Vec::new(), Vec::new());
+    let mut file = Vec::new();
+    let mut remaining = Vec::new();
     while let Some(part) = next(&mut stream).await.expect("no error") {
         file.extend_from_slice(&part.blob);
         remaining.push((file.len() as u64 + part.remaining_bytes, part.remaining_bytes));
@@ -496,7 +500,8 @@ async fn refusals_of_locks_and_elections_are_unknown_with_the_text() {
     let served = Served::start().await;
     let mut locks = LockClient::new(served.front.clone());
     let mut elections = ElectionClient::new(served.front.clone());
-    let (door, throne) = (bytes("door"), bytes("throne"));
+    let door = bytes("door");
+    let throne = bytes("throne");
     let lost = refusal(Code::Unknown, "etcdserver: requested lease not found");
     let lock = |lease| v3lockpb::LockRequest { name: door.clone(), lease };
     assert_eq!(refused(locks.lock(lock(4711)).await), lost);

@@ -61,7 +61,8 @@ async fn the_page_is_for_everybody_and_its_data_for_root() {
     client.user_grant_role(&everybody, "root", "root").await.expect("granted");
     client.auth_enable(&everybody).await.expect("enabled");
     let token = async |name| client.authenticate(&everybody, name, "secret").await.expect("a token").body;
-    let (root, ann) = (token("root").await, token("ann").await);
+    let root = token("root").await;
+    let ann = token("ann").await;
     for (header, wanted) in [
         (String::new(), 400),
         ("authorization: nonsense\r\n".to_owned(), 401),

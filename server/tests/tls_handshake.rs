@@ -171,7 +171,8 @@ const BOTH: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS12, &r
 
 #[tokio::test]
 async fn both_versions_with_and_without_alpn() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let served = serve(&config(files.server(&ca.server())));
     for version in BOTH {
         let plain = connect(&served, client(&ca, None, &[], &[*version])).await.expect("a handshake");
@@ -188,7 +189,9 @@ async fn both_versions_with_and_without_alpn() {
 
 #[tokio::test]
 async fn client_certificates() {
-    let (ca, stranger, files) = (Ca::new(), Ca::new(), Files::new());
+    let ca = Ca::new();
+    let stranger = Ca::new();
+    let files = Files::new();
     let mut tls = files.server(&ca.server());
     tls.trusted_ca_file = Some(files.write("ca.crt", &ca.pem));
     tls.crl_file = Some(files.write("crl.pem", &ca.revoke(77)));
@@ -213,7 +216,8 @@ async fn client_certificates() {
 
 #[tokio::test]
 async fn certificates_made_out_to_a_host_name() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let own = ca.sign(2, ExtendedKeyUsagePurpose::ClientAuth);
     // The test's certificates are valid for localhost and 127.0.0.1.
     let cases = [
@@ -245,7 +249,8 @@ async fn certificates_made_out_to_a_host_name() {
 
 #[tokio::test]
 async fn a_certificate_names_its_user_where_it_is_meant_to() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let mut tls = files.server(&ca.server());
     tls.trusted_ca_file = Some(files.write("ca.crt", &ca.pem));
     tls.client_auth = true;
@@ -264,14 +269,16 @@ async fn a_certificate_names_its_user_where_it_is_meant_to() {
 
 #[tokio::test]
 async fn versions_and_suites_can_be_narrowed() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let mut tls = files.server(&ca.server());
     tls.version_min = TlsVersion::V1_3;
     let served = serve(&config(tls.clone()));
     assert!(!gets_in(&served, client(&ca, None, &[], &[&rustls::version::TLS12])).await);
     assert!(gets_in(&served, client(&ca, None, &[], &[&rustls::version::TLS13])).await);
     served.stop().await;
-    (tls.version_min, tls.version_max) = (TlsVersion::V1_2, TlsVersion::V1_2);
+    tls.version_min = TlsVersion::V1_2;
+    tls.version_max = TlsVersion::V1_2;
     // The first is named without its hash in Go, and rustls does not have the second.
     tls.cipher_suites =
         vec!["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305".into(), "TLS_RSA_WITH_AES_128_CBC_SHA".into()];
@@ -286,7 +293,8 @@ async fn versions_and_suites_can_be_narrowed() {
 
 #[tokio::test]
 async fn a_renewal_that_keeps_size_and_time_is_noticed() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let install = |pair: &Pair| {
         let tls = files.server(pair);
         for path in [&tls.cert_file, &tls.key_file] {
@@ -298,7 +306,8 @@ async fn a_renewal_that_keeps_size_and_time_is_noticed() {
         }
         tls
     };
-    let (served, renewed) = (serve(&config(install(&ca.server()))), ca.server());
+    let served = serve(&config(install(&ca.server())));
+    let renewed = ca.server();
     install(&renewed);
     tokio::time::sleep(Duration::from_millis(1100)).await;
     let stream = connect(&served, client(&ca, None, &[], BOTH)).await.expect("a handshake");
@@ -309,7 +318,8 @@ async fn a_renewal_that_keeps_size_and_time_is_noticed() {
 
 #[tokio::test]
 async fn changed_files_serve_the_next_handshake() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let served = serve(&config(files.server(&ca.server())));
     let subject = |stream: &TlsStream<TcpStream>| {
         stream.get_ref().1.peer_certificates().expect("a certificate")[0].clone()
@@ -374,7 +384,8 @@ async fn a_server_signs_its_own_certificate() {
 
 #[tokio::test]
 async fn plain_text_at_the_encrypted_port_is_closed() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let served = serve(&config(files.server(&ca.server())));
     let answer = ask(served.connect().await, "/hello").await;
     assert!(!answer.contains("hello"), "{answer}");
@@ -384,7 +395,8 @@ async fn plain_text_at_the_encrypted_port_is_closed() {
 
 #[test]
 fn wrong_files_are_named() {
-    let (ca, files) = (Ca::new(), Files::new());
+    let ca = Ca::new();
+    let files = Files::new();
     let good = files.server(&ca.server());
     let refused = |tls: ClientTls| Listeners::bind(&config(tls)).err().expect("refused").to_string();
     let other_key = files.write("other.key", &ca.server().key.serialize_pem());

@@ -408,7 +408,8 @@ fn read_small(disk: &dyn Disk, path: &Path) -> Result<String, DataDirError> {
 
 /// Writes a small file atomically and durably.
 fn write_whole(disk: &dyn Disk, dir: &Path, name: &str, text: &str) -> Result<(), DataDirError> {
-    let (beside, path) = (dir.join(format!("{name}.new")), dir.join(name));
+    let beside = dir.join(format!("{name}.new"));
+    let path = dir.join(name);
     if disk.exists(&beside).map_err(failed("check for", &beside))? {
         disk.unlink(&beside).map_err(failed("remove", &beside))?;
     }

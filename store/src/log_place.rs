@@ -191,7 +191,8 @@ fn in_directory(
     match recorded {
         None | Some(Recorded::Directory) => Ok(LogPlace { disk, dir: dir.join("log"), options, moved: 0 }),
         Some(Recorded::Partition(id, device)) => {
-            let (dir, device) = (dir.to_owned(), device.clone());
+            let dir = dir.to_owned();
+            let device = device.clone();
             Err(PlaceError::Elsewhere { dir, id: *id, device })
         }
     }
@@ -227,7 +228,8 @@ fn note_partition(
     recorded: Option<&Recorded>,
     partition: &Partition,
 ) -> Result<(), PlaceError> {
-    let (id, device) = (partition.label().id, partition.path());
+    let id = partition.label().id;
+    let device = partition.path();
     match recorded {
         Some(Recorded::Partition(recorded, at)) if *recorded == id && at == device => Ok(()),
         Some(_) | None => {
@@ -304,7 +306,8 @@ fn move_log(disk: &dyn Disk, dir: &Path, partition: &Partition) -> Result<usize,
     let unit_bytes = u64::from(partition.label().unit_bytes);
     let needed: u64 = files.iter().map(|(.., bytes)| bytes.next_multiple_of(unit_bytes)).sum();
     if needed > partition.capacity_bytes() {
-        let (path, bytes) = (partition.path().to_owned(), partition.capacity_bytes() + unit_bytes);
+        let path = partition.path().to_owned();
+        let bytes = partition.capacity_bytes() + unit_bytes;
         return Err(PlaceError::TooSmall { path, bytes, needed: needed + unit_bytes });
     }
     let moved = files.len();

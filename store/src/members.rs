@@ -382,7 +382,8 @@ mod tests {
 
     #[test]
     fn members_know_which_cluster_it_is() {
-        let (first, mut agreed) = (Incarnation::new(7, None), sample());
+        let first = Incarnation::new(7, None);
+        let mut agreed = sample();
         agreed
             .peers
             .values_mut()
@@ -392,7 +393,8 @@ mod tests {
         assert_eq!(decode(&bytes), Ok(agreed.clone()));
         // A member that is added later does not know the incarnation yet.
         let added = agreed.peers.get_mut(&4).expect("it is there");
-        (added.version, added.incarnation) = (0, Incarnation::default());
+        added.version = 0;
+        added.incarnation = Incarnation::default();
         assert_eq!((encode(&agreed), agreed.incarnation()), (bytes, first));
         let second = Incarnation::new(0, Some(first));
         assert_eq!(second, Incarnation { id: 1, replaces: 7 });
@@ -416,7 +418,8 @@ mod tests {
         let mut members = sample();
         members.peers.values_mut().for_each(|peer| peer.version = 3);
         let witness = Witness { id: 9, address: "w:1".into(), pin: [1; 32], secret: [2; 16] };
-        let (without, with) = (encode(&members), encode_with_witness(&members, Some(&witness)));
+        let without = encode(&members);
+        let with = encode_with_witness(&members, Some(&witness));
         assert_eq!(
             with,
             [&[5][..], &without[1..], b"\0\0\0\0\0\0\0\x09\x03w:1", &[1; 32], &[2; 16]].concat()

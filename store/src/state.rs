@@ -75,7 +75,8 @@ impl<V: Read> State<'_, V> {
         if self.rows.bytes() >= self.batch_bytes_max {
             self.early.between_entries(&mut self.rows, &self.meta)?;
         }
-        let (mut request, mut op) = (None, None);
+        let mut request = None;
+        let mut op = None;
         let outcome = match &entry.payload {
             Payload::Blank => Ok(Reply::None),
             Payload::Membership(bytes) => {
@@ -87,7 +88,8 @@ impl<V: Read> State<'_, V> {
             Payload::Command(bytes) => {
                 let (ended, command) = codec::decode_entry(bytes.clone())?;
                 self.expire_without_keys(&ended)?;
-                (request, op) = (Some(command.request), Some(command.action.op()));
+                request = Some(command.request);
+                op = Some(command.action.op());
                 self.command(entry.id, &command)
             }
         };
@@ -256,10 +258,12 @@ impl<V: Read> State<'_, V> {
         users.authenticate(user, origin.auth_revision)?;
         let token = if begin.is_empty() { String::new() } else { format!("{begin}.{}", id.index) };
         if !token.is_empty() {
-            let (user, token) = (user.to_owned(), token.clone());
+            let user = user.to_owned();
+            let token = token.clone();
             self.done.auth.push(AuthEffect::TokenAssigned { user, token });
         }
-        let (revision, auth_revision) = (self.meta.revision, self.meta.auth.revision);
+        let revision = self.meta.revision;
+        let auth_revision = self.meta.auth.revision;
         Ok(Reply::Authenticated { revision, token, auth_revision })
     }
 
@@ -284,8 +288,8 @@ impl<V: Read> State<'_, V> {
         body: impl FnOnce(&mut WriteTxn<'_, V>) -> Result<Reply, ReadError>,
     ) -> Result<Reply, ReadError> {
         self.answers.begin();
-        let (write_at, batch_bytes_max) =
-            (self.rows.bytes().saturating_add(self.batch_bytes_max), self.batch_bytes_max);
+        let write_at = self.rows.bytes().saturating_add(self.batch_bytes_max);
+        let batch_bytes_max = self.batch_bytes_max;
         let mut txn = WriteTxn {
             rows: &mut self.rows,
             buckets: self.buckets,

@@ -210,7 +210,9 @@ fn view_of<V: Read>(
     buckets: &CountBuckets,
     permissions: &PermissionCache,
 ) -> ReadView<V> {
-    let (meta, buckets, permissions) = (meta.clone(), buckets.tree().clone(), permissions.clone());
+    let meta = meta.clone();
+    let buckets = buckets.tree().clone();
+    let permissions = permissions.clone();
     ReadView::new(Published { rows, meta, buckets, permissions })
 }
 
@@ -279,7 +281,8 @@ impl<E: Engine> Writer<E> {
     pub(crate) fn raise_revision(&mut self, revision: i64) -> Result<(), Fatal> {
         assert!(revision > self.meta.revision, "revisions must increase");
         let mut meta = self.meta.clone();
-        (meta.revision, meta.floor) = (revision, revision);
+        meta.revision = revision;
+        meta.floor = revision;
         // Scan the whole history, because the successors of superseded versions may have been lost.
         meta.scrub = mvcc::Progress { target: revision, ..mvcc::Progress::NONE };
         let mut rows = self.staged();
@@ -349,7 +352,10 @@ impl<E: Engine> Writer<E> {
     /// holds the work counters from building the other engine. Returns the old engine.
     pub(crate) fn continue_with(&mut self, other: Writer<E>, work: EngineWork) -> Arc<E> {
         let Writer { engine, meta, buckets, permissions, latest, .. } = other;
-        (self.meta, self.buckets, self.permissions, self.latest) = (meta, buckets, permissions, latest);
+        self.meta = meta;
+        self.buckets = buckets;
+        self.permissions = permissions;
+        self.latest = latest;
         self.passed = mvcc::Passed::at(&self.meta.scrub);
         let before = self.engine.replace(engine.now(), work);
         *self.published.write() = self.latest.clone();
@@ -434,7 +440,8 @@ impl<E: Engine> Writer<E> {
         let State { mut rows, meta, done, changes, early, was_split, .. } = state;
         early.finish(&mut rows, &meta);
         self.write(rows, meta)?;
-        (self.omitted, self.was_split) = (changes.omitted, self.was_split || was_split);
+        self.omitted = changes.omitted;
+        self.was_split = self.was_split || was_split;
         Ok(Applied { changes: changes.kept, ..done })
     }
 

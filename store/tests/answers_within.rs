@@ -92,7 +92,8 @@ fn a_read_stops_soon_after_its_budget_ends() {
 
 #[test]
 fn an_answer_left_out_changes_nothing_else() {
-    let (mut bounded, mut endless) = (World::new(), World::new());
+    let mut bounded = World::new();
+    let mut endless = World::new();
     bounded.writer.keep_answers(5 * VALUE_BYTES);
     let read_and_write = TxnRequest {
         success: vec![Op::Range(all()), Op::Put(put("new")), Op::Range(all())],
@@ -108,7 +109,8 @@ fn an_answer_left_out_changes_nothing_else() {
             Action::Put(put("last")),
         ]
     };
-    let (cut, whole) = (bounded.apply(group()), endless.apply(group()));
+    let cut = bounded.apply(group());
+    let whole = endless.apply(group());
     let revision = 21;
     // Answers that fit are there, whatever did not fit before them.
     for n in [0, 2, 4] {

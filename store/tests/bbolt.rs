@@ -9,7 +9,8 @@ const NAMES: [&str; 3] = ["first", "second", "third"];
 
 fn file(buckets: &[Pairs]) -> Vec<u8> {
     let pass = || {
-        let (mut writer, mut out) = (Writer::default(), Vec::new());
+        let mut writer = Writer::default();
+        let mut out = Vec::new();
         for (name, pairs) in NAMES.iter().zip(buckets) {
             for (key, value) in pairs {
                 writer.put(key, value).expect("sorted");
@@ -23,7 +24,8 @@ fn file(buckets: &[Pairs]) -> Vec<u8> {
         out.extend(rest);
         (out, layout)
     };
-    let ((pages, layout), (_, again)) = (pass(), pass());
+    let (pages, layout) = pass();
+    let (_, again) = pass();
     assert_eq!(layout, again, "the same keys, the same file");
     let file = [layout.metas(), pages].concat();
     assert_eq!(file.len() as u64, layout.bytes());

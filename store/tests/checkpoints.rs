@@ -120,7 +120,9 @@ impl World {
     fn new(seed: u64) -> World {
         let random = Rng::from_seed(seed);
         let (rows, log, held_up, owned) = Default::default();
-        let (now, deadlines, reached) = (s(100), leading(&[]), [0; 6]);
+        let now = s(100);
+        let deadlines = leading(&[]);
+        let reached = [0; 6];
         World { seed, random, now, deadlines, rows, log, held_up, owned, reached }
     }
 
@@ -235,7 +237,8 @@ impl World {
 /// extend one only by the time since its last checkpoint and the grace period.
 #[test]
 fn no_lease_ends_early_whichever_member_leads() {
-    let (mut reached, seeds) = ([0; 6], 5_000);
+    let mut reached = [0; 6];
+    let seeds = 5_000;
     for seed in 1..=seeds {
         let mut world = World::new(seed);
         (0..200).for_each(|_| world.turn());

@@ -106,7 +106,8 @@ struct Template {
 
 fn template(dir: &Path) -> Template {
     let store = Embedded::open(dir, options()).expect("a new directory");
-    let (mut rng, mut earlier) = (Rng::new(1), Files::new());
+    let mut rng = Rng::new(1);
+    let mut earlier = Files::new();
     let lease = store.lease_grant(LeaseId::NONE, 600).expect("granted");
     let mut oldest = 2;
     for n in 0..230u64 {
@@ -157,7 +158,8 @@ fn damage(bytes: &mut Vec<u8>, head: bool, earlier: Option<&Vec<u8>>, rng: &mut 
         }
         2 if size as usize >= 2 * BLOCK => {
             let blocks = size / BLOCK as u64;
-            let (one, other) = (rng.below(blocks) as usize * BLOCK, rng.below(blocks) as usize * BLOCK);
+            let one = rng.below(blocks) as usize * BLOCK;
+            let other = rng.below(blocks) as usize * BLOCK;
             let kept = bytes[one..one + BLOCK].to_vec();
             bytes.copy_within(other..other + BLOCK, one);
             bytes[other..other + BLOCK].copy_from_slice(&kept);
@@ -207,7 +209,8 @@ fn judge(dir: &Path, file: &Path, template: &Template) -> Result<bool, String> {
 #[test]
 fn damaged_files_are_refused_by_name_or_harmless() {
     let temp = tempfile::tempdir().expect("a directory");
-    let (home, dir) = (temp.path().join("template"), temp.path().join("damaged"));
+    let home = temp.path().join("template");
+    let dir = temp.path().join("damaged");
     let template = template(&home);
     lay_out(&dir, &template.now);
     assert_eq!(judge(&dir, Path::new("none"), &template), Ok(false), "undamaged");
@@ -217,7 +220,9 @@ fn damaged_files_are_refused_by_name_or_harmless() {
     for (kind, is_kind) in KINDS {
         let candidates: Vec<&PathBuf> = template.now.keys().filter(|path| is_kind(path)).collect();
         assert!(!candidates.is_empty(), "there is no {kind}");
-        let (mut refused, mut harmless, mut same) = (0, 0, 0);
+        let mut refused = 0;
+        let mut harmless = 0;
+        let mut same = 0;
         for _ in 0..damages {
             let path = candidates[rng.below(candidates.len() as u64) as usize];
             let mut all = template.now.clone();

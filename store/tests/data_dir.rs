@@ -120,7 +120,8 @@ fn with_files(names: &[&str]) -> SimDisk {
 
 #[test]
 fn other_files_are_left_alone_and_change_nothing() {
-    let (dir, names) = (Path::new("/var/bramble"), [".notes", "backup.db", "config", "etcd.log", "name"]);
+    let dir = Path::new("/var/bramble");
+    let names = [".notes", "backup.db", "config", "etcd.log", "name"];
     let disk = with_files(&names);
     disk.create_dir(&dir.join("pki")).expect("new");
     assert!(!has_member_data(&disk, dir), "there are no data");
@@ -139,7 +140,8 @@ fn one_process_at_a_time_on_a_real_disk() {
     let real = || DataDir::open(Arc::new(RealDisk), &path, IDS);
     let first = real().expect("a new directory");
     let e = real().err().expect("it is held");
-    let (holder, ours) = (e.to_string(), format!("pid {}", std::process::id()));
+    let holder = e.to_string();
+    let ours = format!("pid {}", std::process::id());
     assert!(holder.contains(&ours), "{holder}");
     let mode = |p: &Path| std::fs::metadata(p).expect("it is there").permissions().mode() & 0o777;
     assert_eq!((mode(&path), mode(&path.join("IDENTITY")), mode(&path.join("LOCK"))), (0o700, 0o600, 0o600));

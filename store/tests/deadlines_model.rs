@@ -39,7 +39,9 @@ impl Plain {
 
 fn run(seed: u64, reached: &mut [u64; 6]) {
     let mut random = Rng::from_seed(seed);
-    let (mut deadlines, mut model, mut now) = (Deadlines::new(), BTreeMap::<LeaseId, Plain>::new(), s(100));
+    let mut deadlines = Deadlines::new();
+    let mut model = BTreeMap::<LeaseId, Plain>::new();
+    let mut now = s(100);
     let mut replicated = BTreeMap::<LeaseId, Lease>::new();
     for _ in 0..200 {
         now += ms(random.below(900) as u64);

@@ -12,7 +12,8 @@ use bramble_store::{mvcc, store};
 
 #[test]
 fn a_data_directory_is_recognised() {
-    let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+    let disk = SimDisk::new(1);
+    let dir = Path::new("/data");
     let ids = Ids { cluster: 1, member: 2, instance: 3 };
     disk.create_dir(dir).expect("a directory");
     assert!(!is_somebodys(&disk, dir) && whose(&disk, dir).is_none());

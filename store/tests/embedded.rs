@@ -170,7 +170,8 @@ fn the_log_stays_within_its_ring_without_maintenance() {
 #[test]
 fn maintenance_flushes_and_the_ring_is_used_again() {
     let disk = SimDisk::new(1);
-    let (shared, engine): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), Mem::new());
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let engine = Mem::new();
     let store = open(&shared, &engine).expect("open");
     let mut flushes = 0;
     for second in 0..300 {
@@ -192,7 +193,8 @@ fn log_bytes(disk: &SimDisk) -> u64 {
 #[test]
 fn a_failed_write_ends_writing_and_is_not_repeated() {
     let disk = SimDisk::new(1);
-    let (shared, engine): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), Mem::new());
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let engine = Mem::new();
     let store = open(&shared, &engine).expect("open");
     store.put("a", "kept").expect("put");
     let mut watch = store.watch(KeyRange::all(), 0);

@@ -147,8 +147,9 @@ fn live(random: &mut Rng, cuts: usize, lying: bool) -> usize {
         })
     };
     disk.set_lying(lying);
-    let (mut model, mut now, mut happened) =
-        (Model { keys: BTreeMap::new(), revision: 1 }, Duration::ZERO, 0);
+    let mut model = Model { keys: BTreeMap::new(), revision: 1 };
+    let mut now = Duration::ZERO;
+    let mut happened = 0;
     for _ in 0..cuts {
         disk.cut_at_call(Some(disk.calls() + 1 + random.below(120) as u64));
         let mut under_way = None;

@@ -64,12 +64,14 @@ fn any_batch(random: &mut Rng) -> Batch {
 /// Moves two cursors in the same way and compares them at each step.
 fn walk(view: &impl Read, mirror: &Mirror, random: &mut Rng) {
     let family = any_family(random);
-    let (mut rows, mut path) = (mirror.rows(family).clone(), String::new());
+    let mut rows = mirror.rows(family).clone();
+    let mut path = String::new();
     if random.one_in(4) {
         #[allow(deprecated)]
         return moves(view.cursor(family), &rows, path, random);
     }
-    let (start, end) = (any_key(random), any_key(random));
+    let start = any_key(random);
+    let end = any_key(random);
     rows.retain(|key, _| start <= *key && *key < end);
     path += &format!(" {family:?} {start:?}..{end:?}");
     moves(view.cursor_in(Span::new(family, start, end)), &rows, path, random);
@@ -110,7 +112,8 @@ fn moves(mut cursor: impl Cursor, rows: &BTreeMap<Vec<u8>, Vec<u8>>, mut path: S
 
 fn compare(view: &impl Read, mirror: &Mirror, random: &mut Rng) {
     for _ in 0..4 {
-        let (family, key) = (any_family(random), any_key(random));
+        let family = any_family(random);
+        let key = any_key(random);
         let expected = mirror.rows(family).get(key.as_ref()).cloned();
         let found = view.get(family, &key).expect("get").map(|value| value.to_vec());
         assert_eq!(found, expected, "{family:?} {key:?}");

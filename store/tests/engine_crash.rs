@@ -32,7 +32,8 @@ fn numbered(number: u64, value: Bytes) -> Batch {
 fn whole_prefix(view: &impl Read) -> u64 {
     let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("eight bytes"));
     let applied = view.get(Family::Idx, APPLIED).expect("get").map_or(0, |digits| number(&digits));
-    let (mut rows, mut cursor) = (0, view.cursor_in(Span::whole(Family::Rev)));
+    let mut rows = 0;
+    let mut cursor = view.cursor_in(Span::whole(Family::Rev));
     cursor.seek(b"").expect("seek");
     while let Some((key, _)) = cursor.row() {
         rows += 1;
@@ -40,7 +41,8 @@ fn whole_prefix(view: &impl Read) -> u64 {
         cursor.next().expect("next");
     }
     assert_eq!(rows, applied, "rows in rev, applied id");
-    let (mut names, mut cursor) = (0, view.cursor_in(Span::whole(Family::Idx)));
+    let mut names = 0;
+    let mut cursor = view.cursor_in(Span::whole(Family::Idx));
     cursor.seek(b"k").expect("seek");
     while cursor.row().is_some() {
         names += 1;
@@ -54,7 +56,8 @@ fn whole_prefix(view: &impl Read) -> u64 {
 fn mem_returns_to_its_last_flush() {
     common::with_seeds(20, |random| {
         let engine = Mem::new();
-        let (mut written, mut flushed) = (0, 0);
+        let mut written = 0;
+        let mut flushed = 0;
         for _ in 0..200 {
             match random.below(10) {
                 0 => {
@@ -156,7 +159,8 @@ mod rocks {
         /// Kills the process after `more` batches. Returns the last flush that it had reported.
         fn kill_after(mut self, more: u64) -> u64 {
             let out = BufReader::new(self.0.stdout.take().expect("piped"));
-            let (mut first, mut flushed) = (None, 0);
+            let mut first = None;
+            let mut flushed = 0;
             for line in out.lines() {
                 let line = line.expect("the child's output");
                 let Some((what, number)) = line.split_once(' ') else { continue };

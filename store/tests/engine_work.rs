@@ -67,7 +67,8 @@ fn pinned_views_are_counted_while_they_are_held() {
     let dir = tempfile::tempdir().expect("a directory");
     let rocks = Rocks::open(dir.path(), RocksOptions::default()).expect("opens");
     assert_eq!(rocks.work().pinned_views, 0);
-    let (one, two) = (rocks.view(), rocks.view());
+    let one = rocks.view();
+    let two = rocks.view();
     let copy = one.clone();
     assert_eq!(rocks.work().pinned_views, 2, "a copy pins nothing more");
     drop((one, two));

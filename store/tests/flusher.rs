@@ -69,7 +69,8 @@ impl Engine for Late {
 #[test]
 fn a_flush_reports_only_durable_entries() {
     let engine = Late::default();
-    let (mem, meanwhile) = (engine.mem.clone(), engine.meanwhile.clone());
+    let mem = engine.mem.clone();
+    let meanwhile = engine.meanwhile.clone();
     let (mut writer, _) = store::open(engine).expect("opens");
     let flusher = writer.flusher();
     let entry = |index| Entry { id: LogId { term: 1, index }, payload: Payload::Blank };

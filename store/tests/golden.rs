@@ -26,7 +26,8 @@ fn command(counter: u64, action: Action) -> Command {
 }
 
 fn put(key: &'static str, value: &'static str, lease: i64) -> PutRequest {
-    let (key, value) = (key.into(), value.into());
+    let key = key.into();
+    let value = value.into();
     PutRequest { key, value, lease: LeaseId(lease), ..PutRequest::default() }
 }
 
@@ -260,7 +261,8 @@ fn leases_without_keys_end_with_a_command() {
     let put = |lease| Action::Put(put("k", "v", lease));
     let grant = |id| Action::LeaseGrant { id: LeaseId(id), ttl_s: 1 };
     let entry = |index, action, ended: &[i64]| {
-        let (command, ended) = (codec::encode(&command(index, action)), ended.iter().copied().map(LeaseId));
+        let command = codec::encode(&command(index, action));
+        let ended = ended.iter().copied().map(LeaseId);
         let payload = Payload::Command(codec::with_ended(&ended.collect::<Vec<_>>(), &command));
         Entry { id: LogId { term: 1, index }, payload }
     };

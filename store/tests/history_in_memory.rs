@@ -59,7 +59,8 @@ fn flushed(compacted: bool) -> u64 {
 
 #[test]
 fn history_deleted_before_a_flush_is_not_written() {
-    let (whole, kept) = (flushed(false), flushed(true));
+    let whole = flushed(false);
+    let kept = flushed(true);
     let payload = (KEYS * VALUE_BYTES) as u64 * REVISIONS as u64;
     println!("of {payload} bytes put {whole} are flushed, and {kept} with compaction close behind");
     assert!(whole > payload, "nothing was compacted: {whole} of {payload}");

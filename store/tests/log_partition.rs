@@ -154,7 +154,8 @@ fn a_first_start_may_be_cut_at_every_call() {
 
 #[test]
 fn a_log_is_moved_to_a_partition_and_a_move_may_be_cut_at_every_call() {
-    let (mut cuts, all) = (0, entries(0..40));
+    let mut cuts = 0;
+    let all = entries(0..40);
     for seed in 0..15 {
         for call in 1.. {
             let machine = Machine::new(1000 * seed + call);
@@ -322,7 +323,8 @@ fn either_copy_of_the_table_is_enough_and_other_data_are_kept() {
 #[test]
 fn a_plain_file_serves_as_one_and_keeps_its_length() {
     let temp = tempfile::tempdir().expect("a directory");
-    let (path, bytes) = (temp.path().join("partition"), 88 << 20);
+    let path = temp.path().join("partition");
+    let bytes = 88 << 20;
     std::fs::File::create(&path).and_then(|file| file.set_len(bytes)).expect("a sparse file");
     let real: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::open(real.clone(), &temp.path().join("data"), OURS).expect("a new directory");

@@ -170,7 +170,8 @@ fn in_log(dir: &Path, text: &str) -> (PathBuf, usize) {
 #[test]
 fn an_engine_that_was_received_is_looked_at_and_repaired_as_any_other() {
     let lab = Lab::new(300, &[100, 200]);
-    let (engine, received) = (lab.dir.join("engine"), lab.dir.join("engine-received-2"));
+    let engine = lab.dir.join("engine");
+    let received = lab.dir.join("engine-received-2");
     fs::rename(&engine, &received).expect("no process has it open");
     fs::create_dir(&engine).expect("an old one");
     lab.is_whole();
@@ -323,7 +324,8 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
 #[test]
 fn a_key_without_its_newest_version_gets_the_previous_one() {
     let mut lab = wrapped();
-    let (text, key) = ("value 799 ", "key/199");
+    let text = "value 799 ";
+    let key = "key/199";
     let mut tables = contents(&lab.dir.join("engine")).into_iter();
     let (table, at) = tables
         .find_map(|(path, bytes)| {
@@ -480,7 +482,8 @@ fn a_segment_that_is_cut_short_may_have_held_more() {
 #[test]
 fn blocks_of_later_frames_prove_that_there_was_more() {
     loses_its_end("the frame's first block is whole", |bytes| {
-        let (long, last) = (block_of(bytes, "value 4 "), block_of(bytes, "value 5 "));
+        let long = block_of(bytes, "value 4 ");
+        let last = block_of(bytes, "value 5 ");
         bytes[long + 4096 + 100] ^= 1;
         // Damages only the payload: the frame's header proves that the long frame was synced.
         bytes[last + 100] ^= 1;
@@ -488,13 +491,15 @@ fn blocks_of_later_frames_prove_that_there_was_more() {
         bytes[end..].fill(0);
     });
     loses_its_end("two blocks changed places", |bytes| {
-        let (second, last) = (block_of(bytes, "value 4 ") + 4096, block_of(bytes, "value 5 "));
+        let second = block_of(bytes, "value 4 ") + 4096;
+        let last = block_of(bytes, "value 5 ");
         let (front, back) = bytes.split_at_mut(last);
         front[second..second + 4096].swap_with_slice(&mut back[..4096]);
         bytes[last + 4096..].fill(0);
     });
     loses_its_end("the frame's first block is empty", |bytes| {
-        let (long, last) = (block_of(bytes, "value 4 "), block_of(bytes, "value 5 "));
+        let long = block_of(bytes, "value 4 ");
+        let last = block_of(bytes, "value 5 ");
         bytes[long..long + 4096].fill(0);
         bytes[last + 100] ^= 1;
         bytes[last + 4096..].fill(0);

@@ -83,7 +83,8 @@ fn sizes_are_those_of_the_encoding() {
 
 #[test]
 fn pieces_are_below_the_bound_as_large_as_they_may_be_and_lose_nothing() {
-    let (mut split, mut alone) = (0, 0);
+    let mut split = 0;
+    let mut alone = 0;
     for seed in 1..=3_000_u64 {
         let mut random = Rng::from_seed(seed);
         let events: Vec<Event> = (0..1 + random.below(30)).map(|_| any_event(&mut random)).collect();

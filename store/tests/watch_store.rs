@@ -82,7 +82,8 @@ impl World {
 
     fn apply(&mut self, actions: Vec<Action>) {
         for action in actions {
-            let (request, origin) = (RequestId::default(), Origin::default());
+            let request = RequestId::default();
+            let origin = Origin::default();
             let command = Command { request, origin, required_version: 0, fence_term: None, action };
             let payload = Payload::Command(codec::encode(&command));
             let id = LogId { term: 1, index: self.index };

@@ -49,7 +49,8 @@ fn put(key: &'static str, value: &'static str, lease: i64) -> Action {
 /// Returns actions that each change the state.
 fn changes() -> Vec<Action> {
     let alarm = AlarmChange::Activate { member: 7, kind: AlarmKind::NoSpace };
-    let (name, password) = ("u".to_owned(), "hash".into());
+    let name = "u".to_owned();
+    let password = "hash".into();
     vec![
         put("a", "1", 0),
         put("a", "1", 0),
@@ -71,7 +72,8 @@ fn changes() -> Vec<Action> {
 #[test]
 fn replicas_with_one_state_have_one_hash_and_every_change_another() {
     let log: Vec<_> = changes().into_iter().enumerate().map(|(n, action)| entry(n as u64, action)).collect();
-    let (mut busy, mut lazy) = (Replica::new(), Replica::new());
+    let mut busy = Replica::new();
+    let mut lazy = Replica::new();
     let mut seen = vec![busy.hash()];
     for entry in &log {
         busy.apply(std::slice::from_ref(entry));

@@ -42,7 +42,8 @@ impl Browser {
     /// Starts the browser, if this machine has it.
     pub fn start() -> Option<Browser> {
         let program = tools::chromedriver()?;
-        let (port, profile) = (free_port(), tempfile::tempdir().expect("a directory"));
+        let port = free_port();
+        let profile = tempfile::tempdir().expect("a directory");
         let mut command = Command::new(program);
         // The browser belongs to the same group, so both end together.
         command.arg(format!("--port={port}")).process_group(0);
@@ -80,7 +81,9 @@ impl Browser {
         );
         stream.write_all((head + &body).as_bytes()).expect("sent");
         // The connection stays open after the answer: the browser that chromedriver starts inherits it.
-        let (mut answer, mut head, mut length) = (BufReader::new(stream), String::new(), 0);
+        let mut answer = BufReader::new(stream);
+        let mut head = String::new();
+        let mut length = 0;
         while !head.ends_with("\r\n\r\n") {
             let begin = head.len();
             assert!(
@@ -149,7 +152,8 @@ impl Browser {
                 self.resize(width, 800);
                 let size = self
                     .run("const all = document.documentElement; return [all.scrollWidth, all.scrollHeight]");
-                let (needed, height) = (size[0].as_u64(), size[1].as_u64().expect("a height"));
+                let needed = size[0].as_u64();
+                let height = size[1].as_u64().expect("a height");
                 assert!(needed <= Some(width), "{name}: the page needs {needed:?} of {width} pixels");
                 self.screenshot(&format!("{name}-{width}-{colours}"), width, height);
             }

@@ -88,7 +88,8 @@ async fn three_members_of_which_one_is_down() {
         assert!(card.contains(word), "{word}: {card}");
     }
     browser.look("three");
-    let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let down = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.kill(down);
     let address = &cluster.peer_urls()[down];
     let said = format!("n{} ({address}) is unreachable", down + 1);
@@ -117,7 +118,8 @@ async fn three_members_of_which_one_is_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_members_and_a_witness() {
     let Some(browser) = Browser::start() else { return };
-    let (mut cluster, witness) = (Cluster::start(&patient(), 2), Witness::start());
+    let mut cluster = Cluster::start(&patient(), 2);
+    let witness = Witness::start();
     let url = cluster.all_endpoints()[0].clone();
     witness.add_to(&url);
     browser.open(&url);

@@ -191,7 +191,8 @@ fn seen_before_it_was_asked(history: &mut History, log: &Log, rng: &mut Rng) -> 
     let (write, read) = read_write(history, log, rng)?;
     let after = history.calls[read].ended;
     let length = history.calls[write].ended - history.calls[write].began;
-    (history.calls[write].began, history.calls[write].ended) = (after + 1, after + 1 + length);
+    history.calls[write].began = after + 1;
+    history.calls[write].ended = after + 1 + length;
     Some(())
 }
 
@@ -364,7 +365,8 @@ fn read_below_a_compaction(history: &mut History, _: &Log, rng: &mut Rng) -> Opt
     };
     let compaction = some(history, rng, compacts)?;
     let after = history.calls[compaction].ended;
-    (history.calls[read].began, history.calls[read].ended) = (after + 1, after + 2);
+    history.calls[read].began = after + 1;
+    history.calls[read].ended = after + 2;
     Some(())
 }
 

@@ -91,7 +91,8 @@ fn kept_alive(log: &Log, at: u64, ttl_s: i64) -> Outcome {
 }
 
 fn put_on(lease: i64) -> Request {
-    let (key, value) = (Bytes::from_static(b"k1"), Bytes::from_static(b"added"));
+    let key = Bytes::from_static(b"k1");
+    let value = Bytes::from_static(b"added");
     Request::Op(Op::Put(Put { key, value, lease, prev_kv: false }))
 }
 
@@ -199,7 +200,9 @@ fn lived_longer(history: &mut History, log: &Log, rng: &mut Rng) -> Option<()> {
         if let Outcome::Answered(answer) = &mut call.outcome
             && of
         {
-            (call.began, call.ended, answer.revision) = (0, 1, 1);
+            call.began = 0;
+            call.ended = 1;
+            answer.revision = 1;
         }
     }
     let late = 1 + history.calls[grant].answer().map_or(0, |_| 5 * SECOND) + LATE;

@@ -403,7 +403,8 @@ fn skips_what_is_compacted(history: &mut History, log: &Log, rng: &mut Rng) -> O
     let events: Vec<Event> =
         log.at(floor)?.events.iter().filter(|event| keys.contains(&event.kv.key)).cloned().collect();
     let one = &mut history.watches[watch].messages[message];
-    (one.revision, one.what) = (log.last(), What::Events { events, more: false });
+    one.revision = log.last();
+    one.what = What::Events { events, more: false };
     Some(())
 }
 

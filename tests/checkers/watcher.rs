@@ -50,7 +50,8 @@ impl Watcher {
     fn again(&mut self, world: &mut World, start: i64) {
         let mut watch = world.history.watches[self.watch].clone();
         watch.messages.clear();
-        (watch.began, watch.start) = (world.now, start);
+        watch.began = world.now;
+        watch.start = start;
         world.now += 1;
         self.create(world, watch);
     }

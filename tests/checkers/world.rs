@@ -299,7 +299,8 @@ impl World {
     }
 
     pub fn span(&mut self) -> Span {
-        let (from, to) = (self.key(), self.key());
+        let from = self.key();
+        let to = self.key();
         match self.rng.below(4) {
             0 => Span::all(),
             1 => Span::From(from),

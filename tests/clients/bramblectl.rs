@@ -75,7 +75,8 @@ fn certificates() {
     let server = certs.server_flags().into_iter().fold(Setup::bramble().https(), Setup::arg).start();
     let [ca, cert, key] =
         [&certs.authority, &certs.client_cert, &certs.client_key].map(|path| path.display());
-    let (url, bare) = (server.url.clone(), server.address());
+    let url = server.url.clone();
+    let bare = server.address();
     let lines = [
         (0, format!("put a 1 --endpoints={url} --cacert={ca} --cert={cert} --key={key}")),
         (0, format!("get a --endpoints={bare} --cacert={ca} --cert={cert} --key={key}")),
@@ -89,7 +90,8 @@ fn certificates() {
             let output = Command::new(program).args(line.split(' ')).output().expect("it runs");
             (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
         };
-        let (expected, found) = (run(&model), run(&tools::bramblectl()));
+        let expected = run(&model);
+        let found = run(&tools::bramblectl());
         assert_eq!(expected.0, Some(code), "{line}: {expected:?}");
         assert_eq!(expected, found, "{line}");
     }

@@ -72,7 +72,8 @@ fn a_lock_is_held_while_a_command_runs() {
 
 #[test]
 fn a_mirror_has_old_and_new_keys() {
-    let (from, to) = (Setup::bramble().start(), Setup::bramble().start());
+    let from = Setup::bramble().start();
+    let to = Setup::bramble().start();
     for (key, value) in [("app/a", "1"), ("app/b", "2"), ("other", "3")] {
         done(ctl(&from, &["put", key, value]));
     }

@@ -53,7 +53,8 @@ fn compare(etcd: Option<Setup>, generation: Generation) {
         .collect();
     scripts.sort();
     assert!(scripts.len() >= 5, "only {} scripts", scripts.len());
-    let (mut requests, mut different) = (0, Vec::new());
+    let mut requests = 0;
+    let mut different = Vec::new();
     for script in &scripts {
         let (count, found) = run(script, &curl, &etcd, generation);
         println!("{}: {count} requests, {} different", script.display(), found.len());
@@ -85,10 +86,12 @@ fn run(path: &Path, curl: &Curl, etcd: &Setup, generation: Generation) -> (usize
     };
     let mut theirs = start(etcd.clone());
     let mut ours = start(Setup::bramble());
-    let (mut requests, mut different) = (0, Vec::new());
+    let mut requests = 0;
+    let mut different = Vec::new();
     for step in &steps {
         requests += usize::from(step.is_request());
-        let (expected, found) = (theirs.run(step), ours.run(step));
+        let expected = theirs.run(step);
+        let found = ours.run(step);
         let complaint = match step.own_answer() {
             None if expected == found || (step.wants_some() && session::holds(&expected, &found)) => continue,
             None => "different",

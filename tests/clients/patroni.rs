@@ -157,7 +157,8 @@ impl Node {
 
     fn settings(&self, server: &Server) -> String {
         let Node { name, rest, postgresql, .. } = self;
-        let (dir, programs) = (self.dir.display(), self.programs.postgresql.display());
+        let dir = self.dir.display();
+        let programs = self.programs.postgresql.display();
         let address = server.address();
         format!(
             "scope: trial

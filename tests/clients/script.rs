@@ -27,7 +27,8 @@ pub fn steps(script: &str) -> Vec<Step> {
 /// Splits a line into words; double quotes keep spaces.
 pub fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
-    let (mut quoted, mut any) = (false, false);
+    let mut quoted = false;
+    let mut any = false;
     for letter in line.chars() {
         match letter {
             '"' => (quoted, any) = (!quoted, true),

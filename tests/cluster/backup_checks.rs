@@ -101,11 +101,11 @@ async fn a_member_checks_its_backups_and_remembers_a_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_passphrase_opens_the_backups_that_were_made_with_it() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (server, url) =
-        (with_twenty_keys(Setup::bramble()).await, format!("file://{}", dir.path().display()));
+    let server = with_twenty_keys(Setup::bramble()).await;
+    let url = format!("file://{}", dir.path().display());
     let member = format!("--endpoints={}", server.url);
-    let (save, check) =
-        (format!("{member} snapshot save {url} --encrypt-to passphrase"), format!("backup check {url}"));
+    let save = format!("{member} snapshot save {url} --encrypt-to passphrase");
+    let check = format!("backup check {url}");
     says(bramblectl(&save).expect_err("never in plain text"), "BRAMBLE_BACKUP_PASSPHRASE");
     with_passphrase("first one", &save).expect("saved");
     says(with_passphrase("first one\r\n", &save).expect("saved"), "unchanged since the backup of");
@@ -132,8 +132,8 @@ async fn a_passphrase_opens_the_backups_that_were_made_with_it() {
 async fn a_full_place_is_named_and_a_slow_line_is_spared() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(mounted) = Mount::tmpfs(dir.path(), "size=64k") else { return };
-    let (server, url) =
-        (with_twenty_keys(Setup::bramble()).await, format!("file://{}", dir.path().display()));
+    let server = with_twenty_keys(Setup::bramble()).await;
+    let url = format!("file://{}", dir.path().display());
     let save = format!("--endpoints={} snapshot save {url}", server.url);
     says(bramblectl(&save).expect_err("it does not fit"), "there is no space left");
     says(bramblectl(&format!("backup check {url}")).expect_err("nothing looks whole"), "has no backup");
@@ -162,8 +162,8 @@ async fn a_full_place_is_named_and_a_slow_line_is_spared() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_new_members_begin_with_a_backup_and_one_of_them_sends_the_next() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (server, url) =
-        (with_twenty_keys(Setup::bramble()).await, format!("file://{}/there", dir.path().display()));
+    let server = with_twenty_keys(Setup::bramble()).await;
+    let url = format!("file://{}/there", dir.path().display());
     bramblectl(&format!("--endpoints={} snapshot save {url}", server.url)).expect("saved");
     let dirs = ["a", "b", "c"].map(|name| dir.path().join(name));
     for dir in &dirs {

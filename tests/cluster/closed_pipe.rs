@@ -10,7 +10,8 @@ fn closed() -> Stdio {
 
 #[test]
 fn a_closed_pipe_ends_output_quietly_and_no_other_work() {
-    let (server, dir) = (Setup::bramble().start(), tempfile::tempdir().expect("a temporary directory"));
+    let server = Setup::bramble().start();
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let command = |line: &str| {
         let mut command = Command::new(tools::bramblectl());
         command.current_dir(dir.path()).env("ETCDCTL_ENDPOINTS", &server.url).args(line.split(' '));

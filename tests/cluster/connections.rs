@@ -57,13 +57,15 @@ fn certificates() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let write = |name: &str, text: String| std::fs::write(dir.path().join(name), text).expect("written");
     let authority = |name: &str| {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().expect("a key");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         write(name, params.self_signed(&key).expect("signed").pem());
         Issuer::new(params, key)
     };
-    let (ca, other) = (authority("ca"), authority("other-ca"));
+    let ca = authority("ca");
+    let other = authority("other-ca");
     let pairs = [
         ("revoked", &ca, "127.0.0.1", 2020..3000),
         ("good", &ca, "127.0.0.1", 2020..3000),
@@ -75,8 +77,8 @@ fn certificates() -> tempfile::TempDir {
     for (serial, (name, issuer, host, years)) in (1u64..).zip(pairs) {
         let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
         params.serial_number = Some(serial.into());
-        (params.not_before, params.not_after) =
-            (date_time_ymd(years.start, 1, 1), date_time_ymd(years.end, 1, 1));
+        params.not_before = date_time_ymd(years.start, 1, 1);
+        params.not_after = date_time_ymd(years.end, 1, 1);
         let key = KeyPair::generate().expect("a key");
         write(name, params.signed_by(&key, issuer).expect("signed").pem());
         write(&format!("{name}.key"), key.serialize_pem());
@@ -113,7 +115,8 @@ fn as_client(name: &str) -> String {
 
 fn refusals_of(setup: Setup, revoked: &str) {
     let dir = certificates();
-    let (tls, plain) = (secured(setup.clone(), dir.path(), "good").start(), setup.in_memory().start());
+    let tls = secured(setup.clone(), dir.path(), "good").start();
+    let plain = setup.in_memory().start();
     let at = |flags: &str| format!("--endpoints={} {flags}", tls.address());
     assert_succeeds(dir.path(), &format!("get a {}", at(&as_client("good"))));
     let cases = [
@@ -169,7 +172,8 @@ fn faults_of_the_member_are_explained() {
 #[test]
 fn no_command_waits_for_a_suspended_member() {
     let dir = certificates();
-    let (suspended, running) = (Setup::bramble().in_memory().start(), Setup::bramble().in_memory().start());
+    let suspended = Setup::bramble().in_memory().start();
+    let running = Setup::bramble().in_memory().start();
     suspended.pause();
     let commands = [
         "status",
@@ -198,7 +202,8 @@ fn no_command_waits_for_a_suspended_member() {
 
 #[test]
 fn a_lock_is_lost_with_its_member() {
-    let (dir, server) = (certificates(), Setup::bramble().in_memory().start());
+    let dir = certificates();
+    let server = Setup::bramble().in_memory().start();
     let line = format!("--command-timeout=2s --endpoints={} lock --ttl=3 a", server.url);
     let mut child = spawn(dir.path(), &line);
     std::io::Read::read_exact(child.stdout.as_mut().expect("piped"), &mut [0]).expect("it has the lock");

@@ -42,7 +42,8 @@ async fn every_kind_of_work_is_done_and_counted() {
         Work::Lease,
     ];
     for work in works {
-        let (measured, warm_up) = (Duration::from_millis(300), Duration::from_millis(50));
+        let measured = Duration::from_millis(300);
+        let warm_up = Duration::from_millis(50);
         let plan =
             Plan { work, data: data.clone(), clients: 4, rate: Some(200.0), measured, warm_up, seed: 1 };
         let report = run(&channels, &plan).await.expect("nothing stands in its way");

@@ -52,8 +52,10 @@ fn sparse(path: &Path, bytes: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_moves_to_a_partition_and_survives_there() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (data, device) = (dir.path().join("data"), dir.path().join("partition"));
-    let (small, on) = (dir.path().join("small"), device.display().to_string());
+    let data = dir.path().join("data");
+    let device = dir.path().join("partition");
+    let small = dir.path().join("small");
+    let on = device.display().to_string();
     sparse(&device, PARTITION_BYTES);
     sparse(&small, PARTITION_BYTES - 4096);
     let without = Setup::bramble().data_dir(&data);
@@ -118,8 +120,8 @@ fn wait_until_quiet(disk: &Disk, at_start: IoCounts) -> IoCounts {
     let enough = |now: IoCounts| {
         if (now - at_start).bytes >= 63 << 20 { Duration::from_millis(500) } else { Duration::from_secs(10) }
     };
-    let (deadline, mut last) =
-        (Instant::now() + PATIENCE, (disk.device().io_counts().expect("counted"), Instant::now()));
+    let deadline = Instant::now() + PATIENCE;
+    let mut last = (disk.device().io_counts().expect("counted"), Instant::now());
     while last.1.elapsed() < enough(last.0) {
         assert!(Instant::now() < deadline, "it is never quiet");
         std::thread::sleep(Duration::from_millis(20));

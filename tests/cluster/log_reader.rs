@@ -18,7 +18,8 @@ const REQUESTS: usize = 1_000;
 const KEY_BYTES: usize = 256;
 
 fn range() -> pb::RangeRequest {
-    let (key, range_end) = (vec![0xfe; KEY_BYTES].into(), vec![0xff; KEY_BYTES].into());
+    let key = vec![0xfe; KEY_BYTES].into();
+    let range_end = vec![0xff; KEY_BYTES].into();
     pb::RangeRequest { key, range_end, ..Default::default() }
 }
 
@@ -35,7 +36,8 @@ fn unread(dir: &Path) -> (Child, String, PipeReader) {
         .stdout(Stdio::null())
         .stderr(writer)
         .spawn();
-    let (server, begun) = (server.expect("it starts"), Instant::now());
+    let server = server.expect("it starts");
+    let begun = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(begun.elapsed() < Duration::from_secs(60), "it does not listen");
         std::thread::sleep(Duration::from_millis(20));

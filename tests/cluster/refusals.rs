@@ -46,7 +46,8 @@ fn because(server: &Server, reason: &str, endpoint: &str, flags: &[String]) -> V
 #[test]
 fn a_refused_handshake_is_logged_with_its_reason_once_a_minute() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (certs, strangers) = (Certs::make(dir.path()), tempfile::tempdir().expect("a temporary directory"));
+    let certs = Certs::make(dir.path());
+    let strangers = tempfile::tempdir().expect("a temporary directory");
     let others = Certs::make(strangers.path());
     let mut setup = Setup::bramble().https();
     for flag in certs.server_flags().into_iter().chain(certs.peer_flags()) {

@@ -77,14 +77,16 @@ pub fn repair(data: &Path, arguments: &[&str]) -> (i32, String, String) {
         .output()
         .expect("bramblectl runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (printed, errors) = (text(&output.stdout), text(&output.stderr));
+    let printed = text(&output.stdout);
+    let errors = text(&output.stderr);
     println!("bramblectl repair {arguments:?}\n{printed}{errors}");
     (output.status.code().expect("it ends by itself"), printed, errors)
 }
 
 /// Checks that the server's log names the repair command and the damaged file.
 fn names_the_repair(server: &Server, data: &Path, file: &str) {
-    let (log, command) = (server.log(), format!("bramblectl repair --data-dir {}", data.display()));
+    let log = server.log();
+    let command = format!("bramblectl repair --data-dir {}", data.display());
     assert!(log.contains(&command) && log.contains(file), "{file}, {command}:\n{log}");
 }
 

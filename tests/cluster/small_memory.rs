@@ -86,7 +86,8 @@ async fn watch(wire: &Wire, tenth: Option<usize>) -> Streaming<pb::WatchResponse
 
 /// Reads so many events and checks that revisions only grow.
 async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize) {
-    let (mut seen, mut revision) = (0, 0);
+    let mut seen = 0;
+    let mut revision = 0;
     while seen < events {
         let response = tokio::time::timeout(WITHIN, stream.message()).await;
         let response =
@@ -94,7 +95,8 @@ async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize) {
         for event in response.expect("the stream continues").expect("the stream continues").events {
             let at = event.kv.expect("a record").mod_revision;
             assert!(at > revision, "{at} after {revision}");
-            (seen, revision) = (seen + 1, at);
+            seen = seen + 1;
+            revision = at;
         }
     }
 }
@@ -131,14 +133,16 @@ async fn write(wire: Wire, writer: usize) -> Vec<Duration> {
 
 /// Compacts up to just below the newest revision until `over` is set.
 async fn compact(wire: Wire, over: Arc<AtomicBool>) -> usize {
-    let (mut compacted, mut times) = (0, 0);
+    let mut compacted = 0;
+    let mut times = 0;
     while !over.load(Ordering::Relaxed) {
         let head = wire.kv().range(pb::RangeRequest { key: "x".into(), ..Default::default() }).await;
         let revision = head.expect("read").into_inner().header.expect("a header").revision - COMPACT_BEHIND;
         if revision >= compacted + COMPACT_EVERY {
             let request = pb::CompactionRequest { revision, ..Default::default() };
             wire.kv().compact(request).await.expect("compacted");
-            (compacted, times) = (revision, times + 1);
+            compacted = revision;
+            times = times + 1;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -185,7 +189,8 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     fill(&wire).await;
 
     // A connection lives as long as the last handle to it.
-    let (mut standing, mut connections) = (Vec::new(), Vec::new());
+    let mut standing = Vec::new();
+    let mut connections = Vec::new();
     for _ in 0..STALLED {
         let wire = Wire::connect_with_window(&server.url, STALLED_WINDOW).await;
         standing.push(watch(&wire, None).await);
@@ -229,7 +234,8 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
         read_until_compacted(stream).await;
     }
     assert!(server.alive(), "{}", server.log());
-    let (peak, anonymous) = (status(&server, "VmHWM:"), status(&server, "RssAnon:"));
+    let peak = status(&server, "VmHWM:");
+    let anonymous = status(&server, "RssAnon:");
     let taken = cgroup.as_ref().map(Cgroup::peak_bytes);
     println!(
         "{flushes} flushes of the engine, peak {} MiB resident, {} MiB of it anonymous at the end, {} MiB with the kernel's; {compactions} compactions, p99 {p99:?}",

@@ -51,7 +51,8 @@ async fn the_card_of_a_member() {
 async fn counting_proxy(server: &Server) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let (to, count) = (server.address(), Arc::new(AtomicUsize::new(0)));
+    let to = server.address();
+    let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {

@@ -21,14 +21,16 @@ fn sleeps(server: &Server, thread: &str) -> u64 {
 #[tokio::test]
 async fn a_single_member_applies_in_place_and_then_sleeps() {
     let server = Setup::bramble().in_memory().arg("--media=ssd").start();
-    let (wire, before) = (Wire::connect(&server.url).await, sleeps(&server, "apply"));
+    let wire = Wire::connect(&server.url).await;
+    let before = sleeps(&server, "apply");
     for _ in 0..300 {
         wire.kv().put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.expect("a put");
     }
     let woken = sleeps(&server, "apply") - before;
     assert!(woken < 30, "300 puts woke the apply thread {woken} times");
 
-    let (before, begun) = (sleeps(&server, "raft"), Instant::now());
+    let before = sleeps(&server, "raft");
+    let begun = Instant::now();
     tokio::time::sleep(Duration::from_secs(4)).await;
     let per_s = sleeps(&server, "raft").saturating_sub(before) as f64 / begun.elapsed().as_secs_f64();
     assert!(per_s < 15.0, "Raft's thread wakes {per_s:.0} times a second with nothing to do");

@@ -209,7 +209,8 @@ fn others_missing(world: &World, rng: &mut Rng) -> Vec<Request> {
         }
         let has_token = auth.tokens.iter().any(|token| token.living && token.user == *name);
         if let (false, Some(password)) = (has_token, password) {
-            let (name, password) = (name.clone(), password.clone());
+            let name = name.clone();
+            let password = password.clone();
             all.push(Request::Authenticate(pb::AuthenticateRequest { name, password }));
         }
     }
@@ -223,7 +224,8 @@ fn others_missing(world: &World, rng: &mut Rng) -> Vec<Request> {
 }
 
 fn add(name: &str, rng: &mut Rng) -> Request {
-    let (name, password) = (name.to_string(), rng.pick(&["p", "q"]).to_string());
+    let name = name.to_string();
+    let password = rng.pick(&["p", "q"]).to_string();
     Request::UserAdd(pb::AuthUserAddRequest { name, password, ..Default::default() })
 }
 

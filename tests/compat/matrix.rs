@@ -135,7 +135,8 @@ async fn one(setups: [Setup; 2], (_, who): (&'static str, Who)) -> (Vec<String>,
         Ok(identity) => identity,
         Err(what) => return (Vec::new(), vec![format!("before the questions: {what}")]),
     };
-    let (mut outcomes, mut differences) = (Vec::new(), Vec::new());
+    let mut outcomes = Vec::new();
+    let mut differences = Vec::new();
     for question in matrix_requests::all() {
         let allowed: usize = session.counts.known.iter().sum();
         match session.answer(Call::by(identity, question.request)).await {

@@ -49,12 +49,14 @@ pub fn before() -> Vec<Request> {
     let mut all = vec![grant(LEASES.0), grant(LEASES.1), put("m/a", LEASES.0, false)];
     all.extend(["m/b", "m/c", "x"].map(|key| put(key, 0, false)));
     for user in ["root", SECOND] {
-        let (name, password) = (name(user), name(PASSWORD));
+        let password = name(PASSWORD);
+        let name = name(user);
         all.push(Request::UserAdd(pb::AuthUserAddRequest { name, password, ..Default::default() }));
         all.push(grant_role(user, "root"));
     }
     for (user, permission) in USERS {
-        let (own, password) = (name(user), name(PASSWORD));
+        let own = name(user);
+        let password = name(PASSWORD);
         all.push(Request::UserAdd(pb::AuthUserAddRequest { name: own, password, ..Default::default() }));
         let Some((perm_type, key, end)) = permission else { continue };
         let perm = Permission { perm_type: *perm_type, key: bytes(key), range_end: bytes(end) };
@@ -194,7 +196,8 @@ fn leases() -> Asked {
 fn locks() -> Asked {
     let lease = LEASES.2;
     let leader = || Some(el::LeaderKey { name: bytes("m/e"), key: bytes("m/e/32"), rev: 1, lease });
-    let (lock, election) = (bytes("m/l"), bytes("m/e"));
+    let lock = bytes("m/l");
+    let election = bytes("m/e");
     vec![
         ("", Request::Lock(lk::LockRequest { name: lock, lease })),
         ("", Request::Unlock(lk::UnlockRequest { key: bytes("m/l/32") })),
@@ -259,7 +262,8 @@ fn last() -> Asked {
     let perm = Permission { perm_type: 0, key: bytes("k"), range_end: Bytes::new() };
     let victim = || name("victim");
     let password = name(PASSWORD);
-    let (user, role) = (name("half"), name("half"));
+    let user = name("half");
+    let role = name("half");
     vec![
         ("", Request::UserAdd(pb::AuthUserAddRequest { name: victim(), password, ..Default::default() })),
         (

@@ -147,7 +147,8 @@ fn range(it: &pb::RangeRequest, world: &World, found: &mut Vec<String>) {
         }
     ));
     found.push(format!("revision={}", revision(it.revision, world)));
-    let (order, target) = (known(it.sort_order, 2), known(it.sort_target, 4));
+    let order = known(it.sort_order, 2);
+    let target = known(it.sort_target, 4);
     if order == "unknown" {
         found.push("order=unknown".to_string());
     } else {
@@ -233,7 +234,8 @@ fn compare(it: &pb::Compare) -> Vec<String> {
         _ => "of another target",
     };
     let over = if it.range_end.is_empty() { "key" } else { "range" };
-    let (target, result) = (known(it.target, 4), known(it.result, 3));
+    let target = known(it.target, 4);
+    let result = known(it.result, 3);
     if target == "unknown" || result == "unknown" {
         return vec!["compare with an unknown enum".to_string()];
     }

@@ -185,7 +185,8 @@ impl Refused {
 async fn merged(
     call: impl Future<Output = Result<tonic::Response<tonic::Streaming<pb::RangeStreamResponse>>, Status>>,
 ) -> Result<pb::RangeStreamResponse, Status> {
-    let (mut chunks, mut whole) = (call.await?.into_inner(), pb::RangeStreamResponse::default());
+    let mut chunks = call.await?.into_inner();
+    let mut whole = pb::RangeStreamResponse::default();
     while let Some(chunk) = chunks.message().await? {
         whole.merge(chunk.encode_to_vec().as_slice()).expect("it was just encoded");
     }

@@ -38,7 +38,8 @@ fn lock(lease: i64) -> Request {
 }
 
 fn campaign(lease: i64) -> Request {
-    let (name, value) = (Bytes::from_static(b"e"), Bytes::from_static(b"v"));
+    let name = Bytes::from_static(b"e");
+    let value = Bytes::from_static(b"v");
     Request::Campaign(el::CampaignRequest { name, lease, value })
 }
 
@@ -84,7 +85,8 @@ pub async fn locks(setups: &[Setup; 2]) -> Result<(), String> {
 }
 
 fn waiting(side: &Side, request: &Request) -> tokio::task::JoinHandle<Result<Reply, tonic::Status>> {
-    let (wire, request) = (side.wire.clone(), tonic::Request::new(request.clone()));
+    let wire = side.wire.clone();
+    let request = tonic::Request::new(request.clone());
     tokio::spawn(async move { crate::rpc::send(&wire, request).await })
 }
 
@@ -119,7 +121,9 @@ pub async fn downgrade(setups: &[Setup; 2]) -> Result<(), String> {
 async fn downgrade_once(setups: &[Setup; 2]) -> Result<(), String> {
     let mut session = session(setups).await;
     let ask = |action| Request::Downgrade(pb::DowngradeRequest { action, version: ONE_BELOW.to_string() });
-    let (validate, enable, cancel) = (0, 1, 2);
+    let validate = 0;
+    let enable = 1;
+    let cancel = 2;
     session.call(ask(cancel)).await?;
     session.call(ask(validate)).await?;
     session.call(ask(enable)).await?;
@@ -151,12 +155,14 @@ pub async fn two_faults(setups: &[Setup; 2]) -> Result<(), String> {
 pub async fn sorted_stream(setups: &[Setup; 2]) -> Result<(), String> {
     let mut session = session(setups).await;
     for number in 0..30_u8 {
-        let (key, value) = (vec![b'k', number * 7 % 30], vec![number * 8 % 31; VALUE_BYTES / 10]);
+        let key = vec![b'k', number * 7 % 30];
+        let value = vec![number * 8 % 31; VALUE_BYTES / 10];
         let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
         session.call(Request::Put(put)).await?;
     }
     for (sort_target, limit) in [(2, 0), (3, 25), (4, 0), (4, 3)] {
-        let (key, range_end) = ("k".into(), "l".into());
+        let key = "k".into();
+        let range_end = "l".into();
         let asked = pb::RangeRequest { key, range_end, sort_target, limit, ..Default::default() };
         let theirs = session.sides[0].call(&Call::from(Request::Range(asked.clone()))).await;
         match (theirs, session.sides[1].call(&Call::from(Request::RangeStream(asked))).await) {

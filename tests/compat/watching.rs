@@ -286,7 +286,8 @@ fn join(last: &mut pb::WatchResponse, next: pb::WatchResponse) {
 /// Whether the servers differ only in events that etcd erased at the compacted revision.
 fn erased_only(floor: i64, theirs: &Window, ours: &Window) -> bool {
     let ids: BTreeSet<&i64> = theirs.by_watcher.keys().chain(ours.by_watcher.keys()).collect();
-    let (mut same, mut erased) = (true, false);
+    let mut same = true;
+    let mut erased = false;
     for id in ids {
         let left = theirs.by_watcher.get(id).map_or(&[][..], Vec::as_slice);
         let right = ours.by_watcher.get(id).map_or(&[][..], Vec::as_slice);

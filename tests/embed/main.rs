@@ -42,12 +42,14 @@ async fn over_the_wire(wire: &Wire) -> Vec<(String, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_live_in_one_process() {
-    let (one_dir, two_dir) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-    let (one, two) = (start(one_dir.path(), "one").await, start(two_dir.path(), "two").await);
+    let one_dir = tempfile::tempdir().expect("a directory");
+    let two_dir = tempfile::tempdir().expect("a directory");
+    let one = start(one_dir.path(), "one").await;
+    let two = start(two_dir.path(), "two").await;
     assert_ne!(one.client_addrs(), two.client_addrs());
     assert_ne!(one.ids().instance, two.ids().instance);
-    let (one_wire, two_wire) = (wire(&one).await, wire(&two).await);
+    let one_wire = wire(&one).await;
+    let two_wire = wire(&two).await;
     // Each node can be reached in the process and over gRPC.
     one.client().put(&Caller::default(), put("k", "one")).await.expect("answered");
     let put_two = pb::PutRequest { key: "k".into(), value: "two".into(), ..Default::default() };
@@ -71,7 +73,8 @@ async fn two_nodes_live_in_one_process() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_peer_address_may_be_a_host_name() {
-    let (dir, addr) = (tempfile::tempdir().expect("a directory"), format!("pi-1:{}", free_port()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let addr = format!("pi-1:{}", free_port());
     let builder = Node::builder().data_dir(dir.path()).client_addr("127.0.0.1:0").peer_addr(&addr);
     let node = builder.build().await.expect("the node starts");
     node.ready(Duration::from_secs(20)).await.expect("the node gets ready");

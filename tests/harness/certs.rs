@@ -42,7 +42,8 @@ impl Certs {
         params.distinguished_name.push(DnType::CommonName, "bramble tests");
         let authority = write(dir, "ca.pem", &params.self_signed(&key).expect("an authority").pem());
         let issuer = Issuer::new(params, key);
-        let (serves, asks) = (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
+        let serves = ExtendedKeyUsagePurpose::ServerAuth;
+        let asks = ExtendedKeyUsagePurpose::ClientAuth;
         // etcd's gateway is a client of etcd and uses the server's certificate for that.
         let (server_cert, server_key) = leaf(dir, "server", vec![serves.clone(), asks.clone()], &issuer);
         leaf(dir, EXPIRED, vec![serves, asks.clone()], &issuer);

@@ -119,7 +119,8 @@ impl Cluster {
     }
 
     fn spawn_as(&mut self, setup: Setup, at: usize, flags: &[String]) {
-        let (dir, url) = (self.dir(at), self.peer_url(at));
+        let dir = self.dir(at);
+        let url = self.peer_url(at);
         let setup = match &self.networks {
             Some(networks) => setup.in_net(&networks.file(at), networks.host(at)),
             None => setup,
@@ -149,7 +150,8 @@ impl Cluster {
 
     /// Gives a member that was never started the name of another member.
     pub fn give_name_of(&mut self, at: usize, other: usize) {
-        let (dir, name) = (self.dir(at), self.members[other].name.clone());
+        let dir = self.dir(at);
+        let name = self.members[other].name.clone();
         self.members[at].dir = Some(dir);
         self.members[at].name = name;
     }

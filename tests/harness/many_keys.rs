@@ -64,7 +64,8 @@ pub async fn remove(wire: &Wire, by_lease: bool) -> Result<(), Status> {
 
 /// Counts the keys in the member's own state, at this revision or (0) now.
 pub async fn count(wire: &Wire, revision: i64) -> usize {
-    let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
+    let key = PREFIX.into();
+    let range_end = PREFIX_END.into();
     let range = pb::RangeRequest {
         key,
         range_end,
@@ -78,7 +79,8 @@ pub async fn count(wire: &Wire, revision: i64) -> usize {
 
 /// Returns the request that watches all keys with `prev_kv`, from this revision on.
 pub fn all_from(start_revision: i64) -> pb::WatchCreateRequest {
-    let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
+    let key = PREFIX.into();
+    let range_end = PREFIX_END.into();
     pb::WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() }
 }
 
@@ -104,7 +106,8 @@ pub async fn expect_deletes(
             responses.message().await.expect("the stream continues").expect("the stream continues");
         for event in response.events {
             let number = numbers.next().expect("no more events than keys");
-            let (kv, before) = (event.kv.expect("a record"), event.prev_kv.expect("the record before"));
+            let kv = event.kv.expect("a record");
+            let before = event.prev_kv.expect("the record before");
             assert_eq!(
                 (event.r#type, kv.key, kv.mod_revision, before.value),
                 (1, key(number), revision, value(number))

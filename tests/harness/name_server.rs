@@ -38,11 +38,14 @@ impl NameServer {
         let zone = Arc::new(Mutex::new(Zone { delay, ..Zone::default() }));
         let served = Arc::downgrade(&zone);
         std::thread::spawn(move || {
-            let (socket, mut query) = (Arc::new(socket), [0; 512]);
+            let socket = Arc::new(socket);
+            let mut query = [0; 512];
             while let Some(zone) = served.upgrade() {
                 let Ok((length, from)) = socket.recv_from(&mut query) else { continue };
                 let zone = zone.lock().expect("not poisoned");
-                let (socket, delay, answer) = (socket.clone(), zone.delay, zone.answer(&query[..length]));
+                let socket = socket.clone();
+                let delay = zone.delay;
+                let answer = zone.answer(&query[..length]);
                 std::thread::spawn(move || {
                     std::thread::sleep(delay);
                     socket.send_to(&answer, from).ok();
@@ -80,7 +83,8 @@ impl NameServer {
     /// Returns settings with which `program` resolves names here, in a mount namespace of its own.
     pub fn setup(&self, program: &Path) -> Setup {
         let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
-        let (resolv, program) = (self.files.path().join("resolv.conf"), program.display().to_string());
+        let resolv = self.files.path().join("resolv.conf");
+        let program = program.display().to_string();
         let words = ["--mount", "sh", "-c", script, &resolv.display().to_string(), &program];
         Setup::bramble_at(Path::new("unshare")).begin_with(&words.map(str::to_owned))
     }
@@ -92,13 +96,15 @@ impl NameServer {
 
 impl Zone {
     fn answer(&self, query: &[u8]) -> Vec<u8> {
-        let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+        let mut labels = Vec::new();
+        let mut at = HEADER_BYTES;
         while query[at] != 0 {
             let end = at + 1 + usize::from(query[at]);
             labels.push(String::from_utf8_lossy(&query[at + 1..end]));
             at = end;
         }
-        let (kind, known) = (query[at + 2], self.names.get(&labels.join(".")));
+        let kind = query[at + 2];
+        let known = self.names.get(&labels.join("."));
         let record = |address: &IpAddr| match (address, kind) {
             (IpAddr::V4(address), IPV4) => Some(address.octets().to_vec()),
             (IpAddr::V6(address), IPV6) => Some(address.octets().to_vec()),

@@ -105,7 +105,8 @@ impl Networks {
 
     /// Like [`Networks::firewall`], for the connections of one other member only.
     pub fn firewall_against(&self, at: usize, port: &str, other: usize) {
-        let (member, other) = (&self.members[at], self.host(other).to_string());
+        let member = &self.members[at];
+        let other = self.host(other).to_string();
         ip(&["-n", member, "rule", "add", "to", &other, "ipproto", "tcp", "sport", port, "blackhole"]);
     }
 
@@ -119,7 +120,8 @@ impl Networks {
     }
 
     fn direct(&self, from: usize, to: usize, card: &str) {
-        let (member, host) = (&self.members[from], self.host(to).to_string());
+        let member = &self.members[from];
+        let host = self.host(to).to_string();
         ip(&["-n", member, "neigh", "replace", &host, "lladdr", card, "dev", "eth0", "nud", "permanent"]);
     }
 

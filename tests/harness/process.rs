@@ -74,7 +74,8 @@ impl Setup {
     }
 
     fn of(kind: Kind, program: PathBuf) -> Self {
-        let (arguments, environment) = (Vec::new(), Vec::new());
+        let arguments = Vec::new();
+        let environment = Vec::new();
         Setup {
             kind,
             program,
@@ -135,7 +136,8 @@ impl Setup {
 
     /// Starts it in a network namespace, in which it has this address.
     pub(crate) fn in_net(mut self, net: &Path, host: IpAddr) -> Self {
-        (self.net, self.host) = (Some(net.to_path_buf()), host);
+        self.net = Some(net.to_path_buf());
+        self.host = host;
         self
     }
 

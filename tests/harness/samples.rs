@@ -3,7 +3,8 @@ use std::path::{Path, PathBuf};
 
 /// Checks that the manual has exactly this sample between its marks; with `UPDATE_README`, writes it there.
 pub fn in_the_manual(name: &str, sample: &str) {
-    let (begin, end) = (format!("<!-- {name}: begin -->\n"), format!("<!-- {name}: end -->"));
+    let begin = format!("<!-- {name}: begin -->\n");
+    let end = format!("<!-- {name}: end -->");
     let (path, page) = page_with(&begin);
     let (head, rest) = page.split_once(&begin).expect("it has the mark");
     let (there, tail) = rest.split_once(&end).expect("the end mark");

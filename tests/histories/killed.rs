@@ -137,7 +137,9 @@ async fn kill(
         let pause =
             if rng.percent(10) { LEASES_END } else { Duration::from_millis(200 + rng.next_u64() % 1300) };
         tokio::time::sleep(pause).await;
-        let (setup, ports, down) = (setup.clone(), server.ports, tell.clone());
+        let setup = setup.clone();
+        let ports = server.ports;
+        let down = tell.clone();
         // The kill interrupts the clients' requests; clients that find the server gone wait until it is back.
         let restarted = tokio::task::spawn_blocking(move || {
             server.kill();
@@ -172,8 +174,8 @@ async fn leave(run: &Run, wire: &Wire) {
         let lease = run.lease(true, &mut rng);
         run.ask(wire, CLIENTS, Request::Grant { lease, ttl_s: 2 }).await;
         for index in 0..3 {
-            let (key, value) =
-                (format!("z{lease}-{index}").into(), format!("{CLIENTS}-{lease}-{index}").into());
+            let key = format!("z{lease}-{index}").into();
+            let value = format!("{CLIENTS}-{lease}-{index}").into();
             run.ask(wire, CLIENTS, Request::Op(Op::Put(Put { key, value, lease, prev_kv: false }))).await;
         }
     }

@@ -32,7 +32,8 @@ fn histories_with_network_partitions_are_linearizable() {
     if !tools::require_namespaces() {
         return;
     }
-    let (setup, seed) = (Setup::bramble(), Rng::first_seed());
+    let setup = Setup::bramble();
+    let seed = Rng::first_seed();
     // Threads inherit the network namespace, so everything starts in this one.
     let apart = std::thread::spawn(move || {
         let cluster = Cluster::start_in_networks(&setup, 3);
@@ -49,7 +50,8 @@ fn histories_with_network_partitions_are_linearizable() {
 
 /// Cuts connections in every shape, and at last pauses the leader.
 async fn disturb(mut cluster: Cluster, run: &Run, seed: u64) -> Cluster {
-    let (mut rng, mut round) = (Rng::from_seed(seed), Writes { run, urls: cluster.all_endpoints(), puts: 0 });
+    let mut rng = Rng::from_seed(seed);
+    let mut round = Writes { run, urls: cluster.all_endpoints(), puts: 0 };
     let mut pause = async || tokio::time::sleep(Duration::from_millis(300 + rng.next_u64() % 1000)).await;
     for (what, lost) in SHAPES {
         pause().await;
@@ -89,10 +91,12 @@ fn histories_of_two_members_and_a_witness_are_linearizable() {
     let partitions: Vec<u32> =
         (1..64).filter(|bits| is_all || bits >> 3 == bits & 7 || *bits == DEAF_LEADER).collect();
     for (partitions, seed) in partitions.chunks(PARTITIONS_PER_HISTORY).zip(Rng::first_seed()..) {
-        let (setup, partitions) = (Setup::bramble(), partitions.to_vec());
+        let setup = Setup::bramble();
+        let partitions = partitions.to_vec();
         let apart = std::thread::spawn(move || {
             let cluster = Cluster::start_in_first_networks(&setup, 2, Networks::create(3));
-            let (urls, witness) = (cluster.all_endpoints(), Witness::start_in(cluster.networks(), 2));
+            let urls = cluster.all_endpoints();
+            let witness = Witness::start_in(cluster.networks(), 2);
             witness.add_to(&urls[0]);
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
             runtime.expect("a runtime").block_on(async {
@@ -111,7 +115,8 @@ async fn split(cluster: Cluster, run: &Run, partitions: &[u32]) -> Cluster {
     for bits in partitions {
         let leads = cluster.leader().await;
         let lost: Vec<_> = (0..6).filter(|at| bits >> at & 1 == 1).map(|at| DIRECTIONS[at]).collect();
-        let (what, machine) = (format!("{lost:?} are lost"), [leads, 1 - leads, 2]);
+        let what = format!("{lost:?} are lost");
+        let machine = [leads, 1 - leads, 2];
         lost.iter().for_each(|(from, to)| cluster.networks().drop_packets(machine[*from], machine[*to]));
         tokio::time::sleep(Duration::from_secs(3)).await;
         if (bits | bits >> 3) & 7 != 7 {
@@ -154,7 +159,8 @@ impl Writes<'_> {
     }
 
     async fn put(&self, at: usize) -> Outcome {
-        let (key, value) = (format!("y{at}"), format!("{}-{}-{at}", CLIENTS + 1, self.puts));
+        let key = format!("y{at}");
+        let value = format!("{}-{}-{at}", CLIENTS + 1, self.puts);
         let put = Put { key: key.into(), value: value.into(), lease: 0, prev_kv: false };
         self.run.ask(&Wire::connect_later(&self.urls[at]), CLIENTS + 1, Request::Op(Op::Put(put))).await
     }

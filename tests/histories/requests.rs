@@ -81,7 +81,8 @@ impl RequestGenerator {
     }
 
     fn span(&mut self) -> Span {
-        let (from, to) = (self.key(), self.key());
+        let from = self.key();
+        let to = self.key();
         match self.rng.below(20) {
             0 => Span::all(),
             1 => Span::From(from),
@@ -117,7 +118,8 @@ impl RequestGenerator {
 
     fn txn(&mut self, run: &Run) -> Txn {
         let compares = (0..1 + self.rng.below(2)).map(|_| self.compare()).collect();
-        let (mut success, failure) = (self.branch(run), self.branch(run));
+        let mut success = self.branch(run);
+        let failure = self.branch(run);
         if success.is_empty() && failure.is_empty() {
             // As in etcd, a member answers a transaction without operations from its own state, which may be
             // an older one.

@@ -108,7 +108,8 @@ impl Run {
     /// Records each new term of a member, since the leader of an unplanned election also restarts all leases. Never
     /// returns.
     pub async fn follow_terms(&self, member: usize) {
-        let (wire, mut term) = (Wire::connect_later(&self.urls[member]), 0);
+        let wire = Wire::connect_later(&self.urls[member]);
+        let mut term = 0;
         loop {
             let status =
                 tokio::time::timeout(ANSWER_WITHIN, wire.maintenance().status(StatusRequest {})).await;

@@ -81,7 +81,8 @@ async fn one(send: h2::client::SendRequest<Bytes>, case: &Case) -> Result<Ended,
 
 /// Returns a header's text. Libraries differ in which characters they write as `%20`.
 fn text(headers: &HeaderMap, name: &str) -> String {
-    let (mut text, mut rest) = (Vec::new(), headers.get(name).map_or(&b""[..], |value| value.as_bytes()));
+    let mut text = Vec::new();
+    let mut rest = headers.get(name).map_or(&b""[..], |value| value.as_bytes());
     while let Some((first, behind)) = rest.split_first() {
         let digits = behind.get(..2).and_then(|two| std::str::from_utf8(two).ok());
         let escaped = digits.filter(|_| *first == b'%').and_then(|two| u8::from_str_radix(two, 16).ok());
@@ -154,7 +155,8 @@ fn cases() -> Vec<Case> {
 #[tokio::test]
 async fn both_servers_report_invalid_calls_alike() {
     let Some(etcd) = Setup::etcd() else { return };
-    let (etcd, bramble) = (etcd.start(), Setup::bramble().start());
+    let etcd = etcd.start();
+    let bramble = Setup::bramble().start();
     let mut differ = Vec::new();
     for case in cases() {
         let expected = make(etcd.address(), &case).await;

@@ -68,7 +68,8 @@ impl NormalClient {
 
 async fn work(server: SocketAddr, enough: &AtomicBool) -> Times {
     let url = format!("http://{server}");
-    let (mut times, mut wire) = (Times::default(), Wire::connect(&url).await);
+    let mut times = Times::default();
+    let mut wire = Wire::connect(&url).await;
     let mut due = Instant::now();
     for turn in 0.. {
         if enough.load(Ordering::Relaxed) {

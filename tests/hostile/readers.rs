@@ -148,7 +148,8 @@ fn asked_and_taken_back(first: u32, count: u32) -> Vec<u8> {
     let calls = [(RANGE, all()), (WATCH, watcher()), (PUT, put.encode_to_vec())];
     let mut bytes = Vec::new();
     for n in 0..count {
-        let (stream, (path, content)) = (first + 2 * n, &calls[n as usize % calls.len()]);
+        let stream = first + 2 * n;
+        let (path, content) = &calls[n as usize % calls.len()];
         bytes.extend(frame(HEADERS, END_HEADERS, stream, &call(path)));
         bytes.extend(frame(DATA, END_STREAM, stream, &message(0, content)));
         bytes.extend(frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));

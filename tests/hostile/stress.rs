@@ -80,7 +80,8 @@ impl StressTest {
             Profile::Pi => "pi",
         };
         let setup = Setup::bramble().in_memory().arg(format!("--profile={name}"));
-        let (server, twin) = (setup.clone().start(), times::are_judged().then(|| setup.start()));
+        let server = setup.clone().start();
+        let twin = times::are_judged().then(|| setup.start());
         // These clients run with low priority, so that the servers and the well-behaved clients go first.
         let attackers = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -108,7 +109,8 @@ impl StressTest {
     pub fn attack<T>(&mut self, name: &str, grows_max: u64, attack: impl AsyncFn(Target) -> T) {
         for tried in 1..=TRIES {
             let Attempt { times, quiet, before, peak, own, elsewhere } = self.one_try(&attack);
-            let (p99, grown) = (times.p99(), peak.saturating_sub(before));
+            let p99 = times.p99();
+            let grown = peak.saturating_sub(before);
             let quiet_p99 = self.twin.is_some().then(|| quiet.p99());
             let of_twin = quiet_p99.map(|p99| format!(", quiet {p99:.1?} of {}", quiet.count()));
             println!(
@@ -147,16 +149,19 @@ impl StressTest {
         let quiet = self.twin.as_ref().map(|twin| NormalClient::begin(twin.address()));
         let pids = [Some(self.server.pid()), self.twin.as_ref().map(Server::pid), Some(std::process::id())];
         let own_ticks = || pids.map(|pid| pid.map_or(0, ticks));
-        let (own, busy) = (own_ticks(), busy_ticks());
+        let own = own_ticks();
+        let busy = busy_ticks();
         let until = Instant::now() + ATTACK_FOR;
         let held = self.attackers.block_on(attack(Target { server: self.server.address(), until }));
         std::thread::sleep(until.saturating_duration_since(Instant::now()));
-        let (times, quiet) = (others.end(), quiet.map(NormalClient::end).unwrap_or_default());
+        let times = others.end();
+        let quiet = quiet.map(NormalClient::end).unwrap_or_default();
         let (_, peak) = resident(self.server.pid());
         drop(held);
 
         let own: Vec<u64> = own_ticks().iter().zip(own).map(|(now, then)| now - then).collect();
-        let (busy, all) = (busy_ticks().0 - busy.0, busy_ticks().1 - busy.1);
+        let all = busy_ticks().1 - busy.1;
+        let busy = busy_ticks().0 - busy.0;
         let percent = |ticks: u64| ticks * 100 / all.max(1);
         let elsewhere = percent(busy.saturating_sub(own.iter().sum()));
         Attempt { times, quiet, before, peak, own: percent(own[0]), elsewhere }

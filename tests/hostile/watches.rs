@@ -167,7 +167,8 @@ fn a_thousand_watchers_that_stand_still_cost_little_whatever_happens() {
         };
         let held = stand_still(target).await;
         // One watcher reads continuously, and the other only after all changes.
-        let (mut awake, mut late) = (watch().await, watch().await);
+        let mut awake = watch().await;
+        let mut late = watch().await;
         let reading = tokio::spawn(async move { read_all(&mut awake).await });
         write_events(&late.wire).await;
         reading.await.expect("all events come");

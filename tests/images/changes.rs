@@ -122,7 +122,8 @@ async fn txn(wire: &Wire, rng: &mut Rng, leases: Leases) {
 }
 
 async fn user_or_role(wire: &Wire, rng: &mut Rng) {
-    let (user, role) = (format!("user-{}", rng.below(4)), format!("role-{}", rng.below(4)));
+    let user = format!("user-{}", rng.below(4));
+    let role = format!("role-{}", rng.below(4));
     match rng.below(6) {
         0 => {
             let options = Some(bramble_proto::authpb::UserAddOptions { no_password: rng.percent(80) });

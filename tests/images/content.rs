@@ -107,7 +107,8 @@ pub async fn assert_compacted(wire: &Wire, revision: i64, floor: i64) {
 }
 
 async fn all(wire: &Wire, revision: i64) -> RangeResponse {
-    let (key, range_end) = (b"\0".to_vec().into(), b"\0".to_vec().into());
+    let key = b"\0".to_vec().into();
+    let range_end = b"\0".to_vec().into();
     let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
     wire.kv().range(request).await.expect("a revision that is kept").into_inner()
 }

@@ -128,7 +128,8 @@ async fn compare(program: &Path, scratch: &Path, dir: &Path) -> u64 {
         without_passwords(program, scratch, dir);
     }
     let before = contents(dir);
-    let (kept, raised) = (scratch.join("kept"), scratch.join("raised"));
+    let kept = scratch.join("kept");
+    let raised = scratch.join("raised");
     let report = done(import(dir, &kept, &["--keep-revisions", "-o", "json"]).env_remove("ETCD_DATA_DIR"));
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).expect("JSON");
     // The subfolder `member` can be named instead.

@@ -76,7 +76,8 @@ async fn a_single_etcd_is_continued_and_never_ignored() {
         let wire = Wire::connect(&running.url).await;
         changes::records(&wire, &mut Rng::from_seed(1), 100).await;
         put(&running, "etcd");
-        let (theirs, their_ids) = (Content::of(&wire).await, ids(&running.url).await);
+        let theirs = Content::of(&wire).await;
+        let their_ids = ids(&running.url).await;
         assert_refuses(&mut bramble(&dir).spawn(), "etcd is running on");
         running.kill();
         let files = contents(&dir.join("member"));
@@ -172,7 +173,8 @@ async fn write_until_it_ends(wire: Wire, prefix: usize) -> usize {
 }
 
 async fn count(url: &str, prefix: usize) -> usize {
-    let (key, range_end) = (format!("{prefix}/").into(), format!("{prefix}0").into());
+    let key = format!("{prefix}/").into();
+    let range_end = format!("{prefix}0").into();
     let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     Wire::connect(url).await.kv().range(range).await.expect("a count").into_inner().count as usize
 }
@@ -182,7 +184,9 @@ async fn a_majority_of_killed_members_keeps_every_acknowledged_write() {
     let Some(etcd) = Setup::etcd() else { return };
     let mut cluster = Cluster::start(&etcd, 3);
     let leader = cluster.leader().await;
-    let (behind, follower, urls) = ((leader + 1) % 3, (leader + 2) % 3, cluster.all_endpoints());
+    let behind = (leader + 1) % 3;
+    let follower = (leader + 2) % 3;
+    let urls = cluster.all_endpoints();
     let their_ids = ids(&urls[leader]).await;
     cluster.kill(behind);
     let wire = Wire::connect(&urls[leader]).await;
@@ -218,7 +222,8 @@ async fn a_majority_of_killed_members_keeps_every_acknowledged_write() {
 
 /// Waits until all members vote, kills one, and writes at another.
 async fn assert_survives_a_loss(cluster: &mut Cluster, lost: usize) {
-    let (wire, begun) = (Wire::connect(&cluster.all_endpoints()[(lost + 1) % 3]).await, Instant::now());
+    let wire = Wire::connect(&cluster.all_endpoints()[(lost + 1) % 3]).await;
+    let begun = Instant::now();
     loop {
         let list = wire.cluster().member_list(MemberListRequest::default()).await.expect("a list");
         if list.into_inner().members.iter().all(|member| !member.is_learner) {
@@ -241,7 +246,8 @@ async fn assert_survives_a_loss(cluster: &mut Cluster, lost: usize) {
 async fn elected_and_lost(etcd: &Setup) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::start(etcd, 3);
     let elected = cluster.leader().await;
-    let (voter, third) = ((elected + 1) % 3, (elected + 2) % 3);
+    let voter = (elected + 1) % 3;
+    let third = (elected + 2) % 3;
     put(cluster.server(voter), "first");
     cluster.kill(voter);
     put(cluster.server(elected), "newest");
@@ -319,7 +325,8 @@ async fn members_restored_from_one_snapshot_begin_together() {
     let urls = cluster.peer_urls();
     let all: Vec<_> = urls.iter().enumerate().map(|(at, url)| format!("n{}={url}", at + 1)).collect();
     let restore = |cluster: &Cluster, at: usize, file: &Path| {
-        let (name, all) = (format!("n{}", at + 1), all.join(","));
+        let name = format!("n{}", at + 1);
+        let all = all.join(",");
         let flags = ["--name", &name, "--initial-cluster", &all, "--initial-advertise-peer-urls", &urls[at]];
         restore_into(file, &cluster.dir(at), &flags);
     };

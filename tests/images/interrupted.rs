@@ -65,7 +65,8 @@ async fn interrupted_work_leaves_nothing_behind() {
     let server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
     changes::records(&wire, &mut Rng::from_seed(9), 100_000).await;
-    let (image, snapshot) = (scratch.path().join("big.image"), scratch.path().join("big.db"));
+    let image = scratch.path().join("big.image");
+    let snapshot = scratch.path().join("big.db");
     let bramblectl = || Command::new(tools::bramblectl());
     let save = || {
         let mut command = bramblectl();

@@ -60,7 +60,8 @@ impl Place {
 
 /// Returns the keys at a revision; 0 = now.
 async fn keys(wire: &Wire, revision: i64) -> (i64, Vec<KeyValue>) {
-    let (key, range_end) = (b"/".to_vec().into(), b"0".to_vec().into());
+    let key = b"/".to_vec().into();
+    let range_end = b"0".to_vec().into();
     let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
     let answer = wire.kv().range(request).await.expect("a revision that is kept").into_inner();
     (answer.header.expect("a header").revision, answer.kvs)
@@ -231,7 +232,8 @@ async fn all_that_kine_has_arrives_however_it_is_read() {
 /// Checks that a server with kine's revisions also has kine's past.
 async fn history(place: &Place, database: &Path, server: &Server) {
     let _kine = place.start(database);
-    let (theirs, ours) = (place.wire().await, Wire::connect(&server.url).await);
+    let theirs = place.wire().await;
+    let ours = Wire::connect(&server.url).await;
     let (newest, _) = keys(&theirs, 0).await;
     let mut looks = 0;
     for revision in (newest - 1_250..newest).step_by(50) {
@@ -266,7 +268,8 @@ async fn kine_goes_on_with_an_export() {
         kv.lease = wire.lease().lease_time_to_live(request).await.expect("a lease").into_inner().granted_ttl;
     }
 
-    let (image, database) = (place.path("one.image"), place.path("state.db"));
+    let image = place.path("one.image");
+    let database = place.path("state.db");
     let save = ["--endpoints", &bramble.url, "snapshot", "save"];
     done(Command::new(tools::bramblectl()).args(save).arg(&image));
     let mut export = Command::new(tools::bramblectl());

@@ -60,7 +60,8 @@ async fn random_stores_go_round() {
 /// Returns a number of records, on a logarithmic scale: as many stores have 1,000 to 10,000 as have 10,000 to
 /// 100,000.
 fn records(rng: &mut Rng, most: u64) -> usize {
-    let (least, most) = (RECORDS.0 as f64, most.max(RECORDS.0) as f64);
+    let least = RECORDS.0 as f64;
+    let most = most.max(RECORDS.0) as f64;
     let share = rng.below(1_000) as f64 / 999.0;
     (least * (most / least).powf(share)) as usize
 }
@@ -122,11 +123,13 @@ fn restored(tools: &Tools, scratch: &TempDir, file: &std::path::Path) -> Server 
 async fn snapshots_go_round_every_version_of_etcd() {
     let (Some(new), Some(old)) = (Tools::found(), Tools::with_old_etcdutl()) else { return };
     let Some([v3_4, v3_5, v3_6, v3_7]) = bramble_tests::tools::etcds() else { return };
-    let (scratch, mut rng) = (tempfile::tempdir().expect("a temporary directory"), Rng::from_seed(1));
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let mut rng = Rng::from_seed(1);
     let bramble = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&bramble.url).await;
     changes::records(&wire, &mut rng, 100).await;
-    let (ours, file) = (Content::of(&wire).await, scratch.path().join("ours.db"));
+    let ours = Content::of(&wire).await;
+    let file = scratch.path().join("ours.db");
     let mut save = std::process::Command::new(bramble_tests::tools::bramblectl());
     tools::done(save.args(["--endpoints", &bramble.url, "snapshot", "save", "--format=etcd"]).arg(&file));
     new.status(&file, &ours);

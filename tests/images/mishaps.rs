@@ -235,7 +235,8 @@ fn a_member_that_has_moved_to_another_machine_continues_its_backups() {
 fn a_disk_that_is_not_mounted_fails_the_backup() {
     let site = Site::new();
     let start = || {
-        let (stick, setup) = (site.path("stick"), site.member("a").arg("--backup-schedule=@yearly"));
+        let stick = site.path("stick");
+        let setup = site.member("a").arg("--backup-schedule=@yearly");
         let setup = setup.arg(format!("--backup-to=file://{}/url", stick.display()));
         (setup, format!("--backup-dir={}/dir", stick.display()))
     };
@@ -279,8 +280,8 @@ fn a_prune_that_fails_is_reported_beside_the_saved_backup() {
 fn the_next_save_repairs_what_the_last_release_has_left() {
     let Some(released) = tools::Release::SECOND.bramblectl() else { return };
     let site = Site::new();
-    let (encrypted, identity) =
-        (format!("--encrypt-to {EXAMPLE_RECIPIENT}"), format!("--identity {}", example_key().display()));
+    let encrypted = format!("--encrypt-to {EXAMPLE_RECIPIENT}");
+    let identity = format!("--identity {}", example_key().display());
     let server = site.member("a").start();
     let old = |line: &str| site.run_with(&released, &format!("bramblectl --endpoints={} {line}", server.url));
     old(&format!("put old 1 && bramblectl --endpoints={} snapshot save $URL {encrypted}", server.url))

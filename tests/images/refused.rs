@@ -41,7 +41,8 @@ pub fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn bad_files_and_full_directories_are_refused() {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let (file, dir) = (snapshot(temp.path()), temp.path().join("data"));
+    let file = snapshot(temp.path());
+    let dir = temp.path().join("data");
     let whole = std::fs::read(&file).expect("written");
     let bad = temp.path().join("bad.db");
     let write = |bytes: &[u8]| std::fs::write(&bad, bytes).expect("written");
@@ -73,7 +74,8 @@ fn bad_files_and_full_directories_are_refused() {
 #[test]
 fn an_interrupted_import_starts_again() {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let (file, dir) = (snapshot(temp.path()), temp.path().join("data"));
+    let file = snapshot(temp.path());
+    let dir = temp.path().join("data");
     done(&mut import(&file, &dir, &[]));
     // This is the state before the last step of an import.
     std::fs::write(dir.join("IMPORT"), "").expect("written");

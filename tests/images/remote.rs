@@ -51,7 +51,8 @@ impl Remote {
         let log = self.dir.path().join("log");
         let file = fs::File::create(&log).expect("made");
         command.stdin(Stdio::null()).stdout(file.try_clone().expect("open")).stderr(file);
-        let (process, begun) = (self.process.insert(command.spawn().expect("it runs")), Instant::now());
+        let process = self.process.insert(command.spawn().expect("it runs"));
+        let begun = Instant::now();
         while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
             if let Ok(Some(_)) = process.try_wait() {
                 return Err(fs::read_to_string(&log).unwrap_or_default());
@@ -64,7 +65,8 @@ impl Remote {
 
     /// Starts `rclone serve` for a folder. `url` gets the port.
     pub fn start(kind: &str, arguments: &[&str], url: impl Fn(u16) -> String) -> Option<Remote> {
-        let (program, port) = (tools::rclone()?, free_port());
+        let program = tools::rclone()?;
+        let port = free_port();
         let mut remote = Remote::at(url(port));
         let root = remote.dir.path().join("root");
         fs::create_dir_all(root.join("bucket")).expect("made");
@@ -170,7 +172,8 @@ pub async fn goes_there_and_back(remote: &Remote) {
     let mut rng = Rng::from_seed(Rng::first_seed());
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let server = Setup::bramble().in_memory().arg("--bcrypt-cost=4").start();
-    let (wire, url) = (Wire::connect(&server.url).await, remote.url.as_str());
+    let wire = Wire::connect(&server.url).await;
+    let url = remote.url.as_str();
     let save = ["--endpoints", &server.url, "snapshot", "save", url];
     changes::records(&wire, &mut rng, 3_000).await;
     let first = Content::of(&wire).await;
@@ -280,7 +283,8 @@ fn remote_status(server: &Server) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_sends_backups_by_itself() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (data, place) = (scratch.path().join("data"), format!("file://{}/there", scratch.path().display()));
+    let data = scratch.path().join("data");
+    let place = format!("file://{}/there", scratch.path().display());
     let start = |place: &str, data: &Path| {
         let setup = Setup::bramble().data_dir(data).arg("--bcrypt-cost=4").arg("--backup-schedule=@hourly");
         setup.arg(format!("--backup-to={place}")).start()

@@ -15,7 +15,8 @@ use crate::tools::done;
 fn a_self_signed_certificate_can_be_trusted() {
     let (Some(openssl), dir) = (tools::openssl(), tempfile::tempdir().expect("a directory")) else { return };
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let (certificate, key) = (path("nas.crt"), path("nas.key"));
+    let certificate = path("nas.crt");
+    let key = path("nas.key");
     let unrelated = Certs::make(dir.path()).authority;
     for names in [&["-addext", "subjectAltName=DNS:localhost"][..], &[]] {
         let mut make = Command::new(&openssl);
@@ -63,11 +64,13 @@ fn only_tls_needs_the_certificates_of_the_system() {
 
 /// Starts a server that answers by the head of a request. Returns its URL, and the heads that it gets.
 fn mock(answer: fn(&str) -> (u16, &'static str)) -> (String, mpsc::Receiver<String>) {
-    let (listener, (sender, heads)) = (TcpListener::bind("127.0.0.1:0").expect("a port"), mpsc::channel());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (sender, heads) = mpsc::channel();
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, mut head) = (BufReader::new(stream.expect("accepted")), String::new());
+            let mut stream = BufReader::new(stream.expect("accepted"));
+            let mut head = String::new();
             while stream.read_line(&mut head).is_ok_and(|length| length > 2) {}
             // A client that fails abandons its other connections.
             if !head.ends_with("\r\n\r\n") {
@@ -104,7 +107,8 @@ async fn s3_requests_keep_the_host_and_the_prefix_and_carry_checksums() {
             (404, "")
         }
     });
-    let (remote, (server, _)) = (named_like_its_host(proxy), filled_member().await);
+    let remote = named_like_its_host(proxy);
+    let (server, _) = filled_member().await;
     remote.assert_refused(&mut remote.save(&server), &["too large", "client_max_body_size"]);
     for head in heads.try_iter() {
         assert!(
@@ -137,7 +141,8 @@ fn a_missing_google_bucket_is_named() {
         _ => (404, r#"{"error":{"code":404,"errors":[{"reason":"notFound"}]}}"#),
     });
     let mut remote = Remote::at(format!("gs://missing/pi?endpoint={server}"));
-    let (key, subject) = (remote.dir.path().join("key.json"), remote.dir.path().join("subject"));
+    let key = remote.dir.path().join("key.json");
+    let subject = remote.dir.path().join("subject");
     let account = serde_json::json!({
         "type": "external_account",
         "audience": "made-up",

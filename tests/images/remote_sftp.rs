@@ -10,7 +10,8 @@ use crate::tools::done;
 
 /// Returns a place where `ssh` runs `script` in the place's directory, and then `sftp-server`.
 fn openssh(script: &str) -> Option<Remote> {
-    let (server, mut remote) = (tools::sftp_server()?, Remote::at(String::new()));
+    let server = tools::sftp_server()?;
+    let mut remote = Remote::at(String::new());
     let dir = remote.dir.path().display().to_string();
     remote.url = format!("sftp://pi@127.0.0.1{dir}/to/backups");
     remote.replace_ssh(&format!("cd {dir}\n{script}\nexec {}", server.display()));

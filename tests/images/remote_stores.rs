@@ -23,7 +23,8 @@ struct Minio {
 impl Minio {
     /// Starts a server in the region `home-1`, and creates the bucket `bucket` with these flags.
     fn start(flags: &[&str]) -> Option<Minio> {
-        let ((server, client), port) = (tools::minio()?, free_port());
+        let (server, client) = tools::minio()?;
+        let port = free_port();
         // These characters are escaped in paths, queries and signatures.
         let url = format!("s3://bucket/a%20b+c/pi?endpoint=http://127.0.0.1:{port}&region=home-1");
         let mut remote = Remote::at(url);
@@ -85,7 +86,8 @@ async fn credentials_for_a_prefix_that_may_not_delete_can_save() {
     minio.mc(&["admin", "policy", "attach", "it", "sending", "--user", "sender"]);
     minio.remote.env.push(("AWS_ACCESS_KEY_ID", "sender".into()));
 
-    let (remote, (server, wire)) = (&minio.remote, filled_member().await);
+    let remote = &minio.remote;
+    let (server, wire) = filled_member().await;
     done(&mut remote.save(&server));
     changes::records(&wire, &mut Rng::from_seed(2), 10).await;
     done(&mut remote.save(&server));

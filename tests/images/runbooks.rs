@@ -69,7 +69,8 @@ fn the_status_of_a_snapshot_is_that_of_etcdutl() {
     else {
         return;
     };
-    let (etcd, temp) = (etcd.start(), tempfile::tempdir().expect("a temporary directory"));
+    let etcd = etcd.start();
+    let temp = tempfile::tempdir().expect("a temporary directory");
     let dir = temp.path();
     for line in ["put a 1", "put a 2", "put b 1", "put c 1", "del b", "snapshot save s.db"] {
         done(etcdctl(&etcd, &line.split(' ').collect::<Vec<_>>()).current_dir(dir));
@@ -78,7 +79,8 @@ fn the_status_of_a_snapshot_is_that_of_etcdutl() {
     std::fs::write(dir.join("db"), &whole[..whole.len() - 32]).expect("written");
     for (file, has_sha256) in [("s.db", true), ("db", false)] {
         let line = format!("snapshot status {file} -w json");
-        let (ours, theirs) = (json(&mut bramblectl(dir, &line)), json(&mut command(&etcdutl, dir, &line)));
+        let ours = json(&mut bramblectl(dir, &line));
+        let theirs = json(&mut command(&etcdutl, dir, &line));
         for field in ["hash", "revision", "totalKey", "totalSize", "version"] {
             assert_eq!(ours[field], theirs[field], "{field} of {file}");
         }
@@ -110,7 +112,8 @@ fn zipped(files: &[&[u8]]) -> Vec<u8> {
 #[test]
 fn zipped_snapshots_are_read() {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let (dir, archive) = (temp.path(), temp.path().join("s.zip"));
+    let dir = temp.path();
+    let archive = temp.path().join("s.zip");
     let whole = std::fs::read(snapshot(dir)).expect("written");
     let good = zipped(&[&whole]);
     std::fs::write(&archive, &good).expect("written");

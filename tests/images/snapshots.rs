@@ -64,9 +64,11 @@ fn bramble_in(dir: &Path) -> Server {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_replaces_a_store_and_keeps_the_old_one() {
     let seed = Rng::first_seed();
-    let (mut rng, scratch) = (Rng::from_seed(seed), tempfile::tempdir().expect("a temporary directory"));
-    let (dir, file, copy) =
-        (scratch.path().join("data"), scratch.path().join("one.image"), scratch.path().join("copy"));
+    let mut rng = Rng::from_seed(seed);
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let dir = scratch.path().join("data");
+    let file = scratch.path().join("one.image");
+    let copy = scratch.path().join("copy");
     let mut server = bramble_in(&dir);
     let wire = Wire::connect(&server.url).await;
     changes::changes(&wire, &mut rng, changes::ANY, 300).await;
@@ -86,8 +88,8 @@ async fn a_snapshot_replaces_a_store_and_keeps_the_old_one() {
     let (code, message) = refused(&mut restore(&file, &dir, &[]));
     assert!(code == 1 && message.contains("in use by another process"), "{message}");
     server.terminate(PATIENCE).expect("it stops");
-    let (first, second) =
-        (twice(&file, &dir, &saved, &mut rng).await, twice(&file, &dir, &saved, &mut rng).await);
+    let first = twice(&file, &dir, &saved, &mut rng).await;
+    let second = twice(&file, &dir, &saved, &mut rng).await;
     assert!(first > newest.revision && second > first, "no revision comes back: {first}, {second}");
     assert_eq!(names(scratch.path()), ["copy", "data", "data.old-1", "data.old-2", "one.image"]);
     let old = bramble_in(&scratch.path().join("data.old-1"));
@@ -131,7 +133,8 @@ async fn a_snapshot_is_consistent_during_writes() {
         }
     });
     for round in 0..5 {
-        let (file, url) = (scratch.path().join(format!("{round}.image")), server.url.clone());
+        let file = scratch.path().join(format!("{round}.image"));
+        let url = server.url.clone();
         let before = revision(&url).await;
         let path = file.clone();
         let mut command = save(&server, &path);
@@ -152,7 +155,8 @@ async fn a_snapshot_is_consistent_during_writes() {
 }
 
 async fn put(wire: &Wire, key: i64, value: i64) {
-    let (key, value) = (format!("key/{key:03}").into(), value.to_string().into());
+    let key = format!("key/{key:03}").into();
+    let value = value.to_string().into();
     wire.kv().put(PutRequest { key, value, ..PutRequest::default() }).await.expect("written");
 }
 
@@ -257,7 +261,8 @@ fn interrupt(pid: u32) {
 #[test]
 fn bad_files_and_full_directories_are_refused() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (dir, file) = (scratch.path().join("data"), scratch.path().join("bad.image"));
+    let dir = scratch.path().join("data");
+    let file = scratch.path().join("bad.image");
     for (bytes, wanted) in [
         (&b""[..], "the file is empty"),
         (b"x", "the file is too short"),
@@ -284,7 +289,8 @@ fn bad_files_and_full_directories_are_refused() {
         assert!(old.is_none_or(|old| dir.join(old).join("FORMAT").exists()), "{old:?}");
     }
     // A symbolic link to a store remains one.
-    let (real, link) = (scratch.path().join("real"), scratch.path().join("link"));
+    let real = scratch.path().join("real");
+    let link = scratch.path().join("link");
     std::os::unix::fs::symlink(&real, &link).expect("a link");
     std::fs::create_dir(&real).expect("made");
     done(&mut restore(&whole(scratch.path()), &link, &[]));
@@ -297,7 +303,8 @@ fn whole(dir: &Path) -> std::path::PathBuf {
     use bramble_store::embedded::{Embedded, EmbeddedOptions};
     use bramble_store::snapshot::Export;
     use bramble_store::snapshot::image::{ImageExport, Label};
-    let (file, source) = (dir.join("whole.image"), dir.join("source"));
+    let file = dir.join("whole.image");
+    let source = dir.join("source");
     if !file.exists() {
         let store = Embedded::open(&source, EmbeddedOptions::default()).expect("a new directory");
         let mut out = std::fs::File::create(&file).expect("made");
@@ -334,7 +341,8 @@ async fn a_prefix_comes_back_into_a_cluster_that_runs() {
     let server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
     let put = async |key: String, value: &str, lease: i64| {
-        let (key, value) = (key.into(), value.to_owned().into());
+        let key = key.into();
+        let value = value.to_owned().into();
         wire.kv().put(PutRequest { key, value, lease, ..PutRequest::default() }).await.expect("written");
     };
     wire.lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
@@ -395,7 +403,8 @@ async fn a_prefix_comes_back_into_a_cluster_that_runs() {
 }
 
 async fn everything(wire: &Wire) -> Vec<(String, String)> {
-    let (key, range_end) = (vec![0].into(), vec![0].into());
+    let key = vec![0].into();
+    let range_end = vec![0].into();
     let request = RangeRequest { key, range_end, ..RangeRequest::default() };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let kvs = wire.kv().range(request).await.expect("an answer").into_inner().kvs;

@@ -39,7 +39,8 @@ struct CountedServer {
 
 impl CountedServer {
     fn start() -> Option<CountedServer> {
-        let (valgrind, dir) = (tools::valgrind()?, tempfile::tempdir().expect("a temporary directory"));
+        let valgrind = tools::valgrind()?;
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let script = dir.path().join("bramble");
         let text = format!(
             "#!/bin/sh\nexec '{}' -q --tool=callgrind --callgrind-out-file=\"$0.out\" '{}' \"$@\"\n",
@@ -91,7 +92,8 @@ async fn call<A: Message + Default>(
     let mut ready = connection.clone().ready().await.expect("it is open");
     let (response, mut body) = ready.send_request(request, false).expect("sent");
     body.send_data(frame.into(), true).expect("sent");
-    let (mut body, mut answer) = (response.await.expect("a response").into_body(), Vec::new());
+    let mut body = response.await.expect("a response").into_body();
+    let mut answer = Vec::new();
     while let Some(data) = body.data().await {
         answer.extend_from_slice(&data.expect("data"));
     }
@@ -110,7 +112,8 @@ async fn connect(server: &Server) -> SendRequest<Bytes> {
 }
 
 async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
-    let (wire, connection) = (Wire::connect(&counted.server.url).await, connect(&counted.server).await);
+    let wire = Wire::connect(&counted.server.url).await;
+    let connection = connect(&counted.server).await;
     let put = async |number| {
         let put = PutRequest { key: key(number), value: vec![7; 1024].into(), ..PutRequest::default() };
         call::<PutResponse>(&connection, "Put", put).await;
@@ -150,7 +153,8 @@ fn build() -> String {
         Command::new(program).arg(flag).output().map(|output| output.stdout).unwrap_or_default()
     };
     let said = |program, flag| String::from_utf8_lossy(&said(program, flag)).into_owned();
-    let (rustc, cxx) = (said("rustc", "-V"), said("c++", "-dumpversion"));
+    let rustc = said("rustc", "-V");
+    let cxx = said("c++", "-dumpversion");
     let settings = std::env::var("BRAMBLE_BUILD").unwrap_or_else(|_| "release".to_owned());
     format!(
         "{settings}/{}/rust-{}/c++-{}",
@@ -162,7 +166,8 @@ fn build() -> String {
 
 #[tokio::test]
 async fn frequent_requests_take_no_more_instructions_than_before() {
-    let (build, mut slower) = (build(), vec!["put", "get", "page", "event"]);
+    let build = build();
+    let mut slower = vec!["put", "get", "page", "event"];
     for _ in 0..SERVERS_MAX {
         let Some(counted) = CountedServer::start() else { return };
         let mut is_recorded = true;

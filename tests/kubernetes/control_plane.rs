@@ -45,8 +45,10 @@ impl ControlPlane {
 
     /// Starts only the API server.
     pub fn api_server(program: &Path, endpoints: &str, more: &str) -> ControlPlane {
-        let (dir, port) = (tempfile::tempdir().expect("a temporary directory"), free_port());
-        let (url, certs) = (format!("https://127.0.0.1:{port}"), Certs::make(dir.path()));
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let port = free_port();
+        let url = format!("https://127.0.0.1:{port}");
+        let certs = Certs::make(dir.path());
         let config = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "x",
             "contexts": [{ "name": "x", "context": { "cluster": "x", "user": "x" } }],
@@ -57,7 +59,8 @@ impl ControlPlane {
         fs::write(dir.path().join("tokens"), format!("{TOKEN},admin,admin,system:masters\n"))
             .expect("written");
         let mut plane = ControlPlane { parts: Vec::new(), program: program.to_owned(), url, dir };
-        let (key, certificate) = (certs.client_key.display(), certs.client_cert.display());
+        let key = certs.client_key.display();
+        let certificate = certs.client_cert.display();
         let flags = format!(
             "--etcd-servers={endpoints} --etcd-compaction-interval=10s --secure-port={port} --cert-dir=certs \
              --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
@@ -132,7 +135,8 @@ impl ControlPlane {
 
     /// Creates or changes an object, and returns it as stored.
     pub fn apply(&mut self, path: &str, object: &Value) -> Value {
-        let (path, body) = (format!("{path}?fieldManager=test"), object.to_string());
+        let path = format!("{path}?fieldManager=test");
+        let body = object.to_string();
         let apply = ["-X", "PATCH", "-H", "Content-Type: application/apply-patch+yaml", "-d", &body];
         self.until(&format!("{path} is stored"), |plane| plane.call(&path, &apply))
     }
@@ -154,8 +158,8 @@ impl ControlPlane {
 fn rolls_out_while_leaders_die(members: usize) {
     let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
     let setup = Setup::bramble().arg("--watch-progress-notify-interval=5s");
-    let (mut cluster, runtime) =
-        (Cluster::start(&setup, members), tokio::runtime::Runtime::new().expect("a runtime"));
+    let mut cluster = Cluster::start(&setup, members);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let mut plane = ControlPlane::start(&program, &cluster.all_endpoints().join(","), "");
     let mut rng = Rng::from_seed(Rng::first_seed());
     plane.deploy(3);
@@ -188,15 +192,17 @@ fn a_control_plane_rolls_out_while_its_leader_is_killed() {
 fn a_control_plane_on_two_members_and_a_witness_loses_no_write() {
     let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
     let setup = Setup::bramble().arg("--watch-progress-notify-interval=5s");
-    let (mut cluster, runtime) =
-        (Cluster::start(&setup, 2), tokio::runtime::Runtime::new().expect("a runtime"));
-    let (urls, witness) = (cluster.all_endpoints(), Witness::start());
+    let mut cluster = Cluster::start(&setup, 2);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let urls = cluster.all_endpoints();
+    let witness = Witness::start();
     witness.add_to(&urls[0]);
     let mut plane = ControlPlane::start(&program, &urls.join(","), "");
     plane.until("the namespace exists", |plane| plane.call("/api/v1/namespaces/default", &[]));
     let mut acknowledged = Vec::new();
     for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(2) as usize {
-        let (dies, pods) = ((runtime.block_on(cluster.leader()) + round) % 2, 2 + round % 3);
+        let dies = (runtime.block_on(cluster.leader()) + round) % 2;
+        let pods = 2 + round % 3;
         plane.deploy(pods);
         for number in 0..10 {
             if number == 5 {

@@ -24,7 +24,8 @@ fn an_api_server_moves_from_etcd_to_it_and_back() {
     let certs = Certs::make(dir.path());
     let server = secured(etcd, &certs).data_dir(&dir.path().join("etcd")).start();
     let command = as_client(test(&program, "TestMove", &server.url), &certs);
-    let (mut server, mut moves) = (Some(server), Vec::new());
+    let mut server = Some(server);
+    let mut moves = Vec::new();
     attend(command, || {
         let from = server.take().expect("one serves");
         let to = match from.kind {
@@ -48,17 +49,20 @@ fn an_api_server_moves_from_kine_to_it_and_back() {
     let started = |database: &Path| Kine::start(&kine, database, &address, &path("kine.log"));
     let mut command = test(&program, "TestMove", &format!("http://{address}"));
     command.envs(["BRAMBLE_CA", "BRAMBLE_CERT", "BRAMBLE_KEY"].map(|name| (name, "")));
-    let (mut of_k3s, mut bramble) = (Some(started(&path("state.db"))), None::<Server>);
+    let mut of_k3s = Some(started(&path("state.db")));
+    let mut bramble = None::<Server>;
     let mut moves = 0;
     attend(command, || {
         moves += 1;
         if let Some(kine) = of_k3s.take() {
             kine.stop();
-            let (from, to) = (path("state.db"), path("bramble"));
+            let from = path("state.db");
+            let to = path("bramble");
             done(Command::new(tools::bramblectl()).arg("import").arg(from).arg("--data-dir").arg(&to));
             bramble = Some(Setup::bramble().data_dir(&to).start_on(ports));
         } else {
-            let (image, database) = (path("back.image"), path("back.db"));
+            let image = path("back.image");
+            let database = path("back.db");
             let mut server = bramble.take().expect("one serves");
             let save = ["--endpoints", &server.url, "snapshot", "save"];
             done(Command::new(tools::bramblectl()).args(save).arg(&image));
@@ -99,7 +103,8 @@ fn to_bramble(mut etcd: Server, dir: &Path, certs: &Certs) -> Server {
 
 /// Exports Bramble's data as an etcd snapshot and starts etcd on them.
 fn to_etcd(mut bramble: Server, dir: &Path, certs: &Certs) -> Server {
-    let (file, data) = (dir.join("back.db"), dir.join("etcd-again"));
+    let file = dir.join("back.db");
+    let data = dir.join("etcd-again");
     let mut save = Command::new(tools::bramblectl());
     save.args(["--endpoints", &bramble.url, "--cacert"]).arg(&certs.authority);
     save.arg("--cert").arg(&certs.client_cert).arg("--key").arg(&certs.client_key);

@@ -26,7 +26,8 @@ const TERMINATING: [(&str, &str, &str); 2] = [
 ];
 
 fn create(plane: &mut ControlPlane, path: &str, version: &str, kind: &str, mut object: Value) -> Value {
-    (object["apiVersion"], object["kind"]) = (version.into(), kind.into());
+    object["apiVersion"] = version.into();
+    object["kind"] = kind.into();
     object["metadata"]["name"] = path.rsplit('/').next().into();
     plane.apply(path, &object)
 }
@@ -79,7 +80,8 @@ fn define(plane: &mut ControlPlane, plural: &str, kind: &str) {
 }
 
 fn bind_volume(plane: &mut ControlPlane, name: &str, policy: &str) {
-    let (modes, size) = (json!(["ReadWriteOnce"]), json!({ "storage": "1Gi" }));
+    let modes = json!(["ReadWriteOnce"]);
+    let size = json!({ "storage": "1Gi" });
     let csi = json!({ "driver": "example.com", "volumeHandle": name });
     let volume = json!({
         // The annotation leaves the deletion to a driver, and none runs.
@@ -162,7 +164,8 @@ fn pairs<'a>(list: &'a Value, one: &str, other: &str) -> Vec<(&'a str, &'a str)>
 fn a_deleted_namespace_is_restored_and_its_deployment_runs_again() {
     let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (image, encryption) = (dir.path().join("image"), dir.path().join("encryption"));
+    let image = dir.path().join("image");
+    let encryption = dir.path().join("encryption");
     let provider =
         json!({ "aesgcm": { "keys": [{ "name": "key1", "secret": "MDEyMzQ1Njc4OWFiY2RlZg==" }] } });
     let config = json!({

@@ -183,7 +183,8 @@ async fn whatever_chance_brings() {
     };
     let first = Rng::first_seed();
     for seed in first..first + lives {
-        let (mut world, mut rng) = (World::new("http"), Rng::from_seed(seed));
+        let mut world = World::new("http");
+        let mut rng = Rng::from_seed(seed);
         println!("BRAMBLE_SEED={seed}");
         for _ in 0..STEPS {
             let word = world.draw(&mut rng);

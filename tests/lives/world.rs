@@ -51,7 +51,9 @@ impl World {
     pub fn new(scheme: &str) -> World {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let machines = (0..5).map(|number| Machine::new(folder.path(), number, scheme)).collect();
-        let (acked, leaders, writers) = (Arc::default(), BTreeMap::new(), Vec::new());
+        let acked = Arc::default();
+        let leaders = BTreeMap::new();
+        let writers = Vec::new();
         World { folder, machines, acked, leaders, revisions: BTreeMap::new(), writers, old_copy: None }
     }
 
@@ -62,7 +64,8 @@ impl World {
             if !self.machines[at].on || self.old_copy == Some(at) {
                 continue;
             }
-            let (client, acked) = (self.machines[at].client.clone(), self.acked.clone());
+            let client = self.machines[at].client.clone();
+            let acked = self.acked.clone();
             let begun = acked.lock().expect("no panic").len();
             self.writers.push(tokio::spawn(async move {
                 for number in begun.. {
@@ -121,7 +124,8 @@ impl World {
     /// Waits until everything works, or returns why it cannot.
     pub async fn settle(&mut self) -> &'static str {
         self.write();
-        let (begun, before) = (Instant::now(), self.acked.lock().expect("no panic").len());
+        let begun = Instant::now();
+        let before = self.acked.lock().expect("no panic").len();
         loop {
             self.do_as_told().await;
             let mut missing = Vec::new();
@@ -130,13 +134,15 @@ impl World {
                     missing.extend(self.missing(at).await);
                 }
             }
-            let (passed, serves) = (begun.elapsed(), self.serves());
+            let passed = begun.elapsed();
+            let serves = self.serves();
             if !serves && passed > 2 * CALM {
                 return "no majority";
             }
             if serves && missing.is_empty() && passed > CALM {
                 for machine in self.machines.iter_mut().filter(|machine| machine.member && machine.on) {
-                    (machine.votes, machine.whole) = (true, true);
+                    machine.votes = true;
+                    machine.whole = true;
                 }
                 self.old_copy = None;
                 return "well";
@@ -203,7 +209,9 @@ impl World {
         let flags = service.unwrap_or_else(|| named(&all));
         for (at, machine) in self.machines.iter_mut().enumerate() {
             let is_in = these.contains(&at);
-            (machine.member, machine.votes, machine.whole) = (is_in, is_in, is_in);
+            machine.member = is_in;
+            machine.votes = is_in;
+            machine.whole = is_in;
         }
         these.iter().for_each(|at| self.machines[*at].start(Some(flags.clone())));
     }
@@ -216,7 +224,8 @@ impl World {
             return (*rng.pick(&["begin1", "begin123"])).to_owned();
         }
         let count = |is: fn(&Machine) -> bool| members().filter(|(_, machine)| is(machine)).count();
-        let (votes, whole) = (count(|machine| machine.votes), count(|machine| machine.whole));
+        let votes = count(|machine| machine.votes);
+        let whole = count(|machine| machine.whole);
         let mut may = Vec::new();
         for (at, machine) in members() {
             may.extend(["kill", "copy"].map(|verb| (verb, at)));
@@ -257,7 +266,8 @@ impl World {
                 self.machines[one].start(service);
             }
             "add" | "obey" => {
-                let (name, peer) = (self.machines[one].name.clone(), self.machines[one].peer.clone());
+                let name = self.machines[one].name.clone();
+                let peer = self.machines[one].peer.clone();
                 let answer = self.ctl(&["member", "add", &name, &format!("--peer-urls={peer}")]).await;
                 let line = answer.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER=\""));
                 let all = line.expect("the flags of the new one").trim_end_matches('"').to_owned();
@@ -278,7 +288,8 @@ impl World {
             "remove" => {
                 let id = self.id(one).await;
                 self.ctl(&["member", "remove", &id]).await;
-                (self.machines[one].member, self.machines[one].votes) = (false, false);
+                self.machines[one].member = false;
+                self.machines[one].votes = false;
             }
             "copy" => {
                 let machine = &mut self.machines[one];
@@ -318,7 +329,8 @@ impl World {
 
     /// Changes a machine's address or name.
     async fn change(&mut self, verb: &str, one: usize) {
-        let (id, old) = (self.id(one).await, named(&[&self.machines[one]])[1].clone());
+        let id = self.id(one).await;
+        let old = named(&[&self.machines[one]])[1].clone();
         if verb == "move" {
             self.machines[one].change_peer_url();
             let peer = format!("--peer-urls={}", self.machines[one].peer);

@@ -47,7 +47,8 @@ impl CardDisk {
     pub fn wear_in(&self, random: &mut Rng) {
         let mut state = self.state();
         for _ in 0..random.below(BEFORE_MAX) {
-            let (offset, length) = (4096 * random.below(60_000), 4096 * (1 + random.below(32)));
+            let offset = 4096 * random.below(60_000);
+            let length = 4096 * (1 + random.below(32));
             state.model.write(offset, length);
         }
     }

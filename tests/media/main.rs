@@ -49,7 +49,8 @@ fn all_nine_cards_are_known_wherever_the_file_lies_and_whatever_was_before() {
         for _ in 0..CARDS_OF_A_KIND {
             let disk = CardDisk::new(preset, 4096 * random.below(40_000));
             disk.wear_in(&mut random);
-            let (begun, before) = (disk.now(), disk.written_bytes());
+            let begun = disk.now();
+            let before = disk.written_bytes();
             let measured = probe::run(&disk, &disk, data()).expect("it is measured");
             longest = longest.max(disk.now() - begun);
             assert_eq!(judge(&measured, hint), on_board, "{name}, seed {SEED}: {measured:?}");

@@ -100,12 +100,14 @@ async fn shortest_ttl_s(node: &Node) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_start_on() {
-    let (dir, kernel) = (tempfile::tempdir().expect("a directory"), card("1b534d45"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let kernel = card("1b534d45");
     // A small ring fills up quickly.
     let ring = LogOptions { segment_bytes: 1 << 20, ring_segments: 2, ..LogOptions::default() };
     let node = start(builder(dir.path(), &kernel, Config::default()).log(ring.clone())).await;
     assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
-    let (data, deadline) = (dir.path().join("data"), Instant::now() + PROBED_WITHIN);
+    let data = dir.path().join("data");
+    let deadline = Instant::now() + PROBED_WITHIN;
     let found = loop {
         match Remembered::read(&RealDisk, &data).expect("it is whole") {
             Some(found) => break found,
@@ -126,7 +128,8 @@ async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_follows_from_the_kind_that_is_remembered() {
-    let (dir, kernel) = (tempfile::tempdir().expect("a directory"), silent());
+    let dir = tempfile::tempdir().expect("a directory");
+    let kernel = silent();
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
     assert_eq!(reckons(&node), (Media::Ssd, MediaSource::Default));
     assert_eq!((metric(&node, "bramble_log_ring_bytes"), shortest_ttl_s(&node).await), (67_108_864.0, 2));
@@ -160,7 +163,8 @@ async fn everything_follows_from_the_kind_that_is_remembered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flag_has_precedence_over_the_stored_result() {
-    let (dir, kernel) = (tempfile::tempdir().expect("a directory"), silent());
+    let dir = tempfile::tempdir().expect("a directory");
+    let kernel = silent();
     start(builder(dir.path(), &kernel, Config::default())).await.shutdown().await;
     remember(dir.path(), Media::SdBasic, "");
 
@@ -180,7 +184,8 @@ async fn a_flag_has_precedence_over_the_stored_result() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
-    let (dir, kernel) = (tempfile::tempdir().expect("a directory"), card("a new card"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let kernel = card("a new card");
     start(builder(dir.path(), &kernel, Config::default())).await.shutdown().await;
     remember(dir.path(), Media::SdA1, "an old card");
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
@@ -199,7 +204,8 @@ async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
 
 /// Returns the seconds that the engine takes to flush 12 MB of values that do not compress.
 async fn flush_s(media: Media) -> f64 {
-    let (dir, kernel) = (tempfile::tempdir().expect("a directory"), silent());
+    let dir = tempfile::tempdir().expect("a directory");
+    let kernel = silent();
     let config = Config { media: Some(media), ..Config::default() };
     let node = start(builder(dir.path(), &kernel, config)).await;
     let mut random = Rng::new(super::SEED);
@@ -218,7 +224,8 @@ async fn flush_s(media: Media) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn background_work_goes_as_slowly_as_a_poor_card_wants_it() {
-    let (held_back, mut free) = (flush_s(Media::SdBasic).await, flush_s(Media::Ssd).await);
+    let held_back = flush_s(Media::SdBasic).await;
+    let mut free = flush_s(Media::Ssd).await;
     // A busy machine only adds time, so the fastest flush counts.
     for _ in 0..4 {
         if free >= held_back {
@@ -248,7 +255,8 @@ fn device_warnings_follow_the_kernels_information() {
     show(root.path(), "proc/self/mountinfo", &mounted);
     let warning = || {
         let kernel = Kernel::at(root.path());
-        let (device, mount) = (kernel.device(root.path()), kernel.mount(root.path()));
+        let device = kernel.device(root.path());
+        let mount = kernel.mount(root.path());
         warnings(Media::SdBasic, device.as_ref(), mount.as_ref())
     };
     let both = warning();
@@ -265,7 +273,8 @@ fn device_warnings_follow_the_kernels_information() {
 
 #[test]
 fn writes_of_other_programs_are_calculated_from_the_kernels_count() {
-    let (root, mut others) = (card("1b534d45"), Others::default());
+    let root = card("1b534d45");
+    let mut others = Others::default();
     let kernel = Kernel::at(root.path());
     let device = kernel.device(root.path()).expect("it is there");
     let mut minute = |minute: u64, sectors: u64, own: u64| {

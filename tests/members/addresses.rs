@@ -72,9 +72,11 @@ async fn a_moved_member_on_an_empty_disk_rejoins_although_it_started_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clone_does_not_displace_its_running_original() {
     let mut cluster = Cluster::start(&Setup::bramble(), 3);
-    let (urls, at) = (cluster.all_endpoints(), (cluster.leader().await + 1) % 3);
+    let urls = cluster.all_endpoints();
+    let at = (cluster.leader().await + 1) % 3;
     serves(&urls[at]).await;
-    let (folder, expected) = (tempfile::tempdir().expect("a directory"), recorded(&urls[at]).await);
+    let folder = tempfile::tempdir().expect("a directory");
+    let expected = recorded(&urls[at]).await;
     cluster.server(at).pause();
     let copied = Command::new("cp").arg("-a").arg(cluster.dir(at)).arg(folder.path().join("clone")).status();
     cluster.server(at).resume();

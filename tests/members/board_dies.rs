@@ -57,7 +57,8 @@ fn a_card_is_lost_and_then_a_board() {
 #[test]
 fn an_old_image_and_a_snapshot_of_a_card_are_put_back() {
     for_both_kinds(3, |mut cluster| {
-        let (dir, copy) = (cluster.data_dir(2), cluster.home(2).join("copy"));
+        let dir = cluster.data_dir(2);
+        let copy = cluster.home(2).join("copy");
         for is_of_last_run in [true, false] {
             cluster.member(2).signal(Signal::STOP);
             assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("it runs").success());

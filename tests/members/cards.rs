@@ -62,8 +62,10 @@ async fn the_others_go_on_while_a_card_stands_still() {
     let leads = cluster_on_cards.cluster.leader().await;
     let before = status(&urls[leads]).await.expect("it answers").leader;
     for (whose, at) in [((leads + 1) % 3, leads), (leads, (leads + 2) % 3)] {
-        let (begun, end) = (Instant::now(), cluster_on_cards.cards[whose].stall(Duration::from_secs(15)));
-        let (wire, key) = (Wire::connect_later(&urls[at]), format!("while {whose} waits"));
+        let begun = Instant::now();
+        let end = cluster_on_cards.cards[whose].stall(Duration::from_secs(15));
+        let wire = Wire::connect_later(&urls[at]);
+        let key = format!("while {whose} waits");
         eventually("a write while a card stalls", async || wire.kv().put(put(&key, "done")).await.ok()).await;
         assert!(Instant::now() < end, "a write finished before the card worked again");
         println!(
@@ -187,8 +189,8 @@ impl CardCluster {
         let at = self.rng.below(3);
         self.cut(&[at]).await;
         self.cluster.kill(at);
-        let (other, key) =
-            (Wire::connect_later(&self.cluster.all_endpoints()[(at + 1) % 3]), format!("round/{round}"));
+        let other = Wire::connect_later(&self.cluster.all_endpoints()[(at + 1) % 3]);
+        let key = format!("round/{round}");
         eventually("a write without one", async || other.kv().put(put(&key, "done")).await.ok()).await;
         self.power_on(at);
         self.cluster.wait_all();

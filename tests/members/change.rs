@@ -244,7 +244,8 @@ async fn a_member_that_stops_while_it_is_rebuilt_is_rebuilt() {
 
 /// Waits until a member serves, and has a vote according to another member.
 pub async fn votes(urls: &[String], at: usize) {
-    let (own, other) = (&urls[at], &urls[(at + 1) % urls.len()]);
+    let own = &urls[at];
+    let other = &urls[(at + 1) % urls.len()];
     eventually("it votes", async || {
         let id = status(own).await.filter(|status| status.leader != 0)?.header?.member_id;
         let asked = pb::MemberListRequest { linearizable: true };
@@ -407,7 +408,8 @@ async fn the_leadership_is_handed_over_when_asked_and_before_a_stop() {
     }
     let old = leader().await;
     let at = ids.iter().position(|id| *id == old).expect("one of them");
-    let (next, other) = ((at + 1) % 3, (at + 2) % 3);
+    let next = (at + 1) % 3;
+    let other = (at + 2) % 3;
     let to_next = pb::MoveLeaderRequest { target_id: ids[next] };
     let refused = Wire::connect(&urls[other]).await.maintenance().move_leader(to_next).await;
     assert_eq!(refused.expect_err("it does not lead").message(), "etcdserver: not leader");

@@ -17,12 +17,14 @@ const KILLS: usize = 4;
 /// Writes through all members in turn, and returns what was acknowledged.
 pub async fn write(urls: Vec<String>, writer: usize, end: Arc<AtomicBool>) -> BTreeMap<String, String> {
     let members: Vec<_> = urls.iter().map(|url| Wire::connect_later(url)).collect();
-    let (mut acknowledged, mut failures) = (BTreeMap::new(), 0);
+    let mut acknowledged = BTreeMap::new();
+    let mut failures = 0;
     for number in 0.. {
         if end.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("w{writer}/{}", number % 50), number.to_string());
+        let key = format!("w{writer}/{}", number % 50);
+        let value = number.to_string();
         let mut kv = members[number % members.len()].kv();
         let asked = tokio::time::timeout(Duration::from_secs(10), kv.put(put(&key, &value))).await;
         failures = if matches!(asked, Ok(Ok(_))) { 0 } else { failures + 1 };
@@ -55,7 +57,8 @@ async fn no_acknowledged_write_is_lost_with_a_leader() {
     let kills =
         std::env::var("BRAMBLE_LEADER_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
     let mut cluster = Cluster::start(&Setup::bramble(), 3);
-    let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
+    let urls = cluster.all_endpoints();
+    let end = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
         (0..4).map(|writer| tokio::spawn(write(urls.clone(), writer, end.clone()))).collect();
     let mut times = Vec::new();

@@ -19,7 +19,8 @@ fn curl(words: &[&str]) -> String {
 fn one_address_serves_clients_with_and_without_tls() {
     let Some(_) = tools::curl() else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (socket, port) = (dir.path().join("socket").display().to_string(), free_port());
+    let socket = dir.path().join("socket").display().to_string();
+    let port = free_port();
     let tcp = ["http", "https"].map(|scheme| format!("{scheme}://127.0.0.1:{port}"));
     let _server = Setup::bramble()
         .arg(format!("--listen-client-urls={},unixs://{socket},unix://{socket}", tcp.join(",")))

@@ -18,7 +18,8 @@ fn a_running_member_follows_its_machine_to_a_new_address_and_back() {
 fn a_member_starts_with_flags_that_name_its_old_address() {
     let Some(mut boards) = Machines::invited(2, "https", "") else { return };
     boards.kill(0);
-    let (old, new) = (boards.networks.host(0), IpAddr::from([10, 77, 0, 51]));
+    let old = boards.networks.host(0);
+    let new = IpAddr::from([10, 77, 0, 51]);
     boards.networks.readdress(0, new);
     boards.lines[0] += &format!(
         " --listen-client-urls=http://127.0.0.1:2379,http://{old}:2379 --advertise-client-urls=http://{old}:2379"

@@ -10,9 +10,13 @@ use crate::{agree, eventually, here, patient, put};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_gets_again_what_its_disk_has_forgotten() {
     let mut cluster = Cluster::start(&patient().arg("--media=ssd"), 3);
-    let (urls, leader) = (cluster.all_endpoints(), cluster.leader().await);
-    let (wire, follower, third) = (Wire::connect(&urls[leader]).await, (leader + 1) % 3, (leader + 2) % 3);
-    let (dir, copy) = (cluster.dir(follower), cluster.dir(follower).with_extension("copy"));
+    let urls = cluster.all_endpoints();
+    let leader = cluster.leader().await;
+    let wire = Wire::connect(&urls[leader]).await;
+    let follower = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
+    let dir = cluster.dir(follower);
+    let copy = cluster.dir(follower).with_extension("copy");
     cluster.server(follower).pause();
     assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
     cluster.server(follower).resume();

@@ -25,7 +25,8 @@ struct Site {
 
 impl Site {
     fn new() -> Site {
-        let (dir, key) = (tempfile::tempdir().expect("a directory"), KeyPair::generate().expect("a key"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = params.self_signed(&key).expect("an authority").pem();
@@ -121,13 +122,15 @@ async fn third_is_excluded([first, second, third]: &[Server; 3], check: &str) {
 
 #[tokio::test]
 async fn a_common_name_that_is_not_allowed_gets_no_data() {
-    let (site, check) = (Site::new(), "--peer-cert-allowed-cn=member");
+    let site = Site::new();
+    let check = "--peer-cert-allowed-cn=member";
     third_is_excluded(&site.start(check).await, check).await;
 }
 
 #[tokio::test]
 async fn a_host_name_that_is_not_allowed_gets_no_data() {
-    let (site, check) = (Site::new(), "--peer-cert-allowed-hostname=member");
+    let site = Site::new();
+    let check = "--peer-cert-allowed-hostname=member";
     third_is_excluded(&site.start(check).await, check).await;
 }
 

@@ -34,7 +34,8 @@ async fn a_leader_that_nobody_can_dial_hands_over() {
         return;
     }
     let mut cluster = Cluster::start_in_networks(&Setup::bramble(), 3);
-    let (walled, urls) = (cluster.leader().await, cluster.all_endpoints());
+    let walled = cluster.leader().await;
+    let urls = cluster.all_endpoints();
     refuse_peers(&cluster, walled);
     for at in [1, 2].map(|step| (walled + step) % 3) {
         serves(&urls[at]).await;

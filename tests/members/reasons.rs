@@ -59,7 +59,8 @@ async fn an_election_has_a_reason() {
     cluster.wait_all();
 
     // The log of the member that was stopped names itself, and not the one that suffered.
-    let (third, urls) = (cluster.leader().await, cluster.all_endpoints());
+    let third = cluster.leader().await;
+    let urls = cluster.all_endpoints();
     let led = status(&urls[third]).await.expect("it answers").leader;
     cluster.server(third).pause();
     eventually("another leader", async || {

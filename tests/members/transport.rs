@@ -82,7 +82,9 @@ fn a_blackholed_url_does_not_hide_the_next() {
 fn callers_share_an_attempt_that_recovers_soon_after_a_blackhole() {
     isolated(async || {
         blackhole("10.77.0.50");
-        let (_member, net, to) = (listening(), net(Vec::new()), address(ID, &[AWAY]));
+        let _member = listening();
+        let net = net(Vec::new());
+        let to = address(ID, &[AWAY]);
         for _ in 0..35 {
             let trouble = net.ask(&to, question(ID, 0), HEARTBEAT).await.expect_err("nobody is there");
             assert!(matches!(&trouble, Trouble::Unreachable(why) if why.contains("connect")), "{trouble}");
@@ -99,7 +101,9 @@ fn a_connection_survives_a_full_link_and_not_a_dead_one() {
     isolated(async || {
         configure("ip link set lo mtu 1500");
         configure("tc qdisc add dev lo root tbf rate 2mbit burst 10k latency 600ms");
-        let (_member, net, to) = (listening(), net(Vec::new()), address(ID, &[HERE]));
+        let _member = listening();
+        let net = net(Vec::new());
+        let to = address(ID, &[HERE]);
         let questions = stream::iter([question(ID, 1 << 20)]).chain(stream::pending());
         let mut answers = net.talk(&to, questions.boxed()).await.expect("a stream");
         answers.next().await.expect("an answer").expect("four seconds of sending are no silence");
@@ -116,8 +120,11 @@ fn a_connection_survives_a_full_link_and_not_a_dead_one() {
 #[test]
 fn questions_for_the_wrong_member_reconnect_slowly_and_do_not_disturb_the_right_one() {
     isolated(async || {
-        let (_member, net, begun) = (listening(), net(Vec::new()), Instant::now());
-        let (right, wrong) = (address(ID, &[HERE]), address(2, &[HERE]));
+        let _member = listening();
+        let net = net(Vec::new());
+        let begun = Instant::now();
+        let right = address(ID, &[HERE]);
+        let wrong = address(2, &[HERE]);
         let mut answers = net
             .talk(&right, stream::repeat(question(ID, 0)).take(1).chain(stream::pending()).boxed())
             .await
@@ -137,7 +144,9 @@ fn questions_for_the_wrong_member_reconnect_slowly_and_do_not_disturb_the_right_
 #[test]
 fn strangers_cannot_use_up_connections_or_displace_members() {
     isolated(async || {
-        let (_member, early, to) = (listening(), net(Vec::new()), address(ID, &[HERE]));
+        let _member = listening();
+        let early = net(Vec::new());
+        let to = address(ID, &[HERE]);
         let questions = stream::iter([question(ID, 0)]).chain(stream::pending());
         let mut answers = early.talk(&to, questions.boxed()).await.expect("a stream");
         answers.next().await.expect("an answer").expect("no error");

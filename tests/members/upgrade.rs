@@ -24,16 +24,19 @@ use bramble_tests::machines::Machines;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_upgraded_while_clients_write() {
     let Some(older) = Release::FIRST.server() else { return };
-    let (older, newer) = (Setup::bramble_at(&older), Setup::bramble());
+    let older = Setup::bramble_at(&older);
+    let newer = Setup::bramble();
     let mut cluster = Cluster::start(&older, 3);
-    let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
+    let urls = cluster.all_endpoints();
+    let end = Arc::new(AtomicBool::new(false));
     let lease = lease_with_key(&urls[0]).await;
     let writers: Vec<_> =
         (0..2).map(|writer| tokio::spawn(write(urls.clone(), writer, end.clone()))).collect();
     let leases = tokio::spawn(let_leases_end(urls.clone(), end.clone()));
 
     let leads = cluster.leader().await;
-    let (first, second) = ((leads + 1) % 3, (leads + 2) % 3);
+    let first = (leads + 1) % 3;
+    let second = (leads + 2) % 3;
     for (setup, wipes) in [(&newer, false), (&older, false), (&newer, true)] {
         restart(&mut cluster, first, setup, wipes).await;
     }
@@ -81,9 +84,11 @@ async fn members_of_the_second_release_are_upgraded_and_go_back() {
 
 async fn upgrade_and_go_back(release: Release) {
     let Some(released) = release.server() else { return };
-    let (released, newer) = (Setup::bramble_at(&released), Setup::bramble());
+    let released = Setup::bramble_at(&released);
+    let newer = Setup::bramble();
     let mut cluster = Cluster::start(&released, 3);
-    let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
+    let urls = cluster.all_endpoints();
+    let end = Arc::new(AtomicBool::new(false));
     lease_with_key(&urls[0]).await;
     let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
     for setup in [&newer, &released] {
@@ -144,9 +149,11 @@ fn a_cluster_from_init_with_a_witness_is_upgraded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_version_takes_over_after_a_downgrade() {
     let Some(older) = Release::FIRST.server() else { return };
-    let (older, newer) = (Setup::bramble_at(&older), Setup::bramble());
+    let older = Setup::bramble_at(&older);
+    let newer = Setup::bramble();
     let mut cluster = Cluster::start(&newer, 3);
-    let (urls, end) = (cluster.all_endpoints(), Arc::new(AtomicBool::new(false)));
+    let urls = cluster.all_endpoints();
+    let end = Arc::new(AtomicBool::new(false));
     eventually("they speak the newest version", async || speak(&mut cluster, STATE_VERSION).then_some(()))
         .await;
     lease_with_key(&urls[0]).await;
@@ -154,7 +161,8 @@ async fn an_earlier_version_takes_over_after_a_downgrade() {
     let leases = tokio::spawn(let_leases_end(urls.clone(), end.clone()));
 
     let leads = cluster.leader().await;
-    let (at, other) = ((leads + 1) % 3, (leads + 2) % 3);
+    let at = (leads + 1) % 3;
+    let other = (leads + 2) % 3;
     cluster.server(at).terminate(Duration::from_secs(20)).expect("it stops");
     cluster.kill(at);
     cluster.set_setup(&older);

@@ -24,7 +24,8 @@ use super::failover::{has_all, write};
 use super::{agree, eventually, put};
 
 fn pair() -> (Cluster, Vec<String>, Witness) {
-    let (cluster, witness) = (Cluster::start(&Setup::bramble().arg("--media=ssd"), 2), Witness::start());
+    let cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
+    let witness = Witness::start();
     let urls = cluster.all_endpoints();
     witness.add_to(&urls[0]);
     (cluster, urls, witness)
@@ -32,7 +33,8 @@ fn pair() -> (Cluster, Vec<String>, Witness) {
 
 /// Waits until a member takes a write, and returns how long that took.
 async fn writes(url: &str, key: &str) -> Duration {
-    let (wire, begun) = (Wire::connect_later(url), Instant::now());
+    let wire = Wire::connect_later(url);
+    let begun = Instant::now();
     let once = async || {
         tokio::time::timeout(Duration::from_millis(250), wire.kv().put(put(key, "v"))).await.ok()?.ok()
     };
@@ -61,7 +63,8 @@ async fn either_member_can_fail_and_no_write_is_lost() {
     let end = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
     for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(2) as usize {
-        let (role, dies) = (["leader", "follower"][round % 2], (cluster.leader().await + round) % 2);
+        let role = ["leader", "follower"][round % 2];
+        let dies = (cluster.leader().await + round) % 2;
         let stays = &urls[1 - dies];
         cluster.kill(dies);
         let took = writes(stays, &format!("alone{round}")).await;
@@ -123,7 +126,8 @@ async fn a_member_waits_for_the_one_that_wrote_alone_until_it_is_recovered() {
 async fn a_forced_cluster_and_a_restore_delete_the_record() {
     for is_restore in [false, true] {
         let (mut cluster, urls, witness) = pair();
-        let (dir, image) = (cluster.dir(1), witness.dir().with_file_name("image"));
+        let dir = cluster.dir(1);
+        let image = witness.dir().with_file_name("image");
         bramblectl(&urls[1], &format!("snapshot save {}", image.display())).expect("saved");
         retry("it has met the witness", || {
             Some(()).filter(|()| dir.join("WITNESS").exists()).ok_or_else(String::new)
@@ -156,8 +160,10 @@ fn damage_log(dir: &Path, text: &str) {
 /// Damage before the witness's entry also takes its address, in a directory without the PEERS file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
-    let (mut cluster, witness) = (Cluster::start(&Setup::bramble().arg("--media=ssd"), 2), Witness::start());
-    let (urls, dir) = (cluster.all_endpoints(), cluster.dir(1));
+    let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
+    let witness = Witness::start();
+    let urls = cluster.all_endpoints();
+    let dir = cluster.dir(1);
     writes(&urls[1], "Before#It").await;
     witness.add_to(&urls[0]);
     retry("it has met the witness", || dir.join("WITNESS").exists().then_some(()).ok_or_else(String::new));
@@ -195,7 +201,8 @@ async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
 async fn a_witness_that_was_lost_or_rolled_back_votes_only_after_both_members_add_it_again() {
     let (mut cluster, urls, mut witness) = pair();
     // A link keeps the inode and the creation time, as a snapshot of the whole disk does.
-    let (record, snapshot) = (record(&witness), witness.dir().join("snapshot"));
+    let record = record(&witness);
+    let snapshot = witness.dir().join("snapshot");
     fs::hard_link(&record, &snapshot).expect("a link");
     cluster.kill(1);
     writes(&urls[0], "alone").await;
@@ -273,8 +280,10 @@ async fn a_disk_is_replaced_and_the_cluster_grows_and_shrinks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
     let Some(released) = tools::Release::SECOND.server() else { return };
-    let (mut cluster, witness) = (Cluster::start(&Setup::bramble_at(&released), 2), Witness::start());
-    let (urls, add) = (cluster.all_endpoints(), witness.invite());
+    let mut cluster = Cluster::start(&Setup::bramble_at(&released), 2);
+    let witness = Witness::start();
+    let urls = cluster.all_endpoints();
+    let add = witness.invite();
     let refuses = |line: &str, wanted: &str| {
         retry(wanted, || match bramblectl(&urls[0], line) {
             Err(text) if text.contains(wanted) => Ok(()),
@@ -309,16 +318,18 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
 
 /// Forwards connections to `to`, and records what is sent there.
 fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
-    let (listener, sent) =
-        (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::<Mutex<Vec<u8>>>::default());
-    let (address, recorded) = (listener.local_addr().expect("bound"), sent.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let sent = Arc::<Mutex<Vec<u8>>>::default();
+    let address = listener.local_addr().expect("bound");
+    let recorded = sent.clone();
     std::thread::spawn(move || {
         for mut near in listener.incoming().flatten() {
             let Ok(mut far) = TcpStream::connect(to) else { continue };
-            let (mut from_far, mut to_near) =
-                (far.try_clone().expect("a socket"), near.try_clone().expect("a socket"));
+            let mut from_far = far.try_clone().expect("a socket");
+            let mut to_near = near.try_clone().expect("a socket");
             std::thread::spawn(move || std::io::copy(&mut from_far, &mut to_near));
-            let (recorded, mut buffer) = (recorded.clone(), [0; 4096]);
+            let recorded = recorded.clone();
+            let mut buffer = [0; 4096];
             std::thread::spawn(move || {
                 while let Ok(count @ 1..) = near.read(&mut buffer) {
                     recorded.lock().expect("no panic").extend(&buffer[..count]);
@@ -334,8 +345,10 @@ fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 /// `BRAMBLE_WITNESS_SECONDS` sets the duration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() {
-    let (cluster, witness) = (Cluster::start(&super::patient(), 2), Witness::start());
-    let (url, (address, sent)) = (&cluster.all_endpoints()[0], tap(witness.address));
+    let cluster = Cluster::start(&super::patient(), 2);
+    let witness = Witness::start();
+    let url = &cluster.all_endpoints()[0];
+    let (address, sent) = tap(witness.address);
     let add = witness.invite().replace(&witness.address.to_string(), &address.to_string());
     retry("the witness is added", || bramblectl(url, &add));
     until_protected(url);
@@ -353,15 +366,19 @@ async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() 
         });
         (written, files.collect::<Vec<_>>())
     };
-    let (before, sent_before, begun) = (on_disk(), sent.lock().expect("no panic").len(), Instant::now());
-    let (mut kv, value, mut puts) = (Wire::connect(url).await.kv(), "secret".repeat(200), 0);
+    let before = on_disk();
+    let sent_before = sent.lock().expect("no panic").len();
+    let begun = Instant::now();
+    let mut kv = Wire::connect(url).await.kv();
+    let value = "secret".repeat(200);
+    let mut puts = 0;
     while begun.elapsed().as_secs() < Rng::number("BRAMBLE_WITNESS_SECONDS").unwrap_or(8) {
         kv.put(put(&format!("secret{}", puts % 100), &value)).await.expect("a write");
         puts += 1;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let (sent, seconds) =
-        (sent.lock().expect("no panic")[sent_before..].to_vec(), begun.elapsed().as_secs() as usize);
+    let sent = sent.lock().expect("no panic")[sent_before..].to_vec();
+    let seconds = begun.elapsed().as_secs() as usize;
     println!("{seconds} s, {puts} puts of {} bytes: {} bytes sent to the witness", value.len(), sent.len());
     assert_eq!(on_disk(), before);
     // Each member reads the record every three seconds, with a request of less than 200 bytes.

@@ -261,7 +261,8 @@ async fn work(wire: &Wire) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_real_prometheus_evaluates_every_alert_and_every_panel() {
-    let (mut first, second) = (Setup::bramble().start(), Setup::bramble().start());
+    let mut first = Setup::bramble().start();
+    let second = Setup::bramble().start();
     let Some(prometheus) = Prometheus::start(&[&first, &second]) else { return };
     prometheus.until("both members are scraped", |p| p.try_finds("up == 1") == Ok(2));
     let wire = Wire::connect(&second.url).await;
@@ -356,7 +357,8 @@ fn every_alert_rings_after_its_time_and_not_before() {
     let Some((good, printed)) = promtool(&["test", "rules", &file.display().to_string()], "") else { return };
     assert!(good, "{printed}");
     let [rules, tests] = [observability().join("alerts.yml"), file].map(std::fs::read_to_string);
-    let (rules, tests) = (rules.expect("the rules"), tests.expect("their tests"));
+    let rules = rules.expect("the rules");
+    let tests = tests.expect("their tests");
     let alerts = severities(&rules, "alert: ");
     assert_eq!(rules.matches("- alert: ").count(), ALERTS);
     assert_eq!(alerts, severities(&tests, "alertname: "), "rules, and those that ring in their tests");
@@ -367,7 +369,8 @@ fn every_alert_rings_after_its_time_and_not_before() {
 
 /// Returns the alerts in a text, each with the severities that follow it.
 fn severities<'a>(text: &'a str, word: &str) -> BTreeSet<(&'a str, &'a str)> {
-    let (mut found, mut alert) = (BTreeSet::new(), "");
+    let mut found = BTreeSet::new();
+    let mut alert = "";
     for line in text.lines() {
         if let Some((_, name)) = line.split_once(word) {
             alert = name;

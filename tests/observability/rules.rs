@@ -79,8 +79,8 @@ async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
     let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
     let dir = tempfile::tempdir().expect("a directory");
     let backups = format!("--backup-dir={}", dir.path().display());
-    let (remote, schedule) =
-        (format!("--backup-to=file://{}/there", dir.path().display()), "--backup-schedule=@hourly");
+    let remote = format!("--backup-to=file://{}/there", dir.path().display());
+    let schedule = "--backup-schedule=@hourly";
     let world = World::start(&[
         &quota,
         "--metrics=extensive",
@@ -94,7 +94,8 @@ async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
     work(&world, &mut scrapes).await;
     for (name, moves) in BY_ETCDS.iter().chain(BY_OURS) {
         let values: Vec<f64> = scrapes.iter().map(|scraped| scraped.value(name, &[])).collect();
-        let (first, last) = (values[0], values[values.len() - 1]);
+        let first = values[0];
+        let last = values[values.len() - 1];
         match moves {
             Rises => assert!(values.iter().any(|value| *value > first), "{name} never rises: {values:?}"),
             Is(wanted) => assert_eq!(last, *wanted, "{name}"),

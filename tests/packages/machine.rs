@@ -80,8 +80,8 @@ impl Machine {
         // On a busy machine, a request may take longer than the five seconds that bramblectl waits by default.
         let patient = format!("export ETCDCTL_COMMAND_TIMEOUT=60s\n{line}");
         let output = self.run(&["/bin/sh", "-c", &patient]);
-        let (printed, why) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let why = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{line}\n{printed}{why}\n{}", self.journal());
         printed.trim().to_owned()
     }

@@ -152,7 +152,8 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
     let Some((_, packages)) = prepared() else { return };
     let image = package(packages, &format!("_{}.oci.tar", processor())).expect("an image");
     let folder = tempfile::tempdir().expect("a folder");
-    let (parts, root) = (folder.path().join("parts"), folder.path().join("root"));
+    let parts = folder.path().join("parts");
+    let root = folder.path().join("root");
     let unpacked = |archive: &Path, into: &Path| {
         fs::create_dir_all(into).expect("a folder");
         succeeds(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(into));

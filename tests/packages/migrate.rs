@@ -95,8 +95,10 @@ impl Node {
 
     /// Kills a migration at each step. Each run is the second one of that before, and the cluster is used between them.
     fn kill_at_each_step(&mut self, flags: &str) {
-        let (steps, was_on_bramble) = (self.migrate(&format!("{flags} --dry-run")), self.is_on_bramble());
-        let (distribution, count) = (self.distribution, steps.lines().count() - 2);
+        let steps = self.migrate(&format!("{flags} --dry-run"));
+        let was_on_bramble = self.is_on_bramble();
+        let distribution = self.distribution;
+        let count = steps.lines().count() - 2;
         for step in 1..=count {
             let output = self.machine.sh(&format!(
                 "rm -f /steps; mkfifo /steps; bramblectl migrate {distribution} {flags} >/steps 2>&1 & \

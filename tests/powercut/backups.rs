@@ -84,7 +84,9 @@ async fn a_cut_leaves_whole_backups() {
     }
     until("the first backup", &first, || made(&first));
     first.terminate(Duration::from_secs(10)).expect("it stops");
-    let (mut before, mut begun, mut new) = (whole(&folder), 0, 0);
+    let mut before = whole(&folder);
+    let mut begun = 0;
+    let mut new = 0;
     let cuts = cuts_wanted(8);
     for cut in 1..=cuts {
         let mut member = server(&card, 2 * cut).expect("as before").start();

@@ -32,8 +32,10 @@ fn is_unfinished(card: &Card) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_leaves_all_keys_or_none() {
     let Some(mut card) = cards::card(CardOptions::ext4()) else { return };
-    let (mut rng, mut server) = (Rng::from_seed(seed()), start(&card));
-    let (mut cuts, mut unfinished) = (0, 0);
+    let mut rng = Rng::from_seed(seed());
+    let mut server = start(&card);
+    let mut cuts = 0;
+    let mut unfinished = 0;
     while cuts < cuts_wanted(3).min(100) || unfinished == 0 {
         assert!(cuts < 20 || unfinished > 0, "no cut has hit the middle of the delete");
         let wire = Wire::connect(&server.url).await;
@@ -50,7 +52,8 @@ async fn a_cut_leaves_all_keys_or_none() {
             card.cut(*rng.pick(&CUTS), rng.next_u64()).expect("the image can be written");
         }
         card.power_on().expect("the file system recovers");
-        (cuts, unfinished) = (cuts + 1, unfinished + u64::from(is_unfinished(&card)));
+        cuts = cuts + 1;
+        unfinished = unfinished + u64::from(is_unfinished(&card));
 
         server = start(&card);
         let wire = Wire::connect(&server.url).await;

@@ -74,7 +74,8 @@ pub struct Load {
 impl Load {
     /// Creates the load for a server with an empty data directory.
     pub fn new(seed: u64) -> Load {
-        let (ledger, leases) = (Ledger::new(WRITERS), Leases::default());
+        let ledger = Ledger::new(WRITERS);
+        let leases = Leases::default();
         let promises = Promises { ledger, leases, compacted: 0, number: 0 };
         let mut rng = Rng::from_seed(seed);
         // Many large values make the log's ring wrap around during the life of a card.
@@ -101,7 +102,8 @@ impl Load {
     fn writer(&mut self, number: usize, wire: &Wire) -> Writer {
         let keys = lock(&self.promises).ledger.keys_of(number);
         let rng = Rng::from_seed(self.rng.next_u64());
-        let (promises, wire) = (self.promises.clone(), wire.clone());
+        let promises = self.promises.clone();
+        let wire = wire.clone();
         Writer { number, promises, wire, rng, keys, large_percent: self.large_percent }
     }
 
@@ -294,7 +296,8 @@ impl Writer {
     }
 
     fn one_put(&mut self, lease: i64) -> (pb::PutRequest, (String, Option<(Bytes, i64)>)) {
-        let (name, value) = (self.name(), self.value());
+        let name = self.name();
+        let value = self.value();
         let put =
             pb::PutRequest { key: name.clone().into(), value: value.clone(), lease, ..Default::default() };
         (put, (name, Some((value, lease))))
@@ -313,7 +316,8 @@ impl Writer {
 
     /// Deletes the second half of its keys.
     fn delete_all(&mut self) -> (Ask, Effects) {
-        let (from, to) = (key(self.number, "20"), key(self.number, "99"));
+        let from = key(self.number, "20");
+        let to = key(self.number, "99");
         let effects: Effects =
             self.keys.range(from.clone()..to.clone()).map(|(name, _)| (name.clone(), None)).collect();
         if effects.is_empty() {
@@ -334,7 +338,8 @@ impl Writer {
     /// Returns a transaction of several puts and a delete.
     fn txn(&mut self) -> (Ask, Effects) {
         let op = |request| pb::RequestOp { request: Some(request) };
-        let (mut ops, mut effects) = (Vec::new(), Effects::new());
+        let mut ops = Vec::new();
+        let mut effects = Effects::new();
         for _ in 0..self.rng.between(1, 6) {
             let (put, (name, effect)) = self.one_put(0);
             // A transaction must not put a key twice.

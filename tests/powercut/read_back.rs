@@ -33,7 +33,8 @@ pub async fn read(wire: &Wire, since: i64) -> Result<ServerData, String> {
         return Err(format!("{} keys are counted and {} shown", answer.count, answer.kvs.len()));
     }
     let keys = answer.kvs.into_iter().map(|kv| {
-        let (create_revision, mod_revision) = (kv.create_revision, kv.mod_revision);
+        let create_revision = kv.create_revision;
+        let mod_revision = kv.mod_revision;
         let kept = StoredKey {
             value: kv.value,
             lease: kv.lease,
@@ -78,7 +79,8 @@ async fn history(wire: &Wire, since: i64, head: i64) -> Result<BTreeMap<i64, Eff
 }
 
 fn note(history: &mut BTreeMap<i64, Effects>, event: Event) -> Result<(), String> {
-    let (kind, kv) = (event.r#type(), event.kv.ok_or("an event without its key")?);
+    let kind = event.r#type();
+    let kv = event.kv.ok_or("an event without its key")?;
     let effect = match kind {
         EventType::Put => Some((kv.value, kv.lease)),
         EventType::Delete => None,

@@ -202,9 +202,11 @@ fn a_cut_restore_leaves_the_old_store_or_the_new_one() {
     done(&mut bench.restore(0));
     let calls = bench.calls(&mut bench.restore(0));
     bench.take_kept();
-    let (cuts, mut replaced) = (cuts_wanted(40), 0);
+    let cuts = cuts_wanted(40);
+    let mut replaced = 0;
     for cut in 1..=cuts {
-        let (old, new) = (State::Whole((cut + 1) % 2), State::Whole(cut % 2));
+        let old = State::Whole((cut + 1) % 2);
+        let new = State::Whole(cut % 2);
         if bench.rng.percent(50) {
             // Opening the store marks it as used.
             drop(Embedded::open(bench.data(), EmbeddedOptions::default()).expect("it is whole"));
@@ -226,11 +228,13 @@ fn a_cut_restore_leaves_the_old_store_or_the_new_one() {
 fn an_interrupted_import_starts_again() {
     let Some(mut bench) = Bench::new() else { return };
     let calls = bench.calls(&mut bench.import(0));
-    let (cuts, mut parts) = (cuts_wanted(20), 0);
+    let cuts = cuts_wanted(20);
+    let mut parts = 0;
     for cut in 1..=cuts {
         bench.remove(&bench.data());
         let said_done = bench.cut_during(&mut bench.import(cut % 2), calls);
-        let (found, whole) = (bench.state(&bench.data()), State::Whole(cut % 2));
+        let found = bench.state(&bench.data());
+        let whole = State::Whole(cut % 2);
         assert!(found == whole || !said_done, "cut {cut}: {found:?}");
         parts += u64::from(found == State::Part);
         if found != whole {
@@ -245,7 +249,8 @@ fn an_interrupted_import_starts_again() {
 #[test]
 fn a_cut_start_on_etcds_files_keeps_both_states() {
     let (Some(mut bench), Some(etcdutl)) = (Bench::new(), tools::etcdutl()) else { return };
-    let (restored, data) = (bench.elsewhere.path().join("etcd"), bench.data());
+    let restored = bench.elsewhere.path().join("etcd");
+    let data = bench.data();
     let mut restore = Command::new(etcdutl);
     done(restore.args(["snapshot", "restore"]).arg(bench.snapshot(1)).arg("--data-dir").arg(&restored));
     let prepare = |bench: &Bench| {
@@ -299,7 +304,8 @@ fn an_interrupted_save_leaves_the_old_or_the_new_snapshot() {
     };
     let yesterday = std::fs::read(bench.image(0)).expect("made");
     let calls = bench.calls(&mut save());
-    let (cuts, mut new) = (cuts_wanted(20), 0);
+    let cuts = cuts_wanted(20);
+    let mut new = 0;
     for cut in 1..=cuts {
         std::fs::copy(bench.image(0), &file).expect("copied");
         std::fs::File::open(&file).and_then(|file| file.sync_all()).expect("synced");

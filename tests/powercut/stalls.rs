@@ -66,10 +66,12 @@ async fn a_stalled_card_delays_writes_and_fails_no_health_check() {
     let Some(card) = cards::card(CardOptions::ext4()) else { return };
     let mut lab = Lab::new(card, super::seed());
     let (mut server, _) = lab.start_and_check().await.unwrap_or_else(|wrong| panic!("{wrong}"));
-    let (address, wire) = (server.address(), Wire::connect(&server.url).await);
+    let address = server.address();
+    let wire = Wire::connect(&server.url).await;
     let before = leaders(address);
     for stall in STALLS {
-        let (deadline, mut seen) = (Instant::now() + SEEN_WITHIN, false);
+        let deadline = Instant::now() + SEEN_WITHIN;
+        let mut seen = false;
         while !seen {
             assert!(Instant::now() < deadline, "no health check is answered while the card stalls");
             for _ in 0..3 {

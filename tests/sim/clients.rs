@@ -185,7 +185,8 @@ impl SimClient {
 pub async fn ask(shared: &Shared, number: usize, client: &Client, op: Op, patience: Duration) -> Outcome {
     let Shared { invariants, recorder, registry } = shared;
     invariants.note(format_args!("client {number} asks {}", Brief(&op)));
-    let (call, known) = (recorder.begin(number, op.clone(), invariants.moment()), recorder.history().known);
+    let call = recorder.begin(number, op.clone(), invariants.moment());
+    let known = recorder.history().known;
     let outcome = match timeout(patience, carry_out(client, &op)).await {
         Ok(Ok((reply, revision))) => Outcome::Answered(reply, revision),
         Ok(Err(Error::Unknown(_))) => {

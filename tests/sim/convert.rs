@@ -30,7 +30,9 @@ pub fn history(recorded: &record::History, truth: &Truth, led: Vec<Time>) -> Res
                 Outcome::Answered(Answer { revision: *revision, body: body(reply, *revision)? })
             }
         };
-        let (client, began, ended) = (call.client, call.began, call.ended);
+        let client = call.client;
+        let began = call.began;
+        let ended = call.ended;
         history.calls.push(Call { client, began, ended, request, outcome });
     }
     // First, since the checkers believe the first watch.
@@ -54,8 +56,12 @@ fn truth_watch(truth: &Truth, known: i64) -> Watch {
         });
     }
     messages.push(Message { at: last + 1, revision: known.max(truth.revision()), what: What::Progress });
-    let (keys, start) = (Span::all(), 1);
-    let (no_put, no_delete, prev_kv, fragment) = (false, false, false, false);
+    let keys = Span::all();
+    let start = 1;
+    let no_put = false;
+    let no_delete = false;
+    let prev_kv = false;
+    let fragment = false;
     Watch { client: u32::MAX, began: 0, keys, start, no_put, no_delete, prev_kv, fragment, messages }
 }
 
@@ -103,7 +109,9 @@ fn delete(request: &store::DeleteRequest) -> Op {
 }
 
 fn range(request: &store::RangeRequest, serializable: bool) -> Op {
-    let (keys, revision, limit) = (span(&request.range), request.revision, request.limit as usize);
+    let keys = span(&request.range);
+    let revision = request.revision;
+    let limit = request.limit as usize;
     Op::Range(Range { keys, revision, limit, serializable })
 }
 

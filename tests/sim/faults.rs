@@ -74,9 +74,19 @@ pub struct FaultPlan {
 impl FaultPlan {
     pub fn draw(rng: &mut Rng) -> FaultPlan {
         let mut on = || rng.chance(50);
-        let (cuts, kills, stops, errors) = (on(), on(), on(), on());
-        let (stalls, flushes, pauses, slow_watchers) = (on(), on(), on(), on());
-        let (slow_disk, preempts, wrong_clock, lulls, full) = (on(), on(), on(), on(), on());
+        let cuts = on();
+        let kills = on();
+        let stops = on();
+        let errors = on();
+        let stalls = on();
+        let flushes = on();
+        let pauses = on();
+        let slow_watchers = on();
+        let slow_disk = on();
+        let preempts = on();
+        let wrong_clock = on();
+        let lulls = on();
+        let full = on();
         FaultPlan {
             faults: 5 + rng.below(20),
             cuts,

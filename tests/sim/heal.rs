@@ -103,7 +103,9 @@ async fn watchers_know(world: &World, life: &Life, watchers: usize) {
 
 /// Checks that a lease ends in time, together with its key.
 async fn leases_end(world: &World, life: &Life) {
-    let (invariants, id, ttl) = (&world.shared.invariants, LeaseId(77), Duration::from_secs(2));
+    let invariants = &world.shared.invariants;
+    let id = LeaseId(77);
+    let ttl = Duration::from_secs(2);
     answered(world, life, Op::Grant { id, ttl_s: 2 }).await;
     answered(world, life, put("leased".into(), id)).await;
     let gone = || {
@@ -120,7 +122,8 @@ async fn leases_end(world: &World, life: &Life) {
 /// Checks the figures once all clients have gone: nothing is counted for clients, and the gauges match the
 /// state.
 async fn counts_rightly(world: &World, life: &Life) {
-    let (invariants, node) = (&world.shared.invariants, &life.node);
+    let invariants = &world.shared.invariants;
+    let node = &life.node;
     let nothing = || KINDS.iter().all(|kind| node.usage(*kind).used == 0);
     until(invariants, "clients' memory is freed", Duration::from_secs(5), nothing).await;
     sleep(Duration::from_secs(10)).await;

@@ -184,7 +184,8 @@ impl Invariants {
     pub fn started(&self, who: usize, engine: Mem) {
         let now = self.now();
         let mut seen = self.seen();
-        let (began, life) = (seen.moment(now), seen.lives.len());
+        let began = seen.moment(now);
+        let life = seen.lives.len();
         seen.running.insert(who, Running { engine, life, applied: None, revision: 0 });
         seen.lives.push((began, began));
     }
@@ -364,7 +365,8 @@ impl Seen {
         running.revision = self.truth.look(&view, running.revision, when)?;
         self.note(now, format_args!("applied at {who} {applied:?}, {}", running.revision), verbose);
         let revision = view.get(Family::Idx, b"mrevision").map_err(|fatal| fatal.to_string())?;
-        let (applied_at, revision) = (numbers(applied.as_ref()), numbers(revision.as_ref()));
+        let applied_at = numbers(applied.as_ref());
+        let revision = numbers(revision.as_ref());
         if let [term, index] = applied_at[..] {
             let position = (term, revision.first().copied().unwrap_or(0));
             let first = *self.positions.entry(index).or_insert(position);

@@ -86,7 +86,9 @@ impl Machine {
             ..HubOptions::default()
         });
         let latency = DiskLatency { rng: Rng::new(seed ^ 0xd15c), sync_ms: 0, stall: None };
-        let (disk, engine, latency) = (SimDisk::new(seed), Mem::new(), Arc::new(Mutex::new(latency)));
+        let disk = SimDisk::new(seed);
+        let engine = Mem::new();
+        let latency = Arc::new(Mutex::new(latency));
         Machine {
             disk,
             engine,
@@ -172,7 +174,8 @@ impl Machine {
 
     /// Replaces its disk by an empty one.
     pub fn wipe(&mut self) {
-        (self.disk, self.engine) = (SimDisk::new(self.rng.number()), Mem::new());
+        self.disk = SimDisk::new(self.rng.number());
+        self.engine = Mem::new();
         self.set_free_bytes(u64::MAX);
     }
 
@@ -203,7 +206,8 @@ impl Machine {
     /// Sets the data aside if the member has noted that they are outdated. A start does that by moving folders,
     /// which neither the simulated disk nor the engine in memory can. Returns whether it did.
     pub fn set_outdated_aside(&mut self) -> bool {
-        let (disk, dir) = (self.disk.clone(), Path::new(DATA));
+        let disk = self.disk.clone();
+        let dir = Path::new(DATA);
         let Ok(Some(noted)) = note::read(&disk, dir, note::BELONGS) else { return false };
         if member_ids(&disk, dir).is_some_and(|own| noted.starts_with(&format!("data {:016x}", own.instance)))
         {

@@ -118,7 +118,8 @@ impl File for MediumFile {
         self.medium.take_time(false);
         let mut hash = DefaultHasher::new();
         hash.write(&data);
-        let (length, hash) = (data.len(), hash.finish());
+        let length = data.len();
+        let hash = hash.finish();
         let written = self.file.write_at(offset, data);
         self.medium.done(format_args!("write {length} at {offset}: {hash:x}"), written)
     }

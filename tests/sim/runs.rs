@@ -69,8 +69,10 @@ fn some(kind: Kind, seeds: u64, required: &[&str]) {
         |batch: u64| (first + batch * seeds..first + (batch + 1) * seeds).map(|seed| WorldId { kind, seed });
     let mut next: Vec<_> =
         stored.chain(fresh(0)).chain(fresh(0).take(PAIRS.min(seeds / 2) as usize)).collect();
-    let (mut worlds, mut hashes) = (0, BTreeMap::new());
-    let (mut reached, mut sums) = (BTreeMap::new(), BTreeMap::new());
+    let mut worlds = 0;
+    let mut hashes = BTreeMap::new();
+    let mut reached = BTreeMap::new();
+    let mut sums = BTreeMap::new();
     let mut never = Vec::new();
     for batch in 1..=LENGTH_MAX {
         worlds += next.len();

@@ -33,7 +33,9 @@ pub struct SimThreads {
 
 impl SimThreads {
     fn start(&self, name: &'static str, body: Body) -> io::Result<Arc<Actor>> {
-        let (coroutine, over, ended) = (coroutines::create(body)?, AtomicBool::new(false), Arc::default());
+        let coroutine = coroutines::create(body)?;
+        let over = AtomicBool::new(false);
+        let ended = Arc::default();
         let actor = Arc::new(Actor { name, coroutine, over, ended });
         self.handle.spawn(drive(actor.clone(), self.invariants.clone()));
         Ok(actor)

@@ -95,7 +95,8 @@ pub fn rows_from(view: &MemView, main: i64) -> Result<Vec<(i64, Change)>, String
     let fatal = |fatal: bramble_store::error::Fatal| fatal.to_string();
     cursor.seek(&main.to_be_bytes()).map_err(fatal)?;
     while let Some((row, value)) = cursor.row() {
-        let (main, sub) = (number(row, 0)?, number(row, 8)?);
+        let main = number(row, 0)?;
+        let sub = number(row, 8)?;
         let value = bytes::Bytes::copy_from_slice(value);
         let mut kv = decode_key_value(&value).ok_or_else(|| format!("revision {main} holds no record"))?;
         let tombstone = row.len() > 16;

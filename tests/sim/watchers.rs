@@ -146,7 +146,8 @@ impl Watcher {
     fn record(&mut self, response: WatchResponse, place: usize) -> Option<End> {
         let Shared { invariants, recorder, .. } = &self.shared;
         let number = self.number;
-        let (revision, events) = (response.header.revision, response.events.len());
+        let revision = response.header.revision;
+        let events = response.events.len();
         invariants.note(format_args!("watcher {number} gets {events} events at {revision}"));
         let there = invariants.revision();
         let newest = response.events.last().map_or(0, |event| event.kv.mod_revision).max(revision);
@@ -164,7 +165,8 @@ impl Watcher {
             return None;
         }
         if response.canceled {
-            let (at, next) = (response.compact_revision, self.next);
+            let at = response.compact_revision;
+            let next = self.next;
             drop(history);
             if at == 0 || at > floor || at < next {
                 invariants.violated(format_args!("watcher {number} at {next} was cancelled: {response:?}"));

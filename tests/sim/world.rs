@@ -204,7 +204,8 @@ impl World {
 
     /// Injects a fault.
     async fn inject(&mut self, mut life: Life, fault: &Fault) -> Life {
-        let (machine, invariants) = (&mut self.machines[0], self.shared.invariants.clone());
+        let machine = &mut self.machines[0];
+        let invariants = self.shared.invariants.clone();
         match fault {
             Fault::Cut => {
                 invariants.hit("power cut while idle");
@@ -358,7 +359,8 @@ pub fn count_recovery(invariants: &Invariants, machine: &Machine) {
 
 /// Checks the history against the truth. Leases are counted in these runs of members.
 pub fn check_history(shared: &Shared, lives: &[(Time, Time)]) {
-    let (invariants, history) = (&shared.invariants, shared.recorder.history());
+    let invariants = &shared.invariants;
+    let history = shared.recorder.history();
     let (led, _) = invariants.runs();
     let short = invariants.shortages();
     match invariants.with_truth(|truth| check::check(&history, truth, led, lives, &short)) {

@@ -16,7 +16,8 @@ fn crates(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn the_tests_enable_no_more_features_than_a_plain_build() {
-    let (built, tested) = (crates(&["--edges=no-dev"]), crates(&["--workspace"]));
+    let built = crates(&["--edges=no-dev"]);
+    let tested = crates(&["--workspace"]);
     assert!(built.len() > 100, "only {} crates found", built.len());
     let twice: Vec<_> = built.difference(&tested).collect();
     assert!(

@@ -121,7 +121,8 @@ impl Source {
         let inside = &self.path[folder.len() + 1..];
         let up_to_root = "super::".repeat(inside.trim_end_matches("/mod.rs").split('/').count());
 
-        let (mut code, mut in_inline_module) = (String::new(), false);
+        let mut code = String::new();
+        let mut in_inline_module = false;
         for line in self.product_code() {
             if !line.starts_with(' ') && !line.is_empty() {
                 in_inline_module = line.contains("mod ") && line.ends_with('{');
@@ -176,7 +177,8 @@ fn first_segments(text: &str) -> Vec<&str> {
     if !text.starts_with('{') {
         return first_word(text).into_iter().collect();
     }
-    let (mut segments, mut depth) = (Vec::new(), 0);
+    let mut segments = Vec::new();
+    let mut depth = 0;
     for (at, mark) in text.match_indices(['{', '}', ',']) {
         match mark {
             "{" => depth += 1,

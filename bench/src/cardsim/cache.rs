@@ -102,7 +102,8 @@ impl Cache {
         for (number, states) in self.sectors.range(offset / unit..end.div_ceil(unit)) {
             let Some(newest) = states.back() else { continue };
             let begins = number * unit;
-            let (from, to) = (begins.max(offset), (begins + unit).min(end));
+            let from = begins.max(offset);
+            let to = (begins + unit).min(end);
             let piece = &newest.sector[(from - begins) as usize..(to - begins) as usize];
             into[(from - offset) as usize..(to - offset) as usize].copy_from_slice(piece);
         }

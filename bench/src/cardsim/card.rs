@@ -65,7 +65,8 @@ pub struct CardOptions {
 impl CardOptions {
     /// Returns options for an ext4 card of 512 MiB in the directory for temporary files.
     pub fn ext4() -> CardOptions {
-        let (file_system, mount_options) = (FileSystem::Ext4, String::new());
+        let file_system = FileSystem::Ext4;
+        let mount_options = String::new();
         let within = std::env::temp_dir();
         CardOptions { bytes: 512 << 20, file_system, mount_options, within, preset: None }
     }

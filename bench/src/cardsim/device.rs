@@ -51,9 +51,13 @@ impl Device {
             CARD => (FileType::RegularFile, self.0.lock().bytes(), 0o600),
             _ => (FileType::Directory, 0, 0o700),
         };
-        let (atime, mtime, ctime, crtime) = (UNIX_EPOCH, UNIX_EPOCH, UNIX_EPOCH, UNIX_EPOCH);
+        let atime = UNIX_EPOCH;
+        let mtime = UNIX_EPOCH;
+        let ctime = UNIX_EPOCH;
+        let crtime = UNIX_EPOCH;
         let (uid, gid) = owner();
-        let (blocks, blksize) = (size / 512, 4096);
+        let blocks = size / 512;
+        let blksize = 4096;
         FileAttr {
             ino,
             size,

@@ -110,9 +110,14 @@ impl Medium {
     /// The image cannot be extended to this size.
     pub fn new(image: File, bytes: u64) -> io::Result<Medium> {
         image.set_len(bytes)?;
-        let (cache, counts) = (Cache::default(), MediumCounts::default());
-        let (grain, powered, lies, writes_through) = (Grain::Sector, true, false, false);
-        let (fault, scheduled_cut) = (None, None);
+        let cache = Cache::default();
+        let counts = MediumCounts::default();
+        let grain = Grain::Sector;
+        let powered = true;
+        let lies = false;
+        let writes_through = false;
+        let fault = None;
+        let scheduled_cut = None;
         Ok(Medium { image, bytes, cache, grain, powered, lies, writes_through, fault, scheduled_cut, counts })
     }
 
@@ -214,7 +219,8 @@ impl Medium {
     /// # Errors
     /// The image cannot be written.
     pub fn cut(&mut self, cut: Cut, seed: u64) -> io::Result<()> {
-        (self.powered, self.scheduled_cut) = (false, None);
+        self.powered = false;
+        self.scheduled_cut = None;
         self.counts.cuts += 1;
         self.counts.dirty_cuts += u64::from(self.cache.dirty() > 0);
         self.counts.dirty_sectors += self.cache.dirty();
@@ -343,7 +349,8 @@ mod tests {
         assert_eq!(after(Cut::Drop, 1), [1; 16]);
         let newest = [4, 4, 3, 3, 3, 3, 3, 3, 3, 3, 1, 1, 1, 1, 1, 1];
         assert_eq!(after(Cut::Keep, 1), newest);
-        let (mut reached, mut torn) = (std::collections::BTreeSet::new(), 0);
+        let mut reached = std::collections::BTreeSet::new();
+        let mut torn = 0;
         for seed in 0..300 {
             let subset = after(Cut::Subset, seed);
             assert!(subset.iter().zip(newest).all(|(is, newest)| *is == newest || *is == 1), "{subset:?}");

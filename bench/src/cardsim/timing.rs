@@ -22,7 +22,8 @@ pub struct Timing {
 
 impl Timing {
     pub fn new(model: Model) -> Timing {
-        let (now, report) = (Instant::now(), Report::of(&model));
+        let now = Instant::now();
+        let report = Report::of(&model);
         let before = model.wear();
         Timing { model, before, report, opened: now, free_at: now, record: None, failed: None }
     }

@@ -92,10 +92,13 @@ pub async fn create(
     clients: u32,
     within: Duration,
 ) -> Result<u64, Status> {
-    let (begun, next, keys) = (Instant::now(), Arc::new(AtomicU64::new(0)), data.keys);
+    let begun = Instant::now();
+    let next = Arc::new(AtomicU64::new(0));
+    let keys = data.keys;
     let mut loaders = JoinSet::new();
     for loader in 0..clients {
-        let (channels, next) = (dealt(channels, loader, clients), next.clone());
+        let channels = dealt(channels, loader, clients);
+        let next = next.clone();
         let mut client = Client::new(channels, data.clone(), CREATE_SEED + u64::from(loader), Arc::default());
         loaders.spawn(async move {
             while begun.elapsed() < within {
@@ -126,7 +129,8 @@ pub async fn run(channels: &[Channel], plan: &Plan) -> Result<Summary, Status> {
         plan.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(f64::from(plan.clients) / rate));
     let times = Course { begin, measured_from, end: measured_from + plan.measured, every };
     let (stop, stopped) = tokio::sync::watch::channel(());
-    let (mut watchers, acknowledged) = (JoinSet::new(), Arc::<Acknowledged>::default());
+    let mut watchers = JoinSet::new();
+    let acknowledged = Arc::<Acknowledged>::default();
     for watcher in established {
         watchers.spawn(watcher.follow(times, stopped.clone(), acknowledged.clone()));
     }

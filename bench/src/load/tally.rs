@@ -82,7 +82,8 @@ const CURVE: [f64; 18] =
 impl Times {
     /// Summarizes the counts of a run of this length.
     pub fn of(tally: &Tally, measured: Duration) -> Times {
-        let (took, seconds) = (&tally.took_us, measured.as_secs_f64());
+        let took = &tally.took_us;
+        let seconds = measured.as_secs_f64();
         let at = |part| (part, took.value_at_quantile(part));
         Times {
             count: took.len(),
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn what_clients_counted_is_told_together() {
-        let (mut one, mut other) = (Tally::default(), Tally::default());
+        let mut one = Tally::default();
+        let mut other = Tally::default();
         (1..=99).for_each(|ms| one.answered(Duration::from_millis(ms), 10));
         other.answered(Duration::from_secs(2), 10);
         other.failed(Code::Unavailable);

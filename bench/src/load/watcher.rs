@@ -34,7 +34,8 @@ pub(super) struct Watcher {
 impl Watcher {
     /// Watches all keys.
     pub async fn of_all(channel: Channel, data: &Data) -> Result<Watcher, Status> {
-        let (key, range_end) = (data.key(0), data.key(u64::MAX));
+        let key = data.key(0);
+        let range_end = data.key(u64::MAX);
         Watcher::open(channel, WatchCreateRequest { key, range_end, ..Default::default() }, None).await
     }
 
@@ -76,7 +77,8 @@ impl Watcher {
         mut stopped: watch::Receiver<()>,
         acknowledged: Arc<Acknowledged>,
     ) -> Tally {
-        let (mut tally, mut stop) = (Tally::default(), pin!(stopped.changed()));
+        let mut tally = Tally::default();
+        let mut stop = pin!(stopped.changed());
         while tally.is_well() {
             tokio::select! {
                 _ = &mut stop => break,

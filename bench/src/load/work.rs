@@ -106,7 +106,8 @@ impl Client {
 
     /// Sends one request; returns the bytes of the values that it transferred.
     pub async fn work(&mut self, work: Work) -> Result<u64, Status> {
-        let (key, connections) = (self.rng.below(self.data.keys), self.connections.len());
+        let key = self.rng.below(self.data.keys);
+        let connections = self.connections.len();
         self.turn += 1;
         self.current = match work {
             Work::Kubernetes => kubernetes::connection(kubernetes::resource(key), self.turn, connections),

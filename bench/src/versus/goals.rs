@@ -61,7 +61,8 @@ pub fn outcomes(goals: &[Goal], report: &Report, bramble: &Column) -> Vec<Outcom
         let ours = turns(bramble);
         let ratios =
             Spread::of_values(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect());
-        let (ours, theirs) = (Spread::of_values(ours), Spread::of_values(theirs));
+        let ours = Spread::of_values(ours);
+        let theirs = Spread::of_values(theirs);
         let median = ours.zip(theirs).map(|(ours, theirs)| ours.median / theirs.median);
         let ratio = median.filter(|median| median.is_finite()).zip(ratios);
         Outcome { goal, ours, theirs, ratio: ratio.map(|(median, ratios)| Spread { median, ..ratios }) }
@@ -107,7 +108,9 @@ impl Outcome {
             Some(Spread { median, least, most }) if least == most => format!("{median:.2}"),
             Some(Spread { median, least, most }) => format!("{median:.2} ({least:.2}–{most:.2})"),
         };
-        let (rivals, bound, verdict) = (self.rivals(), self.bound(), self.verdict());
+        let rivals = self.rivals();
+        let bound = self.bound();
+        let verdict = self.verdict();
         format!("| {scene}: {figure} | {ours} | {rivals} | {theirs} | {ratio} | {bound} | {verdict} |\n")
     }
 

@@ -57,7 +57,8 @@ impl ManyKeys {
         let keys = load::create(&channels, &data(self.keys, VALUE_BYTES), self.clients, self.within)
             .await
             .map_err(|why| format!("cannot create the keys: {why}"))?;
-        let (load_s, loaded) = (begun.elapsed().as_secs_f64(), server.process_usage()?);
+        let load_s = begun.elapsed().as_secs_f64();
+        let loaded = server.process_usage()?;
         drop(channels);
         at_rest(&io_counts, self.quiet, QUIET_WITHIN).await?;
         let settled = Sample::look(&server, io_counts()?, 0.0)?;

@@ -77,7 +77,8 @@ impl Programs {
 
     /// Returns a message if the program of a server does not exist.
     pub fn missing(&self, rival: Rival) -> Option<String> {
-        let (name, path) = (rival.name(), self.path(rival).filter(|path| !path.exists())?);
+        let name = rival.name();
+        let path = self.path(rival).filter(|path| !path.exists())?;
         let build = if rival == Rival::Bramble { "" } else { "build it with bench/rivals, or " };
         Some(format!(
             "{name} is not at {}; {build}set its path with --{}",

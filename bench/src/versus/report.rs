@@ -68,7 +68,8 @@ impl Spread {
     /// Returns the spread of some values; `None` if there are none.
     pub fn of_values(mut seen: Vec<f64>) -> Option<Spread> {
         seen.sort_by(f64::total_cmp);
-        let (least, most) = (*seen.first()?, *seen.last()?);
+        let least = *seen.first()?;
+        let most = *seen.last()?;
         Some(Spread { median: (seen[(seen.len() - 1) / 2] + seen[seen.len() / 2]) / 2.0, least, most })
     }
 
@@ -109,7 +110,8 @@ impl Report {
 
     /// Adds a note about a server below the table of a scene. Without figures, the server's column has dashes.
     pub fn note(&mut self, scene: &str, column: impl Into<Column>, note: &str) {
-        let (results, column) = (self.results(scene), column.into());
+        let results = self.results(scene);
+        let column = column.into();
         let note = format!("{column}: {}", note.replace('\n', "; "));
         results.rivals.entry(column).or_default();
         if !results.notes.contains(&note) {
@@ -119,7 +121,9 @@ impl Report {
 
     fn results(&mut self, name: &str) -> &mut SceneResults {
         let at = self.scenes.iter().position(|scene| scene.name == name).unwrap_or_else(|| {
-            let (name, rivals, curves) = (name.to_owned(), BTreeMap::new(), BTreeMap::new());
+            let name = name.to_owned();
+            let rivals = BTreeMap::new();
+            let curves = BTreeMap::new();
             self.scenes.push(SceneResults { name, rivals, notes: Vec::new(), curves });
             self.scenes.len() - 1
         });
@@ -210,7 +214,8 @@ fn compared(rivals: &BTreeMap<Column, Vec<Figures>>) -> Vec<(&Column, &Column)> 
 }
 
 fn ratio(ours: &[Figures], theirs: &[Figures], name: &str) -> Option<f64> {
-    let (ours, theirs) = (Spread::of(ours, name)?.median, Spread::of(theirs, name)?.median);
+    let ours = Spread::of(ours, name)?.median;
+    let theirs = Spread::of(theirs, name)?.median;
     (theirs > 0.0).then_some(ours / theirs)
 }
 

@@ -58,7 +58,8 @@ fn url(programs: &Programs, port: u16) -> String {
 
 /// Returns the flags that Bramble and etcd have in common, for the member `own` of the cluster `all`.
 fn member_flags(programs: &Programs, data: &Path, own: &Seat, all: &[Seat]) -> Vec<String> {
-    let (client, peer) = (url(programs, own.client_port), url(programs, own.peer_port));
+    let client = url(programs, own.client_port);
+    let peer = url(programs, own.peer_port);
     let peers: Vec<_> =
         all.iter().map(|seat| format!("{}={}", seat.name, url(programs, seat.dialled_port))).collect();
     let mut flags = vec![
@@ -314,7 +315,8 @@ impl Running {
     /// The errors of [`Running::start`].
     pub async fn restart(mut self, programs: &Programs) -> io::Result<Running> {
         self.stop()?;
-        let (rival, data) = (self.rival, self.data.clone());
+        let rival = self.rival;
+        let data = self.data.clone();
         Running::start(rival, programs, &data).await
     }
 

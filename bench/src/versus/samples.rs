@@ -119,7 +119,8 @@ fn growth_in_last_half(points: &[(f64, f64)]) -> f64 {
     let half = &points[points.len() / 2..];
     let (Some(first), Some(last)) = (half.first(), half.last()) else { return 0.0 };
     let mean = |of: fn(&(f64, f64)) -> f64| half.iter().map(of).sum::<f64>() / half.len() as f64;
-    let (x, y) = (mean(|point| point.0), mean(|point| point.1));
+    let x = mean(|point| point.0);
+    let y = mean(|point| point.1);
     let spread: f64 = half.iter().map(|point| (point.0 - x).powi(2)).sum();
     let together: f64 = half.iter().map(|point| (point.0 - x) * (point.1 - y)).sum();
     if spread > 0.0 { together / spread * (last.0 - first.0) } else { 0.0 }
@@ -154,8 +155,10 @@ mod tests {
         };
         file("engine/a", 40_960);
         file("log/b", 8192);
-        let (all, without) = (file_bytes(dir.path(), &[]), file_bytes(dir.path(), &["log"]));
-        let (all, without) = (all.expect("counted"), without.expect("counted"));
+        let all = file_bytes(dir.path(), &[]);
+        let without = file_bytes(dir.path(), &["log"]);
+        let all = all.expect("counted");
+        let without = without.expect("counted");
         assert!(
             (40_960..60_000).contains(&without) && (without + 8192..80_000).contains(&all),
             "{all} {without}"

@@ -56,7 +56,8 @@ pub fn group_usage(ids: impl IntoIterator<Item = u32>) -> io::Result<ProcessUsag
 /// Reads the CPU clock of a process. `/proc/PID/stat` counts in steps of 10 ms, too coarse for an idle server.
 #[allow(unsafe_code)]
 fn cpu_s(id: u32) -> io::Result<f64> {
-    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call writes only to `clock`.
     let error = unsafe { libc::clock_getcpuclockid(id.cast_signed(), &raw mut clock) };
     if error != 0 {
@@ -98,7 +99,8 @@ pub async fn at_rest<T: PartialEq, E>(
     every: Duration,
     within: Duration,
 ) -> Result<(), E> {
-    let (begun, mut before) = (Instant::now(), look()?);
+    let begun = Instant::now();
+    let mut before = look()?;
     loop {
         tokio::time::sleep(every).await;
         let now = look()?;

@@ -46,7 +46,8 @@ impl Verifiers {
     fn new(provider: CryptoProvider) -> Verifiers {
         let read = |name| std::fs::read(Path::new(FILES).join(name)).expect("a file of the tests");
         let pem = ["ca.pem", "alone.pem", "private-ca.pem", "limited-ca.pem"].map(read).concat();
-        let (trusted, provider) = (Authorities::of_pem(&pem).expect("authorities"), Arc::new(provider));
+        let trusted = Authorities::of_pem(&pem).expect("authorities");
+        let provider = Arc::new(provider);
         let clients = Clients::new(trusted.clone(), Revoked::default(), provider.clone());
         Verifiers(clients.expect("a verifier"), Servers::new(trusted, provider).expect("a verifier"))
     }

@@ -62,7 +62,8 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
     let term = elections().map(|known| known.term).max().unwrap_or(0);
     let unserved = facts.voters().filter(|voter| network.is_running(voter) && !network.serves(voter));
     let unserved = unserved.map(|voter| {
-        let (name, report) = (&voter.name, voter.report.as_ref());
+        let name = &voter.name;
+        let report = voter.report.as_ref();
         let text = match report.and_then(|report| report.read_error.as_ref()) {
             Some(error) => format!("{name} cannot serve clients: {error}"),
             None => format!(
@@ -152,7 +153,8 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
 
 fn lags(network: &Network<'_>) -> Vec<Finding> {
     let lagging = reports(network.facts).filter_map(|(member, report)| {
-        let (name, lag) = (&member.name, network.lag(member)?);
+        let name = &member.name;
+        let lag = network.lag(member)?;
         let is_stalled = storage::is_stalled(report);
         if lag <= LAG_ENTRIES && !(is_stalled && lag > 0) || member.seat == Seat::Joining {
             return None;

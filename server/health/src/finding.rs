@@ -75,7 +75,8 @@ impl Finding {
         text: impl Into<String>,
         advice: impl Into<String>,
     ) -> Finding {
-        let (text, advice) = (text.into(), advice.into());
+        let text = text.into();
+        let advice = advice.into();
         Finding { check, severity, member: None, is_local: false, text, advice, since_s: None }
     }
 

@@ -30,7 +30,8 @@ pub(crate) fn is_overloaded(report: &MemberReport) -> bool {
 }
 
 pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
-    let (name, resources) = (&member.name, &report.resources);
+    let name = &member.name;
+    let resources = &report.resources;
     let memory = resources.memory.share().map(|share| {
         Finding::graded(
             Severity::of(share, [0.9, 1.0]),

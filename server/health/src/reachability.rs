@@ -60,7 +60,8 @@ fn cause_in_text(reason: &str) -> LinkCause {
 }
 
 fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
-    let (name, urls) = (&member.name, member.peer_urls.join(","));
+    let name = &member.name;
+    let urls = member.peer_urls.join(",");
     // If the first election needs a voter that has never started, treat that voter like any other unreachable voter:
     // report an outage and its reason.
     let is_needed = member.seat == Seat::Voter && network.leader.is_none();
@@ -122,7 +123,8 @@ fn stranded(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
         Some(report) => report.stranded_at.as_ref(),
         None => links.find_map(|link| link.stranded_at.as_ref()),
     }?;
-    let (name, urls) = (&member.name, member.peer_urls.join(","));
+    let name = &member.name;
+    let urls = member.peer_urls.join(",");
     let text = format!(
         "The address of {name} has changed: its machine has {addresses}, and it is unreachable at {urls}"
     );
@@ -136,7 +138,8 @@ fn stranded(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
 fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
     let failures = failures_to(network, member);
     let (_, oldest) = failures.iter().max_by(|a, b| a.1.for_s.total_cmp(&b.1.for_s))?;
-    let (name, reason) = (&member.name, without_urls(&oldest.reason, member));
+    let name = &member.name;
+    let reason = without_urls(&oldest.reason, member);
     let sources = list(failures.iter().map(|(from, _)| &from.name));
     let text = format!(
         "{sources} cannot connect to {name} ({}), which is running: {reason}",

@@ -72,7 +72,8 @@ fn slowness(facts: &DeviceFacts) -> Option<(Severity, String)> {
 }
 
 pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
-    let (name, own) = (&member.name, &report.resources.device);
+    let name = &member.name;
+    let own = &report.resources.device;
     let subject = format!("The {} of {name}", device(&own.media));
     let is_leader = report.election.as_ref().is_some_and(|known| known.leader == Some(member.id));
     let slow_advice = if is_leader && facts.members.len() > 1 {

@@ -48,7 +48,8 @@ fn leader(facts: &mut Facts, id: u64, leader: Option<u64>) {
 /// Lets connections from one member to another fail, while the other is still heard.
 fn block(facts: &mut Facts, from: u64, to: u64, reason: &str) {
     let link = link(facts, from, to);
-    (link.round_trip_s, link.failure) = (None, Some(LinkFailure { reason: reason.into(), for_s: 60.0 }));
+    link.round_trip_s = None;
+    link.failure = Some(LinkFailure { reason: reason.into(), for_s: 60.0 });
 }
 
 fn stop_with(facts: &mut Facts, id: u64, for_s: f64, reason: &str) {
@@ -258,7 +259,9 @@ fn alone(facts: &mut Facts) {
     facts.observer = Some(2);
     stop(facts, 1);
     let view = witness(facts, 2);
-    (view.is_alone, view.holder, view.held_s) = (true, Some(2), Some(600));
+    view.is_alone = true;
+    view.holder = Some(2);
+    view.held_s = Some(600);
 }
 
 fn leaderless(facts: &mut Facts) {
@@ -303,7 +306,9 @@ fn a_witness_tolerates_a_failure_only_while_either_member_could_use_it() {
             |facts| {
                 leaderless(facts);
                 let view = witness(facts, 1);
-                (view.is_refused, view.holder, view.held_s) = (true, Some(2), Some(600));
+                view.is_refused = true;
+                view.holder = Some(2);
+                view.held_s = Some(600);
             },
             Severity::Outage,
             "loses the writes that n2 acknowledged while it ran alone, which began 10 min ago",

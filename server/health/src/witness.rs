@@ -84,7 +84,8 @@ impl<'a> WitnessViews<'a> {
     fn no_quorum(&self) -> Option<Finding> {
         let (member, view) = self.views.first()?;
         let missing = self.network.facts.voters().find(|voter| !self.network.is_running(voter))?;
-        let (name, other) = (&member.name, &missing.name);
+        let name = &member.name;
+        let other = &missing.name;
         let (text, advice) = if view.is_refused {
             let span = view
                 .held_s
@@ -112,7 +113,8 @@ impl<'a> WitnessViews<'a> {
 
     /// Reports that new writes are on one disk only.
     fn copies(&self) -> Option<Finding> {
-        let (leader, facts) = (self.network.leader?, self.network.facts);
+        let leader = self.network.leader?;
+        let facts = self.network.facts;
         let name = &leader.name;
         if facts.voters().count() == 1 {
             let text = format!("There is only one copy of new writes: {name} is the only voting member");

@@ -36,7 +36,8 @@ pub fn limit(root: &Path) -> Option<u64> {
 /// v2).
 fn limit_of(mount: &Path, line: &str) -> Option<u64> {
     let mut fields = line.splitn(3, ':').skip(1);
-    let (controllers, path) = (fields.next()?, fields.next()?.trim_start_matches('/'));
+    let controllers = fields.next()?;
+    let path = fields.next()?.trim_start_matches('/');
     let version_1 = controllers.split(',').any(|controller| controller == "memory");
     match controllers {
         "" => folders(mount, path).into_iter().filter_map(|folder| max(&folder)).min(),

@@ -161,7 +161,8 @@ impl Reading {
     pub fn held_back(&self, later: &Reading) -> Vec<&'static str> {
         let news = later.firmware & !self.firmware;
         let firmware = BITS.iter().filter_map(|(bit, what)| {
-            let (now, since_the_look) = (later.firmware & bit != 0, news & (bit << SINCE_BOOT) != 0);
+            let now = later.firmware & bit != 0;
+            let since_the_look = news & (bit << SINCE_BOOT) != 0;
             (now || since_the_look).then_some(*what)
         });
         let told = firmware.collect::<Vec<_>>();

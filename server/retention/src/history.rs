@@ -125,7 +125,8 @@ mod tests {
     fn a_copy_shares_only_the_states_before_it_was_made() {
         let original = History::of_start(2).continuing(&History::of_start(1), 10, 9);
         let copy = History::of_start(3).continuing(&original, 20, 9);
-        let (first, second) = (History::of_start(1), original.timeline());
+        let first = History::of_start(1);
+        let second = original.timeline();
         assert!(copy.includes(first.timeline(), 10) && !copy.includes(first.timeline(), 11));
         assert!(copy.includes(second, 20) && !copy.includes(second, 21));
         assert!(original.includes(second, 21) && !original.includes(copy.timeline(), 20));

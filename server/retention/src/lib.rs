@@ -67,10 +67,12 @@ impl FromStr for Retention {
         if !text.contains('=') {
             return Ok(Retention { newest: count(text)?, periods: BackupPeriods::default() });
         }
-        let (mut newest, mut periods) = (1, Vec::new());
+        let mut newest = 1;
+        let mut periods = Vec::new();
         for rule in text.split(',').filter(|rule| !rule.trim().is_empty()) {
             let (name, number) = rule.split_once('=').ok_or(RetentionError)?;
-            let (name, number) = (name.trim().to_ascii_lowercase(), count(number)?);
+            let name = name.trim().to_ascii_lowercase();
+            let number = count(number)?;
             match PERIODS.iter().find(|(known, _)| *known == name) {
                 Some((_, period)) => periods.push((*period, number)),
                 None if name == "last" => newest = number,

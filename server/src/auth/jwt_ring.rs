@@ -45,7 +45,8 @@ pub mod pairs {
             return Some(pair);
         }
         let key = EcPrivateKey::from_der(der).ok()?;
-        let (private, public) = (key.private_key, key.public_key?);
+        let private = key.private_key;
+        let public = key.public_key?;
         EcdsaKeyPair::from_private_key_and_public_key(curve.signs, private, public, &rng).ok()
     }
 

@@ -121,7 +121,9 @@ mod tests {
         let gate = Arc::new(Mutex::new(gate));
         let mut tasks = Vec::new();
         for _ in 0..LOGINS {
-            let (passwords, begun, gate) = (passwords.clone(), begun.clone(), gate.clone());
+            let passwords = passwords.clone();
+            let begun = begun.clone();
+            let gate = gate.clone();
             tasks.push(tokio::spawn(async move {
                 let work = move || {
                     begun.send(()).expect("counted");

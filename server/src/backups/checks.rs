@@ -83,7 +83,8 @@ impl BackupChecks {
     pub(crate) fn new(config: &Config, environment: &Environment) -> Option<Arc<BackupChecks>> {
         let places = [config.backup.as_ref().map(|_| FOLDER), config.remote_backup.as_ref().map(|_| URL)];
         let results: BTreeMap<_, _> = places.into_iter().flatten().map(|place| (place, None)).collect();
-        let (every, dir) = (config.backup_check_every, config.data_dir.join(DIR));
+        let every = config.backup_check_every;
+        let dir = config.data_dir.join(DIR);
         (!every.is_zero() && !results.is_empty()).then(|| {
             Arc::new(BackupChecks {
                 every,

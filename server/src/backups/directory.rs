@@ -104,7 +104,8 @@ impl BackupDir {
         data_dir: &Path,
         reserve_bytes: u64,
     ) -> BackupDir {
-        let (mount, incarnation) = (Mount::open(dir, data_dir), AtomicU64::new(incarnation));
+        let mount = Mount::open(dir, data_dir);
+        let incarnation = AtomicU64::new(incarnation);
         let directory = BackupDir { dir: dir.to_owned(), ids, incarnation, retention, mount, reserve_bytes };
         if let Err(error) = directory.mount.check().and_then(|()| directory.remove_partial()) {
             tracing::warn!(%error, "the backup directory is unusable; backups will fail until this is fixed");

@@ -76,7 +76,8 @@ impl Backups {
             status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
         }
         let newest_s = newest.map(|(name, _)| name.made_at_s);
-        let (directory, files) = (Arc::new(directory), BlockingPool::new(threads, 1)?);
+        let directory = Arc::new(directory);
+        let files = BlockingPool::new(threads, 1)?;
         Ok(Backups { schedule: settings.schedule, directory, status, calendar, newest_s, files })
     }
 
@@ -133,7 +134,8 @@ pub(crate) async fn run(
     let mut writer =
         LocalWriter { images: ImageMaker { replica, bytes_per_s }, backups, clock, verified: None };
     loop {
-        let (calendar, status) = (&*writer.backups.calendar, &writer.backups.status);
+        let calendar = &*writer.backups.calendar;
+        let status = &writer.backups.status;
         let now_s = until_due(&mut timetable, calendar, |due| status.set_due(due)).await;
         let outcome = match writer.back_up(now_s).await {
             Ok(outcome) => outcome,
@@ -181,7 +183,8 @@ impl LocalWriter {
         let started_at = self.clock.now();
         let (view, position) = self.images.newest().await?;
         let replica = &self.images.replica;
-        let (cluster, incarnation) = (replica.ids.cluster, replica.raft.incarnation().id);
+        let cluster = replica.ids.cluster;
+        let incarnation = replica.raft.incarnation().id;
         self.backups.directory.set_incarnation(incarnation);
         if let Some(name) = self.unchanged(&view, position).await? {
             self.verified = Some((name, position));
@@ -231,7 +234,8 @@ impl LocalWriter {
         made: (u32, Totals),
         name: Name,
     ) -> Result<u64, BackupError> {
-        let (stop, mut started_at) = (self.images.replica.stop.clone(), Instant::now());
+        let stop = self.images.replica.stop.clone();
+        let mut started_at = Instant::now();
         let pause = move || {
             // This sleeps on the backup I/O thread, so it does not delay scans or other work.
             std::thread::sleep(started_at.elapsed().min(PAUSE_MAX));

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn names_round_trip() {
-        let (cluster, made_at_s) = (0xcdf8_1818_1a49_ac75, 1_795_316_405);
+        let cluster = 0xcdf8_1818_1a49_ac75;
+        let made_at_s = 1_795_316_405;
         let name = Name { cluster, incarnation: 0, revision: 52_003, made_at_s };
         assert_eq!(name.to_string(), "bramble-cdf818181a49ac75-52003-20261122T030005Z.image");
         let now = Name { incarnation: 7, ..name };

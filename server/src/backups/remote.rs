@@ -130,7 +130,8 @@ impl RemoteBackups {
     /// Returns the URL of this history's backups, once at least one such backup is known to exist.
     pub(super) fn own_url(&self) -> Option<String> {
         let state = self.state.lock();
-        let (place, SaveOutput { cluster, history, .. }) = (self.settings.place(), &state.last.as_ref()?.0);
+        let place = self.settings.place();
+        let SaveOutput { cluster, history, .. } = &state.last.as_ref()?.0;
         let options =
             self.settings.url.split_once('?').map_or(String::new(), |(_, given)| format!("&{given}"));
         Some(format!("{}/{cluster}?history={history}{options}", place.trim_end_matches('/')))
@@ -194,7 +195,8 @@ impl RemoteBackups {
 
     /// Records a result. Logs each new error, and the first success after a failure.
     fn record(&self, result: Result<SaveOutput, BackupError>) {
-        let (now_s, url) = (self.calendar.now_s(), self.settings.place());
+        let now_s = self.calendar.now_s();
+        let url = self.settings.place();
         let mut state = self.state.lock();
         let result = result.map(|sent| {
             let unchanged = sent.unchanged;
@@ -241,7 +243,8 @@ pub(crate) async fn run(
     let schedule = &backups.settings.schedule;
     // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
     // is skipped if a backup from the last period exists.
-    let (mut timetable, mut is_first) = (Timetable::new(schedule.clone(), None), true);
+    let mut timetable = Timetable::new(schedule.clone(), None);
+    let mut is_first = true;
     loop {
         let now_s = tokio::select! {
             biased;
@@ -321,8 +324,8 @@ impl Uploader {
     }
 
     fn followers(&self) -> Vec<u64> {
-        let (members, leader) =
-            (self.maker.replica.raft.members(), self.maker.replica.raft.standing().leader);
+        let members = self.maker.replica.raft.members();
+        let leader = self.maker.replica.raft.standing().leader;
         members.peers.into_keys().filter(|id| Some(*id) != leader).collect()
     }
 
@@ -330,7 +333,8 @@ impl Uploader {
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveOutput>, BackupError> {
         let Uploader { maker, backups, timelines, pki } = self;
         let (view, _) = maker.newest().await?;
-        let (cluster, incarnation) = (maker.replica.ids.cluster, maker.replica.raft.incarnation());
+        let cluster = maker.replica.ids.cluster;
+        let incarnation = maker.replica.raft.incarnation();
         let history = timelines.record(&maker.replica, view.revision()).await;
         let settings = &backups.settings;
         let mut arguments = ["snapshot", "save", &settings.url, "--from=-"].map(String::from).to_vec();
@@ -341,7 +345,8 @@ impl Uploader {
         arguments.extend(may_yield.then(|| "--unless-busy".to_owned()));
         arguments.extend(settings.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
         arguments.extend(settings.bytes_per_s.map(|rate| format!("--rate={rate}")));
-        let (image, shared) = (maker.image(view, backups.calendar.now_s()), backups.clone());
+        let image = maker.image(view, backups.calendar.now_s());
+        let shared = backups.clone();
         let started = backups.files.work(move || {
             shared.mount.as_ref().map(Mount::check).transpose()?;
             Bramblectl::start(&arguments, &*shared.threads)
@@ -359,7 +364,8 @@ mod tests {
     fn no_two_followers_have_the_same_turn() {
         let followers = [3, 5, 9];
         let times = followers.map(|own| {
-            let (first, round) = (turns(&followers, own, false), turns(&followers, own, true));
+            let first = turns(&followers, own, false);
+            let round = turns(&followers, own, true);
             [first, first + round, first + 2 * round]
         });
         assert_eq!(times, [[1, 4, 7], [2, 5, 8], [3, 6, 9]]);

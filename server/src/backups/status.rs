@@ -75,7 +75,9 @@ impl BackupStatus {
         let mut state = self.state.lock();
         let result = match outcome {
             BackupOutcome::Made(last) => {
-                let (file, bytes, took) = (last.name.to_string(), last.bytes, last.took.unwrap_or_default());
+                let file = last.name.to_string();
+                let bytes = last.bytes;
+                let took = last.took.unwrap_or_default();
                 tracing::info!(file, bytes, took_ms = took.as_millis(), "a backup was made and verified");
                 state.last = Some(last);
                 Attempt::Made
@@ -104,7 +106,8 @@ impl BackupStatus {
 
     /// Returns the state as JSON. Keys are stable; unknown values are `null`.
     pub(crate) fn json(&self, now_s: u64) -> Value {
-        let (settings, state) = (&self.settings, self.state.lock());
+        let settings = &self.settings;
+        let state = self.state.lock();
         let clock_is_set = now_s >= CLOCK_IS_SET_FROM_S;
         let last = state.last.as_ref().map(|last| {
             json!({

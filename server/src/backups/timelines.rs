@@ -46,7 +46,8 @@ impl Timelines {
     }
 
     fn write(&self, cluster: Option<History>, replaced: Option<History>, revision: i64) -> History {
-        let (mut start, disk) = (self.start.lock(), &*self.environment.disk);
+        let mut start = self.start.lock();
+        let disk = &*self.environment.disk;
         let new_timeline = || History::of_start(self.environment.entropy.next_u64());
         let mut own = cluster.unwrap_or_else(|| start.get_or_insert_with(new_timeline).clone());
         if let Some(replaced) = replaced {

@@ -54,7 +54,8 @@ impl Client {
         let key = queue.key(lease);
         let put = PutRequest { key: key.clone(), value: value.clone(), lease, ..PutRequest::default() };
         let mine = RangeRequest::new(KeyRange::single(key.clone()));
-        let (success, failure) = (vec![Op::Put(put)], vec![Op::Range(mine.clone())]);
+        let success = vec![Op::Put(put)];
+        let failure = vec![Op::Range(mine.clone())];
         let tried = self.if_created(caller, &QueueEntry::free(key.clone()), success, failure).await?;
         let earlier = first_record(&tried.body, 0);
         let created = earlier.map_or(tried.header.revision, |earlier| earlier.create_revision);

@@ -227,9 +227,12 @@ impl LockGuard {
 /// Creates the waiter's key if it does not exist, and waits until that key is the oldest. Returns `None` if the key or
 /// its lease no longer exists. A retry keeps the waiter's position in the queue.
 async fn wait_in_queue(queue: &LockQueue<'_>, put: &PutRequest) -> Result<Option<QueueEntry>, ContestError> {
-    let (client, caller, key) = (queue.client, queue.caller, put.key.clone());
+    let client = queue.client;
+    let caller = queue.caller;
+    let key = put.key.clone();
     let own = RangeRequest::new(KeyRange::single(key.clone()));
-    let (success, failure) = (vec![Op::Put(put.clone())], vec![Op::Range(own.clone())]);
+    let success = vec![Op::Put(put.clone())];
+    let failure = vec![Op::Range(own.clone())];
     let tried = match client.if_created(caller, &QueueEntry::free(key.clone()), success, failure).await {
         Err(Error::Refused(Refusal::LeaseNotFound)) => return Ok(None),
         other => other?,

@@ -205,7 +205,8 @@ pub(crate) struct EntryGuard {
 
 impl EntryGuard {
     pub(crate) fn at(queue: &LockQueue<'_>, entry: QueueEntry) -> EntryGuard {
-        let (client, caller) = (queue.client.clone(), queue.caller.clone());
+        let client = queue.client.clone();
+        let caller = queue.caller.clone();
         EntryGuard { client, caller, entry: Some(entry), runtime: Handle::current() }
     }
 
@@ -218,7 +219,8 @@ impl EntryGuard {
 impl Drop for EntryGuard {
     fn drop(&mut self) {
         let Some(entry) = self.entry.take() else { return };
-        let (client, caller) = (self.client.clone(), self.caller.clone());
+        let client = self.client.clone();
+        let caller = self.caller.clone();
         self.runtime.spawn(async move {
             if let Err(error) = client.give_up(&caller, &entry).await {
                 // The entry is deleted when its lease expires.

@@ -68,7 +68,8 @@ impl Client {
     /// `Refusal::Compacted`, `Refusal::Future`; [`NotNow`](crate::error::NotNow).
     pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<Answer<HashKv>, Error> {
         let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::Root]).await?;
-        let (at, compact_revision) = (view.revision(), view.compacted());
+        let at = view.revision();
+        let compact_revision = view.compacted();
         let (hash, hash_revision) = self.replica().hash_kv(view, revision).await?;
         Ok(self.answer(at, HashKv { hash, compact_revision, hash_revision }))
     }

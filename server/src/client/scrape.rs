@@ -161,7 +161,8 @@ fn export_contacts(services: &Services, scrape: &mut Scrape) {
 
 /// Reports the configured limits, for comparison with other metrics.
 fn export_limits(services: &Services, scrape: &mut Scrape) {
-    let (timing, config) = (services.replica.timing, &services.config);
+    let timing = services.replica.timing;
+    let config = &services.config;
     scrape.gauge(
         "bramble_heartbeat_interval_seconds",
         "Interval between the leader's heartbeats.",
@@ -252,7 +253,8 @@ fn export_state(services: &Services, view: &View, standing: &Standing, scrape: &
     if let Ok(keys) = view.range(&all) {
         scrape.gauge("etcd_debugging_mvcc_keys_total", "Keys.", keys.count as f64);
     }
-    let (revision, floor) = (view.revision() as f64, view.compacted() as f64);
+    let revision = view.revision() as f64;
+    let floor = view.compacted() as f64;
     scrape.gauge("etcd_debugging_mvcc_current_revision", "Newest revision.", revision);
     scrape.gauge("etcd_debugging_mvcc_compact_revision", "Compaction revision; -1: never compacted.", floor);
     export_alarms(services, view, &local, scrape);

@@ -101,7 +101,8 @@ impl Client {
         let export = of(view);
         let revision = export.revision();
         let held = self.services.snapshots.open(export);
-        let (replica, ready) = (self.replica().clone(), Bytes::new());
+        let replica = self.replica().clone();
+        let ready = Bytes::new();
         Ok(SnapshotStream { replica, permit, held, revision, ready, taken: None, remaining: 0, ended: false })
     }
 }
@@ -155,7 +156,8 @@ impl SnapshotStream {
         let thread = self.replica.reads.scans.one().await?;
         let mut export = self.held.take().ok_or(NotNow::Stopped)?;
         self.replica.alive()?;
-        let (held, end) = (self.held.clone(), self.replica.closed.clone());
+        let held = self.held.clone();
+        let end = self.replica.closed.clone();
         let done = thread.work(move || {
             let step = export.step();
             let bytes = export.bytes();

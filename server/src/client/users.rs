@@ -124,7 +124,8 @@ impl Client {
     ) -> Result<Answer<()>, Error> {
         self.replica().access.permitted(caller, &[Need::Root]).await?;
         let no_password = password == NewPassword::None;
-        let (name, password) = (name.to_owned(), self.hashed(password).await?);
+        let name = name.to_owned();
+        let password = self.hashed(password).await?;
         self.change_auth(caller, AuthChange::UserAdd { name, password, no_password }).await
     }
 
@@ -170,7 +171,8 @@ impl Client {
         password: NewPassword,
     ) -> Result<Answer<()>, Error> {
         self.replica().access.permitted(caller, &[Need::Root]).await?;
-        let (name, password) = (name.to_owned(), self.hashed(password).await?);
+        let name = name.to_owned();
+        let password = self.hashed(password).await?;
         self.change_auth(caller, AuthChange::UserChangePassword { name, password }).await
     }
 
@@ -184,7 +186,8 @@ impl Client {
         user: &str,
         role: &str,
     ) -> Result<Answer<()>, Error> {
-        let (user, role) = (user.to_owned(), role.to_owned());
+        let user = user.to_owned();
+        let role = role.to_owned();
         self.change_auth(caller, AuthChange::UserGrantRole { user, role }).await
     }
 
@@ -198,7 +201,8 @@ impl Client {
         user: &str,
         role: &str,
     ) -> Result<Answer<()>, Error> {
-        let (user, role) = (user.to_owned(), role.to_owned());
+        let user = user.to_owned();
+        let role = role.to_owned();
         self.change_auth(caller, AuthChange::UserRevokeRole { user, role }).await
     }
 

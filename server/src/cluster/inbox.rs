@@ -28,7 +28,8 @@ const FORWARDED_IN_FLIGHT_MAX: usize = 4096;
 
 /// Returns the inbox of `cluster`. It does not keep `cluster` alive, and declines requests once `cluster` is dropped.
 pub(crate) fn of(cluster: &Arc<Cluster>) -> Inbox {
-    let (for_requests, for_streams) = (Arc::downgrade(cluster), Arc::downgrade(cluster));
+    let for_requests = Arc::downgrade(cluster);
+    let for_streams = Arc::downgrade(cluster);
     Inbox::new(
         move |question| {
             let cluster = for_requests.clone();

@@ -131,7 +131,8 @@ impl StartupInbox {
 
     /// Returns the inbox to pass to `PeerNet::listen`.
     pub(crate) fn inbox(&self) -> Inbox {
-        let (for_requests, for_streams) = (self.clone(), self.clone());
+        let for_requests = self.clone();
+        let for_streams = self.clone();
         Inbox::new(
             move |question| match for_requests.0.member.get() {
                 Some(member) => member.ask(question),

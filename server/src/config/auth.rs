@@ -161,7 +161,10 @@ fn jwt<'a>(
     options: impl Iterator<Item = &'a str>,
     notices: &mut Vec<Notice>,
 ) -> Result<JwtSettings, ConfigError> {
-    let (mut method, mut public_key_file, mut private_key_file, mut ttl) = (None, None, None, None);
+    let mut method = None;
+    let mut public_key_file = None;
+    let mut private_key_file = None;
+    let mut ttl = None;
     let mut seen = Vec::new();
     for option in options {
         let Some((name, value)) = option.split_once('=') else {

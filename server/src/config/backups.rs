@@ -92,7 +92,8 @@ fn read_flags(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>)
 
     let keep = kept(sources, &config.backup_periods)?;
     config.backup_periods = keep.periods.clone();
-    let (dir, url) = (sources.text("backup-dir").map(PathBuf::from), sources.text("backup-to"));
+    let dir = sources.text("backup-dir").map(PathBuf::from);
+    let url = sources.text("backup-to");
     let Some(given) = sources.get("backup-schedule").filter(|given| !given.text.is_empty()) else {
         for flag in ["backup-dir", "backup-to", "backup-check-every"]
             .iter()
@@ -118,7 +119,8 @@ fn read_flags(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>)
     sources.set_duration("backup-check-every", &mut config.backup_check_every);
     match url {
         Some(url) => {
-            let (schedule, keep) = (schedule.clone(), keep.clone());
+            let schedule = schedule.clone();
+            let keep = keep.clone();
             let bytes_per_s = sources.text("backup-rate").and_then(|text| values::bytes(&text));
             config.remote_backup =
                 Some(RemoteBackupSettings { schedule, url, encrypt_to, keep, bytes_per_s });

@@ -197,7 +197,8 @@ fn timing_and_limits(sources: &Sources, config: &mut Config) -> Result<(), Confi
 fn check_timing(config: &Config) -> Result<(), ConfigError> {
     // A device profile that is detected later always has consistent timing, so it needs no check.
     let Timing { heartbeat, election } = config.timing(config.media.unwrap_or_default());
-    let (heartbeat_ms, election_ms) = (heartbeat.as_millis(), election.as_millis());
+    let heartbeat_ms = heartbeat.as_millis();
+    let election_ms = election.as_millis();
     let why = if heartbeat_ms == 0 {
         "--heartbeat-interval must be at least 1ms".to_owned()
     } else if election_ms < 5 * heartbeat_ms {

@@ -99,9 +99,11 @@ fn initial_members(
     let has_data = earlier_data::knows_its_cluster(&config.data_dir);
     if let Some(invitation) = &sources.invitation {
         // The member receives the membership from the cluster when it presents the invitation.
-        (config.cluster.joining, config.cluster.invitation) = (true, Some(invitation.clone()));
+        config.cluster.joining = true;
+        config.cluster.invitation = Some(invitation.clone());
         if has_data && !members.is_empty() {
-            (config.cluster.initial, config.initial_cluster_is_hint) = (members, true);
+            config.cluster.initial = members;
+            config.initial_cluster_is_hint = true;
         }
         return Ok(());
     }

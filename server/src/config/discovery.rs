@@ -90,7 +90,8 @@ pub(super) fn members(
 fn srv_urls(domain: &str, suffix: Option<String>) -> Result<Vec<String>, DiscoveryError> {
     let suffix = suffix.map(|name| format!("-{name}")).unwrap_or_default();
     let [secure, plain] = ["-ssl", ""].map(|ssl| format!("_etcd-server{ssl}{suffix}._tcp.{domain}"));
-    let (resolver, mut urls) = (Resolver::of_system(), Vec::new());
+    let resolver = Resolver::of_system();
+    let mut urls = Vec::new();
     for (scheme, name) in [("https", &secure), ("http", &plain)] {
         urls.extend(resolver.lookup(name)?.iter().map(|(host, port)| format!("{scheme}://{host}:{port}")));
     }

@@ -50,7 +50,8 @@ fn directory_of_file(sources: &Sources, used: &Path, notices: &mut Vec<Notice>) 
     };
     let is_other = |dir: &PathBuf| dir.canonicalize().ok() != used.canonicalize().ok() && has_any_data(dir);
     let Some(other) = candidates.into_iter().find(is_other) else { return Ok(()) };
-    let (other, here) = (other.display(), used.display());
+    let other = other.display();
+    let here = used.display();
     let conflict = format!(
         "{cause} selects the data directory {here}, but {file} alone selects {other}, which holds data"
     );

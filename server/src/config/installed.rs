@@ -57,7 +57,9 @@ Flags of etcd that have no effect are not listed: see \fBbramble \-\-help\-all\f
         for flag in in_group(group).filter(|flag| flag.policy != Policy::Accepted) {
             let default = if flag.default.is_empty() { "" } else { "=" };
             let refused = if flag.policy == Policy::Refused { "Refused: " } else { "" };
-            let (name, value, note) = (roff(flag.name), roff(flag.default), roff(flag.note));
+            let name = roff(flag.name);
+            let value = roff(flag.default);
+            let note = roff(flag.note);
             let _ = writeln!(page, ".TP\n\\fB\\-\\-{name}\\fR{default}\\fI{value}\\fR\n{refused}{note}");
         }
     }

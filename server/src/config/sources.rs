@@ -232,7 +232,8 @@ impl Sources {
     /// etcd would ignore them.
     pub(super) fn note_beside_file(&mut self) {
         let Some(file) = self.text("config-file") else { return };
-        let (mut overriding, mut added) = (Vec::new(), Vec::new());
+        let mut overriding = Vec::new();
+        let mut added = Vec::new();
         for (flag, given) in self.iter().filter(|(flag, _)| flag.name != "config-file") {
             match self.in_file(flag.name) {
                 Some(text) if text == given.text => {}
@@ -319,7 +320,8 @@ impl Word {
 /// # Errors
 /// Fails on an unknown flag, an argument that is not a flag, or a final flag that lacks its value.
 pub fn read_argv(argv: &[String]) -> Result<(Asked, Vec<Word>), ConfigError> {
-    let (mut asked, mut flags) = (Asked::default(), Vec::new());
+    let mut asked = Asked::default();
+    let mut flags = Vec::new();
     match argv {
         [word] if word == "help" => asked.help = true,
         // When combined with other flags, `-v` is a legacy flag that has no effect.

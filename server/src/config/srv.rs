@@ -103,7 +103,8 @@ fn ask(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
     socket.send(query)?;
-    let (mut answer, deadline) = (vec![0; usize::from(u16::MAX)], Instant::now() + ANSWER_WITHIN);
+    let mut answer = vec![0; usize::from(u16::MAX)];
+    let deadline = Instant::now() + ANSWER_WITHIN;
     let length = loop {
         let left = deadline.checked_duration_since(Instant::now()).ok_or(io::ErrorKind::WouldBlock)?;
         socket.set_read_timeout(Some(left))?;

@@ -194,7 +194,8 @@ impl Wanted {
         notices: &mut Vec<Notice>,
     ) -> Result<Option<(Pair, Option<SelfSigned>)>, ConfigError> {
         let Wanted { kind, own, cert, key } = self;
-        let (given, makes) = (pair(sources, cert, key)?, sources.is_on(own));
+        let given = pair(sources, cert, key)?;
+        let makes = sources.is_on(own);
         // While a cluster migrates to TLS, a member that still listens in plaintext must connect to peers that already
         // use TLS.
         let is_needed = !encrypted.is_empty() || *kind == "peer" && !config.cluster.listen.is_empty();
@@ -215,7 +216,8 @@ impl Wanted {
             (None, None) => Ok(None),
             (None, Some(_)) if *kind == "peer" && may_have_authority(config) => {
                 let folder = fixtures(config, CLUSTER);
-                let (hosts, authority) = (urls::hosts(encrypted, advertised), Some(folder.join(AUTHORITY)));
+                let hosts = urls::hosts(encrypted, advertised);
+                let authority = Some(folder.join(AUTHORITY));
                 Ok(Some(made_in(&folder, SelfSigned { hosts, years: FOR_EVER, authority })))
             }
             (None, Some(url)) => {

@@ -137,7 +137,8 @@ pub(crate) fn host_and_port_of(url: &str) -> Option<(&str, u16)> {
 
 /// If `url` has the same host as `from`, returns `url` with its host replaced by the host of `to`.
 pub(crate) fn moved_like(url: &str, from: &str, to: &str) -> Option<String> {
-    let ((host, port), (scheme, _)) = (host_and_port_of(url)?, url.split_once("://")?);
+    let (host, port) = host_and_port_of(url)?;
+    let (scheme, _) = url.split_once("://")?;
     let new = SocketAddr::new(host_and_port_of(to)?.0.parse().ok()?, port);
     (host == host_and_port_of(from)?.0).then(|| format!("{scheme}://{new}"))
 }

@@ -123,7 +123,8 @@ impl ConnectionLimits {
         self: &Arc<ConnectionLimits>,
         address: Address,
     ) -> Option<(Connection, SilentConnection)> {
-        let (mut counts, advice) = (self.counts.lock(), self.advice.as_deref());
+        let mut counts = self.counts.lock();
+        let advice = self.advice.as_deref();
         let own = counts.by_address.get(&address).map_or(0, |own| own.all);
         if address.is_some() && own >= self.budget.limit(Kind::Connections).one {
             self.budget.count_refusal(Kind::Connections);
@@ -140,7 +141,8 @@ impl ConnectionLimits {
             counts.warn(address, "too many connections that have sent no data; closing the oldest", advice);
         }
         counts.total += 1;
-        let (number, evicted) = (counts.total, CancellationToken::new());
+        let number = counts.total;
+        let evicted = CancellationToken::new();
         let own = counts.by_address.entry(address).or_default();
         own.all += 1;
         own.silent.insert(number, evicted.clone());

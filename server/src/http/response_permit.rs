@@ -133,7 +133,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_waits_for_memory() {
         let budget = Budget::new(Memory::of(Profile::Pi).clients);
-        let (share, hog) = (budget.connection().expect("a share"), budget.in_process());
+        let share = budget.connection().expect("a share");
+        let hog = budget.in_process();
         let hogged = hog.permit(Kind::Requests).expect("a permit");
         assert!(hogged.take(Kind::AnswerBytes, hogged.most(Kind::AnswerBytes)));
         let permit = share.permit(Kind::WatchStreams).expect("a permit");

@@ -212,7 +212,8 @@ mod tests {
 
     #[test]
     fn a_renewal_waits_while_the_checkpoint_is_on_its_way() {
-        let (id, now) = (LeaseId(1), CHECKPOINT_EVERY);
+        let id = LeaseId(1);
+        let now = CHECKPOINT_EVERY;
         let clock = LeaseClock::new(Arc::new(Still(now)), true);
         let lease = Lease { id, ttl_s: 3600, remaining_s: 0 };
         clock.lock().promote(&[lease], Duration::ZERO, Duration::ZERO);

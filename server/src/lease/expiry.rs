@@ -23,9 +23,11 @@ const CHECKPOINTS_MAX: usize = 10;
 /// Expires leases and records checkpoints while this member is the leader, until the node stops.
 pub(super) async fn run(leases: Arc<Leases>) {
     let replica = leases.replica.clone();
-    let (mut standing, mut leader_log) = (Standing::default(), LeaderLog::default());
+    let mut standing = Standing::default();
+    let mut leader_log = LeaderLog::default();
     loop {
-        let (change, due) = (replica.raft.standing_change(standing), Instant::now() + SCAN_EVERY);
+        let change = replica.raft.standing_change(standing);
+        let due = Instant::now() + SCAN_EVERY;
         let changed = timeout_at(due, change).await;
         // Timer lateness is not measured in a single-member cluster, where this thread also blocks on the disk and no
         // heartbeats depend on it.
@@ -71,7 +73,8 @@ async fn take_over(leases: &Arc<Leases>, term: u64) {
     let asking = leases.clone();
     let promoted = run_blocking(&*leases.environment.threads, move || {
         // Holds the lock while reading the view, so that a concurrently applied grant or revoke is handled afterwards.
-        let (mut deadlines, replica) = (asking.clock.lock(), &asking.replica);
+        let mut deadlines = asking.clock.lock();
+        let replica = &asking.replica;
         let known = replica.view()?.leases().map_err(|fatal| replica.failed(&fatal))?;
         deadlines.promote(&known, asking.clock.time.now(), replica.timing.election);
         asking.clock.promoted_in(term);

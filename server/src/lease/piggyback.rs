@@ -69,7 +69,8 @@ impl Piggyback for LeasePiggyback {
             return None;
         }
         let command = codec::with_ended(&ended, command);
-        let (clock, expired) = (self.clock.clone(), self.expired.clone());
+        let clock = self.clock.clone();
+        let expired = self.expired.clone();
         let tell = move |error| match error {
             None => expired.inc_by(ended.len() as u64),
             Some(ConsensusError::NotLeader | ConsensusError::Busy) => {

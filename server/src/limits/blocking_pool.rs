@@ -182,7 +182,8 @@ impl BlockingThread {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotNow> {
         let (answer, answered) = oneshot::channel();
-        let (pool, number) = (self.pool.clone(), self.number);
+        let pool = self.pool.clone();
+        let number = self.number;
         let job = move || {
             let _thread = self;
             let _ = answer.send(work());

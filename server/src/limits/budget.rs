@@ -383,7 +383,8 @@ impl BudgetPermit {
 
     /// Adds `amount`. Returns the new usage of the connection and of the member.
     fn add(&self, kind: Kind, amount: usize) -> (usize, usize) {
-        let (n, budget) = (kind as usize, &self.share.budget);
+        let n = kind as usize;
+        let budget = &self.share.budget;
         self.taken[n].fetch_add(amount, Ordering::Relaxed);
         let own = self.share.used[n].fetch_add(amount, Ordering::Relaxed) + amount;
         (own, budget.used[n].fetch_add(amount, Ordering::Relaxed) + amount)
@@ -392,7 +393,8 @@ impl BudgetPermit {
     /// Releases `amount`. Several callers may share a permit, so each must track its own amount, preferably with a
     /// [`Loan`].
     pub fn give(&self, kind: Kind, amount: usize) {
-        let (n, budget) = (kind as usize, &self.share.budget);
+        let n = kind as usize;
+        let budget = &self.share.budget;
         self.taken[n].fetch_sub(amount, Ordering::Relaxed);
         // Either a call that enters the queue sees these changes, or `serve` sees that call.
         self.share.used[n].fetch_sub(amount, Ordering::SeqCst);
@@ -495,7 +497,9 @@ mod tests {
     #[test]
     fn a_connection_has_its_bound_and_the_member_its_own() {
         let budget = small();
-        let (hog, other, quiet) = (budget.connection(), budget.connection(), budget.connection());
+        let hog = budget.connection();
+        let other = budget.connection();
+        let quiet = budget.connection();
         let shares = [hog, other, quiet].map(|share| share.expect("room for three"));
         let permits = shares.each_ref().map(|share| share.permit(Kind::Requests).expect("a permit"));
         let [hog, other, quiet] = &permits;

@@ -103,7 +103,8 @@ impl Descriptors {
 pub(crate) fn capped(mut limits: [Limit; KINDS.len()], connections: usize) -> [Limit; KINDS.len()] {
     let limit = &mut limits[Kind::Connections as usize];
     if connections < limit.all {
-        (limit.all, limit.one) = (connections, connections - connections / 20);
+        limit.all = connections;
+        limit.one = connections - connections / 20;
     }
     limits
 }

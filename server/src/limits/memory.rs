@@ -292,7 +292,8 @@ mod tests {
             for mib in 80..4096 {
                 let memory = Memory::within(profile, Some(mib << 20));
                 for kind in KINDS {
-                    let (then, now) = (before.clients[kind as usize], memory.clients[kind as usize]);
+                    let then = before.clients[kind as usize];
+                    let now = memory.clients[kind as usize];
                     assert!(then.all <= now.all && then.one <= now.one, "{mib} MiB, {kind:?}");
                 }
                 assert!(before.engine.memtable_bytes <= memory.engine.memtable_bytes, "{mib} MiB");
@@ -343,7 +344,8 @@ mod tests {
     #[test]
     fn every_profile_has_room_for_one_large_request_and_the_small_one_has_less() {
         for kind in KINDS {
-            let (default, pi) = (limit(Profile::Default, kind), limit(Profile::Pi, kind));
+            let default = limit(Profile::Default, kind);
+            let pi = limit(Profile::Pi, kind);
             assert!(pi.all < default.all && pi.one <= pi.all && default.one <= default.all, "{kind:?}");
         }
         assert!(limit(Profile::Pi, Kind::RequestBytes).one >= 4 << 20);

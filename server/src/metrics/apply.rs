@@ -196,7 +196,8 @@ impl ApplyMeter {
     }
 
     fn count_changes(&self, applied: &Applied) {
-        let (mut put, mut deleted) = (0, 0);
+        let mut put = 0;
+        let mut deleted = 0;
         for change in applied.changes.iter().flat_map(|whole| &whole.changes) {
             match change.kind {
                 EventKind::Put => put += change.kv.key.len() + change.kv.value.len(),

@@ -137,7 +137,8 @@ impl File for MeteredFile {
     }
 
     fn write_at(&self, offset: u64, data: AlignedSlice<'_>) -> io::Result<()> {
-        let (begun, bytes) = (Instant::now(), data.len());
+        let begun = Instant::now();
+        let bytes = data.len();
         let written = self.file.write_at(offset, data);
         self.meter.wrote_frames(bytes, begun);
         written

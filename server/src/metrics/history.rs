@@ -103,13 +103,15 @@ impl LastHour {
 /// Estimates a quantile as Prometheus does: by linear interpolation within its bucket. `None` without samples.
 fn estimate(latency: &Latency, share: f64) -> Option<f64> {
     let wanted = latency.count as f64 * share;
-    let (mut lower, mut below) = (0.0, 0);
+    let mut lower = 0.0;
+    let mut below = 0;
     for (bound, count) in &latency.buckets {
         if *count > 0 && *count as f64 >= wanted {
             let inside = (wanted - below as f64) / (count - below) as f64;
             return Some(lower + (bound - lower) * inside);
         }
-        (lower, below) = (*bound, *count);
+        lower = *bound;
+        below = *count;
     }
     // The quantile is above the highest bucket bound.
     (latency.count > 0).then_some(lower)

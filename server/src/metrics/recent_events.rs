@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn events_are_in_the_order_in_which_they_happened_and_the_oldest_go() {
         // Longer than a busy machine may take between the two notes.
-        let (events, minute) = (RecentEvents::default(), Duration::from_secs(60));
+        let events = RecentEvents::default();
+        let minute = Duration::from_secs(60);
         events.note("later");
         events.note_late(minute, "earlier");
         events.note(&"x".repeat(CHARS_MAX + 1));

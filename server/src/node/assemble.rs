@@ -91,7 +91,9 @@ pub(super) async fn assemble(
     contact: Contact,
 ) -> Result<(Arc<Services>, Arc<overview::Overview>, Parts), StartError> {
     let SharedParts { config, environment, metrics, failure, .. } = shared;
-    let (ids, choice, client_urls) = (dir.ids(), media.choice, contact.client_urls.clone());
+    let ids = dir.ids();
+    let choice = media.choice;
+    let client_urls = contact.client_urls.clone();
 
     let wear = Arc::new(begin_wear(shared, device, choice.kind, data.recovered.note.as_ref()));
     let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
@@ -106,7 +108,8 @@ pub(super) async fn assemble(
     let scans = BlockingPool::new(&*environment.threads, 1).map_err(StartError::Thread)?;
     let lookups = Lookups::new(&*environment.threads).map_err(StartError::Thread)?;
 
-    let (reader, hub) = (data.reader.clone(), shared.watch.unwrap_or(memory.watch));
+    let reader = data.reader.clone();
+    let hub = shared.watch.unwrap_or(memory.watch);
     let pump = watches.run(environment, config, reader, hub, failure.clone()).map_err(StartError::Thread)?;
     let mut parts = Parts::new(watches.clone(), pump, dir, environment.threads.clone(), failure.clone());
 
@@ -178,7 +181,8 @@ pub(super) async fn assemble(
 }
 
 fn begin_wear(shared: &SharedParts, device: Option<Device>, media: Media, note: Option<&Bytes>) -> Wear {
-    let (metrics, environment) = (&shared.metrics, &shared.environment);
+    let metrics = &shared.metrics;
+    let environment = &shared.environment;
     let sources = wear::Sources {
         disk: metrics.disk.clone(),
         log: metrics.log.clone(),
@@ -200,7 +204,8 @@ async fn start_replica(
     Contact { client_urls, placement, startup, net, tasks, .. }: Contact,
     parts: &mut Parts,
 ) -> Result<Arc<Replica>, StartError> {
-    let (ids, environment) = (setup.ids, &setup.environment);
+    let ids = setup.ids;
+    let environment = &setup.environment;
     let starting = StartingMember {
         config: &setup.config,
         environment,
@@ -221,7 +226,8 @@ async fn start_replica(
         member: ids.member,
         version: version::BRAMBLE.to_owned(),
     };
-    let (scans, entropy) = (setup.scans.clone(), environment.entropy.clone());
+    let scans = setup.scans.clone();
+    let entropy = environment.entropy.clone();
     let bytes_per_s = setup.media.settings().image_bytes_per_s;
     let images = state_transfer::snapshot_source(data.reader.clone(), scans, label, entropy, bytes_per_s);
 

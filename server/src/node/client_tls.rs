@@ -47,7 +47,8 @@ pub(super) async fn open(
     placement: &Placement,
     network: &PeerNetwork,
 ) -> Result<Option<Arc<Pki>>, StartError> {
-    let (config, dir) = (&builder.settings, &builder.settings.data_dir);
+    let config = &builder.settings;
+    let dir = &builder.settings.data_dir;
     let pki = if Pki::is_used(config) {
         Some(Arc::new(authority(config, placement, network).await?))
     } else {

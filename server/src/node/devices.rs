@@ -24,7 +24,8 @@ pub(super) fn log_place(
     let format_options = |device| (device, FormatOptions::with_id(builder.entropy.next_u64()));
     let place = LogPlace::find(disk, dir, device.map(format_options), options)?;
     if let Some(device) = device {
-        let (moved, segment_bytes) = (place.moved, place.options.segment_bytes);
+        let moved = place.moved;
+        let segment_bytes = place.options.segment_bytes;
         tracing::info!(device = %device.display(), moved, segment_bytes, "the Raft log is on a dedicated partition");
     }
     Ok(place)

@@ -26,7 +26,8 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
     if !matches!(builder.storage, Storage::Directory) {
         return Ok(());
     }
-    let (dir, wal_dir) = (builder.settings.data_dir.clone(), builder.settings.etcd_wal_dir.clone());
+    let dir = builder.settings.data_dir.clone();
+    let wal_dir = builder.settings.etcd_wal_dir.clone();
     let is_forced = builder.settings.cluster.forced;
     let adopting = run_blocking(&*builder.threads, move || {
         adopt(&dir, wal_dir.as_deref(), |outline, imported| {
@@ -37,7 +38,8 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
     });
     let Some(Adopted { imported, aside, .. }) = adopting.await.ok_or_else(panicked)?? else { return Ok(()) };
     let path = builder.settings.data_dir.join("member");
-    let (path, revision) = (path.display(), imported.as_ref().map(|imported| imported.revision));
+    let path = path.display();
+    let revision = imported.as_ref().map(|imported| imported.revision);
     let keys = imported.map(|imported| imported.keys);
     match aside {
         None if keys.is_none() => tracing::info!(%path, "using the restored or imported data"),

@@ -33,7 +33,8 @@ pub(super) fn serve(
     threads: &mut WorkerThreads,
     bodies_bytes: usize,
 ) -> std::io::Result<tokio::task::JoinHandle<()>> {
-    let (config, metrics) = (&services.config, &services.replica.metrics);
+    let config = &services.config;
+    let metrics = &services.replica.metrics;
     let client = Client::new(services.clone());
     let limits = rpc::RpcLimits {
         request_bytes_max: config.request_bytes_max,

@@ -49,7 +49,8 @@ pub(super) async fn run(cluster: Arc<Cluster>) {
     while cluster.replica.alive().is_ok() {
         cluster.replica.raft.sleep_between_rounds(CHECK_EVERY, WHEN_SINGLE).await;
         if !is_needed(&cluster) {
-            (troubled_since, logged) = (None, None);
+            troubled_since = None;
+            logged = None;
             continue;
         }
         let has_waited = troubled_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE;
@@ -120,7 +121,8 @@ impl MdnsSearch {
     /// Reports discovered addresses. Returns when the search is no longer needed or is due for a restart, or when this
     /// member's address changes.
     async fn run(self, cluster: &Cluster, own: SocketAddr) {
-        let (begun, mut found) = (Instant::now(), BTreeSet::new());
+        let begun = Instant::now();
+        let mut found = BTreeSet::new();
         while begun.elapsed() < RENEW && is_needed(cluster) && own_address(cluster) == Some(own) {
             let until = Instant::now() + CHECK_EVERY;
             while let Ok(event) = timeout_at(until, self.events.recv_async()).await {

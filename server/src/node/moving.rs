@@ -188,7 +188,8 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
     let moving = |(at, url): (usize, &String)| {
         let configured = literal(url)?;
         let (binding, listener) = binding(config, configured)?;
-        let (tls, advertised) = (listener.tls, configured.ip());
+        let tls = listener.tls;
+        let advertised = configured.ip();
         Some(MovingUrl {
             at,
             configured,

@@ -234,7 +234,8 @@ fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) 
 /// Opens the directory for scheduled backups, if one is configured.
 fn open_backups(builder: &Builder, ids: Ids, incarnation: u64) -> Result<Option<Arc<Backups>>, StartError> {
     let Some(settings) = builder.settings.backup.clone() else { return Ok(None) };
-    let (data_dir, calendar) = (&builder.settings.data_dir, builder.calendar.clone());
+    let data_dir = &builder.settings.data_dir;
+    let calendar = builder.calendar.clone();
     let periods = builder.settings.backup_periods.clone();
     let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*builder.threads);
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))

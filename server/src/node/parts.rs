@@ -106,7 +106,8 @@ impl Parts {
         }
         let media = found.choice.kind;
         if found.has_work() {
-            let (environment, data_dir) = (environment.clone(), config.data_dir.clone());
+            let environment = environment.clone();
+            let data_dir = config.data_dir.clone();
             let member = ProbedMember { replica: replica.clone(), quota, environment, data_dir, found };
             tasks.push(raft.spawn(device_probe::keep(member)));
         }
@@ -128,7 +129,8 @@ impl Parts {
             tasks.push(raft.spawn(super::blank_card::report(cluster.clone())));
         }
         if let Some(checks) = services.backup_checks.clone() {
-            let (folder, remote) = (services.backups.clone(), services.remote_backups.clone());
+            let folder = services.backups.clone();
+            let remote = services.remote_backups.clone();
             tasks.push(raft.spawn(checks.run(replica.clone(), folder, remote)));
         }
         // Health monitoring runs only if the member has listeners, because otherwise its health cannot be queried.

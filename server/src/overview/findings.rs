@@ -62,7 +62,8 @@ impl FindingsLog {
 
 fn began(facts: &Facts, problem: &Finding) {
     let Finding { check, text: reason, advice, .. } = problem;
-    let (severity, member) = (problem.severity.name(), problem.member.map(|id| format!("{id:x}")));
+    let severity = problem.severity.name();
+    let member = problem.member.map(|id| format!("{id:x}"));
     match (*check, problem.severity) {
         // These findings are normal while a cluster is being set up: having only two voters, and a member that is
         // starting or catching up.
@@ -79,7 +80,8 @@ fn began(facts: &Facts, problem: &Finding) {
 }
 
 fn ended(problem: &Finding) {
-    let (check, member) = (problem.check, problem.member.map(|id| format!("{id:x}")));
+    let check = problem.check;
+    let member = problem.member.map(|id| format!("{id:x}"));
     if check == "missing" {
         tracing::info!(check, member, "a missing member is reachable again, or was removed");
     } else {

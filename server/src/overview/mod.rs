@@ -108,7 +108,9 @@ impl Overview {
         {
             return Ok(json.clone());
         }
-        let (replica, this, facts) = (&self.services.replica, self.clone(), self.services.facts().await?);
+        let replica = &self.services.replica;
+        let this = self.clone();
+        let facts = self.services.facts().await?;
         let made = replica.reads.run(replica.deadline(), move || report::make(&this, &facts)).await?;
         let json = Bytes::from(made?.to_string());
         *latest = Some((Instant::now(), json.clone()));
@@ -246,7 +248,9 @@ async fn repeat_failed_read(services: &Services) {
 }
 
 async fn take_samples(overview: &Arc<Overview>) {
-    let (replica, mut log, mut count) = (&overview.services.replica, FindingsLog::default(), 0);
+    let replica = &overview.services.replica;
+    let mut log = FindingsLog::default();
+    let mut count = 0;
     let mut due = interval(SAMPLE_EVERY);
     due.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {

@@ -35,8 +35,10 @@ fn counted(questions: Questions, find: impl Fn(&Question) -> IntCounter + Send +
 
 impl PeerNet for Metered {
     fn listen(&self, inbox: Inbox) {
-        let (unary, streaming) = (inbox.clone(), inbox);
-        let (meter, stream_meter) = (self.meter.clone(), self.meter.clone());
+        let unary = inbox.clone();
+        let streaming = inbox;
+        let meter = self.meter.clone();
+        let stream_meter = self.meter.clone();
         self.net.listen(Inbox::new(
             move |question| {
                 meter.from(&labels(&question).0).inc_by(question.encoded_len() as u64);
@@ -55,7 +57,8 @@ impl PeerNet for Metered {
         question: Question,
         within: Duration,
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
-        let ((local, remote), meter) = (labels(&question), self.meter.clone());
+        let (local, remote) = labels(&question);
+        let meter = self.meter.clone();
         meter.to(&remote).inc_by(question.encoded_len() as u64);
         let call = self.net.ask(to, question, within);
         async move {
@@ -76,8 +79,10 @@ impl PeerNet for Metered {
 
     /// Records the latency of a stream's first response, and any failure.
     fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {
-        let (meter, first) = (self.meter.clone(), Arc::new(OnceLock::new()));
-        let (bytes_meter, first_request) = (meter.clone(), first.clone());
+        let meter = self.meter.clone();
+        let first = Arc::new(OnceLock::new());
+        let bytes_meter = meter.clone();
+        let first_request = first.clone();
         let counted = counted(questions, move |question| {
             let (local, remote) = labels(question);
             let bytes = bytes_meter.to(&remote);

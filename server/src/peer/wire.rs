@@ -172,7 +172,8 @@ impl Wire {
 
     /// `open` runs on the network's runtime, so that the socket is registered with that runtime.
     fn serve(&self, tls: bool, open: impl FnOnce() -> std::io::Result<PeerSocket> + Send + 'static) {
-        let (settings, incoming) = (self.0.settings.clone(), self.0.incoming.clone());
+        let settings = self.0.settings.clone();
+        let incoming = self.0.incoming.clone();
         let mut inbox = self.0.inbox.subscribe();
         self.0.settings.spawn(async move {
             let inbox = inbox.wait_for(Option::is_some).await.ok().and_then(|inbox| inbox.clone());
@@ -197,7 +198,8 @@ impl PeerNet for Wire {
         question: Question,
         within: Duration,
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
-        let (net, to) = (self.0.clone(), to.clone());
+        let net = self.0.clone();
+        let to = to.clone();
         async move {
             let started = Instant::now();
             let route = net.destinations.route(&to, ConnectionKind::of(&question), within).await?;
@@ -215,7 +217,9 @@ impl PeerNet for Wire {
     }
 
     fn ask_witness(&self, witness: &Witness, request: Request, within: Duration) -> WitnessCall {
-        let (link, address, pin) = (self.0.witness.clone(), witness.address.clone(), witness.pin);
+        let link = self.0.witness.clone();
+        let address = witness.address.clone();
+        let pin = witness.pin;
         // The connection is kept, so it must belong to the network's runtime.
         let asked =
             self.0.settings.tasks.spawn(async move { link.ask(&address, pin, request, within).await });

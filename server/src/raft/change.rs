@@ -69,11 +69,14 @@ impl Consensus {
         let _guard = self.changing.lock().await;
         // Every member record stores the state version and the cluster's incarnation, so that these values survive the
         // removal of any other member.
-        let (current, witness) = (self.members(), self.witness());
+        let current = self.members();
+        let witness = self.witness();
         let record = |id, peer| {
             vec![(id, Peer { version: current.version(), incarnation: current.incarnation(), ..peer })]
         };
-        let (mut promoted, mut demoted, mut removed) = (None, None, None);
+        let mut promoted = None;
+        let mut demoted = None;
+        let mut removed = None;
         let records = match change {
             Change::Add(id, peer) => {
                 return self
@@ -90,13 +93,15 @@ impl Consensus {
                 record(id, peer)
             }
             Change::Relieve { from, to } => {
-                (demoted, promoted) = (Some(from), Some(to));
+                demoted = Some(from);
+                promoted = Some(to);
                 Vec::new()
             }
             Change::Remove(id) if witness.is_none() => return self.remove_node(id).await,
             // A removal drops every node that loses its vote, and the witness may lose its vote too. So demote first.
             Change::Remove(id) => {
-                (demoted, removed) = (Some(id), Some(id));
+                demoted = Some(id);
+                removed = Some(id);
                 Vec::new()
             }
             Change::Speak(version, new) => {

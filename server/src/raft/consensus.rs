@@ -151,12 +151,14 @@ impl Consensus {
             log.note_durable(durable);
         }
         let threads = start.threads;
-        let (tail, failure) = (Tail::new(start.tail_bytes_max), start.failure.clone());
+        let tail = Tail::new(start.tail_bytes_max);
+        let failure = start.failure.clone();
         let shared = SharedLog::new(&log, &recovered, tail, threads.bell(), failure, start.meter);
         let tasks = start.tasks;
         let log_thread = spawn_log(&*threads, log, &shared, start.clock, start.notes)?;
         let config = Arc::new(settings(start.election)?);
-        let (ids, net) = (start.ids, start.net);
+        let ids = start.ids;
+        let net = start.net;
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
         let single = SingleMember::new(threads.clone());
         let mut store = LogStore::new(
@@ -235,7 +237,9 @@ impl Consensus {
         }
         self.init_eligibility(alone.filter(|_| first.is_none())).await?;
         drop(self.spawn(log_thread::write_in_place(self.log.clone())));
-        let (single, raft, closed) = (self.single.clone(), self.raft.clone(), self.closed.clone());
+        let single = self.single.clone();
+        let raft = self.raft.clone();
+        let closed = self.closed.clone();
         drop(self.spawn(closed.run_until_cancelled_owned(single.track(raft))));
         match first {
             // All initial members start with the same membership and then elect a leader.
@@ -260,7 +264,9 @@ impl Consensus {
             election: self.election,
         };
         drop(self.spawn(self.closed.clone().run_until_cancelled_owned(timers.run())));
-        let (raft, state, elections) = (self.raft.clone(), self.witness.clone(), self.elections.clone());
+        let raft = self.raft.clone();
+        let state = self.witness.clone();
+        let elections = self.elections.clone();
         let keeper = Keeper { raft, state, elections, heartbeat, election: self.election };
         drop(self.spawn(self.closed.clone().run_until_cancelled_owned(keeper.run())));
     }
@@ -302,7 +308,8 @@ impl Consensus {
 
     /// Trips `failure` if openraft stops because of a storage error.
     fn watch_for_fatal_error(&self, failure: Failure) {
-        let (metrics, mut server) = (self.metrics.clone(), self.raft.server_metrics());
+        let metrics = self.metrics.clone();
+        let mut server = self.raft.server_metrics();
         self.tasks.handle().spawn(async move {
             // The server metrics channel closes when openraft stops, and changes less often than the full metrics.
             while server.changed().await.is_ok() {}
@@ -445,7 +452,8 @@ impl Consensus {
     /// Waits until the term or the leader differs from `seen`, and returns the new [`Standing`]; `None` once Raft has
     /// stopped.
     pub async fn standing_change(&self, seen: Standing) -> Option<Standing> {
-        let (mut metrics, mut server) = (self.metrics.clone(), self.raft.server_metrics());
+        let mut metrics = self.metrics.clone();
+        let mut server = self.raft.server_metrics();
         let mut server_changed = false;
         loop {
             drop(server.borrow_and_update());

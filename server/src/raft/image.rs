@@ -77,7 +77,8 @@ impl Images {
         }
         let offer = Arc::new((self.make)());
         offers.insert(member, offer.clone());
-        let (images, image) = (Arc::downgrade(self), offer.image);
+        let images = Arc::downgrade(self);
+        let image = offer.image;
         tokio::spawn(async move {
             sleep(RETENTION).await;
             if let Some(images) = images.upgrade() {
@@ -116,7 +117,9 @@ impl Images {
         };
         let parts = remaining.map_ok(part).chain(stream::iter([Ok(end)]));
         let parts = parts.scan((), move |(), part| future::ready(part.inspect_err(failed).ok()));
-        let (started, mut sent, bytes_per_s) = (Instant::now(), 0.0, self.bytes_per_s);
+        let started = Instant::now();
+        let mut sent = 0.0;
+        let bytes_per_s = self.bytes_per_s;
         parts
             .then(move |part| {
                 sent += part.bytes.len() as f64;

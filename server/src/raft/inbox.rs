@@ -65,7 +65,8 @@ impl Consensus {
     /// Handles a stream of AppendEntries requests, responding to each once its entries are durable. A malformed request
     /// is rejected and ends the stream.
     pub fn append(&self, appends: BoxStream<'static, pb::Append>) -> BoxStream<'static, Answer> {
-        let (elections, decode_error) = (self.elections.clone(), Arc::new(OnceLock::new()));
+        let elections = self.elections.clone();
+        let decode_error = Arc::new(OnceLock::new());
         let rejection = decode_error.clone();
         let window = AppendWindow::new(self.log.clone());
         let eligibility = self.eligibility.clone();

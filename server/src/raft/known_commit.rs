@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn a_candidate_needs_the_newest_entry_that_is_known_to_be_committed() {
-        let (known, id) = (KnownCommit::default(), |term, index| Some(pb::LogId { term, index }));
+        let known = KnownCommit::default();
+        let id = |term, index| Some(pb::LogId { term, index });
         let may_win = |last| known.check(&pb::Ballot { last, ..pb::Ballot::default() }).is_ok();
         assert!(may_win(None), "no message from a leader yet");
         // Messages may be late, and a new leader may know less than the one before.

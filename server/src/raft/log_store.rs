@@ -176,7 +176,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
         };
         let entries: Vec<Entry> = entries.into_iter().inspect(track_membership).map(types::entry).collect();
-        let (copy, last) = (entries.clone(), entries.last().map(|entry| entry.id));
+        let copy = entries.clone();
+        let last = entries.last().map(|entry| entry.id);
         self.log.submit_to(self.single.executor(), LogOp::Append(entries, done), |visible| {
             visible.tail.push(&copy);
             visible.last = last.or(visible.last);
@@ -245,11 +246,13 @@ mod tests {
     /// A member that votes, forgets its vote in a power cut and votes again can elect a second leader.
     #[tokio::test]
     async fn a_vote_is_answered_only_once_it_is_durable() {
-        let (disk, dir) = (SimDisk::new(1), Path::new("/log"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/log");
         let open = |disk: SimDisk| Log::open(Arc::new(disk), dir, LogOptions::default()).expect("it opens");
         let (log, recovered) = open(disk.clone());
         let meter = Metrics::new(Duration::from_secs(1)).0.log.clone();
-        let (threads, failure) = (Arc::new(SystemThreads), Failure::new(dir));
+        let threads = Arc::new(SystemThreads);
+        let failure = Failure::new(dir);
         let shared = SharedLog::new(&log, &recovered, Tail::new(1 << 20), threads.bell(), failure, meter);
         let applied = Arc::new(AppliedState::new(None, RaftMembership::default()));
         let ids = Ids { cluster: 1, member: 7, instance: 1 };

@@ -144,8 +144,10 @@ impl SharedLog {
             closing: false,
             counts,
         };
-        let (state, reader) = (Mutex::new(state), log.reader());
-        let (writer, in_place) = (std::sync::Mutex::new(None), Notify::new());
+        let state = Mutex::new(state);
+        let reader = log.reader();
+        let writer = std::sync::Mutex::new(None);
+        let in_place = Notify::new();
         Arc::new(SharedLog { state, writer, notifier, in_place, failure, reader, meter })
     }
 
@@ -206,7 +208,8 @@ impl SharedLog {
     /// Waits until the thread may have work. Returns whether the wait timed out.
     fn wait(&self, pause: Duration) -> bool {
         let state = self.state.lock();
-        let (has_work, has_ops) = (state.for_thread || state.closing, !state.ops.is_empty());
+        let has_work = state.for_thread || state.closing;
+        let has_ops = !state.ops.is_empty();
         drop(state);
         if has_ops && !has_work {
             // Wake the `write_in_place` task, which may have failed to lock the writer.
@@ -295,12 +298,14 @@ impl LogWriter {
     /// Executes the batch. If the batch is empty, does idle work instead: seals the log if a seal is due, or else
     /// preallocates space with zeros if `may_fill` is set. Returns whether the log stays open.
     fn step(&mut self, shared: &SharedLog, batch: LogOpBatch, may_fill: bool) -> bool {
-        let (now, closing) = (self.clock.now(), batch.closing);
+        let now = self.clock.now();
+        let closing = batch.closing;
         shared.note_waiting(Some(now));
         let done = if !batch.ops.is_empty() {
             let is_full = shared.counts().usage.disk_full;
             self.filled_at.take_if(|at| is_full || now.saturating_sub(*at) >= CHECK_RING_EVERY);
-            (self.sealed, self.last_write) = (false, now);
+            self.sealed = false;
+            self.last_write = now;
             attach_note(&mut self.log, &self.notes, Occasion::Frames);
             write_batch(&mut self.log, shared, batch)
         } else if closing || (!self.sealed && self.idle_for() >= SEAL_AFTER) {

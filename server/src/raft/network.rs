@@ -79,7 +79,9 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
                 (Peer::default(), Some(WitnessLink { state: self.witness.clone(), witness }))
             }
         };
-        let (net, images, metrics) = (self.net.clone(), self.images.clone(), self.metrics.clone());
+        let net = self.net.clone();
+        let images = self.images.clone();
+        let metrics = self.metrics.clone();
         let elections = self.elections.clone();
         PeerLink {
             net,
@@ -128,7 +130,8 @@ impl PeerLink {
         request: PeerRequest,
         option: &RPCOption,
     ) -> Result<PeerResponse, RPCError<TypeConfig>> {
-        let (to, question) = (self.remote.address(), self.remote.question(request));
+        let to = self.remote.address();
+        let question = self.remote.question(request);
         payload(self.net.ask(&to, question, option.hard_ttl()).await)
     }
 }
@@ -218,7 +221,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             let answers = input.then(move |append| self.send_heartbeat(append, interval, option.hard_ttl()));
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
-        let (remote, (input, revoker)) = (self.remote.clone(), revocable(input));
+        let remote = self.remote.clone();
+        let (input, revoker) = revocable(input);
         let questions =
             input.map(move |append| remote.question(PeerRequest::Append(messages::append_to_proto(append))));
         let call = self.net.talk(&self.remote.address(), questions.boxed());
@@ -266,7 +270,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
                 }
             };
         }
-        let (to, greeting) = (self.remote.address(), self.remote.greeting());
+        let to = self.remote.address();
+        let greeting = self.remote.greeting();
         let min_last = snapshot.meta.last_log_id.as_ref().map(types::log_id);
         let target = ImageTarget { net: &*self.net, to: &to, greeting };
         match image::send(target, &vote, min_last, &self.images, cancel).await {
@@ -327,7 +332,8 @@ impl PeerLink {
         interval: Duration,
         within: Duration,
     ) -> impl Future<Output = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + use<> {
-        let (net, to) = (self.net.clone(), self.remote.address());
+        let net = self.net.clone();
+        let to = self.remote.address();
         let question = self.remote.question(PeerRequest::Append(messages::append_to_proto(append)));
         async move { appended(hedged(interval, || net.ask(&to, question.clone(), within)).await) }
     }
@@ -353,8 +359,9 @@ impl PeerLink {
         if let Some(link) = &self.witness {
             return link.vote(&request, is_pre_vote, option.hard_ttl()).await;
         }
-        let (to, question, sent_at) =
-            (self.remote.address(), self.remote.question(PeerRequest::Ballot(ballot)), Instant::now());
+        let to = self.remote.address();
+        let question = self.remote.question(PeerRequest::Ballot(ballot));
+        let sent_at = Instant::now();
         let answer = self.net.ask(&to, question, option.hard_ttl()).await;
         if let Ok(Answer { say: Some(response) }) = &answer {
             self.elections.record_vote_response(to.id, sent_at.elapsed(), refusal(&ballot, response));

@@ -161,11 +161,13 @@ impl Timers {
 
     /// Starts an election whenever the election timeout expires, until this member is the leader.
     async fn run_as_follower(&self) {
-        let (mut vote, mut retry_at) = (self.with_metrics(|now| now.vote), self.retry_at());
+        let mut vote = self.with_metrics(|now| now.vote);
+        let mut retry_at = self.retry_at();
         let mut timeout = self.election + self.jitter();
         // The number of consecutive terms in which this member was a candidate, and the start time of the first such
         // term.
-        let (mut candidacies, mut first_at) = (0, Instant::now());
+        let mut candidacies = 0;
+        let mut first_at = Instant::now();
         loop {
             let (state, voted, is_alone) = self.with_metrics(|now| (now.state, now.vote, is_sole_voter(now)));
             if state == ServerState::Leader {
@@ -174,13 +176,15 @@ impl Timers {
             let contact = &self.elections.leader_contact;
             if voted != vote {
                 if candidacies == 0 || contact.elapsed() < first_at.elapsed() {
-                    (candidacies, first_at) = (0, Instant::now());
+                    candidacies = 0;
+                    first_at = Instant::now();
                 }
                 let is_candidate = state == ServerState::Candidate;
                 candidacies += u32::from(is_candidate);
                 // An election is in progress: give it time to finish.
                 retry_at = self.next_term_at() + self.backoff(if is_candidate { candidacies } else { 0 });
-                (vote, timeout) = (voted, self.election + self.jitter());
+                vote = voted;
+                timeout = self.election + self.jitter();
             }
             let silence = if contact.was_recorded() { contact.elapsed() } else { timeout };
             let due = timeout.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
@@ -192,7 +196,8 @@ impl Timers {
             if self.eligibility.may_campaign() && !(is_alone && state == ServerState::Candidate) {
                 let _ = self.raft.trigger().elect(true).await;
             }
-            (retry_at, timeout) = (self.retry_at(), self.election + self.jitter());
+            retry_at = self.retry_at();
+            timeout = self.election + self.jitter();
         }
     }
 

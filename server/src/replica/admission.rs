@@ -41,7 +41,8 @@ mod tests {
     #[test]
     fn the_ring_is_kept_from_filling_up_and_the_applier_from_falling_behind() {
         let of = |unapplied, used_bytes, spare_bytes| {
-            let (ring_bytes, most_bytes) = (1000, 1000 + spare_bytes);
+            let ring_bytes = 1000;
+            let most_bytes = 1000 + spare_bytes;
             let all = Usage { used_bytes, owed_bytes: used_bytes - spare_bytes, ..Usage::default() };
             admission(unapplied, &Usage { ring_bytes, most_bytes, ..all })
         };

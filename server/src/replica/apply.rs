@@ -220,7 +220,8 @@ impl Applier {
     /// Applies the first entries, notifies the listeners, and returns their number. Returns `None` if the member has failed
     /// in the meantime, for example because of a log write error. No request may be acknowledged after such a failure.
     fn apply(&mut self, entries: &[Entry]) -> Result<Option<usize>, Fatal> {
-        let (meter, mut watch) = (&mut self.listeners.meter, ApplyMeter::begin());
+        let meter = &mut self.listeners.meter;
+        let mut watch = ApplyMeter::begin();
         let applied = self.writer.apply_some(entries, |entry| meter.entry(&mut watch, entry))?;
         let entries = &entries[..applied.answers.len()];
 
@@ -268,8 +269,10 @@ impl Applier {
     }
 
     fn erase_compacted(&mut self) -> Result<(), Fatal> {
-        let (begun, erased) = (Instant::now(), self.writer.erased());
-        let (mut rows_left, until) = (self.pace.rows_max, self.clock.now() + ERASURE_STEP);
+        let begun = Instant::now();
+        let erased = self.writer.erased();
+        let mut rows_left = self.pace.rows_max;
+        let until = self.clock.now() + ERASURE_STEP;
         let scrubbed = loop {
             let rows = rows_left.min(ERASURE_BATCH_ROWS);
             rows_left -= rows;
@@ -279,7 +282,8 @@ impl Applier {
             }
         };
         if scrubbed != Scrub::Idle {
-            let (rows, done) = (self.writer.erased() - erased, scrubbed != Scrub::More);
+            let rows = self.writer.erased() - erased;
+            let done = scrubbed != Scrub::More;
             self.listeners.meter.scrubbed(begun.elapsed(), rows, done);
         }
         self.next_erasure = match scrubbed {

@@ -46,7 +46,8 @@ impl ReadBarrier {
     ) -> (ReadBarrier, tokio::task::JoinHandle<()>) {
         let (readers, queue) = mpsc::channel(READERS_MAX);
         // A follower's request takes one round trip to the leader, which may need two more to confirm its leadership.
-        let (raft, patience) = (state.raft.clone(), state.timing.election * 3);
+        let raft = state.raft.clone();
+        let patience = state.timing.election * 3;
         let served = state.raft.spawn(serve(raft, patience, queue));
         (ReadBarrier { state, readers, settled_alone: AtomicU64::new(NEVER), metrics }, served)
     }

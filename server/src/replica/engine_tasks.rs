@@ -75,8 +75,11 @@ pub(crate) struct EngineTasks {
 impl EngineTasks {
     pub(crate) fn queue(bell: Arc<dyn Notifier>) -> (EngineTasks, Receiver<EngineTask>) {
         let (queue, tasks) = sync_channel(TASKS_MAX);
-        let (stopping, defragments, defragmenting) = (Arc::default(), Arc::default(), Arc::default());
-        let (looking, receiver) = (Arc::default(), Receiver::new(tasks, bell.clone()));
+        let stopping = Arc::default();
+        let defragments = Arc::default();
+        let defragmenting = Arc::default();
+        let looking = Arc::default();
+        let receiver = Receiver::new(tasks, bell.clone());
         (EngineTasks { queue, bell, looking, stopping, defragments, defragmenting }, receiver)
     }
 
@@ -98,7 +101,9 @@ impl EngineTasks {
     /// log's ring buffer fills up. Each group counts as at least one frame, because even a single small put occupies a
     /// whole frame.
     pub(crate) fn nudger(&self, frame_bytes: u32, ring_bytes: u64) -> impl FnMut(usize) + Send + use<> {
-        let (tasks, step, mut counted) = (self.clone(), LOOK_EVERY_BYTES.min(ring_bytes / 8), 0);
+        let tasks = self.clone();
+        let step = LOOK_EVERY_BYTES.min(ring_bytes / 8);
+        let mut counted = 0;
         move |bytes| {
             counted += (bytes as u64).max(frame_bytes.into());
             if counted >= step {
@@ -196,7 +201,8 @@ impl EngineThread {
     }
 
     fn run(&self, tasks: &Receiver<EngineTask>, mut scrub: Scrubber, log: &log::Reader) -> Result<(), Fatal> {
-        let (mut durable, mut starts) = (None, true);
+        let mut durable = None;
+        let mut starts = true;
         loop {
             let pause = if starts { STARTED } else { LOOK_EVERY };
             let task = match tasks.recv_timeout(scrub.pause(pause)) {
@@ -321,7 +327,8 @@ impl EngineThread {
     /// can be due even if the engine has since flushed all data on its own, because the log must still be notified of
     /// which entries it may purge.
     fn due(&self, durable: Option<LogId>) -> bool {
-        let (usage, (rank, members)) = (self.raft.log_counts().usage, self.raft.seat());
+        let usage = self.raft.log_counts().usage;
+        let (rank, members) = self.raft.seat();
         let unflushed_bytes = self.flusher.size().unflushed_bytes;
         unflushed_bytes >= share(self.budget_bytes, rank, members)
             || (usage.owed_bytes >= share(usage.ring_bytes / 2, rank, members)

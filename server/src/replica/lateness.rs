@@ -31,7 +31,8 @@ impl Lateness {
         let elapsed = windows.begun.elapsed();
         if elapsed >= WINDOW {
             windows.last = if elapsed < 2 * WINDOW { windows.current } else { Duration::ZERO };
-            (windows.begun, windows.current) = (Instant::now(), Duration::ZERO);
+            windows.begun = Instant::now();
+            windows.current = Duration::ZERO;
         }
         windows
     }
@@ -55,7 +56,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_delay_is_remembered_for_a_minute_and_then_forgotten() {
-        let (lateness, ms) = (Lateness::default(), Duration::from_millis);
+        let lateness = Lateness::default();
+        let ms = Duration::from_millis;
         lateness.note(ms(900));
         lateness.note(ms(2));
         assert_eq!(lateness.longest(), ms(900));

@@ -38,11 +38,13 @@ impl LeaderLog {
             };
             return tracing::warn!(term = now.term, reason, "no leader");
         };
-        let (earlier, replica) = (self.earlier.replace(leader), replica.clone());
+        let earlier = self.earlier.replace(leader);
+        let replica = replica.clone();
         let leaderless_s = self.leaderless.take().map_or(0, |since| since.elapsed().as_secs());
         // Use a separate task, because the previous leader may respond slowly or not at all.
         replica.raft.clone().spawn(async move {
-            let (term, reason) = (now.term, reason(&replica, earlier, leader, now.term).await);
+            let term = now.term;
+            let reason = reason(&replica, earlier, leader, now.term).await;
             if earlier.is_some() {
                 replica.metrics.recent.note(&event(&name(&replica, leader), &reason, leaderless_s));
             }
@@ -154,7 +156,8 @@ mod tests {
 
     #[test]
     fn the_cause_is_named_and_not_the_victim() {
-        let (ms, refused) = (Duration::from_millis, || PeerError::Unreachable("connection refused".into()));
+        let ms = Duration::from_millis;
+        let refused = || PeerError::Unreachable("connection refused".into());
         let silent = Election { silence: ms(1300), handed_over: None };
         let dead = of_silence("n1", &silent, ms(2), Err(refused()));
         assert_eq!(dead, "n1 sent no heartbeat for 1.3s: it cannot be reached: connection refused");

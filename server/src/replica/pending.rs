@@ -181,7 +181,8 @@ mod tests {
     #[tokio::test]
     async fn a_proposal_that_may_be_in_a_snapshot_is_not_retried() {
         let pending = Arc::new(PendingProposals::default());
-        let (mut of_3, mut of_4) = (pending.wait_for(1, 3, None), pending.wait_for(2, 4, None));
+        let mut of_3 = pending.wait_for(1, 3, None);
+        let mut of_4 = pending.wait_for(2, 4, None);
         pending.skipped(3);
         assert!(matches!(of_3.settled().await, Some(Settled::Failed(ConsensusError::Lost))));
         pending.applied([(2, Ok(Reply::None))].into_iter());
@@ -192,7 +193,8 @@ mod tests {
     async fn a_later_term_fails_the_proposals_of_earlier_terms() {
         let pending = Arc::new(PendingProposals::default());
         pending.reached(3);
-        let (mut of_3, mut of_4) = (pending.wait_for(1, 3, None), pending.wait_for(2, 4, None));
+        let mut of_3 = pending.wait_for(1, 3, None);
+        let mut of_4 = pending.wait_for(2, 4, None);
         pending.reached(4);
         assert!(matches!(of_3.settled().await, Some(Settled::Failed(ConsensusError::NotLeader))));
         pending.applied([(2, Ok(Reply::None))].into_iter());

@@ -103,7 +103,8 @@ impl ReadBudget {
             return self.demand.is_wanted();
         }
         self.requested.set(self.requested.get() + bytes);
-        let (needed, granted) = (self.requested.get() * COPIES, self.granted.get());
+        let needed = self.requested.get() * COPIES;
+        let granted = self.granted.get();
         if needed <= granted {
             return true;
         }
@@ -360,7 +361,8 @@ mod tests {
         let last = RangeRequest { order: SortOrder::Descend, ..all(1) };
         let filter = RevisionFilter { max_create: 7, ..RevisionFilter::default() };
         let count = RangeRequest { detail: Detail::CountOnly, ..all(0) };
-        let (filtered, older) = (RangeRequest { filter, ..all(1) }, RangeRequest { revision: 7, ..all(1) });
+        let filtered = RangeRequest { filter, ..all(1) };
+        let older = RangeRequest { revision: 7, ..all(1) };
         let oldest = [SortTarget::Create, SortTarget::Mod, SortTarget::Version, SortTarget::Value].map(first);
         for request in oldest.into_iter().chain([last, filtered, older, count, all(0), all(17)]) {
             assert_eq!(Size::of(&request), Size::Large, "{request:?}");

@@ -106,14 +106,18 @@ pub(crate) async fn start(
     beginning: Beginning,
     hooks: Hooks,
 ) -> Result<(Replica, ReplicaThreads), StartError> {
-    let (config, environment) = (&setup.config, &setup.environment);
-    let (limits, ids) = (proposal_limits(&setup, &log), setup.ids);
-    let (applied, membership) = (writer.applied(), reader.view().membership().cloned());
+    let config = &setup.config;
+    let environment = &setup.environment;
+    let limits = proposal_limits(&setup, &log);
+    let ids = setup.ids;
+    let applied = writer.applied();
+    let membership = reader.view().membership().cloned();
 
     let (engine, engine_queue) = EngineTasks::queue(environment.threads.bell());
     let (position_sender, position) = watch::channel(applied);
     let (erased_sender, erased) = watch::channel(-1);
-    let (pending, closed) = (Arc::new(PendingProposals::default()), CancellationToken::new());
+    let pending = Arc::new(PendingProposals::default());
+    let closed = CancellationToken::new();
 
     let born_after = recovered.last.map_or(0, |last| last.index);
     let mut observers: Vec<Box<dyn Observer>> =
@@ -144,7 +148,8 @@ pub(crate) async fn start(
     let scrub = Scrubber::new(environment.clock.clone(), config.scrub_interval, setup.metrics.scrub.clone());
     threads.engine =
         Some(engine_thread.spawn(&*environment.threads, engine_queue, scrub, raft.log_reader())?);
-    let (meter, clock) = (setup.metrics.scrub.clone(), environment.clock.clone());
+    let meter = setup.metrics.scrub.clone();
+    let clock = environment.clock.clone();
     setup.metrics.add_source(move |scrape| meter.export_metrics(&*clock, scrape));
 
     let state = Arc::new(ReplicaState {
@@ -163,7 +168,8 @@ pub(crate) async fn start(
     threads.barrier = Some(served);
 
     let first_counter = environment.entropy.next_u64() >> 8;
-    let (metrics, piggyback) = (setup.metrics, hooks.piggyback);
+    let metrics = setup.metrics;
+    let piggyback = hooks.piggyback;
     let proposer = Proposer::new(
         state.clone(),
         pending,

@@ -31,7 +31,8 @@ impl Backup for BackupService {
         let wants_history = request.metadata().contains_key(HISTORY_KEY);
         let (caller, _) = open(request)?;
         let parts = self.client.image(&caller).await.map_err(status::of)?;
-        let (revision, (cluster, incarnation)) = (parts.revision(), parts.cluster());
+        let revision = parts.revision();
+        let (cluster, incarnation) = parts.cluster();
         let answers = stream::unfold(Some(parts), move |open| async move {
             let mut parts = open?;
             let part = parts.next().await?;

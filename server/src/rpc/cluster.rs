@@ -67,7 +67,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let (caller, request) = open(request)?;
         let left = self.client.remove_member(&caller, request.id).await.map_err(status::of)?;
-        let (header, members) = (Some(convert::header(left.header)), convert_all(left.body));
+        let header = Some(convert::header(left.header));
+        let members = convert_all(left.body);
         let mut response = Response::new(pb::MemberRemoveResponse { header, members });
 
         if self.client.has_own_authority() {
@@ -87,7 +88,8 @@ impl Cluster for ClusterService {
         self.require_tls(&request.peer_ur_ls)?;
         let all =
             self.client.update_member(&caller, request.id, request.peer_ur_ls).await.map_err(status::of)?;
-        let (header, members) = (Some(convert::header(all.header)), convert_all(all.body));
+        let header = Some(convert::header(all.header));
+        let members = convert_all(all.body);
         Ok(Response::new(pb::MemberUpdateResponse { header, members }))
     }
 
@@ -97,7 +99,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let (caller, request) = open(request)?;
         let all = self.client.promote_member(&caller, request.id).await.map_err(status::of)?;
-        let (header, members) = (Some(convert::header(all.header)), convert_all(all.body));
+        let header = Some(convert::header(all.header));
+        let members = convert_all(all.body);
         Ok(Response::new(pb::MemberPromoteResponse { header, members }))
     }
 }

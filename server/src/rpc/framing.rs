@@ -131,7 +131,8 @@ impl MessageReader {
             return Step::PartialPrefix(bytes);
         }
         let prefix = Prefix::parse(self.prefix);
-        (self.prefix_len, self.message_left) = (0, prefix.message_bytes);
+        self.prefix_len = 0;
+        self.message_left = prefix.message_bytes;
         Step::Prefix(bytes, prefix)
     }
 
@@ -148,7 +149,8 @@ impl MessageReader {
     /// Parses a whole input chunk. Returns the number of messages that end in the chunk, and the number of message
     /// bytes that it contains.
     pub(super) fn count(&mut self, mut piece: &[u8]) -> (u64, u64) {
-        let (mut messages, mut message_bytes) = (0, 0);
+        let mut messages = 0;
+        let mut message_bytes = 0;
         while !piece.is_empty() {
             let bytes = match self.step(piece) {
                 Step::PartialPrefix(bytes) | Step::Prefix(bytes, _) => bytes,

@@ -73,7 +73,8 @@ impl From<Router> for Front {
 impl Front {
     /// Creates a front end that serves `client` and records RPCs in that client's metrics.
     pub fn new(client: Client, limits: RpcLimits) -> Front {
-        let (keys, others) = (KvService::new(client.clone(), limits.txn_ops_max), others(&client));
+        let keys = KvService::new(client.clone(), limits.txn_ops_max);
+        let others = others(&client);
         Front(Services::Member(Arc::new(Member { client, limits, keys, others })))
     }
 
@@ -141,7 +142,8 @@ impl Member {
             return counted(refusal.into_http(), None, count, None);
         }
         let is_stream = call.kind() != Kind::Requests;
-        let (path, remote) = (call.rpc.map_or("", |rpc| rpc.method.path), call.remote.take());
+        let path = call.rpc.map_or("", |rpc| rpc.method.path);
+        let remote = call.remote.take();
         // Pin the future here. If it were passed by value, each function that received it would reserve space for
         // another copy.
         let serving = pin!(self.serve(&call, request));

@@ -157,10 +157,12 @@ impl KvService {
 
 /// Splits records into chunks. The last chunk carries the summary.
 fn split(kvs: Vec<KeyValue>, end: RangeEndOfStream) -> impl Iterator<Item = RangeChunk> {
-    let (mut rest, mut end) = (kvs.into_iter(), Some(end));
+    let mut rest = kvs.into_iter();
+    let mut end = Some(end);
     std::iter::from_fn(move || {
         end?;
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES
             && let Some(kv) = rest.next()
         {

@@ -64,10 +64,14 @@ async fn in_parts<M: Message>(
     part: impl Fn(RangeChunk) -> M + Copy + Send + 'static,
 ) -> Handled {
     let mut chunks = client.range_stream(caller, request.clone(), consistency).await.map_err(status::of)?;
-    let (mut bytes, mut end, mut kept, mut keeps) = (0, None::<RangeEndOfStream>, Vec::new(), true);
+    let mut bytes = 0;
+    let mut end = None::<RangeEndOfStream>;
+    let mut kept = Vec::new();
+    let mut keeps = true;
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(status::of)?;
-        let (last, keys) = (chunk.kvs.last().map(|kv| kv.key.clone()), chunk.kvs.len() as i64);
+        let last = chunk.kvs.last().map(|kv| kv.key.clone());
+        let keys = chunk.kvs.len() as i64;
         end = chunk.end;
         let message = part(chunk);
         let part_bytes = message.encoded_len();

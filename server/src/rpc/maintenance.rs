@@ -58,7 +58,8 @@ impl MaintenanceService {
 impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         let (caller, request) = open(request)?;
-        let (member, kind) = (request.member_id, convert::alarm_kind(request.alarm));
+        let member = request.member_id;
+        let kind = convert::alarm_kind(request.alarm);
         let answer = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.alarms(&caller, request.alarm).await?,
             Ok(AlarmAction::Activate) => {

@@ -76,20 +76,24 @@ enum What {
 
 /// Records that the current request is a range request.
 pub(super) fn note_range(request: &pb::RangeRequest) {
-    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    let key = request.key.clone();
+    let range_end = request.range_end.clone();
     let pb::RangeRequest { limit, revision, serializable, .. } = *request;
     note(request.encoded_len(), || What::Range { key, range_end, limit, revision, serializable });
 }
 
 /// Records that the current request is a put.
 pub(super) fn note_put(request: &pb::PutRequest) {
-    let (key, value_bytes, lease) = (request.key.clone(), request.value.len(), request.lease);
+    let key = request.key.clone();
+    let value_bytes = request.value.len();
+    let lease = request.lease;
     note(request.encoded_len(), || What::Put { key, value_bytes, lease });
 }
 
 /// Records that the current request is a delete.
 pub(super) fn note_delete(request: &pb::DeleteRangeRequest) {
-    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    let key = request.key.clone();
+    let range_end = request.range_end.clone();
     note(request.encoded_len(), || What::Delete { key, range_end });
 }
 
@@ -213,7 +217,8 @@ fn write_op(f: &mut impl fmt::Write, op: &pb::RequestOp) -> fmt::Result {
             write_keys(f, &range.key, &range.range_end)?;
         }
         Some(Request::RequestPut(put)) => {
-            let (key, value_bytes) = (Key(&put.key), put.value.len());
+            let key = Key(&put.key);
+            let value_bytes = put.value.len();
             write!(f, "request_put:<key:\"{key}\" value_size:{value_bytes} ")?;
         }
         Some(Request::RequestDeleteRange(delete)) => {
@@ -269,7 +274,8 @@ impl Drop for SlowCallReport {
 impl SlowCallReport {
     fn write(&self) {
         let began = SystemTime::now().checked_sub(self.took).unwrap_or(SystemTime::UNIX_EPOCH);
-        let (start, took) = (humantime::format_rfc3339_micros(began), self.took);
+        let start = humantime::format_rfc3339_micros(began);
+        let took = self.took;
         let what = &self.request.what;
         let exceeds = |after: Duration| !after.is_zero() && took > after;
         if exceeds(self.thresholds.request) {

@@ -384,7 +384,8 @@ mod tests {
         let at = |now, hosts: &[&str]| {
             ServerCertificate::wanted(hosts.iter().map(|host| (*host).into()).collect(), now)
         };
-        let (today, day) = (EARLIEST_NOW + YEAR, Duration::from_secs(24 * 3600));
+        let today = EARLIEST_NOW + YEAR;
+        let day = Duration::from_secs(24 * 3600);
         let cases = [
             (at(today, &["a", "b"]), at(today + day * 100, &["a"]), true),
             (at(today, &["a"]), at(today + day * 130, &["a"]), false),

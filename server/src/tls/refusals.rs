@@ -51,9 +51,11 @@ mod tests {
 
     #[test]
     fn each_address_and_reason_has_a_line_a_minute() {
-        let (refusals, begun) = (Refusals::default(), Instant::now());
+        let refusals = Refusals::default();
+        let begun = Instant::now();
         let at = |s| begun + Duration::from_secs(s);
-        let (one, other) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
+        let one = Some(IpAddr::from([10, 0, 0, 1]));
+        let other = Some(IpAddr::from([10, 0, 0, 2]));
         assert_eq!(refusals.count(one, "expired", at(0)), Some(1));
         assert_eq!(refusals.count(one, "expired", at(1)), None);
         assert_eq!(refusals.count(one, "revoked", at(1)), Some(1), "another reason");
@@ -65,7 +67,8 @@ mod tests {
 
     #[test]
     fn many_addresses_take_no_more_memory() {
-        let (refusals, begun) = (Refusals::default(), Instant::now());
+        let refusals = Refusals::default();
+        let begun = Instant::now();
         let address = |number: u32| Some(IpAddr::from(number.to_be_bytes()));
         let lines = (0..5000).filter(|number| refusals.count(address(*number), "expired", begun).is_some());
         assert_eq!(lines.count(), KNOWN_MAX);

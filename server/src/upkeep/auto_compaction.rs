@@ -96,7 +96,8 @@ async fn by_number(replica: &Replica, keep: i64) {
     loop {
         tokio::time::sleep(REVISION_EVERY).await;
         let Ok(view) = replica.view() else { return };
-        let (target, floor) = (view.revision().saturating_sub(keep), view.compacted());
+        let target = view.revision().saturating_sub(keep);
+        let floor = view.compacted();
         drop(view);
         if target > 0 && target > floor && replica.leads() {
             compact(replica, target).await;

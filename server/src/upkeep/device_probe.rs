@@ -77,7 +77,8 @@ impl FoundDevice {
 
     /// Returns the checker for the device and mount settings; `None` if the embedder provides the disk.
     pub(crate) fn settings(&self, data_dir: &Path) -> Option<DeviceSettings> {
-        let (kind, kernel) = (self.choice.kind, self.kernel.clone());
+        let kind = self.choice.kind;
+        let kernel = self.kernel.clone();
         (!self.is_custom_disk).then(|| DeviceSettings { kind, kernel, dir: data_dir.to_owned() })
     }
 
@@ -92,7 +93,8 @@ impl FoundDevice {
 /// warnings about the device. `is_custom_disk` means that the embedding application provides the disk, so there is no
 /// device.
 pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_disk: bool) -> FoundDevice {
-    let (flag, dir) = (config.media, &config.data_dir);
+    let flag = config.media;
+    let dir = &config.data_dir;
     if is_custom_disk {
         let source = if flag.is_some() { MediaSource::Flag } else { MediaSource::Default };
         let choice = Choice { kind: flag.unwrap_or_default(), source, probe: false };
@@ -105,7 +107,8 @@ pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_d
     let remembered = if flag.is_none() { remembered(disk, dir) } else { None };
     let choice = choose(flag, remembered.as_ref(), device.as_ref());
     let name = device.as_ref().map_or("unknown", |device| &device.name);
-    let (kind, source) = (choice.kind.word(), choice.source.word());
+    let kind = choice.kind.word();
+    let source = choice.source.word();
     tracing::info!(kind, source, device = name, "using device profile");
     if kernel.mount(dir).is_some_and(|mount| mount.is_in_memory()) {
         tracing::info!("the data directory is in RAM, so a reboot loses the data");
@@ -122,7 +125,8 @@ fn check_log_partition(config: &Config, kernel: &Kernel, kind: Media, data: Opti
     let Some(partition) = &config.log_partition else { return };
     let Some(device) = kernel.device(partition) else { return };
     if data.is_some_and(|data| data.identity != device.identity) {
-        let (log, kind) = (&device.name, kind.word());
+        let log = &device.name;
+        let kind = kind.word();
         tracing::info!(
             log,
             kind,
@@ -206,8 +210,11 @@ async fn wait_until_idle(member: &Arc<ProbedMember>) -> Option<Written> {
 }
 
 async fn remember(member: &ProbedMember, found: Remembered) {
-    let (kind, used, measured) = (found.media.word(), member.found.choice.kind.word(), found.measured);
-    let (disk, dir) = (member.environment.disk.clone(), member.data_dir.clone());
+    let kind = found.media.word();
+    let used = member.found.choice.kind.word();
+    let measured = found.measured;
+    let disk = member.environment.disk.clone();
+    let dir = member.data_dir.clone();
     let written = run_blocking(&*member.environment.threads, move || found.write(&*disk, &dir)).await;
     match written {
         Some(Ok(())) => tracing::info!(

@@ -164,7 +164,8 @@ impl Quota {
         if replica.view().is_ok_and(|view| view.over_quota(replica.ids.member)) {
             return;
         }
-        let (size, free) = (replica.db_bytes(), self.free_bytes());
+        let size = replica.db_bytes();
+        let free = self.free_bytes();
         if self.is_disk_full() {
             tracing::warn!(free, "the disk is nearly full; writes are rejected until space is freed")
         } else {
@@ -268,10 +269,12 @@ impl Reclaim {
 
 /// Defragments the engine. Returns false if the engine's task queue is full.
 async fn defragment(replica: &Replica) -> bool {
-    let (begun, before) = (Instant::now(), replica.db_bytes());
+    let begun = Instant::now();
+    let before = replica.db_bytes();
     let Some(done) = replica.engine.defragment() else { return false };
     if done.await.is_ok() {
-        let (after, took_ms) = (replica.db_bytes(), begun.elapsed().as_millis());
+        let after = replica.db_bytes();
+        let took_ms = begun.elapsed().as_millis();
         tracing::info!(before, after, took_ms, "defragmented because the space quota was exceeded");
     }
     true

@@ -102,7 +102,8 @@ impl WatchSessions {
     pub(super) fn handle(&mut self, ask: StreamRequest, now: Duration) {
         match ask {
             StreamRequest::Open(stream, outbox, permit) => {
-                let (ids, watchers) = (HashMap::new(), HashMap::new());
+                let ids = HashMap::new();
+                let watchers = HashMap::new();
                 self.streams
                     .insert(stream, WatchSession { outbox, permit, ids, watchers, next_id: 0, tick: None });
             }
@@ -158,7 +159,8 @@ impl WatchSessions {
         };
         let watcher = self.hub.watch(stream, spec, self.shown);
         session.ids.insert(id, watcher);
-        let (notify, fragment) = (create.progress_notify, create.fragment);
+        let notify = create.progress_notify;
+        let fragment = create.fragment;
         session.watchers.insert(watcher, ClientWatcher { id, notify, fragment, cost });
         if notify && session.tick.is_none() {
             let due = next_progress(now, self.progress_every);
@@ -323,7 +325,8 @@ fn header(revision: i64) -> Header {
 /// aligned to ten slots per period to coalesce thread wake-ups, because a Kubernetes API server opens about a hundred
 /// streams.
 fn next_progress(now: Duration, every: Duration) -> Duration {
-    let (due, tenth_ns) = (now + every, (every.as_nanos() / 10).max(1));
+    let due = now + every;
+    let tenth_ns = (every.as_nanos() / 10).max(1);
     due + Duration::from_nanos((due.as_nanos().next_multiple_of(tenth_ns) - due.as_nanos()) as u64)
 }
 
@@ -378,7 +381,8 @@ mod tests {
         let outbox = Arc::new(Outbox::new(Backlog::new(1 << 20)));
         let share = Budget::new(Memory::of(Profile::Default).clients).in_process();
         let permit = share.permit(Kind::WatchStreams).expect("the first one");
-        let (stream, now) = (StreamId(1), Duration::ZERO);
+        let stream = StreamId(1);
+        let now = Duration::ZERO;
         sessions.handle(StreamRequest::Open(stream, outbox.clone(), permit), now);
         sessions.publish(&At(2), &[], None).expect("a view that can be read");
         sessions.handle(StreamRequest::Create(stream, WatchCreate::new(KeyRange::single("k")), 1), now);

@@ -52,7 +52,9 @@ impl WatchStream {
         if !watches.pump.ask(StreamRequest::Open(stream, outbox.clone(), permit.clone())) {
             return Err(NotNow::Stopped);
         }
-        let (replica, watches, caller) = (replica.clone(), watches.clone(), caller.clone());
+        let replica = replica.clone();
+        let watches = watches.clone();
+        let caller = caller.clone();
         let responses =
             WatchResponses::new(replica.clone(), watches.clone(), stream, outbox.clone(), permit.part());
         let requests = WatchRequests { replica, watches, caller, stream, outbox, permit };

@@ -81,7 +81,8 @@ impl Life {
 /// Returns the bytes written to the device. Uses the kernel's count, or the bytes that the member wrote to files if
 /// that number is higher.
 pub(super) fn to_device(counts: &DayCounts) -> (&'static str, u64) {
-    let (own, device) = (counts.own(), counts.get(Count::Device));
+    let own = counts.own();
+    let device = counts.get(Count::Device);
     if device >= own && device > 0 { ("device", device) } else { ("own", own) }
 }
 

@@ -103,7 +103,8 @@ impl WrittenKeys {
         let revision = u64::try_from(main).unwrap_or_default();
         let is_new = revision > self.revision;
         if is_new {
-            (self.revision, self.writes) = (revision, self.writes + 1);
+            self.revision = revision;
+            self.writes = self.writes + 1;
         }
         is_new
     }
@@ -143,7 +144,8 @@ impl Wear {
                 continue;
             }
             for change in changes {
-                let (key, value) = (&change.kv.key, &change.kv.value);
+                let key = &change.kv.key;
+                let value = &change.kv.value;
                 let bytes = match change.kind {
                     EventKind::Put => key.len() + value.len(),
                     EventKind::Delete => key.len(),

@@ -88,7 +88,8 @@ impl Note {
 /// Writes the row count, followed by as many rows as there is space for. The count is always below 128, so it occupies
 /// one byte.
 fn put_rows(rows: impl Iterator<Item = Vec<u8>>, end: usize, out: &mut Vec<u8>) {
-    let (at, mut fitting) = (out.len(), 0);
+    let at = out.len();
+    let mut fitting = 0;
     out.push(0);
     for row in rows {
         if out.len() + row.len() >= end {

@@ -120,7 +120,8 @@ mod tests {
             }
         }
         assert_eq!(prefixes.0.len(), PREFIXES_MAX);
-        let (all, top) = (20_000 * 10 + 5_000 * 100 + 2_000 * 100, prefixes.top(2));
+        let all = 20_000 * 10 + 5_000 * 100 + 2_000 * 100;
+        let top = prefixes.top(2);
         for ((name, count), (wanted, exact)) in
             top.iter().zip([("/registry/pods/", 500_000), ("/registry/leases/", 200_000)])
         {

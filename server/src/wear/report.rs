@@ -96,7 +96,8 @@ impl Report {
 
     /// Returns the device's remaining lifetime in days at the write rate of the last 30 days, or `None` if unknown.
     pub(crate) fn life_left_days(&self) -> Option<u64> {
-        let (endurance, life) = (self.endurance.as_ref()?, self.life.as_ref()?);
+        let endurance = self.endurance.as_ref()?;
+        let life = self.life.as_ref()?;
         let left = (1.0 - self.used_ratio(endurance)).max(0.0);
         Some((life.years * left * YEAR_DAYS) as u64)
     }

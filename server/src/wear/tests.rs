@@ -41,7 +41,8 @@ struct World {
 
 /// Starts a member that continues from `note`.
 fn life(device: Option<&Path>, note: Option<&Bytes>) -> World {
-    let (clock, day) = (Arc::new(Hand::default()), Arc::new(Day(AtomicU64::new(u64::from(TODAY)))));
+    let clock = Arc::new(Hand::default());
+    let day = Arc::new(Day(AtomicU64::new(u64::from(TODAY))));
     let (metrics, _) = Metrics::new(Duration::from_secs(1));
     let sources = Sources {
         disk: metrics.disk.clone(),

@@ -61,7 +61,8 @@ async fn calls_of_any_user(client: &Client, caller: &Caller) -> Vec<(&'static st
 #[tokio::test]
 async fn every_call_is_checked() {
     let world = World::populated().await;
-    let (client, root) = (world.client(), Caller::user("root"));
+    let client = world.client();
+    let root = Caller::user("root");
     client.role_add(&root, "root").await.expect("added");
     client.lease_grant(&root, LeaseId(9), 600).await.expect("granted");
     let put = PutRequest { key: bytes("xl"), value: bytes("v"), lease: LeaseId(9), ..PutRequest::default() };

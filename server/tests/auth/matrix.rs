@@ -79,7 +79,8 @@ impl Who {
 impl Matrix {
     pub(super) async fn new() -> Matrix {
         let world = World::populated().await;
-        let (client, root) = (world.client(), Caller::user("root"));
+        let client = world.client();
+        let root = Caller::user("root");
         let lease = client.lease_grant(&root, LeaseId(77), 600).await.expect("granted").body.id;
         let put = PutRequest { key: bytes("bl"), value: bytes("v"), lease, ..PutRequest::default() };
         client.put(&root, put).await.expect("put");

@@ -184,7 +184,8 @@ impl World {
     }
 
     async fn add_user(&self, token: Option<&str>, name: &str, password: &str) -> Result<(), Refused> {
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
         outcome(self.auth().user_add(with(token, request)).await).map(drop)
     }
@@ -209,7 +210,9 @@ impl World {
     }
 
     async fn revoke(&self, token: Option<&str>, role: &str, key: &str, end: &str) -> Result<(), Refused> {
-        let (role, key, range_end) = (role.to_owned(), bytes(key), bytes(end));
+        let role = role.to_owned();
+        let key = bytes(key);
+        let range_end = bytes(end);
         let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
         outcome(self.auth().role_revoke_permission(with(token, request)).await).map(drop)
     }

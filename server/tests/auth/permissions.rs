@@ -56,7 +56,8 @@ fn cases() -> Vec<Case> {
 #[tokio::test]
 async fn keys_and_ranges_to_the_letter_alone_and_in_transactions() {
     let matrix = Matrix::new().await;
-    let (world, root) = (&matrix.world, Caller::user("root"));
+    let world = &matrix.world;
+    let root = Caller::user("root");
     world.client().lease_grant(&root, LeaseId(78), 600).await.expect("granted");
     let other =
         PutRequest { key: bytes("x"), value: bytes("v"), lease: LeaseId(78), ..PutRequest::default() };
@@ -98,7 +99,8 @@ async fn keys_and_ranges_to_the_letter_alone_and_in_transactions() {
 #[tokio::test]
 async fn leases_by_their_keys() {
     let matrix = Matrix::new().await;
-    let (world, root) = (&matrix.world, Caller::user("root"));
+    let world = &matrix.world;
+    let root = Caller::user("root");
     let mut leases = LeaseClient::new(world.front.clone());
     let exact = world.log_in("exact").await;
     let exact = Some(exact.as_str());

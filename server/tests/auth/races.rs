@@ -10,7 +10,9 @@ use tokio::time::Instant;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_permission_revoked_before_the_write_is_applied() {
     let world = World::populated().await;
-    let (client, root, exact) = (world.client(), Caller::user("root"), Caller::user("exact"));
+    let client = world.client();
+    let root = Caller::user("root");
+    let exact = Caller::user("exact");
     let deadline = Instant::now() + PATIENCE;
     let mut refused_late = 0;
     for round in 0.. {
@@ -18,7 +20,8 @@ async fn a_permission_revoked_before_the_write_is_applied() {
         let put = PutRequest { key: key.clone(), value: bytes("v"), ..PutRequest::default() };
         let range = KeyRange::from_wire(bytes("b"), bytes("d"));
         let revoke = {
-            let (client, root) = (client.clone(), root.clone());
+            let client = client.clone();
+            let root = root.clone();
             tokio::spawn(async move { client.role_revoke_permission(&root, "ranger", range).await })
         };
         let wrote = client.put(&exact, put).await;
@@ -50,7 +53,9 @@ async fn a_permission_revoked_before_the_write_is_applied() {
 #[tokio::test]
 async fn a_stream_of_a_range_does_not_outlive_its_permission() {
     let world = World::populated().await;
-    let (client, root, exact) = (world.client(), Caller::user("root"), Caller::user("exact"));
+    let client = world.client();
+    let root = Caller::user("root");
+    let exact = Caller::user("exact");
     for n in 0..40 {
         let put = PutRequest { key: bytes(&format!("a{n}")), value: bytes("v"), ..PutRequest::default() };
         client.put(&root, put).await.expect("put");
@@ -80,7 +85,8 @@ async fn a_stream_of_a_range_does_not_outlive_its_permission() {
 #[tokio::test]
 async fn a_range_stream_does_not_outlive_the_time_without_auth() {
     let world = World::populated().await;
-    let (client, root) = (world.client(), Caller::user("root"));
+    let client = world.client();
+    let root = Caller::user("root");
     for n in 0..40 {
         let put = PutRequest { key: bytes(&format!("a{n}")), value: bytes("v"), ..PutRequest::default() };
         client.put(&root, put).await.expect("put");
@@ -102,7 +108,9 @@ async fn a_range_stream_does_not_outlive_the_time_without_auth() {
 #[tokio::test]
 async fn a_running_watcher_outlives_its_permission() {
     let world = World::populated().await;
-    let (client, root, exact) = (world.client(), Caller::user("root"), Caller::user("exact"));
+    let client = world.client();
+    let root = Caller::user("root");
+    let exact = Caller::user("exact");
     let mut stream = client.watch(&exact).await.expect("a stream");
     stream.create(create("a")).await.expect("asked");
     let created = next(&mut stream).await;

@@ -17,7 +17,8 @@ async fn a_signed_token_holds_until_users_or_roles_change() {
     let machine = Machine::new();
     let world = machine.start(signed(None, Some("p256.sec1.key"))).await;
     world.populate().await;
-    let (root, exact) = (world.log_in("root").await, world.log_in("exact").await);
+    let root = world.log_in("root").await;
+    let exact = world.log_in("exact").await;
     assert_eq!(exact.split('.').count(), 3, "{exact}");
     assert_eq!(world.get(Some(&exact), "a").await, Ok(0));
     assert_eq!(world.put(Some(&exact), "b").await, Ok(()));
@@ -45,7 +46,8 @@ async fn a_signed_token_holds_until_users_or_roles_change() {
 async fn a_user_that_is_gone_has_no_rights() {
     let world = Machine::new().start(signed(None, Some("p256.sec1.key"))).await;
     world.populate().await;
-    let (root, exact) = (world.log_in("root").await, world.log_in("exact").await);
+    let root = world.log_in("root").await;
+    let exact = world.log_in("exact").await;
     let request = pb::AuthUserDeleteRequest { name: "exact".to_owned() };
     outcome(world.auth().user_delete(with(Some(&root), request)).await).expect("deleted");
     assert_eq!(world.get(Some(&exact), "a").await, Err(old()));

@@ -39,7 +39,8 @@ async fn a_token_lives_for_its_time_after_each_use() {
     let hand = Arc::new(ManualClock::default());
     let world = World::of(Machine::new().builder(simple()).clock(hand.clone())).await;
     world.populate().await;
-    let (used, idle) = (world.log_in("exact").await, world.log_in("exact").await);
+    let used = world.log_in("exact").await;
+    let idle = world.log_in("exact").await;
     assert_ne!(used, idle);
     for _ in 0..3 {
         hand.turn(Duration::from_secs(299));
@@ -88,7 +89,8 @@ enum Change {
 
 impl Change {
     async fn make(self, world: &World, root: Option<&str>) {
-        let (exact, stranger) = ("exact".to_owned(), "stranger".to_owned());
+        let exact = "exact".to_owned();
+        let stranger = "stranger".to_owned();
         let mut auth = world.auth();
         let password = |name| pb::AuthUserChangePasswordRequest {
             name,
@@ -153,7 +155,8 @@ async fn only_a_new_password_a_deletion_and_disabling_end_tokens() {
     ];
     for (change, outlives) in cases {
         let world = World::populated().await;
-        let (root, exact) = (world.log_in("root").await, world.log_in("exact").await);
+        let root = world.log_in("root").await;
+        let exact = world.log_in("exact").await;
         // A user may always read its own entry, whatever changes.
         let own = || async {
             let request = pb::AuthUserGetRequest { name: "exact".to_owned() };
@@ -188,7 +191,8 @@ async fn tokens_do_not_outlive_the_member() {
 #[tokio::test]
 async fn permissions_change_under_a_living_token() {
     let world = World::populated().await;
-    let (root, exact) = (world.log_in("root").await, world.log_in("exact").await);
+    let root = world.log_in("root").await;
+    let exact = world.log_in("exact").await;
     assert_eq!(world.get(Some(&exact), "x").await, Err(denied()));
     world.grant(Some(&root), "ranger", 0, "x", "").await.expect("granted");
     assert_eq!(world.get(Some(&exact), "x").await, Ok(0), "at once");

@@ -51,7 +51,9 @@ async fn change_password(
     password: &str,
     hashed: &str,
 ) -> Result<(), Refused> {
-    let (name, password, hashed_password) = (name.to_owned(), password.to_owned(), hashed.to_owned());
+    let name = name.to_owned();
+    let password = password.to_owned();
+    let hashed_password = hashed.to_owned();
     let request = pb::AuthUserChangePasswordRequest { name, password, hashed_password };
     outcome(world.auth().user_change_password(with(token, request)).await).map(drop)
 }
@@ -199,7 +201,8 @@ async fn root_cannot_lock_itself_out() {
 #[tokio::test]
 async fn a_user_may_look_at_itself_and_its_roles() {
     let world = World::populated().await;
-    let (exact, root) = (world.log_in("exact").await, world.log_in("root").await);
+    let exact = world.log_in("exact").await;
+    let root = world.log_in("root").await;
     assert_eq!(roles_of(&world, Some(&exact), "exact").await.expect("its own"), ["ranger"]);
     assert_eq!(roles_of(&world, Some(&exact), "root").await, Err(denied()));
     assert_eq!(roles_of(&world, Some(&exact), "nosuch").await, Err(denied()));

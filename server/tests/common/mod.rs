@@ -53,8 +53,9 @@ impl Served {
 /// Serves a small app.
 pub fn serve(config: &Config) -> Served {
     let listeners = Listeners::bind(config).expect("bound");
-    let (addrs, http_addrs, metrics_addrs) =
-        (listeners.addrs(), listeners.http_addrs(), listeners.metrics_addrs());
+    let addrs = listeners.addrs();
+    let http_addrs = listeners.http_addrs();
+    let metrics_addrs = listeners.metrics_addrs();
     let slow_begun = Arc::new(Notify::new());
     let begun = slow_begun.clone();
     let slow = get(|| async move {

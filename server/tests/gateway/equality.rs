@@ -29,7 +29,8 @@ struct Pair {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_answers_equal_grpc_answers() {
-    let (left, right) = (Member::start(loopback()).await, Member::start(loopback()).await);
+    let left = Member::start(loopback()).await;
+    let right = Member::start(loopback()).await;
     let limits = RpcLimits::default();
     let over = Front::new(right.node.client(), limits);
     let sizes = gateway::Sizes { message_bytes_max: limits.message_bytes_max(), bodies_bytes: 16 << 20 };
@@ -97,7 +98,8 @@ impl Pair {
     {
         let plain = serde_json::to_value(&request).expect("JSON");
         let spelt = self.rng.spell(&plain).to_string();
-        let (expected, found) = (self.by_grpc::<A, B>(rpc, request).await, self.by_json(path, &spelt).await);
+        let expected = self.by_grpc::<A, B>(rpc, request).await;
+        let found = self.by_json(path, &spelt).await;
         let (expected, code) = match expected {
             Ok(answer) => (serde_json::to_value(&answer).expect("JSON"), 0),
             Err(status) => (refusal(&status), i32::from(status.code())),

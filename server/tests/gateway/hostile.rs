@@ -45,7 +45,8 @@ const SCRAPS: [&str; 24] = [
 #[test]
 fn random_scraps_are_read_or_refused() {
     let mut rng = Rng::from_seed(Rng::first_seed());
-    let (mut read, mut refused) = (0, 0);
+    let mut read = 0;
+    let mut refused = 0;
     for _ in 0..200_000 {
         let count = rng.below(12);
         let text: String = (0..count).map(|_| *rng.pick(&SCRAPS)).collect();

@@ -59,7 +59,8 @@ async fn tls_and_the_hosts_it_may_be_asked_for() {
     let key = rcgen::KeyPair::generate().expect("a key");
     let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
     let cert = rcgen::CertificateParams::new(names).expect("names").self_signed(&key).expect("signed");
-    let (cert_file, key_file) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+    let cert_file = dir.path().join("cert.pem");
+    let key_file = dir.path().join("key.pem");
     std::fs::write(&cert_file, cert.pem()).expect("written");
     std::fs::write(&key_file, key.serialize_pem()).expect("written");
     let config = Config {

@@ -148,7 +148,8 @@ async fn the_oldest_backups_go_and_other_files_stay() {
     let world = World::keeping(2);
     fs::create_dir(world.dir()).expect("made");
     let node = world.start().await;
-    let (cluster, made_at_s) = (node.ids().cluster, 1_700_000_000);
+    let cluster = node.ids().cluster;
+    let made_at_s = 1_700_000_000;
     let others = [
         Name { cluster: 7, incarnation: 0, revision: 3, made_at_s },
         // Backups of another cluster with the same id, and one without an incarnation and with a higher

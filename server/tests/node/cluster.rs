@@ -134,8 +134,8 @@ async fn one_image_is_enough_while_clients_write() {
     let mut machines = machines();
     for machine in &mut machines {
         machine.config.media = Some(Media::SdBasic);
-        (machine.config.heartbeat, machine.config.election) =
-            (Some(Duration::from_millis(100)), Some(SECOND));
+        machine.config.heartbeat = Some(Duration::from_millis(100));
+        machine.config.election = Some(SECOND);
     }
     let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
     for node in [&first, &second, &third] {
@@ -155,7 +155,8 @@ async fn one_image_is_enough_while_clients_write() {
     let follows = async {
         let mut in_a_row = 0;
         while in_a_row < 10 {
-            let (client, caller) = (third.client(), anyone());
+            let client = third.client();
+            let caller = anyone();
             let read = client.range(&caller, get("k1"), Default::default());
             let is_soon = matches!(tokio::time::timeout(SECOND / 2, read).await, Ok(Ok(_)));
             in_a_row = if is_soon { in_a_row + 1 } else { 0 };
@@ -174,7 +175,8 @@ async fn one_image_is_enough_while_clients_write() {
 /// A member that forwards a grant may apply it before the leader does, and answer the client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_knows_a_lease_that_it_has_not_applied() {
-    let (machines, held) = (machines(), [0; 3].map(|_| PausableApply::default()));
+    let machines = machines();
+    let held = [0; 3].map(|_| PausableApply::default());
     let start = |at: usize| machines[at].builder().threads(Arc::new(held[at].clone())).build();
     let (first, second, third) = tokio::join!(start(0), start(1), start(2));
     let nodes = [first, second, third].map(|node| node.expect("the node starts"));
@@ -184,7 +186,8 @@ async fn a_leader_knows_a_lease_that_it_has_not_applied() {
     let caller = anyone();
     let leader = nodes[0].client().status(&caller).await.expect("answered").body.leader;
     let at = nodes.iter().position(|node| node.ids().member == leader).expect("one of them leads");
-    let (leader, other) = (nodes[at].client(), nodes[(at + 1) % 3].client());
+    let leader = nodes[at].client();
+    let other = nodes[(at + 1) % 3].client();
     // The new leader has taken over the leases.
     within("it keeps them", leader.lease_grant(&caller, LeaseId(1), 60)).await.expect("granted");
     assert!(leader.lease_time_to_live(&caller, LeaseId(1), false).await.expect("answered").body.ttl_s > 0);
@@ -207,10 +210,11 @@ async fn a_leader_knows_a_lease_that_it_has_not_applied() {
 /// voter must not take its own state for the newest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_learner_reads_what_the_learner_acknowledged() {
-    let (mut machines, apply) = (machines(), PausableApply::default());
+    let mut machines = machines();
+    let apply = PausableApply::default();
     let caller = anyone();
-    let (founder, joins) =
-        (machines[0].config.cluster.initial[0].clone(), machines[1].config.cluster.initial[1].clone());
+    let founder = machines[0].config.cluster.initial[0].clone();
+    let joins = machines[1].config.cluster.initial[1].clone();
     machines[0].config.cluster.initial = vec![founder.clone()];
     let leader =
         machines[0].builder().threads(Arc::new(apply.clone())).build().await.expect("the node starts");

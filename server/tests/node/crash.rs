@@ -80,7 +80,8 @@ impl Machine {
     fn load(&self, client: &Client, round: u64) -> tokio::task::JoinSet<()> {
         let mut writers = tokio::task::JoinSet::new();
         for writer in 0..WRITERS {
-            let (client, acknowledged) = (client.clone(), self.acknowledged.clone());
+            let client = client.clone();
+            let acknowledged = self.acknowledged.clone();
             writers.spawn(async move {
                 let key = format!("writer{writer}");
                 for n in 1.. {

@@ -17,13 +17,15 @@ const VALUE_BYTES: usize = 1 << 20;
 /// and refuse all writes for ever, since there would be nothing left to flush.
 #[tokio::test]
 async fn the_log_purges_what_the_engine_has_flushed_by_itself() {
-    let (disk, engine) = (SimDisk::new(1), Mem::new());
+    let disk = SimDisk::new(1);
+    let engine = Mem::new();
     let config = Config { quota_bytes: -1, ..Config::default() };
     let builder = Node::builder().config(config).data_dir("/data").in_process_only();
     let builder = builder.storage(Arc::new(disk.clone()), engine.clone());
     let node = builder.build().await.expect("the node starts");
     node.ready(PATIENCE).await.expect("the node gets ready");
-    let (client, value) = (node.client(), "v".repeat(VALUE_BYTES));
+    let client = node.client();
+    let value = "v".repeat(VALUE_BYTES);
     for number in 0..PUTS {
         let begun = Instant::now();
         loop {

@@ -58,7 +58,9 @@ async fn what_makes_room_goes_on(client: &Client, lease: LeaseId, acknowledged: 
 }
 
 async fn positions(seed: u64, count: u64) {
-    let (disk, engine, mut rng) = (SimDisk::new(seed), Mem::new(), Rng::new(seed));
+    let disk = SimDisk::new(seed);
+    let engine = Mem::new();
+    let mut rng = Rng::new(seed);
     let node = node_on(&disk, &engine).await;
     let client = node.client();
     let lease = client.lease_grant(&anyone(), LeaseId::NONE, 600).await.expect("granted").body.id;

@@ -80,7 +80,9 @@ fn guards_are_dropped_outside_async_code_and_after_shutdown() {
     let (dir, node) = runtime.block_on(fresh_node());
     let client = node.client();
     let lock = |name: &'static str| runtime.block_on(client.acquire_lock(name, LONG)).expect("locked");
-    let (early, released, late) = (lock("early"), lock("released"), lock("late"));
+    let early = lock("early");
+    let released = lock("released");
+    let late = lock("late");
     drop(early);
     runtime.block_on(async {
         until_keys(&client, "early/", 0).await;
@@ -111,7 +113,8 @@ async fn a_lock_is_handed_on_in_order_with_rising_fencing_revisions() {
     let third = waiter(&client, LONG);
     until_keys(&client, "door/", 3).await;
     assert!(!second.is_finished() && holds(&client, first.fence()).await);
-    let (fence, revision) = (first.fence(), first.fencing_revision());
+    let fence = first.fence();
+    let revision = first.fencing_revision();
     drop(first);
     let second = outcome(second).await.expect("locked");
     assert!(second.fencing_revision() > revision && !holds(&client, fence).await && !third.is_finished());
@@ -225,7 +228,8 @@ async fn a_waiter_survives_the_raft_leader_and_a_holder_without_quorum_loses_the
     }
     let raft_leader = nodes[0].client().status(&anyone()).await.expect("answered").body.leader;
     let at = nodes.iter().position(|node| node.ids().member == raft_leader).expect("the leader");
-    let (doomed, client) = (nodes.remove(at), nodes[0].client());
+    let doomed = nodes.remove(at);
+    let client = nodes[0].client();
     let first = doomed.client().acquire_lock("door", SHORT).await.expect("locked");
     let waits = waiter(&client, TTL);
     until_keys(&client, "door/", 2).await;

@@ -175,7 +175,8 @@ const LOOKED: Duration = Duration::from_secs(6);
 /// Waits until the node has checked its leases: one lease ends, and then another. Whatever the first check
 /// proposed is applied when the second lease has ended. Returns how many commands this took.
 async fn until_looked(node: &Node, clock: &ManualClock) -> u64 {
-    let (client, begun) = (node.client(), Instant::now());
+    let client = node.client();
+    let begun = Instant::now();
     let canaries = [LeaseId(101), LeaseId(102)];
     for canary in canaries {
         client.lease_grant(&anyone(), canary, 2).await.expect("granted");
@@ -199,7 +200,8 @@ async fn applied(node: &Node) -> u64 {
 async fn a_checkpoint_outlives_a_restart_and_a_renewal_takes_it_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let (node, clock) = by_hand(dir.path(), true).await;
-    let (idle, busy) = (LeaseId(1), LeaseId(2));
+    let idle = LeaseId(1);
+    let busy = LeaseId(2);
     for id in [idle, busy] {
         node.client().lease_grant(&anyone(), id, 1000).await.expect("granted");
     }
@@ -217,7 +219,8 @@ async fn a_checkpoint_outlives_a_restart_and_a_renewal_takes_it_back() {
     node.shutdown().await;
 
     let (node, _clock) = by_hand(dir.path(), true).await;
-    let (left, whole) = (left_of(&node, idle).await, left_of(&node, busy).await);
+    let left = left_of(&node, idle).await;
+    let whole = left_of(&node, busy).await;
     // The result is never less than the remaining time, and at most an election longer.
     assert!((600..=602).contains(&left), "{left}");
     assert!((1000..=1002).contains(&whole), "{whole}");
@@ -288,12 +291,15 @@ async fn the_end_of_a_lease_without_keys_goes_with_a_write() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path()).await;
     let client = node.client();
-    let (entries, flushes) = ("bramble_log_entries_total ", "bramble_flushes_total{cause=\"log\"} ");
+    let entries = "bramble_log_entries_total ";
+    let flushes = "bramble_flushes_total{cause=\"log\"} ";
     for round in 1.. {
         let mut last = Instant::now();
         client.lease_grant(&anyone(), LeaseId(round), 2).await.expect("granted");
         let before = (counted(&node, entries), counted(&node, flushes));
-        let (begun, mut puts, mut longest) = (Instant::now(), 0, Duration::ZERO);
+        let begun = Instant::now();
+        let mut puts = 0;
+        let mut longest = Duration::ZERO;
         while !client.leases(&anyone()).await.expect("answered").body.is_empty() {
             assert!(begun.elapsed() < PATIENCE, "it does not end");
             hang(&client, "k", LeaseId::NONE).await;
@@ -321,7 +327,8 @@ async fn leases_that_end_together_are_written_together() {
     let caller = anyone();
     let grants = (0..LEASES).map(|_| client.lease_grant(&caller, LeaseId::NONE, 2));
     futures_util::future::try_join_all(grants).await.expect("granted");
-    let (entries, flushes) = ("bramble_log_entries_total ", "bramble_flushes_total{cause=\"log\"} ");
+    let entries = "bramble_log_entries_total ";
+    let flushes = "bramble_flushes_total{cause=\"log\"} ";
     let before = (counted(&node, entries), counted(&node, flushes));
     clock.run();
     let begun = Instant::now();
@@ -329,7 +336,8 @@ async fn leases_that_end_together_are_written_together() {
         assert!(begun.elapsed() < PATIENCE, "they do not end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let (entries, flushes) = (counted(&node, entries) - before.0, counted(&node, flushes) - before.1);
+    let entries = counted(&node, entries) - before.0;
+    let flushes = counted(&node, flushes) - before.1;
     println!("{entries} entries in {flushes} flushes");
     assert_eq!(entries, LEASES);
     // The log may begin to write before all revokes are proposed.

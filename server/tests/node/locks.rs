@@ -31,7 +31,8 @@ fn waiter(client: &Client, lease: LeaseId) -> JoinHandle<Result<Bytes, ContestEr
 }
 
 fn campaigner(client: &Client, lease: LeaseId, value: &str) -> JoinHandle<Result<LeaderKey, ContestError>> {
-    let (client, value) = (client.clone(), Bytes::copy_from_slice(value.as_bytes()));
+    let client = client.clone();
+    let value = Bytes::copy_from_slice(value.as_bytes());
     let name = Bytes::from_static(b"throne");
     tokio::spawn(async move { client.campaign(&anyone(), &name, lease, value).await.map(|won| won.body) })
 }
@@ -59,8 +60,9 @@ async fn a_lock_is_held_by_one_and_handed_on_in_turn() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path()).await;
     let client = node.client();
-    let (first, second, third) =
-        (lease(&client, 60).await, lease(&client, 60).await, lease(&client, 60).await);
+    let first = lease(&client, 60).await;
+    let second = lease(&client, 60).await;
+    let third = lease(&client, 60).await;
     let key = locked(&client, first).await;
     assert_eq!(key, format!("door/{:x}", first.0));
     assert_eq!(locked(&client, first).await, key, "the same lease again answers at once");
@@ -90,7 +92,8 @@ async fn two_competitors_never_hold_a_lock_together() {
     let inside = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let mut turns = tokio::task::JoinSet::new();
     for _ in 0..2 {
-        let (client, inside) = (node.client(), inside.clone());
+        let client = node.client();
+        let inside = inside.clone();
         turns.spawn(async move {
             for _ in 0..40 {
                 let key = locked(&client, LeaseId::NONE).await;
@@ -137,7 +140,8 @@ async fn the_end_of_a_lease_hands_over() {
     let dir = tempfile::tempdir().expect("a directory");
     let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
-    let (short, long) = (lease(&client, 2).await, lease(&client, 60).await);
+    let short = lease(&client, 2).await;
+    let long = lease(&client, 60).await;
     locked(&client, short).await;
     clock.run();
     let next = ended(waiter(&client, long)).await.expect("locked once the first lease ended");
@@ -183,7 +187,8 @@ async fn an_election_has_one_leader_whose_values_are_observed() {
         assert!(leader.header.revision >= leader.body.mod_revision);
         String::from_utf8_lossy(&leader.body.value).into_owned()
     };
-    let (first, second) = (lease(&client, 60).await, lease(&client, 60).await);
+    let first = lease(&client, 60).await;
+    let second = lease(&client, 60).await;
     let leads = ended(campaigner(&client, first, "one")).await.expect("won");
     assert_eq!((leads.key.as_ref(), leads.lease), (format!("throne/{:x}", first.0).as_bytes(), first));
     assert_eq!(seen().await, "one");
@@ -294,7 +299,8 @@ async fn waiting_clients_take_no_memory() {
     let value = "v".repeat(100_000);
     let leads = ended(campaigner(&client, lease(&client, 60).await, &value)).await.expect("won");
     let permit = share.permit(Kind::Requests).expect("a permit");
-    let (counted, own) = (Caller { place: Some(permit), ..anyone() }, lease(&client, 60).await);
+    let counted = Caller { place: Some(permit), ..anyone() };
+    let own = lease(&client, 60).await;
     let waits = tokio::spawn({
         let client = client.clone();
         async move { client.campaign(&counted, &name, own, "mine".into()).await }

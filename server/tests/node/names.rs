@@ -36,7 +36,8 @@ async fn earlier_functions_do_the_same() {
     assert_eq!((share.places(), share.open_calls()), (1, 1));
     let dir = tempfile::tempdir().expect("a temporary directory");
     let node = start(dir.path()).await;
-    let (earlier, now) = (node.client().desks(), node.client().blocking_pool());
+    let earlier = node.client().desks();
+    let now = node.client().blocking_pool();
     assert_eq!(format!("{earlier:?}"), format!("{now:?}"));
     node.shutdown().await;
 }

@@ -39,10 +39,12 @@ async fn a_write_for_another_term_is_not_made() {
     let ear = Arc::new(RecordingNet::default());
     let node = builder(dir.path()).net(ear.clone()).build().await.expect("the node starts");
     node.ready(PATIENCE).await.expect("it leads");
-    let (ids, term) = (node.ids(), put_and_term(&node).await);
+    let ids = node.ids();
+    let term = put_and_term(&node).await;
     let inbox = ear.0.lock().expect("no panic").clone().expect("it listens");
     for (asked, outcome, value) in [(term - 1, Outcome::NotLeader, "1"), (term, Outcome::Taken, "2")] {
-        let (request, action) = (RequestId { member: 9, counter: 1 }, Action::Put(put("k", "2")));
+        let request = RequestId { member: 9, counter: 1 };
+        let action = Action::Put(put("k", "2"));
         let command =
             Command { request, origin: Origin::default(), required_version: 1, fence_term: None, action };
         let propose = Propose { term: asked, command: codec::encode(&command) };

@@ -71,7 +71,8 @@ async fn read_all(
     mut stream: RangeStream,
     mut between: impl AsyncFnMut(),
 ) -> (Vec<usize>, Vec<KeyValue>, RangeEndOfStream) {
-    let (mut sizes, mut kvs) = (Vec::new(), Vec::new());
+    let mut sizes = Vec::new();
+    let mut kvs = Vec::new();
     loop {
         let chunk = within("a chunk", stream.next()).await.expect("a chunk").expect("no error");
         sizes.push(chunk.kvs.len());
@@ -180,7 +181,8 @@ async fn compaction_passes_a_stream_that_has_not_begun() {
     let pinned = put_at(&client, "k", "v").await;
     let caller = anyone();
     let open = || client.range_stream(&caller, RangeRequest::new(everything()), Default::default());
-    let (mut in_time, mut late) = (open().await.expect("a stream"), open().await.expect("a stream"));
+    let mut in_time = open().await.expect("a stream");
+    let mut late = open().await.expect("a stream");
     let newest = put_at(&client, "k", "w").await;
     let whole = in_time.next().await.expect("a chunk").expect("no error");
     assert_eq!(whole.kvs[0].value, "v", "the revision is the one of the opening");

@@ -80,7 +80,8 @@ async fn fill(client: &Client) -> u64 {
 async fn a_full_store_refuses_writes_and_takes_them_back_when_there_is_space() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = with_quota(dir.path(), QUOTA_BYTES).await;
-    let (client, member) = (node.client(), node.ids().member);
+    let client = node.client();
+    let member = node.ids().member;
     let lease = client.lease_grant(&anyone(), LeaseId::NONE, 600).await.expect("granted").body;
     put_at(&client, "kept", "v").await;
     let filled = fill(&client).await;
@@ -142,7 +143,8 @@ async fn what_makes_room_goes_on(client: &Client, lease: Granted) {
 async fn a_requested_alarm_stays() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = with_quota(dir.path(), QUOTA_BYTES).await;
-    let (client, member) = (node.client(), node.ids().member);
+    let client = node.client();
+    let member = node.ids().member;
     let raise = AlarmChange::Activate { member, kind: AlarmKind::NoSpace };
     let raised = client.change_alarm(&anyone(), Some(raise)).await.expect("raised").body;
     assert_eq!(raised, [(member, AlarmKind::NoSpace)]);
@@ -168,7 +170,8 @@ async fn a_requested_alarm_stays() {
 async fn corruption_stops_writes_of_every_kind() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path()).await;
-    let (client, member) = (node.client(), node.ids().member);
+    let client = node.client();
+    let member = node.ids().member;
     put_at(&client, "k", "v").await;
     let raise = AlarmChange::Activate { member, kind: AlarmKind::Corrupt };
     client.change_alarm(&anyone(), Some(raise)).await.expect("raised");

@@ -26,7 +26,8 @@ async fn the_first_answer_comes_soon_on_an_empty_directory() {
 async fn a_restart_keeps_everything() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path()).await;
-    let (ids, term) = (node.ids(), node.client().header().raft_term);
+    let ids = node.ids();
+    let term = node.client().header().raft_term;
     for n in 0..300 {
         put_at(&node.client(), &format!("k{n:03}"), &n.to_string()).await;
     }
@@ -105,7 +106,8 @@ async fn a_second_node_on_the_directory_is_refused() {
 
 #[tokio::test]
 async fn a_port_in_use_is_refused_with_its_address() {
-    let (one, two) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let one = tempfile::tempdir().expect("a directory");
+    let two = tempfile::tempdir().expect("a directory");
     let node = Node::builder().data_dir(one.path()).client_addr("127.0.0.1:0").build().await.expect("starts");
     let addr = node.client_addrs()[0].to_string();
     let second = Node::builder().data_dir(two.path()).client_addr(addr.clone()).build().await;

@@ -169,7 +169,8 @@ async fn a_large_response_is_split_when_that_is_allowed() {
     };
     stream.create(create).await.expect("asked");
     assert!(next(&mut stream).await.created);
-    let (mut events, mut pieces) = (0, 0);
+    let mut events = 0;
+    let mut pieces = 0;
     while events < 4 {
         let response = next(&mut stream).await;
         events += response.events.len();
@@ -207,7 +208,8 @@ async fn streams_end_with_the_node_and_shutdown_is_quick() {
 async fn a_large_revision_is_one_response_between_its_neighbours() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path()).await;
-    let (client, value) = (node.client(), "v".repeat(500_000));
+    let client = node.client();
+    let value = "v".repeat(500_000);
     for number in 0..24 {
         put_at(&client, &format!("k{number:02}"), &value).await;
     }

@@ -77,7 +77,8 @@ fn log_bytes(node: &Node, window: &str) -> u64 {
 
 /// Makes 20 puts of the same size, and returns their bytes.
 async fn put_pods(node: &Node) -> u64 {
-    let (key, value) = ("/registry/pods/default/web-", "v".repeat(1000));
+    let key = "/registry/pods/default/web-";
+    let value = "v".repeat(1000);
     for n in 10..30 {
         put_at(&node.client(), &format!("{key}{n}"), &value).await;
     }
@@ -86,7 +87,8 @@ async fn put_pods(node: &Node) -> u64 {
 
 #[tokio::test]
 async fn counts_outlive_a_restart_and_go_into_their_days() {
-    let (dir, clock) = (tempfile::tempdir().expect("a directory"), Arc::new(ManualClock::default()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let clock = Arc::new(ManualClock::default());
     let node = ready(builder(dir.path()), &clock).await;
     let bytes = put_pods(&node).await;
     assert_eq!((count(&node, "today", "user_bytes"), count(&node, "today", "writes")), (bytes, 20));
@@ -100,7 +102,8 @@ async fn counts_outlive_a_restart_and_go_into_their_days() {
     // By now, the node has applied again everything that the engine had not flushed.
     assert_eq!((count(&node, "7d", "user_bytes"), count(&node, "7d", "writes")), (bytes, 20));
     assert_eq!((count(&node, "today", "user_bytes"), count(&node, "today", "writes")), (0, 0));
-    let (today, week) = (log_bytes(&node, "today"), log_bytes(&node, "7d"));
+    let today = log_bytes(&node, "today");
+    let week = log_bytes(&node, "7d");
     assert!(week - today >= logged, "{week} in the week, {today} of them today, {logged} the day before");
     put_at(&node.client(), "/registry/pods/default/web-30", &"v".repeat(1000)).await;
     assert_eq!(count(&node, "today", "writes"), 1);
@@ -116,7 +119,9 @@ async fn counts_outlive_a_restart_and_go_into_their_days() {
 
 #[tokio::test]
 async fn a_crash_loses_only_the_latest_statistics() {
-    let (disk, engine, clock) = (SimDisk::new(7), Mem::new(), Arc::new(ManualClock::default()));
+    let disk = SimDisk::new(7);
+    let engine = Mem::new();
+    let clock = Arc::new(ManualClock::default());
     let node = ready(simulated(&disk, &engine), &clock).await;
     let bytes = put_pods(&node).await;
     let again = ready(simulated(&disk.survivor(), &engine.survivor()), &clock).await;
@@ -137,7 +142,9 @@ async fn a_crash_loses_only_the_latest_statistics() {
 
 #[tokio::test]
 async fn an_idle_node_writes_nothing_for_its_account() {
-    let (disk, engine, clock) = (SimDisk::new(8), Mem::new(), Arc::new(ManualClock::default()));
+    let disk = SimDisk::new(8);
+    let engine = Mem::new();
+    let clock = Arc::new(ManualClock::default());
     let node = ready(simulated(&disk, &engine), &clock).await;
     put_pods(&node).await;
     // The node fills the second half of the ring while it is idle.
@@ -180,7 +187,8 @@ fn device(dir: &Path, sectors_written: u64) -> std::path::PathBuf {
 
 #[tokio::test]
 async fn the_lifetime_estimate_of_a_device_says_if_it_is_a_guess() {
-    let (dir, clock) = (tempfile::tempdir().expect("a directory"), Arc::new(ManualClock::default()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let clock = Arc::new(ManualClock::default());
     let folder = device(dir.path(), 0);
     let config = Config { media: Some(Media::SdA1), ..Config::default() };
     let start = |config: Config| {

@@ -127,7 +127,8 @@ pub(crate) fn values(sequence: AnyRef<'_>) -> Option<Vec<AnyRef<'_>>> {
 
 /// Returns the elements in the content of a DER sequence.
 pub(crate) fn values_in(content: &[u8]) -> Option<Vec<AnyRef<'_>>> {
-    let (mut reader, mut found) = (SliceReader::new(content).ok()?, Vec::new());
+    let mut reader = SliceReader::new(content).ok()?;
+    let mut found = Vec::new();
     while !reader.is_finished() {
         found.push(AnyRef::decode(&mut reader).ok()?);
     }

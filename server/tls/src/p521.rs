@@ -31,7 +31,8 @@ pub(crate) const MAPPING: &[(SignatureScheme, &[&dyn SignatureVerificationAlgori
 
 /// Returns the hash, padded with leading zeros to the size of a field element.
 fn hash<D: Digest>(message: &[u8]) -> [u8; FIELD_BYTES] {
-    let (mut number, hash) = ([0; FIELD_BYTES], D::digest(message));
+    let mut number = [0; FIELD_BYTES];
+    let hash = D::digest(message);
     number[FIELD_BYTES - hash.len()..].copy_from_slice(&hash);
     number
 }

@@ -33,7 +33,8 @@ pub(crate) fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
     // Text from an environment variable or a JSON value may contain the literal escape sequence `\n` instead of a
     // newline.
     let text = text(bytes).replace("\\n", "\n").replace("\\r", "\n");
-    let (mut rest, mut found) = (text.as_str(), Vec::new());
+    let mut rest = text.as_str();
+    let mut found = Vec::new();
     while let Some((_, begun)) = rest.split_once(BEGIN) {
         let (label, body) = begun.split_once(DASHES).ok_or("a PEM BEGIN line is incomplete")?;
         let (body, behind) = body.split_once(END).ok_or_else(|| format!("the {label} block is truncated"))?;

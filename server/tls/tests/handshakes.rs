@@ -172,7 +172,8 @@ fn nobody_else_is_let_in() {
 #[test]
 fn the_certificate_that_the_key_belongs_to_comes_first() {
     let text = [file("ca.pem"), file("server.pem")].concat();
-    let (chain, key) = (certificates(&text).expect("two"), private_key(&file("server.key")).expect("a key"));
+    let chain = certificates(&text).expect("two");
+    let key = private_key(&file("server.key")).expect("a key");
     let shown = certified(chain.clone(), &key).expect("a pair").cert;
     assert_eq!(shown, [chain[1].clone(), chain[0].clone()]);
     let other = private_key(&file("alone.key")).expect("a key");

@@ -48,7 +48,8 @@ impl KeyAndCertificate {
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?.with_no_client_auth();
         let mut config = builder.with_single_cert(vec![self.certificate()?], key).map_err(unusable)?;
-        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         Ok(config)
     }
 }

@@ -123,7 +123,8 @@ async fn connect(
     known: Option<SocketAddr>,
 ) -> Result<TlsStream<TcpStream>, WitnessError> {
     let config = client_config(pin).map_err(|error| WitnessError::Unreachable(error.to_string()))?;
-    let (tls, mut attempts) = (TlsConnector::from(Arc::new(config)), JoinSet::new());
+    let tls = TlsConnector::from(Arc::new(config));
+    let mut attempts = JoinSet::new();
     let open = |remote: SocketAddr, delay| {
         let tls = tls.clone();
         async move {
@@ -136,7 +137,8 @@ async fn connect(
     if let Some(remote) = known {
         attempts.spawn(open(remote, Duration::ZERO));
     }
-    let (mut lookup, mut is_resolving) = (std::pin::pin!(lookup_host(address)), true);
+    let mut lookup = std::pin::pin!(lookup_host(address));
+    let mut is_resolving = true;
     let mut error = WitnessError::Unreachable(format!("{address} has no IP address"));
     loop {
         tokio::select! {

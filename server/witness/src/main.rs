@@ -98,8 +98,8 @@ fn run(data_dir: &Path, listen: &str) -> MainResult {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.max_blocking_threads(DISK_THREADS).enable_all().build()?.block_on(async {
-        let (mut terminate, mut interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
         log(&format!("listening at {address}; records: {}", records.len()));
         tokio::select! {
@@ -163,7 +163,8 @@ fn list(data_dir: &Path) -> MainResult {
 }
 
 fn forget(data_dir: &Path, record: &str) -> MainResult {
-    let (directory, id) = (open(data_dir)?, u64::from_str_radix(record.trim(), 16).ok());
+    let directory = open(data_dir)?;
+    let id = u64::from_str_radix(record.trim(), 16).ok();
     let listed = directory.list()?.into_iter().find(|listed| Some(listed.id) == id);
     let listed = listed
         .ok_or_else(|| format!("there is no record {record:?}; `bramble-witness list` shows the ids"))?;

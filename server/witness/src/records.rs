@@ -50,7 +50,8 @@ impl Directory {
     /// # Errors
     /// A write has failed. The witness must exit, because it cannot tell what is on the disk.
     pub(crate) fn execute(&self, request: Request) -> Result<Result<Reply, Denial>, DirectoryError> {
-        let (path, secret) = (self.record_path(request.id), request.secret.hashed());
+        let path = self.record_path(request.id);
+        let secret = request.secret.hashed();
         let file = match (self.read(request.id), request.action) {
             (Ok(file), _) if file.secret == secret => file,
             (Ok(_), _) => return Ok(Err(Denial::NoRecord)),

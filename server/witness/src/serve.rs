@@ -61,7 +61,8 @@ pub async fn serve(directory: Directory, listener: TcpListener, report: fn(&str)
         Ok(config) => TlsAcceptor::from(Arc::new(config)),
         Err(error) => return error,
     };
-    let (locks, has_failed) = (std::array::from_fn(|_| Mutex::new(())), AtomicBool::new(false));
+    let locks = std::array::from_fn(|_| Mutex::new(()));
+    let has_failed = AtomicBool::new(false);
     let server = Arc::new(Server {
         last_write: Mutex::default(),
         directory,

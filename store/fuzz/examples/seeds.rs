@@ -89,14 +89,16 @@ fn rows() -> std::io::Result<()> {
     for (number, line) in text.lines().enumerate() {
         let mut words = line.split(' ');
         let family = u8::from(words.next() == Some("Idx"));
-        let (name, value) = (unhex(words.next().unwrap_or("")), unhex(words.next().unwrap_or("")));
+        let name = unhex(words.next().unwrap_or(""));
+        let value = unhex(words.next().unwrap_or(""));
         all.byte(family).part(&name).part(&value);
         let mut one = Input::default();
         save("rows", &format!("golden-{number:02}"), &one.byte(family).part(&name).part(&value).bytes)?;
     }
     save("rows", "golden-all", &all.bytes)?;
     // Found by fuzzing: too short for its revision.
-    let (mut short, name) = (Input::default(), b"ka\0\x01-\xff\xff\x10\0\0\0\0\0\0\0\x03");
+    let mut short = Input::default();
+    let name = b"ka\0\x01-\xff\xff\x10\0\0\0\0\0\0\0\x03";
     save("rows", "short-version-row", &short.byte(1).part(name).part(&[2, 2, 7]).bytes)
 }
 
@@ -170,7 +172,8 @@ fn bbolt() -> std::io::Result<()> {
     rows.push(("authUsers", b"root".to_vec(), encode_user(&user)));
     for (main, version) in [(2_i64, 1), (3, 2), (4, 0), (5, 1)] {
         let create_revision = if main < 4 { 2 } else { main };
-        let (key, lease) = ("k".into(), LeaseId(7));
+        let key = "k".into();
+        let lease = LeaseId(7);
         let (mark, kv) = match version {
             0 => (&b"t"[..], KeyValue { key, ..KeyValue::default() }),
             _ => (
@@ -307,10 +310,12 @@ fn payload(block: &[u8]) -> Option<&[u8]> {
 }
 
 fn data_dir() -> std::io::Result<()> {
-    let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+    let disk = SimDisk::new(1);
+    let dir = Path::new("/data");
     let ids = Ids { cluster: 1, member: 0x8e9e_05c5_2164_694d, instance: 3 };
     DataDir::open(Arc::new(disk.clone()), dir, ids).expect("an empty disk");
-    let (format, identity) = (disk.contents(&dir.join("FORMAT"))?, disk.contents(&dir.join("IDENTITY"))?);
+    let format = disk.contents(&dir.join("FORMAT"))?;
+    let identity = disk.contents(&dir.join("IDENTITY"))?;
     let mut whole = Input::default();
     save("data_dir", "whole", &whole.part(&format).part(&identity).bytes)?;
     let mut half = Input::default();

@@ -34,7 +34,8 @@ fn rows(parts: &mut Parts<'_>) -> Batch {
     let mut changes = vec![format];
     while !parts.is_empty() && changes.len() < 64 {
         let family = if parts.byte() % 2 == 0 { Family::Rev } else { Family::Idx };
-        let (key, value) = (parts.bytes(), parts.bytes());
+        let key = parts.bytes();
+        let value = parts.bytes();
         let value = Some(Bytes::copy_from_slice(value));
         changes.push(Change { family, key: Bytes::copy_from_slice(key), value });
     }

@@ -39,7 +39,8 @@ impl Log {
     }
 
     fn step(&mut self, parts: &mut Parts<'_>) {
-        let (kind, odd) = (parts.byte(), parts.byte());
+        let kind = parts.byte();
+        let odd = parts.byte();
         match kind % 8 {
             0 => self.file(),
             1 => {

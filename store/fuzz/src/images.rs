@@ -13,7 +13,8 @@ pub fn of(parts: &mut Parts<'_>) -> Vec<u8> {
     let mut image = Image { file: MAGIC.to_vec(), ..Image::default() };
     let count = parts.byte() % 16;
     for _ in 0..count {
-        let (kind, contents) = (parts.byte(), parts.bytes());
+        let kind = parts.byte();
+        let contents = parts.bytes();
         image.block(kind, contents);
     }
     let mut file = image.end();
@@ -50,7 +51,8 @@ impl Image {
             2 => self.count_table(contents),
             3 => {
                 let mut rows = Rows(contents);
-                let (main, mark) = (rows.number(), rows.number());
+                let main = rows.number();
+                let mark = rows.number();
                 self.history.extend([self.link(), varint(main), varint(mark >> 1)].concat());
                 self.histories += 1;
                 self.totals[1] += Rows(contents).count(|rows| {

@@ -12,7 +12,8 @@ const PAGE_BYTES: usize = 512;
 
 /// The file.
 pub fn of(parts: &mut Parts<'_>) -> Vec<u8> {
-    let (root, count) = (parts.byte(), parts.byte() % 32);
+    let root = parts.byte();
+    let count = parts.byte() % 32;
     let mut file = vec![0; 2 * PAGE_BYTES];
     for number in 2..2 + usize::from(count) {
         let begins = file.len();
@@ -39,10 +40,12 @@ fn page(parts: &mut Parts<'_>, number: usize, kind: u8, overflow: u8, file: &mut
     file.extend(if kind == 1 { 1_u16 } else { 2 }.to_le_bytes());
     file.extend((count as u16).to_le_bytes());
     file.extend(u32::from(overflow).to_le_bytes());
-    let (mut heads, mut data) = (Vec::new(), Vec::new());
+    let mut heads = Vec::new();
+    let mut data = Vec::new();
     for at in 0..count {
         let link = parts.byte();
-        let (key, value) = (parts.bytes(), if kind == 1 { &[][..] } else { parts.bytes() });
+        let key = parts.bytes();
+        let value = if kind == 1 { &[][..] } else { parts.bytes() };
         let position = (16 * (count - at) + data.len()) as u32;
         if kind == 1 {
             heads.extend([position, key.len() as u32, u32::from(link), 0].map(u32::to_le_bytes).concat());

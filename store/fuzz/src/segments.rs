@@ -89,7 +89,8 @@ impl Header {
     fn bend(&mut self, parts: &mut Parts<'_>) {
         let large = |byte: u8| if byte < 128 { u64::from(byte) } else { u64::MAX - u64::from(255 - byte) };
         for _ in 0..parts.byte() % 8 {
-            let (field, value) = (parts.byte() % 20, parts.byte());
+            let field = parts.byte() % 20;
+            let value = parts.byte();
             match field {
                 0 => self.align = 1 << (value % 32),
                 1 => self.number = value.into(),
@@ -166,7 +167,8 @@ fn frame(parts: &mut Parts<'_>, header: &Header, chain: &mut Chain, bytes: &mut 
         seal_block(bytes, number);
         crc.update(&bytes[number * BLOCK + 16..number * BLOCK + 20]);
     }
-    (chain.crc, chain.sequence) = (crc.finalize(), sequence.wrapping_add(1));
+    chain.crc = crc.finalize();
+    chain.sequence = sequence.wrapping_add(1);
     // Sometimes a gap.
     at + blocks + usize::from(odd >> 2 & 1)
 }

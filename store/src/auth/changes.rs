@@ -23,7 +23,8 @@ impl<V: Read> Users<'_, V> {
             AuthChange::Authenticate { .. } => {}
             AuthChange::UserAdd { name, password, no_password } => {
                 let password = if *no_password { bytes::Bytes::new() } else { password.clone() };
-                let (name, no_password) = (name.clone(), *no_password);
+                let name = name.clone();
+                let no_password = *no_password;
                 self.user_add(User { name, password, no_password, roles: Vec::new() })?;
             }
             AuthChange::UserDelete { name } => return self.user_delete(name).map(Some),

@@ -84,7 +84,9 @@ pub fn decode_role(bytes: &[u8]) -> Option<Role> {
 
 /// Decodes a permission. Returns `None` if `bytes` is malformed.
 pub(crate) fn decode_permission(bytes: &[u8]) -> Option<Permission> {
-    let (mut kind, mut key, mut range_end) = (0, Bytes::new(), Bytes::new());
+    let mut kind = 0;
+    let mut key = Bytes::new();
+    let mut range_end = Bytes::new();
     for_fields(bytes, |field, value| match (field, value) {
         (1, Value::Number(number)) => kind = number,
         (2, Value::Bytes(bytes)) => key = Bytes::copy_from_slice(bytes),
@@ -118,7 +120,8 @@ pub fn encode_alarm(member: u64, kind: AlarmKind) -> Vec<u8> {
 
 /// Decodes an alarm. Returns `None` if `bytes` is malformed.
 pub fn decode_alarm(bytes: &[u8]) -> Option<(u64, AlarmKind)> {
-    let (mut member, mut alarm) = (0, 0);
+    let mut member = 0;
+    let mut alarm = 0;
     for_fields(bytes, |field, value| match (field, value) {
         (1, Value::Number(number)) => member = number,
         (2, Value::Number(number)) => alarm = number,

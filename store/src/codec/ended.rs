@@ -50,13 +50,15 @@ mod tests {
     use crate::command::{Action, Origin, RequestId};
 
     fn command() -> Command {
-        let (request, action) = (RequestId { member: 1, counter: 2 }, Action::LeaseRevoke { id: LeaseId(7) });
+        let request = RequestId { member: 1, counter: 2 };
+        let action = Action::LeaseRevoke { id: LeaseId(7) };
         Command { request, origin: Origin::default(), required_version: 1, fence_term: None, action }
     }
 
     #[test]
     fn the_bytes_are_pinned_and_come_back() {
-        let (ended, alone) = ([LeaseId(1), LeaseId(-1), LeaseId(i64::MAX)], encode(&command()));
+        let ended = [LeaseId(1), LeaseId(-1), LeaseId(i64::MAX)];
+        let alone = encode(&command());
         let bytes = with_ended(&ended, &alone);
         let expected = [&b"\x02\x03\x02\x01\xfe\xff\xff\xff\xff\xff\xff\xff\xff\x01"[..], &alone].concat();
         assert_eq!(bytes, expected);

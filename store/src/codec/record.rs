@@ -43,7 +43,9 @@ pub(crate) fn peek_numbers(bytes: &[u8]) -> Option<(&[u8], KeyValue)> {
 
 /// Returns the key, the value, and a `KeyValue` with only the numeric fields set.
 fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8], KeyValue)> {
-    let (mut key, mut value, mut kv) = (&bytes[..0], &bytes[..0], KeyValue::default());
+    let mut key = &bytes[..0];
+    let mut value = &bytes[..0];
+    let mut kv = KeyValue::default();
     for_fields(bytes, |field, found| match (field, found) {
         (1, Value::Bytes(found)) => key = found,
         (2, Value::Number(number)) => kv.create_revision = number as i64,
@@ -58,7 +60,8 @@ fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8], KeyValue)> {
 
 /// Returns only the key and version of the record in `bytes`. Counting keys and erasing versions need no other fields.
 pub(crate) fn peek_key_value(bytes: &[u8]) -> Option<(&[u8], i64)> {
-    let (mut key, mut version) = (&bytes[..0], 0);
+    let mut key = &bytes[..0];
+    let mut version = 0;
     for_fields(bytes, |field, value| match (field, value) {
         (1, Value::Bytes(found)) => key = found,
         (4, Value::Number(number)) => version = number as i64,

@@ -66,7 +66,8 @@ mod tests {
         let all = ["engine", "engine-received", "log", "START", "IDENTITY", "FORMAT"];
         for done in 0..=all.len() {
             let temp = tempfile::tempdir().expect("a directory");
-            let (dir, aside) = (temp.path(), temp.path().join("aside-1"));
+            let dir = temp.path();
+            let aside = temp.path().join("aside-1");
             fs::create_dir(&aside).expect("a directory");
             for (at, name) in all.iter().enumerate() {
                 let folder = if at < done { &aside } else { dir };

@@ -48,7 +48,8 @@ impl MemberRestore {
     /// # Errors
     /// [`DataDirError`]: an I/O error occurred.
     pub fn finish(self, cluster: Option<&RestoredCluster>) -> Result<(), DataDirError> {
-        let (filled, member) = (self.path(), self.dir.join("member"));
+        let filled = self.path();
+        let member = self.dir.join("member");
         if let Some(cluster) = cluster {
             let mut body = cluster.lines();
             body.extend(note::replaced_incarnation(&RealDisk, &filled).map(note::replaces_line));

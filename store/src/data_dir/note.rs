@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn a_note_is_read_as_it_was_written_or_called_damaged() {
-        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         assert!(matches!(read(&disk, dir, MEDIA), Ok(None)));
         for body in ["kind ssd\n", "kind sd-basic\ncrc32 of something else\n"] {

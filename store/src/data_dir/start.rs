@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn a_copy_has_not_had_the_starts_of_the_original() {
-        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         let start = |random: u64| Starts::next(&disk, dir, random << 32).expect("noted");
         let first = start(7);

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_directory_is_known_while_it_is_in_use_and_what_cannot_be_opened_is_named() {
-        let (disk, dir) = (Arc::new(SimDisk::new(1)), Path::new("/data"));
+        let disk = Arc::new(SimDisk::new(1));
+        let dir = Path::new("/data");
         assert!(matches!(look(&*disk, dir), Ok(None)));
         let ids = Ids { cluster: 1, member: 2, instance: 3 };
         let open = DataDir::open(disk.clone(), dir, ids).expect("opened");

@@ -325,7 +325,8 @@ mod tests {
     #[test]
     fn signals_and_parts_are_invisible_and_errors_are_not() {
         let data: Vec<u8> = (0..=255).cycle().take(10_000).collect();
-        let (mut file, mut calls) = (vec![0; 20_000], 0);
+        let mut file = vec![0; 20_000];
+        let mut calls = 0;
         let written = write_all(&data, 4096, |rest, at| {
             calls += 1;
             let part = rest.len().min(777);

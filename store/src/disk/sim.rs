@@ -152,7 +152,8 @@ impl SimDisk {
     /// Returns a separate disk that holds only the durable state, as if a power failure had lost all unsynced data.
     pub fn survivor(&self) -> SimDisk {
         let copy = SimDisk::new(0);
-        let (world, mut copied) = (self.world(), copy.world());
+        let world = self.world();
+        let mut copied = copy.world();
         copied.live.clone_from(&world.durable);
         copied.durable.clone_from(&world.durable);
         let durable = |inode: &Inode| inode.durable.clone();
@@ -339,14 +340,16 @@ impl Disk for SimDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut world = self.world();
         world.file(from)?;
-        let (start, dir) = (world.start, SimDisk::parent(to));
+        let start = world.start;
+        let dir = SimDisk::parent(to);
         world.change_names(start, dir, NameChangeKind::Rename(from.to_owned(), to.to_owned()))
     }
 
     fn unlink(&self, path: &Path) -> io::Result<()> {
         let mut world = self.world();
         world.file(path)?;
-        let (start, dir) = (world.start, SimDisk::parent(path));
+        let start = world.start;
+        let dir = SimDisk::parent(path);
         world.change_names(start, dir, NameChangeKind::Remove(path.to_owned()))
     }
 
@@ -404,7 +407,8 @@ impl File for SimFile {
             world.fail_read_at = None;
             return Err(Fault::Io.error());
         }
-        let (from, bytes) = (offset as usize, &world.inodes[self.id].live);
+        let from = offset as usize;
+        let bytes = &world.inodes[self.id].live;
         let Some(found) = bytes.get(from..from + buf.len()) else {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         };

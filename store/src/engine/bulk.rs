@@ -38,7 +38,8 @@ impl<'a, E: Engine> Bulk<'a, E> {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<(), Fatal> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.bytes += key.len() + value.len();
         self.rows.put(family, key, value);
         if self.bytes >= BATCH_BYTES { self.write() } else { Ok(()) }
@@ -74,7 +75,8 @@ impl<'a, E: Engine> Bulk<'a, E> {
     /// but compaction would not remove them, because it does not look for versions that precede a create.
     fn forget_versions(&mut self, key: &[u8], newest: Revision) -> Result<(), Fatal> {
         self.orphans.push(rev_row(newest, false));
-        let (mut cursor, mut older) = (self.rows.scan(Span::prefix(&older_of(key)))?, Vec::new());
+        let mut cursor = self.rows.scan(Span::prefix(&older_of(key)))?;
+        let mut older = Vec::new();
         while let Some((row, value)) = cursor.row() {
             let (_, at) = split_older_row(row).ok_or_else(|| unreadable(row))?;
             self.orphans.push(rev_row(at, VersionRow::decode(value) == Some(VersionRow::TOMBSTONE)));

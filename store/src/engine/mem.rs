@@ -91,7 +91,9 @@ impl Mem {
             (other.live.clone(), other.durable.clone(), other.unflushed_bytes)
         };
         let mut state = self.state.lock();
-        (state.live, state.durable, state.unflushed_bytes) = (live, durable, unflushed_bytes);
+        state.live = live;
+        state.durable = durable;
+        state.unflushed_bytes = unflushed_bytes;
     }
 
     /// Schedules a single automatic flush, which happens after `batches` + 1 more batches.

@@ -119,8 +119,11 @@ impl Rocks {
     }
 
     fn of(db: DB, blocks: BlockCaches, records: RecordCache, options: Options, step_bytes: usize) -> Rocks {
-        let (db, options) = (Arc::new(db.into()), Arc::new(options));
-        let (records, ingested_bytes, waste) = (Arc::new(records), Arc::default(), Arc::default());
+        let db = Arc::new(db.into());
+        let options = Arc::new(options);
+        let records = Arc::new(records);
+        let ingested_bytes = Arc::default();
+        let waste = Arc::default();
         let rocks = Rocks { db, blocks, records, options, ingested_bytes, step_bytes, waste };
         rocks.resize_caches();
         rocks
@@ -174,7 +177,8 @@ impl Engine for Rocks {
     type View = RocksView;
 
     fn write(&self, batch: Batch) -> Result<(), Fatal> {
-        let (rev, idx) = (self.family(Family::Rev), self.family(Family::Idx));
+        let rev = self.family(Family::Rev);
+        let idx = self.family(Family::Idx);
         let mut rows = WriteBatch::with_capacity_bytes(batch.changes.iter().map(row_bytes).sum());
         for change in &batch.changes {
             let family = match change.family {
@@ -247,7 +251,9 @@ impl Engine for Rocks {
         if parts::has_markers_in_last_level(part, &self.db.live_files().map_err(fatal)?) {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
-        let (family, first, last) = (self.family(part.family), &part.first, &part.last);
+        let family = self.family(part.family);
+        let first = &part.first;
+        let last = &part.last;
         self.db.compact_range_cf_opt(family, Some(first), Some(last), &options);
         // RocksDB's C interface does not return the result. A failure surfaces at the next flush.
         Ok(())

@@ -17,7 +17,8 @@ pub struct Span {
 impl Span {
     /// Returns the span `[start, end)`. It is empty if `end` is not above `start`.
     pub fn new(family: Family, start: impl Into<Vec<u8>>, end: impl Into<Vec<u8>>) -> Span {
-        let (start, end) = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         Span { family, end: if end < start { start.clone() } else { end }, start }
     }
 

@@ -48,7 +48,9 @@ pub(crate) fn keys<R: Read>(rows: &R, id: LeaseId) -> Result<Vec<Bytes>, Fatal> 
 /// Returns about 64 KiB of a lease's keys, in ascending order starting at `from`. The result is empty if no keys
 /// remain.
 pub(crate) fn keys_from<R: Read>(rows: &R, id: LeaseId, from: &[u8]) -> Result<Vec<Bytes>, Fatal> {
-    let (prefix, mut keys, mut bytes) = (lease_key_row(id, b""), Vec::new(), 0);
+    let prefix = lease_key_row(id, b"");
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     let mut cursor = rows.scan(Span::prefix(&prefix).starting_at(&lease_key_row(id, from)))?;
     while let Some((row, _)) = cursor.row().filter(|_| bytes < 64 << 10) {
         bytes += size_of::<Bytes>() + row.len();

@@ -125,7 +125,8 @@ impl Batch {
             draft.from = end;
             match compression::compress(&self.buf[plain.clone()], draft.length, self.align) {
                 Some(packed) => {
-                    (draft.length, draft.codec) = (packed.len(), compression::LZ4);
+                    draft.length = packed.len();
+                    draft.codec = compression::LZ4;
                     end += frame::extent(packed.len(), self.align);
                     self.buf[draft.from..end].fill(0);
                     frame::put(&mut self.buf, draft.from, 0, &packed);

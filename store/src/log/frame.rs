@@ -84,7 +84,8 @@ pub(crate) fn payload_offset(at: usize) -> usize {
     if at < first {
         return HEAD + at;
     }
-    let (block, byte) = ((at - first) / (BLOCK - STAMP), (at - first) % (BLOCK - STAMP));
+    let block = (at - first) / (BLOCK - STAMP);
+    let byte = (at - first) % (BLOCK - STAMP);
     (1 + block) * BLOCK + STAMP + byte
 }
 
@@ -261,7 +262,8 @@ mod tests {
         finish(&mut buf, 0, size, 8192, &head_for(10_000));
         assert!(head(&buf, 4096).is_none());
         let head = head(&buf, 8192).expect("header is whole");
-        let (one, two) = (buf[4096..8192].to_vec(), buf[8192..12288].to_vec());
+        let one = buf[4096..8192].to_vec();
+        let two = buf[8192..12288].to_vec();
         buf[4096..8192].copy_from_slice(&two);
         buf[8192..12288].copy_from_slice(&one);
         assert_eq!(verify(&buf, 8192, &head), Err(1), "swapped blocks");

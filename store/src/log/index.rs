@@ -97,7 +97,7 @@ impl Index {
 
     /// Records that the frame at `location` is on the device, with the entries `first..=last`.
     pub(crate) fn add_run(&mut self, first: u64, last: u64, location: FrameLocation) {
-        let (first, last) = (first.max(self.first()), last);
+        let first = first.max(self.first());
         if first <= last {
             self.runs.push_back(Run { first, last, location });
         }
@@ -225,7 +225,8 @@ impl Index {
             return EntrySource::Nowhere;
         };
         let (file, path) = self.files[first.location.segment as usize].clone();
-        let (mut runs, mut bytes) = (vec![*first], u64::from(first.location.extent));
+        let mut runs = vec![*first];
+        let mut bytes = u64::from(first.location.extent);
         for run in self.runs.range(from + 1..) {
             let before = runs[runs.len() - 1].location;
             let beside = run.location.segment == before.segment

@@ -93,20 +93,27 @@ impl Log {
             disk_full: false,
         };
         let mut recovered = Recovered::default();
-        let (mut index, mut log_state, mut sealed) = (Index::default(), LogState::default(), false);
+        let mut index = Index::default();
+        let mut log_state = LogState::default();
+        let mut sealed = false;
         let mut note = None;
         match found.log {
             None => ring.make_first()?,
             Some(log) => {
                 recovered.torn_frames = u64::from(log.torn_until > 0);
-                (index, log_state, sealed, note) = (log.index, log.log_state, log.sealed, log.note);
+                index = log.index;
+                log_state = log.log_state;
+                sealed = log.sealed;
+                note = log.note;
                 ring.live = log.live;
-                (ring.position, ring.next_sequence, ring.previous_crc) =
-                    (log.position, log.next_sequence, log.previous_crc);
+                ring.position = log.position;
+                ring.next_sequence = log.next_sequence;
+                ring.previous_crc = log.previous_crc;
                 let start = log.start.checked_add(1);
                 ring.start =
                     start.ok_or_else(|| Fatal::Inconsistent("the log's start counter overflowed".into()))?;
-                (log_state.purged, log_state.last) = (index.purged, index.last);
+                log_state.purged = index.purged;
+                log_state.last = index.last;
                 ring.erase_until(log.torn_until)?;
                 // Free segments first, because the log may have been about to switch to a segment that this purge
                 // frees.
@@ -120,12 +127,15 @@ impl Log {
         index.files = ring.files();
         let on_device = log_state;
         log_state.committed = committed_in_log(log_state.committed, index.last);
-        (recovered.vote, recovered.committed) = (log_state.vote, log_state.committed);
-        (recovered.purged, recovered.last) = (index.purged, index.last);
+        recovered.vote = log_state.vote;
+        recovered.committed = log_state.committed;
+        recovered.purged = index.purged;
+        recovered.last = index.last;
         recovered.note = note.as_ref().map(|note| note.bytes.clone());
         let batch = Batch::new(ring.options.frame_align, ring.options.frame_payload_max());
         let reader = Reader::new(index);
-        let (purge_requested, engine_durable) = (None, None);
+        let purge_requested = None;
+        let engine_durable = None;
         let mut log =
             Log { reader, batch, ring, log_state, on_device, purge_requested, engine_durable, sealed, note };
         if on_device.committed != log_state.committed {
@@ -149,7 +159,8 @@ impl Log {
     pub fn append(&mut self, entries: &[Entry]) -> Result<(), Fatal> {
         let mut index = self.reader.index_mut();
         reader::refuse_if_failed(&index)?;
-        let (bytes_max, mut last) = (self.ring.options.entry_bytes_max(), index.last);
+        let bytes_max = self.ring.options.entry_bytes_max();
+        let mut last = index.last;
         for Entry { id, .. } in entries {
             let expected = last.map_or(0, |last| last.index + 1);
             if id.index != expected || last.is_some_and(|last| last.term > id.term) {
@@ -158,7 +169,8 @@ impl Log {
             last = Some(*id);
         }
         if let Some(large) = entries.iter().find(|e| record::entry_bytes(e).len() as u64 > bytes_max) {
-            let (id, bytes) = (large.id, record::entry_bytes(large).len());
+            let id = large.id;
+            let bytes = record::entry_bytes(large).len();
             return Err(Fatal::Inconsistent(format!(
                 "entry {id:?} has {bytes} bytes; the limit is {bytes_max}"
             )));
@@ -184,7 +196,8 @@ impl Log {
             None => index.purged.is_none(),
         };
         if !known {
-            let (purged, last) = (index.purged, index.last);
+            let purged = index.purged;
+            let last = index.last;
             let what = format!("cannot truncate after {last_kept:?}: the log holds {purged:?} to {last:?}");
             return Err(Fatal::Inconsistent(what));
         }
@@ -194,7 +207,8 @@ impl Log {
         index.truncate(last_kept);
         self.batch.truncated(&index);
         self.batch.push_record(&Record::Truncate(last_kept), after(&self.log_state, &index));
-        (self.batch.needs_flush, self.batch.rewinds) = (true, true);
+        self.batch.needs_flush = true;
+        self.batch.rewinds = true;
         Ok(())
     }
 
@@ -276,7 +290,8 @@ impl Log {
     pub fn reset_to(&mut self, id: LogId) -> Result<(), Fatal> {
         let index = self.reader.index();
         reader::refuse_if_failed(&index)?;
-        let (durable, purged) = (self.engine_durable, index.purged);
+        let durable = self.engine_durable;
+        let purged = index.purged;
         if durable.is_none_or(|durable| durable.index < id.index)
             || purged.is_some_and(|p| p.index > id.index)
         {

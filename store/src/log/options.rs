@@ -111,7 +111,8 @@ impl Recovered {
     /// # Errors
     /// `Fatal::Inconsistent`, with a message that states which of the log and the engine is missing or too old.
     pub fn fits(&self, applied: Option<LogId>) -> Result<(), Fatal> {
-        let (purged, last) = (self.purged, self.last.or(self.purged));
+        let purged = self.purged;
+        let last = self.last.or(self.purged);
         if let Some(applied) = applied.filter(|_| last.is_none() && self.vote.is_none()) {
             let what = format!(
                 "the engine has applied entry {}, but the log is empty: log files are missing",

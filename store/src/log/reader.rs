@@ -117,7 +117,8 @@ fn read_group(group: &FrameGroup) -> Result<Vec<Entry>, Fatal> {
     let mut buf = AlignedBuf::zeroed(extents.sum());
     let io = |source| Fatal::Io { call: "read", path: group.path.clone(), source };
     group.file.read_at(group.runs[0].location.offset, &mut buf).map_err(io)?;
-    let (mut entries, mut at) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut at = 0;
     for run in &group.runs {
         let extent = run.location.extent as usize;
         entries.extend(frame_entries(group, run, &buf[at..at + extent])?);

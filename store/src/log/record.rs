@@ -152,7 +152,8 @@ impl Cursor {
     }
 
     fn entry(&mut self) -> Result<Entry, BadRecord> {
-        let (id, kind) = (self.id()?, self.byte()?);
+        let id = self.id()?;
+        let kind = self.byte()?;
         let bytes = self.bytes("an entry is longer than its frame")?;
         let payload = match kind {
             0 if bytes.is_empty() => Payload::Blank,

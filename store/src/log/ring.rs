@@ -113,7 +113,8 @@ impl Ring {
         frames: &[Body],
     ) -> Result<Vec<FrameLocation>, Fatal> {
         let (Some(first), Some(last)) = (frames.first(), frames.last()) else { return Ok(Vec::new()) };
-        let (from, to) = (first.from, last.to);
+        let from = first.from;
+        let to = last.to;
         let live = self.current().clone();
         let batch_first = self.next_sequence;
         let mut locations = Vec::with_capacity(frames.len());
@@ -124,7 +125,8 @@ impl Ring {
             let coding = (frame::FORMAT, *codec, 0);
             let head = FrameHead { stamp, previous_crc: self.previous_crc, length, batch_first, coding };
             self.previous_crc = frame::finish(buf, *start, *end, offset, &head);
-            let (segment, extent) = (live.segment as u32, (end - start) as u32);
+            let segment = live.segment as u32;
+            let extent = (end - start) as u32;
             locations.push(FrameLocation {
                 segment,
                 epoch: live.epoch,

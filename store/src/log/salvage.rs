@@ -73,7 +73,8 @@ impl Salvage {
     /// # Errors
     /// `Fatal::Io` when the directory or a file cannot be opened; `Fatal::Unknown` for a newer format.
     pub fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvage, Fatal> {
-        let (mut damage, mut whole) = (None, None);
+        let mut damage = None;
+        let mut whole = None;
         if disk.exists(dir).map_err(io_error("check for", dir))? {
             match scan::recover(disk, dir, 0) {
                 Ok(found) => whole = found.log.map(|log| (log.index.last, log.index.purged)),
@@ -103,7 +104,8 @@ impl Salvage {
         if let Some((last, purged)) = whole {
             // A valid frame that follows a torn frame was never acknowledged, so the result of normal recovery takes
             // precedence.
-            (salvage.highest, salvage.purged) = (last, purged);
+            salvage.highest = last;
+            salvage.purged = purged;
         }
         Ok(salvage)
     }
@@ -242,7 +244,8 @@ impl Salvage {
             let entries = surviving_entries(records, 0, u64::MAX);
             if let (Some(first), Some(last)) = (entries.front(), entries.back()) {
                 cut_runs(&mut self.runs, first.id.index);
-                let (first, last) = (first.id.index, last.id.index);
+                let first = first.id.index;
+                let last = last.id.index;
                 self.runs.push(Run { first, last, sequence: *sequence });
             }
         }

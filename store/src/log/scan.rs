@@ -287,7 +287,8 @@ impl<'a> Scan<'a> {
                 Ok(())
             }
             ScanEnd::Open if is_newest => {
-                let (from, unit) = (self.found.position, u64::from(header.align));
+                let unit = u64::from(header.align);
+                let from = self.found.position;
                 if from + unit > header.capacity {
                     // The writer reserves the last alignment unit for the `next` record, which the log needs to
                     // continue in another segment.
@@ -301,7 +302,8 @@ impl<'a> Scan<'a> {
                 Ok(())
             }
             ScanEnd::Open => {
-                let (from, unit) = (self.found.position, u64::from(header.align));
+                let unit = u64::from(header.align);
+                let from = self.found.position;
                 let what = "invalid frame in the middle of the log";
                 Err(damaged(segment, from, from + unit, what))
             }
@@ -373,7 +375,8 @@ impl<'a> Scan<'a> {
 
     /// Applies the records of one frame.
     fn replay(&mut self, records: Vec<Record>, location: FrameLocation) -> Result<Option<ScanEnd>, BadOrder> {
-        let (mut run, mut next): (Option<(u64, u64)>, _) = (None, None);
+        let mut run: Option<(u64, u64)> = None;
+        let mut next = None;
         let found = &mut self.found;
         found.sealed = false;
         for record in records {
@@ -382,7 +385,8 @@ impl<'a> Scan<'a> {
             }
             match record {
                 Record::Entry(entry) => {
-                    let (index, expected) = (entry.id.index, found.index.next());
+                    let index = entry.id.index;
+                    let expected = found.index.next();
                     if index != expected {
                         return Err(BadOrder::Entry { index, expected });
                     }

@@ -122,10 +122,12 @@ pub(crate) struct BucketTree {
 impl BucketTree {
     /// Returns the bucket that contains `key`, with the bucket's start key.
     pub(crate) fn holding(&self, key: &[u8]) -> Option<(&Bytes, Bucket)> {
-        let (mut at, mut found) = (&self.root, None);
+        let mut at = &self.root;
+        let mut found = None;
         while let Some(node) = at {
             if node.start <= key {
-                (at, found) = (&node.right, Some((&node.start, node.bucket)));
+                at = &node.right;
+                found = Some((&node.start, node.bucket));
             } else {
                 at = &node.left;
             }
@@ -146,11 +148,13 @@ impl BucketTree {
 
     /// Returns the number of live keys in the buckets that start before `end`, or in all buckets if `end` is `None`.
     pub(crate) fn live_before(&self, end: Option<&[u8]>) -> u64 {
-        let (mut at, mut live) = (&self.root, 0u64);
+        let mut at = &self.root;
+        let mut live = 0u64;
         while let Some(node) = at {
             if end.is_none_or(|end| node.start < end) {
                 let left = node.left.as_ref().map_or(0, |left| left.subtree.live);
-                (at, live) = (&node.right, live.saturating_add(left).saturating_add(node.bucket.live));
+                at = &node.right;
+                live = live.saturating_add(left).saturating_add(node.bucket.live);
             } else {
                 at = &node.left;
             }
@@ -184,7 +188,8 @@ impl BucketTree {
     /// `keys` live keys. Returns `None` if there are not enough live keys.
     pub(crate) fn start_of_last(&self, keys: u64, end: Option<&[u8]>) -> Option<&Bytes> {
         let whole_before = end.map(|end| self.holding(end).map_or(end, |(start, _)| start));
-        let (mut at, mut rank) = (&self.root, self.live_before(whole_before).checked_sub(keys)?);
+        let mut at = &self.root;
+        let mut rank = self.live_before(whole_before).checked_sub(keys)?;
         while let Some(node) = at {
             let left = node.left.as_ref().map_or(0, |left| left.subtree.live);
             match rank.checked_sub(left).map(|rank| rank.checked_sub(node.bucket.live)) {
@@ -203,7 +208,8 @@ impl BucketTree {
         }
         self.inserted += 1;
         let (before, behind) = split(self.root.take(), &start);
-        let (priority, subtree) = (scramble(self.inserted), Summary::of(bucket));
+        let priority = scramble(self.inserted);
+        let subtree = Summary::of(bucket);
         let node = BucketNode { start, bucket, priority, subtree, left: None, right: None };
         self.root = join(join(before, Some(Arc::new(node))), behind);
     }
@@ -301,10 +307,12 @@ mod tests {
     fn it_answers_as_a_sorted_list_does() {
         let mut numbers = (1..).map(scramble);
         let mut below = |bound: u64| numbers.next().expect("endless") % bound;
-        let (mut tree, mut list) = (BucketTree::default(), BTreeMap::from([(key(0), Bucket::default())]));
+        let mut tree = BucketTree::default();
+        let mut list = BTreeMap::from([(key(0), Bucket::default())]);
         tree.set(key(0), Bucket::default());
         for _ in 0..2_000 {
-            let (pinned, pinned_live) = (tree.clone(), tree.live_before(None));
+            let pinned = tree.clone();
+            let pinned_live = tree.live_before(None);
             let start = key(1 + below(99));
             let bucket =
                 Bucket { live: below(3), changed: below(9) as i64, last_delete: below(9) as i64, deletes: 0 };
@@ -317,7 +325,8 @@ mod tests {
             }
             assert_eq!(pinned.live_before(None), pinned_live, "a clone does not change");
 
-            let (from, to) = (below(100), below(100));
+            let from = below(100);
+            let to = below(100);
             let holding = |number| list.range(..=key(number)).next_back().expect("the first bucket");
             let before = |end: &Bytes| list.range(..end.clone()).map(|(_, bucket)| bucket.live).sum::<u64>();
             assert_eq!(tree.live_before(Some(&key(to))), before(&key(to)));

@@ -32,8 +32,11 @@ impl<R: Read> StateView<'_, R> {
         from_main: i64,
         limits: ChangeLimits,
     ) -> Result<(Vec<Changes>, Option<i64>), ReadError> {
-        let (mut found, mut large) = (Vec::<Changes>::new(), None);
-        let (mut rows, mut bytes, mut revision_bytes) = (0, 0, 0);
+        let mut found = Vec::<Changes>::new();
+        let mut large = None;
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut revision_bytes = 0;
         self.each_change(Revision { main: from_main, sub: 0 }, self.revision, |row| {
             let main = row.at.main;
             match found.last_mut() {
@@ -47,7 +50,8 @@ impl<R: Read> StateView<'_, R> {
                 }
             }
             let is_first = revision_bytes == 0;
-            (rows, bytes) = (rows + 1, bytes + row.record.len());
+            rows = rows + 1;
+            bytes = bytes + row.record.len();
             revision_bytes += size_of::<ChangedKey>() + row.record.len();
             if revision_bytes > limits.revision_bytes_max && !is_first {
                 large = found.pop().map(|whole| whole.main);
@@ -65,7 +69,8 @@ impl<R: Read> StateView<'_, R> {
         from: Revision,
         bytes_max: usize,
     ) -> Result<Vec<ChangedKey>, ReadError> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         self.each_change(from, from.main, |row| {
             found.push(changed_key(row)?);
             bytes += size_of::<ChangedKey>() + row.record.len();

@@ -132,7 +132,8 @@ pub(crate) fn scrub<V: Read + Clone>(
     if passed.next != progress.next {
         passed.forget();
     }
-    let (view, target) = (rows.view().clone(), progress.target);
+    let view = rows.view().clone();
+    let target = progress.target;
     let mut erased = 0;
     let mut erase = |key: &[u8], at, tombstone| {
         rows.delete(Family::Idx, older_row(key, at));
@@ -140,7 +141,8 @@ pub(crate) fn scrub<V: Read + Clone>(
         erased += 1;
     };
     let mut cursor = view.scan(history_span(progress.next, target))?;
-    let (mut looked_at, mut bytes) = (0, 0);
+    let mut looked_at = 0;
+    let mut bytes = 0;
     progress.next = loop {
         let Some(row) = HistoryRow::at(&cursor)? else {
             *passed = Passed { finished: target.max(0), ..Passed::default() };
@@ -163,7 +165,8 @@ pub(crate) fn scrub<V: Read + Clone>(
         if row.tombstone && row.at.main < target {
             erase(row.key, row.at, true);
         }
-        (looked_at, bytes) = (looked_at + 1, bytes + row.record.len());
+        looked_at = looked_at + 1;
+        bytes = bytes + row.record.len();
         if looked_at >= rows_max || bytes >= STEP_BYTES {
             break Revision { sub: row.at.sub.saturating_add(1), ..row.at };
         }

@@ -78,7 +78,8 @@ impl<R: Read> StateView<'_, R> {
     }
 
     fn scan(&self, range: &KeyRange, main: i64, budget: AnswerBudget<'_>) -> Result<i64, Stopped> {
-        let (mut live, mut check) = (self.live_keys(range, main)?, BudgetCheck::on(budget));
+        let mut live = self.live_keys(range, main)?;
+        let mut check = BudgetCheck::on(budget);
         let mut count = 0;
         while live.next_version()?.is_some() {
             check.row()?;
@@ -139,7 +140,9 @@ impl<R: Read> StateView<'_, R> {
             return Ok(None);
         }
         let mut cursor = self.rows.scan(history_span(Revision { main: main + 1, sub: 0 }, self.revision))?;
-        let (mut grown, mut rows, mut check) = (0, 0, BudgetCheck::on(budget));
+        let mut grown = 0;
+        let mut rows = 0;
+        let mut check = BudgetCheck::on(budget);
         while let Some(row) = HistoryRow::at(&cursor)? {
             check.row()?;
             rows += 1 + (row.record.len() / BYTES_AS_ROW) as u64;

@@ -160,7 +160,8 @@ impl CountBuckets {
     pub(crate) fn merge_some<R: Read>(&mut self, rows: &R) -> Result<(), Fatal> {
         let from = std::mem::take(&mut self.merge_from);
         let (mut start, mut bucket) = self.holding(&from)?;
-        let (mut erased, mut work) = (None, 0);
+        let mut erased = None;
+        let mut work = 0;
         while let Some((next, more)) = self.tree.after(&start).map(|(next, more)| (next.clone(), more)) {
             if work >= MERGE_ROWS {
                 self.merge_from = start;
@@ -169,7 +170,9 @@ impl CountBuckets {
             work += 1;
             let live = bucket.live.saturating_add(more.live);
             if live >= KEYS_MERGE {
-                (start, bucket, erased) = (next, more, None);
+                start = next;
+                bucket = more;
+                erased = None;
                 continue;
             }
             let mut probe = |start: &Bytes, live: u64| {
@@ -180,7 +183,9 @@ impl CountBuckets {
             let here = erased.map_or_else(|| probe(&start, bucket.live), Ok)?;
             let there = probe(&next, more.live)?;
             if here + there > ERASED_MERGE {
-                (start, bucket, erased) = (next, more, Some(there));
+                start = next;
+                bucket = more;
+                erased = Some(there);
                 continue;
             }
             bucket = Bucket {
@@ -244,7 +249,8 @@ impl CountBuckets {
 
     /// Builds buckets for `range` by scanning it. They inherit the revisions of `parent`. Returns the number of live keys.
     fn build<R: Read>(&mut self, rows: &R, range: KeyRange, parent: Bucket) -> Result<u64, Fatal> {
-        let (mut bucket, mut total) = (CountBucket::at(range.start.clone()), 0);
+        let mut bucket = CountBucket::at(range.start.clone());
+        let mut total = 0;
         each_key(rows, &range, |key| {
             if let Some(full) = bucket.take(key) {
                 self.set(full.start, Bucket { live: full.live, deletes: 0, ..parent });

@@ -126,7 +126,8 @@ impl<'a, R: Read> Stretches<'a, R> {
                 BucketKind::Occupied => rows::newest_span(&stretch),
                 BucketKind::ChangedAfter(_) | BucketKind::DeletedAfter(_) => rows::older_span(&stretch),
             };
-            (self.cursor, self.rest) = (Some(self.rows.scan(span)?), rest);
+            self.cursor = Some(self.rows.scan(span)?);
+            self.rest = rest;
         }
         Ok(())
     }

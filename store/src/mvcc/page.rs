@@ -61,7 +61,8 @@ impl<R: Read> StateView<'_, R> {
             found.push(next);
         }
         drop(live);
-        let (mut rest, mut together) = (&found[..], 1);
+        let mut rest = &found[..];
+        let mut together = 1;
         while !rest.is_empty() && !page.is_full(request.bytes_max) {
             let (lot, behind) = rest.split_at(together.min(rest.len()));
             for kv in self.lot(lot, request.detail)? {
@@ -71,7 +72,8 @@ impl<R: Read> StateView<'_, R> {
                     page.push(kv)
                 }
             }
-            (rest, together) = (behind, (2 * together).min(TOGETHER_MAX));
+            rest = behind;
+            together = (2 * together).min(TOGETHER_MAX);
         }
         page.more |= page.kvs.len() < found.len();
         Ok(page)

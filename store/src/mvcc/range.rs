@@ -101,7 +101,8 @@ impl<R: Read> StateView<'_, R> {
         let ends_early = request.ends_at_limit() || best.order.is_none();
         let tail = self.tail(request, main, best.keep);
         let mut live = self.live_keys(tail.as_ref().unwrap_or(&request.range), main)?;
-        let (mut seen, mut check) = (0, BudgetCheck::on(budget));
+        let mut seen = 0;
+        let mut check = BudgetCheck::on(budget);
         while let Some((key, version)) = live.next()? {
             check.row()?;
             seen += 1;

@@ -151,7 +151,8 @@ impl<V: Read> WriteTxn<'_, V> {
 
     /// Returns the first live keys of `range`, and the rest of the range if it may contain more keys.
     fn first_keys(&self, range: &KeyRange) -> Result<(Lot, Option<KeyRange>), Fatal> {
-        let (mut lot, mut bytes) = (Vec::new(), 0);
+        let mut lot = Vec::new();
+        let mut bytes = 0;
         let mut live = self.view().live_keys(range, self.revision())?;
         while let Some((key, version)) = live.next()? {
             if lot.len() == LOT_KEYS || bytes >= LOT_BYTES {

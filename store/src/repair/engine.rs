@@ -42,14 +42,16 @@ impl EngineReport {
 
 /// Examines the engine through links to its files in a separate directory, so that the data directory is not modified.
 pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
-    let (engine, stage) = (dir.join("engine"), dir.join(EXAMINATION));
+    let engine = dir.join("engine");
+    let stage = dir.join(EXAMINATION);
     if !engine.exists() {
         return Ok(EngineReport::empty());
     }
     RealDisk.create_dir(&stage).map_err(failed("create directory", &stage))?;
     let staged = stage.join("engine");
     files::stage(&engine, &staged)?;
-    let (mut damages, mut relisted) = (Vec::new(), false);
+    let mut damages = Vec::new();
+    let mut relisted = false;
     let told = |text: &str, names: &Path| {
         engine_damage(&text.replace(&*names.to_string_lossy(), &engine.to_string_lossy()), &engine)
     };

@@ -239,7 +239,8 @@ impl Examination {
         damages.extend(disagreement(&log, &engine, dir));
         let mut findings = plan(&log, &engine)?;
         damages.extend(engine.damages);
-        let (dropped, membership) = (engine.dropped, engine.readable.membership);
+        let dropped = engine.dropped;
+        let membership = engine.readable.membership;
         if damages.iter().all(|damage| matches!(damage.part, Part::Format | Part::Identity)) {
             findings.source = RepairSource::Untouched;
         }
@@ -300,8 +301,9 @@ impl Examination {
 
     /// Builds the engine and the log in `stage`. Returns the last recovered revision and the revision to continue from.
     fn build(&self, stage: &Path, recovery: Option<&Recovery>) -> Result<(i64, i64), RepairError> {
-        let (old, new, staged) =
-            (self.dir.join("engine"), stage.join("engine"), stage.join("damaged-engine"));
+        let old = self.dir.join("engine");
+        let new = stage.join("engine");
+        let staged = stage.join("damaged-engine");
         let open = || Rocks::open(&new, RocksOptions::default());
         let engine = match self.findings.source {
             RepairSource::Engine if old.exists() => {
@@ -329,7 +331,8 @@ impl Examination {
         if let Some(recovery) = recovery {
             writer.force_membership(recovery.membership.clone())?;
         }
-        let (applied, revision) = (writer.applied(), writer.revision());
+        let applied = writer.applied();
+        let revision = writer.revision();
         writer.prepare_flush()?;
         writer.flusher().flush()?;
         drop(writer);
@@ -499,7 +502,9 @@ fn plan(log: &Salvage, found: &EngineReport) -> Result<Findings, RepairError> {
     let maybe_more = log.damage().is_some() && !log.ends_whole() || log.is_empty() && applied.is_some();
     let mut loss = Loss { maybe_more, entries, ..Loss::default() };
     if source == RepairSource::Rows {
-        (loss.holes, loss.tables, loss.list) = (engine.holes.clone(), engine.lost.clone(), found.relisted);
+        loss.holes = engine.holes.clone();
+        loss.tables = engine.lost.clone();
+        loss.list = found.relisted;
     }
     Ok(Findings { damages: Vec::new(), source, engine: engine.meta, replay, loss })
 }

@@ -99,7 +99,8 @@ impl Hub {
         from: i64,
         newest: i64,
     ) -> Result<(Vec<Changes>, Option<i64>), Fatal> {
-        let (rows, bytes) = (self.options.step_rows_max.max(1), self.options.step_bytes_max);
+        let rows = self.options.step_rows_max.max(1);
+        let bytes = self.options.step_bytes_max;
         let (mut window, large) = view.changes_within(from, rows, bytes, self.revision_bytes_max)?;
         window.retain(|whole| whole.main <= newest);
         Ok((window, large))
@@ -159,7 +160,8 @@ impl Hub {
     ) -> Result<Option<Unsent>, Fatal> {
         let watcher = &self.watchers[&id];
         let State::Behind(needed) = watcher.state else { unreachable!("only unsynced watchers catch up") };
-        let (prev_kv, stream) = (watcher.needs.prev_kv, &self.streams[&watcher.stream]);
+        let prev_kv = watcher.needs.prev_kv;
+        let stream = &self.streams[&watcher.stream];
         let first = numbers.partition_point(|number| events.main(*number) < needed);
         let mut numbers = &numbers[first..];
         let mut unsent = None;
@@ -174,7 +176,8 @@ impl Hub {
         }
         while !numbers.is_empty() {
             let slice = events.slice(numbers, prev_kv)?;
-            let (first, last) = (events.main(numbers[0]), events.main(numbers[numbers.len() - 1]));
+            let first = events.main(numbers[0]);
+            let last = events.main(numbers[numbers.len() - 1]);
             let has_room = stream.has_room_for(slice.bytes, &self.total, &self.options);
             let is_large_event = numbers.len() == 1 && slice.bytes > LARGE_EVENT_BYTES;
             if !has_room && is_large_event && self.revision_bytes_max < usize::MAX {

@@ -16,12 +16,14 @@ pub struct Fragment<'a> {
 /// the limit by itself is sent as a separate fragment. Every fragment holds as many events as possible.
 pub fn fragments(events: &[Event], envelope_bytes: usize, bytes_max: usize) -> Vec<Fragment<'_>> {
     let mut pieces = Vec::new();
-    let (mut first, mut bytes) = (0, envelope_bytes);
+    let mut first = 0;
+    let mut bytes = envelope_bytes;
     for (number, event) in events.iter().enumerate() {
         let event_bytes = nested_len(encoded_len(event));
         if first < number && bytes + event_bytes >= bytes_max {
             pieces.push(Fragment { events: &events[first..number], more: true });
-            (first, bytes) = (number, envelope_bytes);
+            first = number;
+            bytes = envelope_bytes;
         }
         bytes += event_bytes;
     }

@@ -105,7 +105,8 @@ impl Hub {
         let id = WatcherId(self.last_watcher);
         let shown = shown.max(self.revision);
         let first = if spec.start == 0 { shown + 1 } else { spec.start };
-        let (needs, bookmark_from) = (Needs::of(&spec), spec.start.max(shown));
+        let needs = Needs::of(&spec);
+        let bookmark_from = spec.start.max(shown);
         self.synced.add(&needs, id);
         let watcher = Watcher { stream, needs, bookmark_from, first, state: State::Synced, eventful: false };
         self.watchers.insert(id, watcher);
@@ -218,7 +219,8 @@ impl Hub {
     /// no events since the last call.
     pub fn tick_progress(&mut self, watcher: WatcherId) -> bool {
         let Some(found) = self.watchers.get_mut(&watcher) else { return false };
-        let (eventful, stream) = (std::mem::take(&mut found.eventful), found.stream);
+        let eventful = std::mem::take(&mut found.eventful);
+        let stream = found.stream;
         !eventful && self.is_bookmarkable(watcher) && self.queue_progress(stream, Some(watcher))
     }
 
@@ -278,7 +280,8 @@ impl Hub {
             return Ok(());
         }
         let mut events = Events::of(view, std::slice::from_ref(whole));
-        let (mut found_no_room, mut too_large) = (Vec::new(), Vec::new());
+        let mut found_no_room = Vec::new();
+        let mut too_large = Vec::new();
         for (group, numbers) in events.hits(&self.synced) {
             let group = self.synced.group(group);
             if events.fitting(&numbers, group.needs.prev_kv, self.revision_bytes_max)? < numbers.len() {

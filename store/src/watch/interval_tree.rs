@@ -116,7 +116,9 @@ fn remove(link: IntervalLink, interval: &Interval) -> IntervalLink {
             (None, rest) | (rest, None) => return rest,
             (left, Some(right)) => {
                 let (first, rest) = take_first(right);
-                (node.interval, node.left, node.right) = (first, left, rest);
+                node.interval = first;
+                node.left = left;
+                node.right = rest;
             }
         },
     }
@@ -189,7 +191,8 @@ mod tests {
 
     fn check(link: &IntervalLink) -> (i32, Option<IntervalEnd>) {
         let Some(node) = link else { return (0, None) };
-        let ((left, left_top), (right, right_top)) = (check(&node.left), check(&node.right));
+        let (left, left_top) = check(&node.left);
+        let (right, right_top) = check(&node.right);
         assert!((left - right).abs() <= 1, "unbalanced");
         assert_eq!(node.height, 1 + left.max(right));
         let top = [left_top, right_top, Some(node.interval.end.clone())].into_iter().flatten().max();
@@ -202,7 +205,8 @@ mod tests {
     fn finds_what_a_list_finds() {
         for seed in 1..=300_u64 {
             let mut rng = Rng::new(seed);
-            let (mut tree, mut list) = (IntervalTree::default(), Vec::<Interval>::new());
+            let mut tree = IntervalTree::default();
+            let mut list = Vec::<Interval>::new();
             for _ in 0..120 {
                 let end = if rng.below(8) == 0 {
                     IntervalEnd::Open

@@ -51,7 +51,9 @@ impl LargeRevision {
         if changes.is_empty() && !self.is_read() {
             return Err(Fatal::Inconsistent(format!("changes of revision {main} are missing")).into());
         }
-        let (mut events, mut bytes, end) = (Vec::new(), 0, self.subs.end);
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let end = self.subs.end;
         for change in changes.into_iter().take_while(|change| change.sub < end) {
             let next = change.sub + 1;
             if self.needs.range.contains(&change.kv.key) && self.needs.wants(change.kind) {
@@ -118,7 +120,8 @@ impl Hub {
     pub(super) fn park(&mut self, id: WatcherId, main: i64, subs: Range<i64>) {
         let watcher = self.watchers.get_mut(&id).expect("the watcher exists");
         self.behind.remove(&(main, id));
-        (watcher.state, watcher.eventful) = (State::Behind(main), true);
+        watcher.state = State::Behind(main);
+        watcher.eventful = true;
         let header_revision = self.revision.max(main).max(watcher.bookmark_from);
         let large = LargeRevision { watcher: id, header_revision, main, subs, needs: watcher.needs.clone() };
         let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");

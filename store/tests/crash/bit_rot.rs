@@ -118,7 +118,8 @@ fn a_flipped_bit_a_lost_sector_a_stale_or_swapped_block_is_never_served() {
     let closed = closed_log();
     assert_eq!(closed.judge(), Ok(false), "undamaged");
     let mut rng = Rng::new(11);
-    let (mut refused, mut harmless) = (0, 0);
+    let mut refused = 0;
+    let mut harmless = 0;
     let mut judge = |what: &str, path: &Path, at: usize| match closed.judge() {
         Ok(true) => refused += 1,
         Ok(false) => harmless += 1,

@@ -55,7 +55,8 @@ fn run(seed: u64, steps: u64, call: u64, fault: Fault) -> Result<(u64, Coverage)
 
 #[test]
 fn every_call_may_fail_in_every_way() {
-    let (mut failed, mut runs) = (0, 0);
+    let mut failed = 0;
+    let mut runs = 0;
     for seed in 1..=4 {
         for fault in [Fault::Io, Fault::Full, Fault::ReadOnly] {
             for call in 1.. {

@@ -266,7 +266,8 @@ impl Run {
         if self.rng.chance(10) {
             self.term += 1;
         }
-        let (largest, next) = (self.log().entry_bytes_max(), self.state.next());
+        let largest = self.log().entry_bytes_max();
+        let next = self.state.next();
         let mut entries = Vec::new();
         for index in next..next + 1 + self.rng.below(6) {
             let length = match self.rng.below(20) {
@@ -300,7 +301,8 @@ impl Run {
     }
 
     fn flush(&mut self) -> Result<(), Fatal> {
-        let (before, frames) = (self.log().usage().segments, self.disk.counts().writes);
+        let before = self.log().usage().segments;
+        let frames = self.disk.counts().writes;
         let flushed = self.log().flush()?;
         self.coverage.rotations += u64::from(flushed.rotations);
         self.coverage.grown += u64::from(self.log().usage().segments > before && flushed.rotations > 0);
@@ -365,7 +367,8 @@ impl Run {
 
     /// Advances the engine, requests a purge, or both. The model purges up to the lower of the two.
     fn purge(&mut self) -> Result<(), Fatal> {
-        let (first, last) = (self.state.purged.map_or(0, |id| id.index + 1), self.state.next());
+        let first = self.state.purged.map_or(0, |id| id.index + 1);
+        let last = self.state.next();
         let pick = |rng: &mut Rng, entries: &[Entry]| {
             let index = first + rng.below(last - first);
             entries.iter().find(|e| e.id.index == index && rng.chance(70)).map(|e| e.id)
@@ -478,6 +481,8 @@ pub fn read_all(log: &Log, recovered: &Recovered) -> Result<State, Wrong> {
         next += more.len() as u64;
         entries.extend(more);
     }
-    let (vote, committed, purged) = (recovered.vote, recovered.committed, recovered.purged);
+    let vote = recovered.vote;
+    let committed = recovered.committed;
+    let purged = recovered.purged;
     Ok(State { entries, vote, committed, purged })
 }

@@ -63,18 +63,21 @@ fn damage(random: &mut Rng, file: &mut Vec<u8>) {
         }
         1 => file.truncate(random.below(file.len())),
         2 => {
-            let (one, other) = (page(random), page(random));
+            let one = page(random);
+            let other = page(random);
             for at in 0..PAGE {
                 file.swap(one + at, other + at);
             }
         }
         3 => {
-            let (from, to) = (page(random), page(random));
+            let from = page(random);
+            let to = page(random);
             file.copy_within(from..from + PAGE, to);
             file[to..to + 8].copy_from_slice(&((to / PAGE) as u64).to_le_bytes());
         }
         4 => {
-            let (at, length) = (page(random), 1 + random.below(PAGE));
+            let at = page(random);
+            let length = 1 + random.below(PAGE);
             file[at..at + length].fill(0);
         }
         // The fields of page headers and elements are at multiples of 4 near the beginning of a page.

@@ -53,7 +53,8 @@ fn the_file_has_no_compacted_history() {
 fn raised_revisions_leave_nothing_to_watch_from() {
     with_seeds(10, |random| {
         let (_, reader) = random_state(random, 200);
-        let (view, raise) = (reader.view(), 1_000_000_000);
+        let view = reader.view();
+        let raise = 1_000_000_000;
         let (done, engine) =
             imported(&file_of(EtcdExport::of(view.clone())), Given { raise }).expect("our own file");
         let (mut writer, copy) = store::open(engine).expect("it opens");

@@ -92,7 +92,8 @@ fn delete(random: &mut Rng) -> DeleteRequest {
 /// Returns a random request of any kind.
 pub fn random_action(random: &mut Rng, revision: i64) -> Action {
     let lease = LeaseId([1, 2, -3][random.below(3)]);
-    let (user, role) = (format!("user-{}", random.below(4)), format!("role-{}", random.below(4)));
+    let user = format!("user-{}", random.below(4));
+    let role = format!("role-{}", random.below(4));
     match random.below(40) {
         0..=19 => Action::Put(put(random)),
         20..=25 => Action::Delete(delete(random)),
@@ -154,7 +155,8 @@ pub fn assert_same<V: Read>(one: &ReadView<V>, other: &ReadView<V>) {
 /// Checks that the newest state of the keys is the same, at whatever revision.
 pub fn assert_same_keys<V: Read>(one: &ReadView<V>, other: &ReadView<V>) {
     let all = RangeRequest::new(KeyRange::all());
-    let (one, other) = (one.range(&all).expect("readable"), other.range(&all).expect("readable"));
+    let one = one.range(&all).expect("readable");
+    let other = other.range(&all).expect("readable");
     assert_eq!((one.kvs, one.count), (other.kvs, other.count));
 }
 

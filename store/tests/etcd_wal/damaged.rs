@@ -100,7 +100,8 @@ fn damage(random: &mut Rng, files: &mut Files) -> String {
             format!("zeros from {from} of {name}")
         }
         7 => {
-            let (from, length) = (place / 512 * 512, 512.min(bytes.len() - place / 512 * 512));
+            let from = place / 512 * 512;
+            let length = 512.min(bytes.len() - place / 512 * 512);
             bytes[from..from + length].fill(0);
             format!("a sector of zeros at {from} of {name}")
         }
@@ -111,7 +112,8 @@ fn damage(random: &mut Rng, files: &mut Files) -> String {
             format!("eight other bytes at {from} of {name}")
         }
         9 => {
-            let (one, other) = (random.below(last + 1), random.below(last + 1));
+            let one = random.below(last + 1);
+            let other = random.below(last + 1);
             let contents = files[one].1.clone();
             files[one].1 = std::mem::replace(&mut files[other].1, contents);
             format!("{} and {} swapped", files[one].0, files[other].0)

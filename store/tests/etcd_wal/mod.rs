@@ -71,7 +71,9 @@ pub fn made(random: &mut Rng, behind: usize, leaders: Leaders) -> Made {
     let before = random.below(20) as u64;
     let held = 5 + before;
     let database = database(&reader, held, &[OWN]);
-    let (mut log, mut term, mut hashes) = (Log::new(3, 4), 2, vec![reader.view().hash().expect("memory")]);
+    let mut log = Log::new(3, 4);
+    let mut term = 2;
+    let mut hashes = vec![reader.view().hash().expect("memory")];
     for index in 5..=held {
         log.entry(term, index, b"");
     }

@@ -50,7 +50,8 @@ pub fn damage(random: &mut Rng, file: &mut Vec<u8>, other: &[u8]) {
             }
         }
         _ => {
-            let (from, length) = (random.below(file.len()), random.below(64));
+            let from = random.below(file.len());
+            let length = random.below(64);
             let piece = file[from..(from + length).min(file.len())].to_vec();
             file.splice(at..at, piece);
         }

@@ -70,7 +70,8 @@ fn the_snapshot_has_no_compacted_history() {
 fn raised_revisions_leave_nothing_to_watch_from() {
     with_seeds(10, |random| {
         let (_, reader) = random_state(random, 200);
-        let (view, raise) = (reader.view(), 1_000_000_000);
+        let view = reader.view();
+        let raise = 1_000_000_000;
         let (done, engine) = loaded(&image_of(view.clone()), Given { raise }).expect("our own image");
         let (mut writer, copy) = store::open(engine).expect("it opens");
         let raised = view.revision() + raise;
@@ -100,13 +101,15 @@ fn keys_are_found_without_reading_the_rest() {
             crate::etcd_snapshot::state::apply(&mut writer, bramble_store::command::Action::Put(put))
                 .expect("a put");
         }
-        let (view, file) = (reader.view(), image_of(reader.view()));
+        let view = reader.view();
+        let file = image_of(reader.view());
         let image = Image::open(&file[..]).expect("our own image");
         assert!(image.blocks() > 7, "{} blocks", image.blocks());
         for _ in 0..30 {
             let range = random_range(random);
             let wanted = view.range(&RangeRequest::new(range.clone())).expect("readable").kvs;
-            let (mut keys, mut found) = (image.live_keys(range), Vec::new());
+            let mut keys = image.live_keys(range);
+            let mut found = Vec::new();
             while let Some(kv) = keys.next_kv().expect("our own image") {
                 found.push(kv);
             }
@@ -124,7 +127,8 @@ fn random_range(random: &mut Rng) -> KeyRange {
             _ => format!("registry/{:05}", random.below(20_000)).into(),
         }
     };
-    let (one, other) = (key(), key());
+    let one = key();
+    let other = key();
     match random.below(5) {
         0 => KeyRange::single(one),
         1 => KeyRange::prefix(one),

@@ -27,7 +27,8 @@ impl Random {
     }
 
     fn auth_change(&mut self, admin_model: &AdminModel) -> AuthChange {
-        let (user, role) = (self.name(&USERS), self.name(&ROLES));
+        let user = self.name(&USERS);
+        let role = self.name(&ROLES);
         let password = Bytes::from(format!("hash{}", self.below(3)));
         match self.below(40) {
             // Authentication stays on for long, and off only briefly.
@@ -63,7 +64,8 @@ impl Random {
     }
 
     pub fn admin_action(&mut self, admin_model: &AdminModel) -> Action {
-        let (member, kind) = (1 + self.below(2), self.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]));
+        let member = 1 + self.below(2);
+        let kind = self.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
         match self.below(30) {
             0 => Action::Alarm(match self.below(4) {
                 0 | 1 => AlarmChange::Activate { member, kind },

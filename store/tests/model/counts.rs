@@ -43,7 +43,8 @@ fn counts_are_exact_whatever_was_flushed() {
         let mut random = Random::new(seed);
         let engine = Mem::new();
         let (mut writer, mut reader) = store::open(engine.clone()).expect("opens");
-        let (mut log, mut past) = (Vec::new(), vec![BTreeSet::new(); 2]);
+        let mut log = Vec::new();
+        let mut past = vec![BTreeSet::new(); 2];
         for index in 0..120 {
             let next = entry(index, change(&mut random));
             let applied = writer.apply(std::slice::from_ref(&next)).expect("applies");

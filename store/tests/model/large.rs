@@ -40,7 +40,8 @@ fn filled() -> (Mem, u64) {
 }
 
 fn rows(engine: &Mem) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (view, mut found) = (engine.view(), Vec::new());
+    let view = engine.view();
+    let mut found = Vec::new();
     for family in [Family::Rev, Family::Idx] {
         let mut cursor = view.scan(Span::whole(family)).expect("reads");
         while let Some((row, value)) = cursor.row() {

@@ -65,7 +65,8 @@ fn both_engines_hold_the_same_rows() {
         let mem = Mem::new();
         let (mut mem_writer, mem_reader) = store::open(mem.clone()).expect("opens");
         let (mut rocks, mut writer, mut reader) = open_rocks(folder.path());
-        let (mut log, mut replayed) = (Vec::new(), 0);
+        let mut log = Vec::new();
+        let mut replayed = 0;
         for _ in 0..300 {
             let main = reader.view().revision();
             match random.below(20) {
@@ -85,7 +86,8 @@ fn both_engines_hold_the_same_rows() {
                 }
                 2..=4 => {
                     let rows_max = 1 + random.below(9) as usize;
-                    let (erased, versions) = (mem_writer.erased(), history_rows(&mem.view()));
+                    let erased = mem_writer.erased();
+                    let versions = history_rows(&mem.view());
                     let both = (writer.scrub(rows_max), mem_writer.scrub(rows_max));
                     assert_eq!(both.0.expect("scrubs"), both.1.expect("scrubs"));
                     let gone = versions - history_rows(&mem.view());

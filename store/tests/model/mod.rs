@@ -78,7 +78,9 @@ impl World {
     fn new(seed: u64, admin_one_in: u64) -> Self {
         let engine = Mem::new();
         let (writer, reader) = store::open(engine.clone()).expect("opens");
-        let (random, log, model) = (Random::new(seed), Vec::new(), Naive::default());
+        let random = Random::new(seed);
+        let log = Vec::new();
+        let model = Naive::default();
         World { random, engine, writer, reader, log, model, admin_one_in, reached: [0; 6] }
     }
 
@@ -110,7 +112,8 @@ impl World {
     /// Applies a group of entries, and compares answers and changes with the model.
     fn write(&mut self) {
         let mut group = Vec::new();
-        let (mut outcomes, before) = (Vec::new(), self.model.history.len());
+        let mut outcomes = Vec::new();
+        let before = self.model.history.len();
         for _ in 0..1 + self.random.below(4) {
             let index = (self.log.len() + group.len()) as u64;
             if self.random.one_in(20) {
@@ -207,7 +210,8 @@ impl World {
 
     fn read(&mut self) {
         let view = self.reader.view();
-        let (main, floor) = (self.model.main, self.model.floor);
+        let main = self.model.main;
+        let floor = self.model.floor;
         assert_eq!((view.revision(), view.compacted()), (main, floor), "revision and floor");
         let range = self.random.range(main);
         assert_eq!(plain(view.range(&range)), self.model.range(&range), "{range:?}");
@@ -247,7 +251,8 @@ impl World {
 
     /// Reads the keys of a lease with exactly enough memory, and with too little for one key.
     fn read_keys_within(&self, id: LeaseId) {
-        let (view, keys) = (self.reader.view(), self.model.on_lease(id));
+        let view = self.reader.view();
+        let keys = self.model.on_lease(id);
         for keys_max in [keys.len(), keys.len().saturating_sub(1)] {
             let left = std::cell::Cell::new(keys_max);
             let room = |bytes: usize| {
@@ -261,7 +266,8 @@ impl World {
 
     /// Compares users, roles and alarms, and what a user may do.
     fn read_admin(&mut self) {
-        let (view, admin_model) = (self.reader.view(), &self.model.admin_model);
+        let view = self.reader.view();
+        let admin_model = &self.model.admin_model;
         assert_eq!((view.auth().enabled, view.auth().revision), (admin_model.on, admin_model.revision()));
         let mut users = admin_model.users.clone();
         users.sort_by(|a, b| a.name.cmp(&b.name));
@@ -282,7 +288,8 @@ impl World {
 
         let origin = self.random.origin(admin_model, false);
         for _ in 0..4 {
-            let (range, write) = (self.random.range_of_keys(), self.random.one_in(2));
+            let range = self.random.range_of_keys();
+            let write = self.random.one_in(2);
             let need = if write { Need::Write(range.clone()) } else { Need::Read(range.clone()) };
             let expected = admin_model.admit_keys(&origin, write, &range);
             assert_eq!(plain(view.permit(&origin, &need)), expected, "{origin:?} {need:?} {admin_model:?}");
@@ -298,7 +305,8 @@ impl World {
 
     fn read_history(&mut self) {
         let view = self.reader.view();
-        let (from, rows_max) = (self.random.revision(self.model.main), 1 + self.random.below(9) as usize);
+        let from = self.random.revision(self.model.main);
+        let rows_max = 1 + self.random.below(9) as usize;
         if from < self.model.floor {
             let refusal = Refusal::Compacted { wanted: from, compacted: self.model.floor };
             assert_eq!(plain(view.changes(from, rows_max)), Err(refusal));

@@ -80,7 +80,8 @@ fn pages_are_together_the_range() {
         }
         for _ in 0..5 {
             let now = world.reader.view().revision();
-            let (start, end) = (world.key(), world.key());
+            let start = world.key();
+            let end = world.key();
             let range = match world.random.below(3) {
                 0 => KeyRange::all(),
                 1 => KeyRange::single(start),
@@ -111,7 +112,8 @@ fn a_page_of_a_compacted_or_future_revision_is_refused() {
         bytes_max: 1000,
     };
     let view = world.reader.view();
-    let (before, after) = (now - 1, now + 1);
+    let before = now - 1;
+    let after = now + 1;
     let compacted = bramble_store::error::Refusal::Compacted { wanted: before, compacted: now };
     assert_eq!(plain(view.page(&at(before))), Err(compacted));
     let future = bramble_store::error::Refusal::Future { wanted: after, current: now };

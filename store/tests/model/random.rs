@@ -99,7 +99,8 @@ impl Random {
     }
 
     fn put(&mut self) -> PutRequest {
-        let (ignore_value, ignore_lease) = (self.one_in(6), self.one_in(6));
+        let ignore_value = self.one_in(6);
+        let ignore_lease = self.one_in(6);
         PutRequest {
             key: self.key(),
             value: if ignore_value { Bytes::new() } else { self.value() },
@@ -144,7 +145,8 @@ impl Random {
 
     fn any_txn(&mut self, main: i64, depth: u32) -> TxnRequest {
         let mut branch = || (0..self.below(4)).map(|_| self.op(main, depth)).collect();
-        let (success, failure) = (branch(), branch());
+        let success = branch();
+        let failure = branch();
         TxnRequest { compare: (0..self.below(3)).map(|_| self.compare(main)).collect(), success, failure }
     }
 

@@ -108,6 +108,7 @@ fn the_space_of_erased_values_is_freed_without_further_writes() {
     assert!(world.writer.flusher().size().total_bytes > 55 * MB);
     world.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix("/large/"), prev_kv: false }));
     world.compact();
-    let (files, live) = (world.writer.flusher().size().total_bytes, 40_000 * 212);
+    let files = world.writer.flusher().size().total_bytes;
+    let live = 40_000 * 212;
     assert!(files < 2 * live, "{files} bytes of files for {live} bytes of keys and values");
 }

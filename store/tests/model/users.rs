@@ -167,7 +167,9 @@ impl AdminModel {
                 return Err(Refusal::UserExists);
             }
             AuthChange::UserAdd { name, password, no_password } => {
-                let (name, no_password, roles) = (name.clone(), *no_password, BTreeSet::new());
+                let name = name.clone();
+                let no_password = *no_password;
+                let roles = BTreeSet::new();
                 let password = if no_password { Bytes::new() } else { password.clone() };
                 self.users.push(UserModel { name, password, no_password, roles });
             }
@@ -270,7 +272,8 @@ impl AdminModel {
         if token.is_empty() {
             return Ok(String::new());
         }
-        let (user, token) = (user.to_owned(), format!("{token}.{index}"));
+        let user = user.to_owned();
+        let token = format!("{token}.{index}");
         self.effects.push(AuthEffect::TokenAssigned { user, token: token.clone() });
         Ok(token)
     }

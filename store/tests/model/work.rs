@@ -49,7 +49,8 @@ fn put(key: &Bytes, lease: LeaseId) -> Op {
 
 impl World {
     fn new(seed: u64) -> World {
-        let (random, folder) = (Random::new(seed), tempfile::tempdir().expect("a folder"));
+        let random = Random::new(seed);
+        let folder = tempfile::tempdir().expect("a folder");
         let mut world =
             World { random, folder, store: None, index: 0, counter: 0, live: BTreeSet::new(), deleted: 0 };
         world.reopen();
@@ -122,7 +123,8 @@ impl World {
 
     /// Writes or deletes a key as an API server does, after a comparison.
     fn swap(&mut self, key: &Bytes, op: Op) {
-        let (target, result) = (CompareTarget::Mod(-1), CompareResult::Greater);
+        let target = CompareTarget::Mod(-1);
+        let result = CompareResult::Greater;
         let compare = vec![Compare { range: KeyRange::single(key.clone()), target, result }];
         self.apply(Action::Txn(TxnRequest { compare, success: vec![op], failure: Vec::new() }));
     }
@@ -133,7 +135,8 @@ impl World {
 
     /// Many keys come, and go in one of three ways. With the last, some stay, and others come back.
     fn come_and_go(&mut self, prefix: &'static str) {
-        let (lease, ascending) = (self.grant(), self.random.one_in(2));
+        let lease = self.grant();
+        let ascending = self.random.one_in(2);
         let keys: Vec<_> = (0..4_000).map(|_| self.new_key(prefix, ascending)).collect();
         self.put_all(&keys, lease);
         match self.random.below(3) {
@@ -165,8 +168,10 @@ impl World {
     fn lock(&mut self, prefix: &'static str) {
         let prefix = format!("{prefix}lock/");
         for _ in 0..2_000 {
-            let (lease, key) = (self.grant(), self.new_key(&prefix, false));
-            let (order, target) = (SortOrder::Ascend, SortTarget::Create);
+            let lease = self.grant();
+            let key = self.new_key(&prefix, false);
+            let order = SortOrder::Ascend;
+            let target = SortTarget::Create;
             let oldest = RangeRequest {
                 order,
                 target,

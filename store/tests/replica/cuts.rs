@@ -31,7 +31,8 @@ impl Source for Meanwhile<'_> {
 
 /// Returns a member, a snapshot of its next state, and the hash of that.
 fn two_states(random: &mut Rng, home: EngineHome) -> (Member, Vec<u8>, u32) {
-    let (mut log, mut sender) = (Log::default(), Member::new(EngineHome::mem(Mem::new())));
+    let mut log = Log::default();
+    let mut sender = Member::new(EngineHome::mem(Mem::new()));
     sender.live(random, &mut log, 150);
     let mut member = Member::new(home);
     member.apply(&log.entries[..100]);
@@ -54,7 +55,8 @@ fn a_cut_at_any_time_leaves_one_of_the_two_states() {
     with_seeds(10, |random| {
         let mem = Mem::new();
         let (mut member, file, new) = two_states(random, EngineHome::mem(mem.clone()));
-        let (old, cuts) = (hash(&member.reader.view()), RefCell::new(0));
+        let old = hash(&member.reader.view());
+        let cuts = RefCell::new(0);
         let happens = Box::new(|| {
             *cuts.borrow_mut() += 1;
             assert_eq!(after(&mem), old, "nothing has been replaced yet");
@@ -72,7 +74,8 @@ fn a_cut_at_any_time_leaves_one_of_the_two_states() {
 
 /// Checks that a member keeps its state if the snapshot cannot be read, or has wrong bytes.
 fn is_refused(random: &mut Rng, mut member: Member, file: &[u8]) -> Member {
-    let (old, applied) = (hash(&member.reader.view()), member.writer.applied());
+    let old = hash(&member.reader.view());
+    let applied = member.writer.applied();
     let mut damaged = file.to_vec();
     let at = random.below(file.len());
     let mut reads = if random.one_in(3) { random.below(12) } else { usize::MAX };
@@ -149,7 +152,8 @@ mod on_disk {
             let dir = tempfile::tempdir().expect("a directory");
             let dir = dir.path();
             let (mut member, file, new) = two_states(random, on_disk(dir));
-            let (old, kills) = (hash(&member.reader.view()), RefCell::new(0));
+            let old = hash(&member.reader.view());
+            let kills = RefCell::new(0);
             let happens = Box::new(|| {
                 *kills.borrow_mut() += 1;
                 assert_eq!(after(dir), old, "nothing has been replaced yet");

@@ -22,7 +22,8 @@ fn the_bytes_are_those_of_the_first_version() {
     ];
     let mut payloads = vec![Payload::Membership("us".into())];
     payloads.extend(actions.map(|action| {
-        let (request, origin) = (RequestId { member: 7, counter: 1 }, Origin::default());
+        let request = RequestId { member: 7, counter: 1 };
+        let origin = Origin::default();
         Payload::Command(codec::encode(&Command {
             request,
             origin,

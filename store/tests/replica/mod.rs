@@ -15,7 +15,8 @@ use world::{Log, Member, image_of};
 /// snapshot.
 fn catches_up(random: &mut Rng, home: EngineHome) {
     let mut log = Log::default();
-    let (mut sender, mut behind) = (Member::new(EngineHome::mem(Mem::new())), Member::new(home));
+    let mut sender = Member::new(EngineHome::mem(Mem::new()));
+    let mut behind = Member::new(home);
     sender.live(random, &mut log, 300);
     let known = random.below(250);
     behind.apply(&log.entries[..known]);
@@ -29,9 +30,11 @@ fn catches_up(random: &mut Rng, home: EngineHome) {
     let sent = position(&image).expect("an image for members");
     assert_eq!((Some(sent.applied), sent.membership.as_ref()), (view.applied(), view.membership()));
 
-    let (reader, flusher, work) =
-        (behind.reader.clone(), behind.writer.flusher(), behind.writer.flusher().work());
-    let (old, hash_before) = (reader.view(), reader.view().hash().expect("readable"));
+    let reader = behind.reader.clone();
+    let flusher = behind.writer.flusher();
+    let work = behind.writer.flusher().work();
+    let old = reader.view();
+    let hash_before = reader.view().hash().expect("readable");
     assert_eq!(behind.writer.install(&image, &behind.home).expect("a whole image"), sent.applied);
     assert_eq!(behind.writer.applied(), Some(sent.applied));
     assert_eq!(reader.view().hash().expect("readable"), view.hash().expect("readable"));
@@ -72,7 +75,8 @@ fn on_the_durable_engine_too() {
 
 /// Installs several snapshots one after the other, of which the last is older.
 fn again_and_again(random: &mut Rng, home: EngineHome) {
-    let (mut log, mut sender) = (Log::default(), Member::new(EngineHome::mem(Mem::new())));
+    let mut log = Log::default();
+    let mut sender = Member::new(EngineHome::mem(Mem::new()));
     let mut member = Member::new(home);
     let mut files = Vec::new();
     for _ in 0..3 {
@@ -103,7 +107,8 @@ fn a_snapshot_replaces_an_older_one_and_never_a_newer_one() {
 #[test]
 fn backups_are_refused_and_say_so() {
     with_seeds(1, |random| {
-        let (mut log, mut member) = (Log::default(), Member::new(EngineHome::mem(Mem::new())));
+        let mut log = Log::default();
+        let mut member = Member::new(EngineHome::mem(Mem::new()));
         let nothing = ImageExport::of_replica(member.reader.view(), Label::default());
         let mut nowhere = std::io::sink();
         let refused = bramble_store::snapshot::Export::write_to(&mut { nothing }, &mut nowhere);

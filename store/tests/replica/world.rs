@@ -130,7 +130,8 @@ impl Member {
 
     /// Checks that both members give the same answers.
     pub fn assert_same(&self, other: &Member) {
-        let (one, other) = (self.reader.view(), other.reader.view());
+        let one = self.reader.view();
+        let other = other.reader.view();
         assert_eq!((one.applied(), one.membership()), (other.applied(), other.membership()));
         assert_eq!((one.alarms(), one.downgrade()), (other.alarms(), other.downgrade()));
         crate::etcd_snapshot::state::assert_same(&one, &other);

@@ -113,7 +113,8 @@ impl Script {
 
     /// Checks the permissions as a server does before a read.
     fn permit(&self, needs: &[Need]) -> Result<(), Failure> {
-        let (view, origin) = (self.reader.view(), self.origin());
+        let view = self.reader.view();
+        let origin = self.origin();
         Ok(needs.iter().try_for_each(|need| view.permit(&origin, need))?)
     }
 
@@ -131,7 +132,8 @@ impl Script {
 
     fn scrub(&mut self, rows_max: usize) -> Result<String, Failure> {
         let count = |engine: &Mem| {
-            let (view, versions) = (engine.view(), [b"k", b"o"]);
+            let view = engine.view();
+            let versions = [b"k", b"o"];
             let versions: usize = versions.iter().map(|table| rows(&view, Family::Idx, *table)).sum();
             rows(&view, Family::Rev, b"") + versions
         };
@@ -197,7 +199,8 @@ impl goldenscript::Runner for Script {
             }
             "revoke" => return self.apply(Action::LeaseRevoke { id: LeaseId(args.number(0)?) }),
             "lease" => {
-                let (view, id) = (self.reader.view(), LeaseId(args.number(0)?));
+                let view = self.reader.view();
+                let id = LeaseId(args.number(0)?);
                 match view.lease(id)? {
                     None => writeln!(out, "none")?,
                     Some(Lease { id, ttl_s, remaining_s: 0 }) => writeln!(out, "{} ttl={ttl_s}", id.0)?,

@@ -15,7 +15,8 @@ const FLAGS: [&str; 7] =
 
 impl<'a> Args<'a> {
     pub fn new(words: Vec<&'a str>) -> Self {
-        let (mut plain, mut options) = (Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut options = Vec::new();
         for word in words {
             match word.split_once('=') {
                 Some(option) if !option.0.is_empty() => options.push(option),

@@ -144,7 +144,8 @@ impl World<'_> {
         let low = if random.one_in(8) { 1 } else { self.past.floor.max(1) };
         let start = low + random.below((self.past.revision() - low) as usize + 5) as i64;
         let start = if random.one_in(3) { 0 } else { start };
-        let (no_put, no_delete) = (random.one_in(6), random.one_in(6));
+        let no_put = random.one_in(6);
+        let no_delete = random.one_in(6);
         let spec = WatchSpec { range, start, no_put, no_delete, prev_kv: random.one_in(2) };
         self.open(any_stream(random), spec);
     }
@@ -249,7 +250,8 @@ impl World<'_> {
             assert!(seen.spec.start <= rev, "seed {seed} {id:?}: progress before its start");
             assert!(seen.told <= rev, "seed {seed} {id:?}: progress {rev} went back");
             seen.next = seen.next.max(rev + 1);
-            (seen.progress, seen.told) = (rev, rev);
+            seen.progress = rev;
+            seen.told = rev;
         }
     }
 

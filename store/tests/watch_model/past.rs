@@ -95,7 +95,8 @@ impl History for View<'_> {
     }
     fn changes(&self, from: i64, rows_max: usize, _bytes_max: usize) -> Result<Vec<Changes>, Fatal> {
         assert!(self.floor <= from, "asked for {from} below the floor {}", self.floor);
-        let (mut found, mut rows) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut rows = 0;
         for main in from.max(2)..=self.revision {
             if rows >= rows_max {
                 break;

@@ -73,7 +73,8 @@ fn periodic_progress_skips_one_tick_after_events() {
 #[test]
 fn no_header_of_a_watcher_goes_below_the_one_it_was_created_with() {
     let mut world = World::new();
-    let (early, shown) = (world.past.put("a"), world.past.put("b"));
+    let early = world.past.put("a");
+    let shown = world.past.put("b");
     world.hub.watch(A, WatchSpec { start: early.main, ..key("a") }, shown.main);
     world.hub.publish(&world.past, &[early]).expect("the model cannot fail");
     assert_eq!(

@@ -93,7 +93,8 @@ pub struct Line {
 impl Line {
     fn parse(text: &str) -> Line {
         let mut words = text.splitn(3, ' ').map(str::to_string);
-        let (method, path) = (words.next().unwrap_or_default(), words.next().expect("a method and a path"));
+        let method = words.next().unwrap_or_default();
+        let path = words.next().expect("a method and a path");
         Line { method, path, body: words.next() }
     }
 }
@@ -137,7 +138,9 @@ impl fmt::Display for Step {
 
 /// Returns the steps of a script.
 pub fn steps(script: &str, generation: Generation) -> Vec<Step> {
-    let (mut steps, mut headers, mut own) = (Vec::new(), Vec::new(), None);
+    let mut steps = Vec::new();
+    let mut headers = Vec::new();
+    let mut own = None;
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let named = || rest.split_once(' ').map(|(name, rest)| (name.to_string(), rest.to_string()));

@@ -77,13 +77,17 @@ impl Leases<'_> {
 
     fn take_call(&mut self, index: usize) {
         let call = &self.history.calls[index];
-        let (began, ended, second) = (call.began, call.ended, self.history.second);
+        let began = call.began;
+        let ended = call.ended;
+        let second = self.history.second;
         match (&call.request, &call.outcome) {
             (Request::Grant { lease, .. }, Outcome::Answered(answer)) => {
                 let Body::Granted(ttl_s) = answer.body else { return };
                 let life = self.life(*lease);
-                (life.granted_began, life.granted_ended) = (Some(began), Some(ended));
-                (life.ttl_s, life.ttl) = (ttl_s, u64::try_from(ttl_s).unwrap_or(0) * second);
+                life.granted_began = Some(began);
+                life.granted_ended = Some(ended);
+                life.ttl_s = ttl_s;
+                life.ttl = u64::try_from(ttl_s).unwrap_or(0) * second;
                 life.refreshed.push((index, began, ended));
             }
             (Request::Grant { lease, .. }, Outcome::Unknown) => {

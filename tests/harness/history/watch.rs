@@ -121,7 +121,8 @@ fn filter(view: &View<'_>) -> Option<String> {
 fn ordered(view: &View<'_>) -> Option<String> {
     let place = |event: &Event| (event.kv.modified, view.place(event).map(|(place, _)| place));
     let back = view.events.windows(2).find(|pair| {
-        let (before, after) = (place(pair[0].1), place(pair[1].1));
+        let before = place(pair[0].1);
+        let after = place(pair[1].1);
         after.0 < before.0 || (after.0 == before.0 && after.1.is_some() && after.1 < before.1)
     })?;
     Some(format!("{} came after {}", text::event(back[1].1), text::event(back[0].1)))
@@ -137,7 +138,8 @@ fn unique(view: &View<'_>) -> Option<String> {
 fn atomic(view: &View<'_>) -> Option<String> {
     let mut group_of: HashMap<i64, usize> = HashMap::new();
     let mut counts: HashMap<i64, usize> = HashMap::new();
-    let (mut group, mut open) = (0, false);
+    let mut group = 0;
+    let mut open = false;
     for message in &view.watch.messages {
         let What::Events { events, more } = &message.what else {
             if open {

@@ -34,9 +34,10 @@ fn opened(client: &Client) -> Storage {
 
 impl Program for Current {
     async fn save(&self, client: &Client, job: Job, saved: impl FnOnce(u64)) {
-        let (folder, mut options) = (ClusterFolder::of(&opened(client), CLUSTER), SaveOptions::default());
-        (options.recipients, options.history) =
-            (Recipients::read(&job.recipients).expect("a key"), Some(job.history));
+        let folder = ClusterFolder::of(&opened(client), CLUSTER);
+        let mut options = SaveOptions::default();
+        options.recipients = Recipients::read(&job.recipients).expect("a key");
+        options.history = Some(job.history);
         let Ok(report) = folder.save(CLUSTER, Cursor::new(job.image), options).await else { return };
         saved(report.saved.backup.made_at_s);
         let mut options = PruneOptions::new(job.keep);
@@ -56,7 +57,8 @@ impl Program for Current {
 
 #[test]
 fn what_was_saved_can_be_restored_whatever_the_storage_does() {
-    let (first, mut reported) = (Rng::first_seed(), 0);
+    let first = Rng::first_seed();
+    let mut reported = 0;
     let seeds = Rng::number("BRAMBLE_STORAGE_SEEDS").unwrap_or(SEEDS);
     for seed in first..first + seeds {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();

@@ -64,7 +64,8 @@ async fn answer(
     (method, uri, headers): (Method, Uri, HeaderMap),
     body: Bytes,
 ) -> (StatusCode, Bytes) {
-    let (path, header) = (&uri.path()[1..], |name| headers[name].to_str().expect("text"));
+    let path = &uri.path()[1..];
+    let header = |name| headers[name].to_str().expect("text");
     let done = |status| move |()| (status, Bytes::new());
     let answer = match method.as_str() {
         "GET" => client.get(path).await.map(|bytes| (StatusCode::OK, bytes)),

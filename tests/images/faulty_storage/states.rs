@@ -42,7 +42,8 @@ fn make(which: u8) -> Vec<State> {
         writer.apply(&[Entry { id: LogId { term: 1, index }, payload }]).expect("memory");
     };
     let state = |step: usize| {
-        let (id, revision) = (LeaseId(5), reader.view().revision());
+        let id = LeaseId(5);
+        let revision = reader.view().revision();
         let value = vec![step as u8 + if step < SHARED { 0 } else { 100 * which }; 30_000].into();
         let put = PutRequest { key: format!("k{}", step % 3).into(), value, ..PutRequest::default() };
         match step % 8 {
@@ -57,7 +58,9 @@ fn make(which: u8) -> Vec<State> {
         }
         // Without a time of its own, a backup is dated by its sender's clock.
         let label = Label { made_at_s: 0, cluster: 7, member: 9, version: "1.2.3".into() };
-        let (mut export, mut image, mut pieces) = (ImageExport::of(reader.view(), label), Vec::new(), 0);
+        let mut export = ImageExport::of(reader.view(), label);
+        let mut image = Vec::new();
+        let mut pieces = 0;
         export.write_to(&mut image).expect("memory");
         let count = |_| {
             pieces += 1;

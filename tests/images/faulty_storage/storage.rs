@@ -121,7 +121,9 @@ fn delay(rng: &mut Rng, percent: u32) -> Duration {
 /// Returns other bytes: none, fewer, or as many with `bit` flipped in one. Each kind of damage has its own bit, since no
 /// client can notice damage that another one happens to undo.
 pub fn garbled(rng: &mut Rng, bytes: &Bytes, bit: u8) -> Bytes {
-    let (mut bytes, how, at) = (bytes.to_vec(), rng.below(3), rng.next_u64() as usize);
+    let mut bytes = bytes.to_vec();
+    let how = rng.below(3);
+    let at = rng.next_u64() as usize;
     match (how, at.checked_rem(bytes.len())) {
         (1, Some(at)) => bytes.truncate(at),
         (2, Some(at)) => bytes[at] ^= bit,
@@ -183,8 +185,11 @@ impl Client {
         what: String,
         effect: impl FnOnce(&mut State, &mut dyn FnMut(Bytes) -> Bytes) -> Option<T> + Send + 'static,
     ) -> Result<T, BackendError> {
-        let (client, mut rng, percent) = (self.clone(), Rng::from_seed(self.random()), self.state().faults);
-        let (fault, bit) = (fault(&mut rng, percent), if what.starts_with("put") { 2 } else { 4 });
+        let client = self.clone();
+        let mut rng = Rng::from_seed(self.random());
+        let percent = self.state().faults;
+        let fault = fault(&mut rng, percent);
+        let bit = if what.starts_with("put") { 2 } else { 4 };
         let [there, back] =
             [if fault == Fault::Late { 100 } else { percent }, percent].map(|slow| delay(&mut rng, slow));
         // A task of its own, so that a request under way takes effect even if its client crashes.
@@ -215,7 +220,8 @@ impl Backend for Client {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
-        let (path, by) = (path.to_owned(), self.number);
+        let path = path.to_owned();
+        let by = self.number;
         self.request(format!("put {path}"), move |state, passed| {
             let stored = if state.is_full { Bytes::new() } else { passed(bytes) };
             state.write(by, &path, (stored, state.time(0)));
@@ -225,7 +231,9 @@ impl Backend for Client {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), BackendError> {
-        let (from, to, by) = (from.to_owned(), to.to_owned(), self.number);
+        let from = from.to_owned();
+        let to = to.to_owned();
+        let by = self.number;
         self.request(format!("rename to {to}"), move |state, _| {
             state.files.remove(&from).map(|file| state.write(by, &to, file))
         })

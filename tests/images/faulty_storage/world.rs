@@ -147,12 +147,15 @@ impl World {
 
     fn change_conditions(&self) {
         self.change_a_clock();
-        let (mut rng, mut state) = (self.rng.borrow_mut(), self.storage.state());
-        (state.faults, state.is_full) = (*rng.pick(&[0, 2, 5, 10, 25]), rng.percent(8));
+        let mut rng = self.rng.borrow_mut();
+        let mut state = self.storage.state();
+        state.faults = *rng.pick(&[0, 2, 5, 10, 25]);
+        state.is_full = rng.percent(8);
         // Like two boards with one schedule, whose backups want the same name.
         if rng.percent(30) {
             let mut steps = self.steps.borrow_mut();
-            (*steps, state.skews_s) = ([steps[0].max(steps[1]); 2], [0; CLIENTS]);
+            *steps = [steps[0].max(steps[1]); 2];
+            state.skews_s = [0; CLIENTS];
         }
     }
 
@@ -186,8 +189,8 @@ impl World {
 
     fn change_a_clock(&self) {
         let mut rng = self.rng.borrow_mut();
-        let (whose, skew_s) =
-            (rng.below(6), *rng.pick(&[0, 0, 0, 0, 1, -1, 2 * DAY_S, -2 * DAY_S, 400 * DAY_S]));
+        let whose = rng.below(6);
+        let skew_s = *rng.pick(&[0, 0, 0, 0, 1, -1, 2 * DAY_S, -2 * DAY_S, 400 * DAY_S]);
         self.storage.state().skews_s[whose] = skew_s;
     }
 
@@ -242,7 +245,8 @@ impl World {
 
     /// Restores every backup. Returns the results by revision and time.
     async fn restore_all(&self) -> BTreeMap<(i64, u64), Result<u32, String>> {
-        let (view, mut restored) = (self.view(), BTreeMap::new());
+        let view = self.view();
+        let mut restored = BTreeMap::new();
         for backup in BackupList::find(&opened(&view)).await.expect("no faults").0 {
             restored.insert((backup.revision, backup.made_at_s), self.restore(&view, &backup).await);
         }
@@ -293,16 +297,20 @@ impl World {
     pub async fn recover(&self, program: &impl Program) -> Result<(), String> {
         {
             let mut state = self.storage.state();
-            (state.faults, state.is_full, state.skews_s) = (0, false, [0; CLIENTS]);
+            state.faults = 0;
+            state.is_full = false;
+            state.skews_s = [0; CLIENTS];
         }
         sleep(Duration::from_secs(10 * DAY_S as u64)).await;
         for (store, number) in [(0, SENDERS[0]), (1, COPY)].into_iter().take(1 + usize::from(self.has_copy)) {
             let before = self.reported();
             self.save(program, number, false).await;
-            let (view, url) = (self.view(), format!("faulty://?history={}", history(store).timeline()));
+            let view = self.view();
+            let url = format!("faulty://?history={}", history(store).timeline());
             let backups = BackupList::find(&opened(&view)).await.expect("no faults");
             let newest = backups.choose(&url, Choice::default()).map_err(|failure| failure.text)?;
-            let (content, step) = (self.restore(&view, newest).await?, self.steps.borrow()[store]);
+            let content = self.restore(&view, newest).await?;
+            let step = self.steps.borrow()[store];
             if self.reported() == before || content != states(store)[step].content {
                 return Err(format!(
                     "without faults, state {step} of store {store} does not become the newest backup"

@@ -51,7 +51,8 @@ struct Sample {
 
 impl Sample {
     fn take(terminal: &Terminal) -> Sample {
-        let (begun, page) = (Instant::now(), terminal.page());
+        let begun = Instant::now();
+        let page = terminal.page();
         let problems = page.as_ref().map(|page| {
             let problems = page["problems"].as_array().expect("problems");
             assert_eq!(page["verdict"]["text"] == "All is well", problems.is_empty(), "{page:#}");
@@ -95,7 +96,8 @@ pub fn run(row: &Row) {
     let begun = Instant::now();
     let Some(mut rig) = Rig::start(row.build) else { return };
     let terminals = rig.terminals.clone();
-    let (stop, mut all_is_well) = (AtomicBool::new(false), Vec::new());
+    let stop = AtomicBool::new(false);
+    let mut all_is_well = Vec::new();
     let outages: Vec<Outage> = scope(|scope| {
         let stop = &stop;
         let client = |(board, terminal)| scope.spawn(move || work(board, terminal, stop));
@@ -117,7 +119,8 @@ pub fn run(row: &Row) {
 
 /// Writes until `stop`, and returns when that failed.
 fn work(board: usize, terminal: &Terminal, stop: &AtomicBool) -> Vec<Outage> {
-    let (mut outages, mut current) = (Vec::new(), None);
+    let mut outages = Vec::new();
+    let mut current = None;
     while !stop.load(Ordering::Relaxed) {
         let begun = Instant::now();
         if terminal.put(&format!("client/{board}"), "v") {
@@ -133,7 +136,9 @@ fn work(board: usize, terminal: &Terminal, stop: &AtomicBool) -> Vec<Outage> {
 
 /// Samples all boards until they report what the row expects. Returns the times at which one found nothing wrong.
 fn observe(row: &Row, rig: &Rig) -> Vec<Instant> {
-    let (begun, mut right_since, mut all_is_well) = (Instant::now(), None, Vec::new());
+    let begun = Instant::now();
+    let mut right_since = None;
+    let mut all_is_well = Vec::new();
     loop {
         let samples: Vec<Sample> = scope(|scope| {
             let threads: Vec<_> = rig.terminals.iter().map(|it| scope.spawn(|| Sample::take(it))).collect();

@@ -97,7 +97,8 @@ impl Rig {
             background: Vec::new(),
         };
         for at in 0..count {
-            let (dir, flags) = (rig.data_dir(at), rig.prepare(build, at));
+            let dir = rig.data_dir(at);
+            let flags = rig.prepare(build, at);
             rig.boards.lines[at] = format!(
                 "{flags} --name=b{at} --data-dir={} --listen-metrics-urls=http://{PAGE_ADDRESS}",
                 dir.display()
@@ -157,7 +158,8 @@ impl Rig {
 
     /// Does what has to happen before a board starts, and returns its flags.
     fn prepare(&mut self, build: Build, at: usize) -> String {
-        let (host, count) = (self.boards.networks.host(at), self.terminals.len());
+        let host = self.boards.networks.host(at);
+        let count = self.terminals.len();
         let peer = |scheme: &str| {
             format!(
                 "--listen-peer-urls={scheme}://{host}:2380 --initial-advertise-peer-urls={scheme}://{host}:2380"
@@ -172,7 +174,8 @@ impl Rig {
             let member = |at| format!("b{at}=http://{}:2380", self.boards.networks.host(at));
             format!("--initial-cluster={}", (0..count).map(member).collect::<Vec<_>>().join(","))
         };
-        let (plain, all) = (format!("{} {}", peer("http"), client("http")), members(count));
+        let plain = format!("{} {}", peer("http"), client("http"));
+        let all = members(count);
         match build {
             Build::Single => String::new(),
             Build::Listed(_) | Build::OnCard => format!("{plain} {all}"),
@@ -207,13 +210,15 @@ impl Rig {
             ("ETCDCTL_CERT", text(&client_cert)),
             ("ETCDCTL_KEY", text(&client_key)),
         ];
-        let (own, authority) = (text(&self.certificate(at)), text(&authority));
+        let own = text(&self.certificate(at));
+        let authority = text(&authority);
         format!("--cert-file={own} --key-file={own} --trusted-ca-file={authority} --client-cert-auth")
     }
 
     /// Forwards a board's public ports to its loopback with a delay. Its user connects that way, too.
     fn slow_down(&mut self, at: usize) {
-        let (host, namespace) = (self.boards.networks.host(at), self.boards.networks.file(at));
+        let host = self.boards.networks.host(at);
+        let namespace = self.boards.networks.file(at);
         self.terminals[at].variables = vec![("ETCDCTL_ENDPOINTS", format!("http://{host}:2379"))];
         self.in_background(move |dropped| {
             networks::enter(&namespace);

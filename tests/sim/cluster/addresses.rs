@@ -65,7 +65,9 @@ impl Addresses {
 
     /// Lets all names resolve correctly and at once.
     pub fn mend(&mut self) {
-        (self.stale, self.connections, self.lookup) = (BTreeMap::new(), BTreeMap::new(), Duration::ZERO);
+        self.stale = BTreeMap::new();
+        self.connections = BTreeMap::new();
+        self.lookup = Duration::ZERO;
     }
 
     /// Returns the connection of a member to a URL, and looks the name up if there is none.

@@ -48,7 +48,8 @@ pub async fn restore(world: &mut World) {
     let mut image = Vec::new();
     ImageExport::of(reader.view(), Label::default()).write_to(&mut image).expect("an image in memory");
     let founders = world.plan.members;
-    let (surely, percent) = (world.rng.below(founders as u64) as usize, 50 * world.rng.below(3));
+    let surely = world.rng.below(founders as u64) as usize;
+    let percent = 50 * world.rng.below(3);
     for (who, supervisor) in all.iter_mut().enumerate() {
         if who >= founders {
             supervisor.leave_behind(LeftBehind::default());

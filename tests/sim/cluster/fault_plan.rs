@@ -98,12 +98,28 @@ impl FaultPlan {
 
     pub fn draw(rng: &mut Rng) -> FaultPlan {
         let mut on = || rng.chance(50);
-        let (cuts, kills, stops, errors, stalls) = (on(), on(), on(), on(), on());
-        let (flushes, house, partitions, leads, wipes) = (on(), on(), on(), on(), on());
-        let (adds, removes) = (on(), on());
-        let (slow_disk, preempts, loses, doubles, breaks) = (on(), on(), on(), on(), on());
-        let (slow_watchers, wrong_clocks, full) = (on(), on(), on());
-        let (copies, grows) = (on(), on());
+        let cuts = on();
+        let kills = on();
+        let stops = on();
+        let errors = on();
+        let stalls = on();
+        let flushes = on();
+        let house = on();
+        let partitions = on();
+        let leads = on();
+        let wipes = on();
+        let adds = on();
+        let removes = on();
+        let slow_disk = on();
+        let preempts = on();
+        let loses = on();
+        let doubles = on();
+        let breaks = on();
+        let slow_watchers = on();
+        let wrong_clocks = on();
+        let full = on();
+        let copies = on();
+        let grows = on();
         let members = if rng.chance(75) { 3 } else { 4 + rng.below(2) as usize };
         FaultPlan {
             members: if grows { 1 } else { members },

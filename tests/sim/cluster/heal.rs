@@ -85,7 +85,8 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
 
 pub fn put(shared: &Shared, key: String) -> Op {
     // No value is ever written twice.
-    let (value, lease) = (format!("healed at {}", shared.invariants.moment()), LeaseId::NONE);
+    let value = format!("healed at {}", shared.invariants.moment());
+    let lease = LeaseId::NONE;
     Op::Put(PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() })
 }
 
@@ -114,7 +115,8 @@ async fn writes(shared: &Shared, client: &Client, key: String) {
 
 /// Checks that this member acknowledges a write in time. False: it was removed.
 async fn serves(world: &World, who: usize) -> bool {
-    let (shared, begun) = (&world.shared, Instant::now());
+    let shared = &world.shared;
+    let begun = Instant::now();
     loop {
         let client = shared.registry.clients().remove(&who);
         let problem = match client {
@@ -141,7 +143,8 @@ async fn serves(world: &World, who: usize) -> bool {
 /// Returns the members once no other machine runs: removed members end, and an addition that had no answer
 /// may be committed only now.
 async fn only_members(world: &World) -> BTreeSet<usize> {
-    let (shared, begun) = (&world.shared, Instant::now());
+    let shared = &world.shared;
+    let begun = Instant::now();
     loop {
         let members = world.member_machines().await;
         if shared.registry.clients().keys().all(|who| members.contains(who)) {
@@ -172,7 +175,8 @@ async fn follows_moves(world: &World, members: &BTreeSet<usize>) {
 
 /// Writes every key once more and checks that every watcher gets the events.
 async fn watchers_know(world: &World, members: &BTreeSet<usize>, watchers: usize) {
-    let (shared, before) = (&world.shared, world.shared.invariants.revision());
+    let shared = &world.shared;
+    let before = world.shared.invariants.revision();
     for key in 0..12 {
         // A removed member may learn only now that it was removed.
         let clients = shared.registry.clients().into_iter().filter(|(who, _)| members.contains(who));
@@ -189,7 +193,8 @@ async fn watchers_know(world: &World, members: &BTreeSet<usize>, watchers: usize
 
 /// Checks that all members have the same history and agree on everything else.
 async fn alike(world: &World, members: &BTreeSet<usize>) {
-    let (shared, begun) = (&world.shared, Instant::now());
+    let shared = &world.shared;
+    let begun = Instant::now();
     loop {
         let clients = shared.registry.clients();
         let mut states = BTreeSet::new();

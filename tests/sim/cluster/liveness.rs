@@ -39,7 +39,8 @@ const PROBER: usize = 100;
 
 /// Repairs a majority and checks that each of its members serves. Does nothing if no majority has its data.
 pub async fn check(world: &mut World) {
-    let (shared, begun) = (world.shared.clone(), Instant::now());
+    let shared = world.shared.clone();
+    let begun = Instant::now();
     let Some(majority) = choose(world) else { return };
     if calm(world, &majority).await {
         if world.network.firewalls {

@@ -127,7 +127,8 @@ impl Net {
     /// Cuts exactly these links from here on; with `flapping` only every other period.
     pub fn cut(&self, ways: BTreeSet<(usize, usize)>, flapping: Option<Duration>) {
         let mut state = self.state();
-        (state.cut, state.flapping) = (ways, flapping);
+        state.cut = ways;
+        state.flapping = flapping;
     }
 
     /// Lets exactly these machines not dial those from here on.
@@ -138,7 +139,9 @@ impl Net {
     /// Opens all links, and lets all names resolve correctly and at once.
     pub fn mend(&self) {
         let mut state = self.state();
-        (state.cut, state.flapping, state.blocked) = (BTreeSet::new(), None, BTreeSet::new());
+        state.cut = BTreeSet::new();
+        state.flapping = None;
+        state.blocked = BTreeSet::new();
         state.addresses.mend();
         state.narrow.clear();
     }
@@ -280,7 +283,9 @@ impl Net {
         };
         if comes_twice(&question) && self.happens((from, to), |conditions| conditions.double_percent * 10) {
             self.invariants.hit("request delivered twice");
-            let (net, inbox, question) = (self.clone(), inbox.clone(), question.clone());
+            let net = self.clone();
+            let inbox = inbox.clone();
+            let question = question.clone();
             tokio::spawn(async move {
                 if net.carry(from, to, Direction::Out).await {
                     inbox.ask(question).await;
@@ -334,7 +339,9 @@ impl PeerNet for Plug {
         within: Duration,
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
         self.net.check(self.end, &question);
-        let (net, from, url) = (self.net.clone(), self.end, to.urls.join(","));
+        let net = self.net.clone();
+        let from = self.end;
+        let url = to.urls.join(",");
         async move {
             let Ok(result) = timeout(within, net.clone().exchange(from, &url, question)).await else {
                 return Err(PeerError::Unanswered(format!("{url} is silent for {within:?}")));
@@ -351,7 +358,9 @@ impl PeerNet for Plug {
     }
 
     fn talk(&self, to: &Address, mut questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {
-        let (net, from, url) = (self.net.clone(), self.end, to.urls.join(","));
+        let net = self.net.clone();
+        let from = self.end;
+        let url = to.urls.join(",");
         async move {
             // Like the real network, it takes the first question before it connects. openraft's backoff relies on that.
             let Some(first) = questions.next().await else { return Ok(stream::empty().boxed()) };

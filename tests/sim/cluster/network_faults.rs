@@ -39,7 +39,9 @@ impl NetworkFaults {
     /// Draws the kinds, and the delay in milliseconds that every message has in addition to the usual one.
     pub fn draw(seed: u64) -> (NetworkFaults, u64) {
         let mut rng = Rng::new(seed ^ 0xd1a1);
-        let (firewalls, moves, names) = (rng.chance(50), rng.chance(50), rng.chance(40));
+        let firewalls = rng.chance(50);
+        let moves = rng.chance(50);
+        let names = rng.chance(40);
         let distance_ms = if rng.chance(20) { 100 + rng.below(201) } else { 0 };
         (NetworkFaults { rng, firewalls, moves, names }, distance_ms)
     }
@@ -76,8 +78,11 @@ pub async fn inject(world: &mut World) {
     {
         return;
     }
-    let (invariants, machines, rng) = (&world.shared.invariants, world.orders.len(), &mut world.network.rng);
-    let (one, all) = (rng.below(machines as u64) as usize, (0..machines).collect::<Vec<_>>());
+    let invariants = &world.shared.invariants;
+    let machines = world.orders.len();
+    let rng = &mut world.network.rng;
+    let one = rng.below(machines as u64) as usize;
+    let all = (0..machines).collect::<Vec<_>>();
     invariants.note(format_args!("next: {fault:?} at m{one}"));
     let restarted = match fault {
         NetworkFault::Firewall => {

@@ -30,7 +30,8 @@ impl Setup {
         let url = |number: &usize| self.net.url(*number);
         config.name = name(self.number);
         config.advertise_peer = vec![url(&self.number)];
-        (config.heartbeat, config.election) = (Some(HEARTBEAT), Some(ELECTION));
+        config.heartbeat = Some(HEARTBEAT);
+        config.election = Some(ELECTION);
         let member = |number: &usize| InitialMember { name: name(*number), peer_urls: vec![url(number)] };
         config.cluster.initial = self.initial.iter().map(member).collect();
         config.cluster.joining = self.joining;

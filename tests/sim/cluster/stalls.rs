@@ -32,7 +32,8 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
     let mut world = World::begin(seed, verbose, FaultPlan::fair(SYNC_MS), Rng::new(seed));
     world.shared.invariants.takes_longer(time);
     sleep(SETTLED).await;
-    let (led, end) = (world.net.raft.terms(), Instant::now() + time);
+    let led = world.net.raft.terms();
+    let end = Instant::now() + time;
     while Instant::now() < end {
         world.order(rng.below(3) as usize, Order::Do(Fault::Stall(STALL)));
         // Clients stay with one member for a while. The others have to flush without a request of their own.
@@ -58,7 +59,8 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
 
 async fn write(world: &World, client: &Client, rng: &mut Rng) {
     let shared = &world.shared;
-    let (key, value) = (format!("k{:02}", rng.below(12)), format!("at {}", shared.invariants.moment()));
+    let key = format!("k{:02}", rng.below(12));
+    let value = format!("at {}", shared.invariants.moment());
     let put =
         PutRequest { key: key.into(), value: value.into(), lease: LeaseId::NONE, ..PutRequest::default() };
     match ask(shared, WRITER, client, Op::Put(put), PATIENCE).await {

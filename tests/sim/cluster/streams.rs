@@ -35,7 +35,8 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
     let questions = questions.inspect(move |question| checked.check(from, question));
     let narrow = net.clone();
     let questions = questions.then(move |question| narrow.clone().squeeze([from.at, to], question)).boxed();
-    let (back, broken) = (net.clone(), say.clone());
+    let back = net.clone();
+    let broken = say.clone();
     tokio::spawn(async move {
         if carry(&net, (from, to, Direction::Out), questions, &ask, |question| question).await.is_err() {
             breaks(&broken).await;

@@ -136,21 +136,26 @@ impl Supervisor {
 
     /// Notes that a cluster on so many machines is restored or recovered.
     pub fn after_disaster(&mut self, machines: usize) {
-        (self.machines, self.retires, self.put_back) = (machines, false, false);
+        self.machines = machines;
+        self.retires = false;
+        self.put_back = false;
         self.copy.iter_mut().for_each(|copy| copy.left_behind = true);
     }
 
     /// Notes that the machine's data are from before a restore or recovery.
     pub fn leave_behind(&mut self, behind: LeftBehind) {
-        (self.behind, self.machine.left_behind) = (Some(behind), true);
+        self.behind = Some(behind);
+        self.machine.left_behind = true;
     }
 
     /// Gives the machine an empty disk and new flags.
     pub fn begin_anew(&mut self, initial: Vec<usize>, joining: bool) {
         self.machine.wipe();
-        (self.behind, self.machine.left_behind) = (None, false);
+        self.behind = None;
+        self.machine.left_behind = false;
         let setup = self.machine.setup.as_mut().expect("a machine of a cluster");
-        (setup.initial, setup.joining) = (initial, joining);
+        setup.initial = initial;
+        setup.joining = joining;
     }
 
     fn join_anew(&mut self) {
@@ -231,7 +236,8 @@ impl Supervisor {
         match &mut self.behind {
             Some(behind) if !behind.awaited => behind.on = behind.on && !is_empty(),
             Some(_) if is_aside => {
-                (self.behind, self.machine.left_behind) = (None, false);
+                self.behind = None;
+                self.machine.left_behind = false;
                 self.shared.invariants.hit("member that was left behind set its data aside");
             }
             Some(behind) if self.is_calm && !behind.gives_way || is_empty() => self.join_anew(),
@@ -262,7 +268,8 @@ impl Supervisor {
     }
 
     fn not_started(&mut self, error: &StartError) {
-        let (machine, invariants) = (&mut self.machine, &self.shared.invariants);
+        let machine = &mut self.machine;
+        let invariants = &self.shared.invariants;
         invariants.note(format_args!("member {} does not start: {error}", machine.number()));
         machine.unplug();
         invariants.stopped(machine.number());
@@ -291,7 +298,8 @@ impl Supervisor {
     }
 
     async fn live(&mut self, life: &Life) -> Ended {
-        let (invariants, is_behind) = (self.shared.invariants.clone(), self.behind.is_some());
+        let invariants = self.shared.invariants.clone();
+        let is_behind = self.behind.is_some();
         let is_outside = self.behind.is_some_and(|behind| !behind.awaited);
         if !is_behind {
             self.shared.registry.add(self.machine.number(), life, self.machine.log_options());
@@ -349,7 +357,8 @@ impl Supervisor {
     /// guarantees in the manual.
     fn copy_is_known_as_old(&self) -> bool {
         let Some(DiskCopy { disk, left_behind, alone, .. }) = &self.copy else { return false };
-        let (number, copied) = (Some(self.machine.number()), last_start(disk));
+        let number = Some(self.machine.number());
+        let copied = last_start(disk);
         let net = &self.machine.setup.as_ref().expect("a machine of a cluster").net;
         let started_later =
             |peer: &Peer| net.machine_of(&peer.name, &peer.peer_urls) == number && peer.start > copied;
@@ -368,7 +377,8 @@ impl Supervisor {
     }
 
     fn died(&mut self, why: &str) -> Ended {
-        let (number, invariants) = (self.machine.number(), &self.shared.invariants);
+        let number = self.machine.number();
+        let invariants = &self.shared.invariants;
         if let Some(behind) = &mut self.behind
             && [REMOVED, WITHOUT_IT, OUTDATED].iter().any(|text| why.contains(text))
         {
@@ -398,7 +408,8 @@ impl Supervisor {
     }
 
     fn calm(&mut self) -> Option<Ended> {
-        (self.cuts, self.is_calm) = (false, true);
+        self.cuts = false;
+        self.is_calm = true;
         self.doomed = self.doomed.map(|_| Instant::now() + CALM);
         self.machine.disk.cut_at_call(None);
         self.machine.disk.fail_at_call(0, DiskFault::Io);
@@ -414,7 +425,8 @@ impl Supervisor {
         if fault.kills() {
             self.doom();
         }
-        let (machine, invariants) = (&self.machine, &self.shared.invariants);
+        let machine = &self.machine;
+        let invariants = &self.shared.invariants;
         match fault {
             Fault::Cut => invariants.hit("power cut while idle"),
             Fault::Kill => invariants.hit("process killed"),
@@ -460,7 +472,8 @@ impl Supervisor {
             Ended::PutBack => {
                 self.machine.end(life, true).await;
                 if let Some(DiskCopy { disk, engine, left_behind, alone }) = &self.copy {
-                    (self.machine.disk, self.machine.engine) = (disk.survivor(), engine.survivor());
+                    self.machine.disk = disk.survivor();
+                    self.machine.engine = engine.survivor();
                     self.machine.set_free_bytes(u64::MAX);
                     self.put_back = true;
                     if *alone {

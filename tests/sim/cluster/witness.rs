@@ -140,7 +140,8 @@ fn replay(net: &Arc<Net>, from: End, request: Request) {
     let WitnessMachine { rng, earlier, replay_percent, .. } = &mut *machine;
     if !earlier.is_empty() && rng.chance(*replay_percent) {
         let (sender, late) = earlier[rng.below(earlier.len() as u64) as usize];
-        let (net, delay) = (net.clone(), Duration::from_millis(rng.below(500)));
+        let net = net.clone();
+        let delay = Duration::from_millis(rng.below(500));
         tokio::spawn(async move {
             sleep(delay).await;
             execute(&net, sender, late);

@@ -76,7 +76,8 @@ fn set_power(world: &World, on: bool) {
 }
 
 async fn change(world: &mut World, fault: WitnessFault) -> Option<Result<(), WitnessChangeError>> {
-    let (client, anyone) = (world.shared.registry.client(&mut world.rng)?, Caller::default());
+    let client = world.shared.registry.client(&mut world.rng)?;
+    let anyone = Caller::default();
     let token = WitnessToken { pin: [0; 32], invitation: Secret([0; 16]) }.to_string();
     let changed = match fault {
         WitnessFault::Remove => client.remove_witness(&anyone).await,
@@ -132,7 +133,8 @@ fn isolated(world: &World, who: usize) -> BTreeSet<(usize, usize)> {
 
 /// The moments around a release are short, so random faults would rarely fall into them.
 async fn relapse(world: &mut World, away: usize) {
-    let (net, holder) = (world.net.clone(), (away + 1) % world.orders.len());
+    let net = world.net.clone();
+    let holder = (away + 1) % world.orders.len();
     let round_trip_ms = 2 * world.plan.conditions.distance_ms;
     net.cut(isolated(world, away), None);
     sleep(Duration::from_millis(1500 + world.rng.below(1500) + 3 * round_trip_ms)).await;

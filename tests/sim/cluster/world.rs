@@ -116,7 +116,8 @@ impl World {
             invariants.hit("started with one member");
         }
         let net = Net::new(seed, plan.conditions, invariants);
-        let (supervisors, orders) = (JoinSet::new(), Vec::new());
+        let supervisors = JoinSet::new();
+        let orders = Vec::new();
         let mut world = World {
             shared,
             net,
@@ -238,8 +239,8 @@ impl World {
     /// Puts the copy of a disk back. Without a witness, the other one of two members has no majority then, so the
     /// operator recovers it.
     async fn put_back(&mut self, who: usize) {
-        let (invariants, is_pair) =
-            (self.shared.invariants.clone(), self.orders.len() == 2 && !self.plan.witness);
+        let invariants = self.shared.invariants.clone();
+        let is_pair = self.orders.len() == 2 && !self.plan.witness;
         // Until then it cannot lift an alarm either, which counts as one more volume without space.
         let alarm = self.orders.len();
         invariants.set_enough_space(alarm, !is_pair || invariants.shortages().is_empty());
@@ -328,7 +329,8 @@ impl World {
     async fn add(&mut self) {
         self.shared.registry.quorum.store(0, Ordering::SeqCst);
         let Some(client) = self.shared.registry.client(&mut self.rng) else { return };
-        let (new, anyone) = (self.outside.first().copied().unwrap_or(self.orders.len()), Caller::default());
+        let new = self.outside.first().copied().unwrap_or(self.orders.len());
+        let anyone = Caller::default();
         let asked = client.add_member(&anyone, vec![self.net.url(new)], false);
         let added = timeout(PATIENCE, asked).await;
         self.shared.invariants.note(format_args!("m{new} is added: {added:?}"));

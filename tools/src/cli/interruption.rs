@@ -36,7 +36,8 @@ impl Interruption {
     /// # Errors
     /// The I/O error.
     pub fn catch(left: impl Into<String>) -> io::Result<Interruption> {
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
         Ok(Interruption { interrupt, terminate, left: left.into() })
     }
 
@@ -73,7 +74,8 @@ impl Interruption {
         work: impl FnOnce(&ReadMonitor) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let reading = ReadMonitor::default();
-        let (seen, mut progress) = (reading.clone(), Progress::with_length(what, bytes));
+        let seen = reading.clone();
+        let mut progress = Progress::with_length(what, bytes);
         let mut work = tokio::task::spawn_blocking(move || work(&reading));
         loop {
             tokio::select! {

@@ -94,9 +94,11 @@ impl Dialer {
     /// Connects to a member, waits for it to respond, and returns the channel. If the connection is lost, the next
     /// request reconnects.
     pub(crate) async fn channel(&self, deadline: Instant) -> Result<Channel, Cause> {
-        let (mut first, dialer) = (Some(self.open(deadline).await?), Arc::new(self.clone()));
+        let mut first = Some(self.open(deadline).await?);
+        let dialer = Arc::new(self.clone());
         let connector = tower::service_fn(move |_: Uri| {
-            let (first, dialer) = (first.take(), dialer.clone());
+            let first = first.take();
+            let dialer = dialer.clone();
             async move {
                 match first {
                     Some(first) => Ok(TokioIo::new(first)),

@@ -234,7 +234,8 @@ async fn reach(
     let deadline = begun + connection.command_timeout.max(retries_for);
     let head_start = HEAD_START.min(connection.command_timeout / (endpoints.len() as u32 + 1));
     let mut causes: Vec<Option<Cause>> = endpoints.iter().map(|_| None).collect();
-    let (mut untried, mut attempts) = (VecDeque::from_iter(0..endpoints.len()), FuturesUnordered::new());
+    let mut untried = VecDeque::from_iter(0..endpoints.len());
+    let mut attempts = FuturesUnordered::new();
     let attempt = |at: usize, pause: Duration| async move {
         let dialer = connection.dialer(&endpoints[at])?;
         if !pause.is_zero() {

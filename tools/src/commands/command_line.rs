@@ -76,7 +76,8 @@ pub fn print_error(error: &clap::Error) -> ExitCode {
 /// If an environment variable caused the error, returns a message with its name and the expected format.
 fn wrong_variable(error: &clap::Error) -> Option<String> {
     let flag = text(error, ContextKind::InvalidArg).split([' ', '[']).next()?.strip_prefix("--")?;
-    let (variable, value) = (variable_of(flag), text(error, ContextKind::InvalidValue));
+    let variable = variable_of(flag);
+    let value = text(error, ContextKind::InvalidValue);
     if value.is_empty() || std::env::var_os(&variable)? != *value {
         return None;
     }

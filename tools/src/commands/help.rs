@@ -33,13 +33,15 @@ pub fn with_command_groups(program: Command) -> Command {
         groups.push((heading, names.iter().filter_map(take).collect()));
     }
     groups.push((REST, rest));
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let mut list = String::new();
     for (heading, commands) in groups {
         let _ = writeln!(list, "{header}{heading}:{header:#}");
         for command in commands {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            let (name, about) = (command.get_name(), shortened(&about, WIDTH - column - 4));
+            let name = command.get_name();
+            let about = shortened(&about, WIDTH - column - 4);
             let _ = writeln!(list, "  {literal}{name:column$}{literal:#}  {about}");
         }
         list.push('\n');

@@ -114,7 +114,8 @@ fn import(
     options: Options,
     reading: &ReadMonitor,
 ) -> Result<Imported, Failure> {
-    let (given, skip_hash_check) = (Given { raise: options.raise }, options.skip_hash_check);
+    let given = Given { raise: options.raise };
+    let skip_hash_check = options.skip_hash_check;
     let source = |file| reading.of(file);
     if kine::is_database(file) {
         let converted = kine::convert(file, scratch, given.raise == 0, reading)?;

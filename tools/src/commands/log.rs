@@ -68,7 +68,8 @@ impl Dump {
         let held = HeldLog::take(&self.data_dir, self.log_partition.as_deref())?;
         let log = held.log();
         let mut out = BufWriter::new(Stdout);
-        let (mut next, mut left) = (log.next(self.from), self.limit);
+        let mut next = log.next(self.from);
+        let mut left = self.limit;
         while let Some(first) = next.filter(|_| left > 0) {
             let entries = log.entries_from(first)?;
             let behind = entries.last().map_or(first, |entry| entry.id.index) + 1;
@@ -94,7 +95,8 @@ impl Dump {
 
     fn print(&self, entry: &Entry, output: Output, out: &mut dyn Write) -> io::Result<()> {
         let (kind, writes) = self.read(entry);
-        let (index, term) = (entry.id.index, entry.id.term);
+        let index = entry.id.index;
+        let term = entry.id.term;
         match output {
             Output::Text => {
                 let writes: Vec<String> = writes.iter().map(text).collect();

@@ -62,7 +62,8 @@ impl Recover {
     /// The error message states the cause and the remedy.
     pub fn run(self) -> CommandResult {
         let examination = Examination::with_log_on(&self.data_dir, self.log_partition.as_deref())?;
-        let (cluster, newest) = (ClusterRecord::of(&examination, &self.data_dir)?, examination.newest());
+        let cluster = ClusterRecord::of(&examination, &self.data_dir)?;
+        let newest = examination.newest();
         let Recover { data_dir, log_partition, single, yes, keep_witness, keep_revisions } = self;
         let witness = examination.members_and_witness()?.1;
         let voting = witness.as_ref().filter(|witness| cluster.members.is_voter(witness.id));
@@ -192,7 +193,8 @@ fn line(out: &mut String, text: &str) {
 impl report::Report for RecoveryReport {
     fn text(&self) -> String {
         let mut out = String::new();
-        let (dir, name) = (self.data_dir.display(), self.cluster.name());
+        let dir = self.data_dir.display();
+        let name = self.cluster.name();
         let newest =
             self.newest.map_or("no entry".to_owned(), |id| format!("term {}, entry {}", id.term, id.index));
         line(&mut out, &format!("{dir}: member {name}, last log entry: {newest}"));

@@ -85,7 +85,8 @@ fn conclude(
     log_partition: Option<&Path>,
     accept_loss: bool,
 ) -> Result<RepairReport, RepairError> {
-    let (data_dir, findings) = (data_dir.to_owned(), examination.findings().clone());
+    let data_dir = data_dir.to_owned();
+    let findings = examination.findings().clone();
     let cluster = ClusterRecord::of(&examination, &data_dir).ok();
     if findings.damages.is_empty() {
         return Ok(RepairReport::Whole { data_dir, finished: examination.finished().map(Path::to_owned) });

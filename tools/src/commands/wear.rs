@@ -59,7 +59,8 @@ impl Wear {
     /// Describes the writes in a time window, and the write amplification relative to client writes.
     fn written(&self, window: &str, name: &str) -> Option<String> {
         let counts = &self.0["windows"][window];
-        let (own, flushes) = (counts["own_bytes"].as_u64()?, counts["flushes"].as_u64()?);
+        let own = counts["own_bytes"].as_u64()?;
+        let flushes = counts["flushes"].as_u64()?;
         // A new store mostly writes to initialize its own files, so the ratio would not be representative of the
         // storage device.
         let is_enough = counts["user_bytes"].as_u64().is_some_and(|bytes| bytes >= CLIENT_BYTES_MIN);
@@ -72,9 +73,11 @@ impl Wear {
     /// Describes the wear that an eMMC device reports.
     fn emmc(&self) -> Option<String> {
         let emmc = &self.0["emmc"];
-        let (a, b) = (emmc["life_time_a"].as_u64()?, emmc["life_time_b"].as_u64()?);
+        let a = emmc["life_time_a"].as_u64()?;
+        let b = emmc["life_time_b"].as_u64()?;
         let spare = emmc["pre_eol_meaning"].as_str().unwrap_or("not reported");
-        let (a, b) = (life_used(a), life_used(b));
+        let a = life_used(a);
+        let b = life_used(b);
         Some(format!("  eMMC life used: {a} (type A), {b} (type B); reserved blocks: {spare}"))
     }
 }

@@ -37,7 +37,8 @@ fn ask(witness: &Witness, action: WitnessAction) -> Result<WitnessRecord, Witnes
 
 /// Describes what a recovery from a log that ends at `newest` would lose.
 pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: Option<LogId>) -> String {
-    let (address, name) = (&witness.address, cluster.name());
+    let address = &witness.address;
+    let name = cluster.name();
     let last = newest.map_or_else(LogPosition::default, |id| LogPosition { term: id.term, index: id.index });
     let is_quorum = |voters: &BTreeSet<u64>| {
         2 * [cluster.own, witness.id].iter().filter(|id| voters.contains(id)).count() > voters.len()

@@ -130,12 +130,16 @@ impl KineRow {
         let bytes = |column: usize| -> rusqlite::Result<Vec<u8>> {
             Ok(row.get_ref(column)?.as_bytes_or_null()?.unwrap_or_default().to_vec())
         };
-        let (mut key, mut value, mut version) = (bytes(1)?, bytes(6)?, None);
+        let mut key = bytes(1)?;
+        let mut value = bytes(6)?;
+        let mut version = None;
         if key == COMPACTION_OF_KUBERNETES.as_bytes() {
             let text = String::from_utf8_lossy(&value).into_owned();
             // Older kine releases stored only the version number.
             let (counted, noted) = text.split_once('|').unwrap_or((&text[..], "0"));
-            (key, value, version) = (COMPACTION.into(), noted.into(), counted.parse::<i64>().ok());
+            key = COMPACTION.into();
+            value = noted.into();
+            version = counted.parse::<i64>().ok();
         }
         Ok(KineRow {
             revision: row.get(0)?,
@@ -181,7 +185,8 @@ impl<'a> EtcdFile<'a> {
 
     fn add(&mut self, mut row: KineRow) -> Result<(), Failure> {
         if row.key.is_empty() || row.revision < 1 {
-            let (key, revision) = (printable(&row.key.into()), row.revision);
+            let key = printable(&row.key.into());
+            let revision = row.revision;
             return Err(Failure::new(format!(
                 "kine row {revision} with the key {key} is invalid: the key is empty, or the revision is not positive"
             )));

@@ -52,7 +52,9 @@ pub async fn list(connection: &Connection, endpoint: &str, dir: &Path) -> Result
     for (begin, end) in RANGES {
         let mut next = Some(begin.to_vec());
         while let Some(key) = next {
-            let (key, range_end, limit) = (key.into(), end.into(), PAGE);
+            let key = key.into();
+            let range_end = end.into();
+            let limit = PAGE;
             let request = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
             let RangeResponse { kvs, more, .. } = kine.range(request).await?;
             next = kvs.last().filter(|_| more).map(|last| [&last.key[..], b"\0"].concat());

@@ -33,10 +33,12 @@ impl NewDatabase {
     pub(super) fn add(&mut self, kv: &KeyValue, ttl_s: i64) -> Result<()> {
         let created = kv.create_revision == kv.mod_revision;
         let create_revision = if created { 0 } else { kv.create_revision };
-        let (mut key, mut value) = (&kv.key[..], &kv.value[..]);
+        let mut key = &kv.key[..];
+        let mut value = &kv.value[..];
         let counted = [kv.version.to_string().as_bytes(), b"|", value].concat();
         if key == COMPACTION.as_bytes() {
-            (key, value) = (COMPACTION_OF_KUBERNETES.as_bytes(), &counted[..]);
+            key = COMPACTION_OF_KUBERNETES.as_bytes();
+            value = &counted[..];
         }
         let mut insert = self.db.prepare_cached(KEY)?;
         let mut add =

@@ -93,7 +93,8 @@ impl OpenDatabase {
         }
         let failed = |error: rusqlite::Error| unreadable(path, &error);
         let read = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let (log, journal) = (length(&beside(path, "-wal")) > 0, length(&beside(path, "-journal")) > 0);
+        let log = length(&beside(path, "-wal")) > 0;
+        let journal = length(&beside(path, "-journal")) > 0;
         let locked = beside(path, "-shm").exists() || journal;
         let db = match (locked, log) {
             (true, _) => Connection::open_with_flags(path, read),
@@ -142,7 +143,8 @@ fn beside(path: &Path, suffix: &str) -> PathBuf {
 /// Returns whether another process holds locks on the database, as SQLite does while it has the database open.
 fn is_in_use(path: &Path) -> bool {
     let (start, length) = LOCKS;
-    let (typ, offset_type) = (FlockType::WriteLock, FlockOffsetType::Set);
+    let typ = FlockType::WriteLock;
+    let offset_type = FlockOffsetType::Set;
     let wanted = Flock { start, length, pid: None, typ, offset_type };
     File::open(path).is_ok_and(|file| fcntl_getlk(&file, &wanted).is_ok_and(|other| other.is_some()))
 }

@@ -74,7 +74,8 @@ pub(super) fn cut(
     key: impl Fn(Option<u64>) -> IdKey,
     new: &mpsc::Sender<(PieceId, Vec<u8>)>,
 ) -> Result<SplitImage, Failure> {
-    let (mut pieces, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut pieces = Vec::new();
+    let mut seen = BTreeSet::new();
     let split = split_image_with_origin(image, |origin, piece| {
         let id = PieceId::of(&key(origin), &piece);
         pieces.push(id);

@@ -30,7 +30,8 @@ impl Recipients {
     /// # Errors
     /// An argument is not a public key, a key file, or the word `passphrase`.
     pub fn read(words: &[String]) -> Result<Option<Recipients>, Failure> {
-        let (mut all, mut passphrase) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut passphrase = None;
         for word in
             words.iter().flat_map(|words| words.split(',')).map(pasted::trim).filter(|word| !word.is_empty())
         {

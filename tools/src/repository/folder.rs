@@ -164,7 +164,8 @@ impl ClusterFolder {
     /// unmarked is not deleted while a listed manifest references it. A prune can mark the piece only after this
     /// listing, and will then see that manifest.
     pub(super) async fn list(&self) -> Result<Listing, BackendError> {
-        let (own, marks) = (self.storage.list(&self.path).await?, self.marks().await?);
+        let own = self.storage.list(&self.path).await?;
+        let marks = self.marks().await?;
         let in_pieces = self.storage.list(&self.piece_path("")).await?;
         let mut pieces = BTreeMap::<_, Vec<_>>::new();
         for file in in_pieces.iter().filter_map(PieceFile::parse) {

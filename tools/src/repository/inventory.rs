@@ -25,7 +25,8 @@ impl Backup {
     /// A piece is missing or damaged.
     pub async fn inventory(&self, storage: &Storage) -> Result<Inventory, Failure> {
         let folder = &ClusterFolder::at(storage, &self.folder);
-        let (manifest, listing) = (folder.required_manifest(self).await?, &folder.list().await?);
+        let manifest = folder.required_manifest(self).await?;
+        let listing = &folder.list().await?;
         let key = manifest.plain_key();
         let need = Requirement::of(&manifest, key.as_ref());
         let check = |id| async move {

@@ -33,7 +33,8 @@ pub(super) fn from_env_or_prompt(prompt: &str) -> Option<SecretString> {
 #[allow(deprecated)] // The classic keys are the ones that every version of age reads.
 pub(super) async fn add_key(recipients: &mut Recipients, folder: &ClusterFolder) -> Result<(), Failure> {
     let Some(passphrase) = recipients.passphrase.take() else { return Ok(()) };
-    let (storage, path) = (&folder.storage, format!("{}{KEY_FILE}", folder.path));
+    let storage = &folder.storage;
+    let path = format!("{}{KEY_FILE}", folder.path);
     if storage.list(&folder.path).await?.iter().any(|entry| entry.name == KEY_FILE) {
         let unlocked = |bytes: &Bytes| {
             let locked = String::from_utf8_lossy(bytes).into_owned();
@@ -43,7 +44,8 @@ pub(super) async fn add_key(recipients: &mut Recipients, folder: &ClusterFolder)
             return recipients.add_locked(&key.to_public().to_string(), locked);
         }
     }
-    let (key, mut lock) = (age::x25519::Identity::generate(), age::scrypt::Recipient::new(passphrase));
+    let key = age::x25519::Identity::generate();
+    let mut lock = age::scrypt::Recipient::new(passphrase);
     lock.set_work_factor(WORK_FACTOR);
     let locked = age::encrypt_and_armor(&lock, key.to_string().expose_secret().as_bytes())?;
     // This file may be replaced, because no backup depends on it. Not every server can rename over an existing file.

@@ -69,8 +69,8 @@ pub async fn prune(
     retention: &Retention,
     dry_run: bool,
 ) -> Result<Pruned, Failure> {
-    let (options, mut report) =
-        (PruneOptions { dry_run, ..PruneOptions::new(retention.clone()) }, PruneReport::default());
+    let options = PruneOptions { dry_run, ..PruneOptions::new(retention.clone()) };
+    let mut report = PruneReport::default();
     for path in backups.0.iter().map(|backup| &backup.folder).collect::<BTreeSet<_>>() {
         ClusterFolder::at(storage, path).prune(&options, &mut report).await?;
     }
@@ -99,7 +99,8 @@ impl ClusterFolder {
         let keep = |tip: &&Backup| kept(&lineage::ancestors(&backups, tip), &options.retention, is_complete);
         let keep: BTreeSet<_> =
             tips.iter().chain(&newest).flat_map(keep).filter(|backup| !is_empty(backup)).collect();
-        let (mut expired, mut refusal) = (BTreeSet::new(), Ok(()));
+        let mut expired = BTreeSet::new();
+        let mut refusal = Ok(());
         for tip in newest {
             let mut older: Vec<_> = lineage::ancestors(&backups, tip)
                 .into_iter()

@@ -85,7 +85,8 @@ impl ClusterFolder {
             claims.extend(self.backups().await?.into_iter().map(|(backup, _)| backup.name()));
             Ok::<_, BackendError>(claims)
         };
-        let (taken, mut backup) = (claims().await?, Backup::new(&self.path, made_at_s, revision));
+        let taken = claims().await?;
+        let mut backup = Backup::new(&self.path, made_at_s, revision);
         while taken.contains(&backup.name()) {
             backup.made_at_s += 1;
         }

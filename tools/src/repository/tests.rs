@@ -98,7 +98,8 @@ fn make_old(folder: &Path) {
 
 #[tokio::test]
 async fn backups_round_trip_and_upload_only_new_pieces() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     store.put(0..3000);
     let first = store.image();
     let saved = save(&storage, CLUSTER, Cursor::new(first.clone()), None).await.expect("saved");
@@ -116,7 +117,8 @@ async fn backups_round_trip_and_upload_only_new_pieces() {
     let later = save(&storage, CLUSTER, Cursor::new(second.clone()), None).await.expect("saved");
     assert!(later.pieces.0 <= 2 && later.sent * 10 < saved.sent, "{later:?}");
 
-    let (newest, old) = (Choice::default(), Choice { revision: Some(3010), ..Choice::default() });
+    let newest = Choice::default();
+    let old = Choice { revision: Some(3010), ..Choice::default() };
     assert!(fetched(&storage, newest, None).await.expect("there") == second);
     assert!(fetched(&storage, old, None).await.expect("there") == first);
     let before_all = Choice { revision: Some(5), ..Choice::default() };
@@ -136,10 +138,12 @@ fn classic_key() -> age::x25519::Identity {
 
 #[tokio::test]
 async fn encrypted_backups_need_the_private_key() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     store.put(0..300);
     let identity = classic_key();
-    let (key, other) = (dir.path().join("key.txt"), dir.path().join("other.txt"));
+    let key = dir.path().join("key.txt");
+    let other = dir.path().join("other.txt");
     fs::write(&key, format!("# a comment\r\n{}\r\n", identity.to_string().expose_secret())).expect("written");
     fs::write(&other, age::pq::Identity::generate().to_string().expose_secret()).expect("written");
     let public = vec![identity.to_public().to_string()];
@@ -167,7 +171,8 @@ async fn encrypted_backups_need_the_private_key() {
 
 #[tokio::test]
 async fn errors_name_the_missing_or_damaged_piece() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     store.put(0..2000);
     save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved");
     let folder = dir.path().join("backups").join(CLUSTER.folder()).join("pieces");
@@ -204,7 +209,8 @@ async fn errors_name_the_missing_or_damaged_piece() {
 
 #[tokio::test]
 async fn prune_removes_old_backups_and_keeps_shared_pieces() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     let other = SavedCluster { incarnation: 71, ..CLUSTER };
     for round in 0..4 {
         store.put(round * 400..(round + 1) * 400);
@@ -220,7 +226,8 @@ async fn prune_removes_old_backups_and_keeps_shared_pieces() {
     );
 
     let own = BackupList::beside(&storage, &backups.0[0]).await.expect("listed");
-    let (cluster, keep) = (dir.path().join("backups").join(own.0[0].cluster()), "2".parse().expect("a rule"));
+    let cluster = dir.path().join("backups").join(own.0[0].cluster());
+    let keep = "2".parse().expect("a rule");
     let before = files(&cluster);
     let all = prune(&storage, &own, &keep, true).await.expect("looked at");
     assert_eq!((all, files(&cluster) == before), (Pruned { backups: 2, pieces: 0 }, true), "a dry run");
@@ -258,11 +265,13 @@ async fn each_format_is_read() {
 async fn an_encrypted_image_of_unknown_origin_leaks_nothing() {
     let mut store = Store::new();
     store.put(0..10);
-    let (image, public) = (store.image(), [classic_key().to_public().to_string()]);
+    let image = store.image();
+    let public = [classic_key().to_public().to_string()];
     let checksum = Image::open(&image[..]).expect("an image").ended().content;
     let mut ids = Vec::new();
     for (dir, storage) in [folder(), folder()] {
-        let (unknown, recipients) = (SavedCluster { incarnation: 0, ..CLUSTER }, Recipients::read(&public));
+        let unknown = SavedCluster { incarnation: 0, ..CLUSTER };
+        let recipients = Recipients::read(&public);
         let saved = save(&storage, unknown, Cursor::new(image.clone()), recipients.expect("a key")).await;
         let path = dir.path().join("backups").join(saved.expect("saved").backup.path());
         let manifest = fs::read_to_string(path).expect("written");
@@ -276,10 +285,11 @@ async fn an_encrypted_image_of_unknown_origin_leaks_nothing() {
 
 #[tokio::test]
 async fn a_keyless_check_marks_damage_for_the_next_save_to_repair() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     store.put(0..300);
-    let (size_only, public) =
-        (storage.clone().with_verification(Verification::Size), [classic_key().to_public().to_string()]);
+    let size_only = storage.clone().with_verification(Verification::Size);
+    let public = [classic_key().to_public().to_string()];
     let again =
         || save(&size_only, CLUSTER, Cursor::new(store.image()), Recipients::read(&public).expect("a key"));
     let backup = again().await.expect("saved").backup;
@@ -297,10 +307,12 @@ async fn a_keyless_check_marks_damage_for_the_next_save_to_repair() {
 
 #[tokio::test]
 async fn the_pieces_of_a_damaged_manifest_stay_with_it() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     store.put(0..300);
     let backup = save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved").backup;
-    let (path, before) = (dir.path().join("backups").join(backup.path()), pieces(&dir));
+    let path = dir.path().join("backups").join(backup.path());
+    let before = pieces(&dir);
     fs::write(&path, fs::read_to_string(&path).expect("written") + "x").expect("written");
     let mut options = PruneOptions::new("1".parse().expect("a rule"));
     options.grace = std::time::Duration::ZERO;
@@ -313,7 +325,8 @@ async fn the_pieces_of_a_damaged_manifest_stay_with_it() {
 
 #[tokio::test]
 async fn a_follower_sees_whether_the_leader_has_sent_or_is_sending() {
-    let ((dir, storage), mut store) = (folder(), Store::new());
+    let (dir, storage) = folder();
+    let mut store = Store::new();
     store.put(0..300);
     let backup = save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved").backup;
     let is_sent = async |since_s| Saved::before(&storage, CLUSTER, since_s).await.expect("listed").is_some();

@@ -121,7 +121,8 @@ impl ClusterFolder {
 
         let listing = self.ensure_unmarked(&pieces).await?;
         let history = history.or(secrets.origin.map(History::of_cluster));
-        let (revision, now_s) = (metadata.0.revision, self.storage.now_s());
+        let revision = metadata.0.revision;
+        let now_s = self.storage.now_s();
         let parent = self.parent(&listing, history.as_ref(), revision).await?;
         let same = parent.as_ref().filter(|(backup, manifest)| {
             manifest.has_checksums() && manifest.holds(&metadata.0, &pieces) && !backup.is_from_future(now_s)
@@ -140,7 +141,8 @@ impl ClusterFolder {
         };
         let warnings =
             self.remove_damaged(&listing, &pieces).await.into_iter().chain(listing.warning(now_s)).collect();
-        let (unchanged, keys) = (same.is_some(), metadata.1.totals.keys);
+        let unchanged = same.is_some();
+        let keys = metadata.1.totals.keys;
         Ok(SaveReport {
             saved: Saved { backup, unchanged, keys, sent, pieces: (count, pieces.len()) },
             warnings,
@@ -157,7 +159,8 @@ impl ClusterFolder {
         since_s: u64,
         options: &SaveOptions,
     ) -> Result<Option<SaveReport>, Failure> {
-        let (listing, now_s) = (self.list().await?, self.storage.now_s());
+        let listing = self.list().await?;
+        let now_s = self.storage.now_s();
         let Some((backup, manifest)) = self.parent(&listing, options.history.as_ref(), i64::MAX).await?
         else {
             return Ok(None);
@@ -214,12 +217,14 @@ impl ClusterFolder {
             Ok::<_, Failure>(Some(packed.len() as u64))
         };
         let mut progress = Progress::without_length(format!("saving to {}", self.storage.url()));
-        let (mut results, mut count, mut sent) =
-            (ReceiverStream::new(pieces).map(send).buffer_unordered(CONCURRENCY), 0, 0);
+        let mut results = ReceiverStream::new(pieces).map(send).buffer_unordered(CONCURRENCY);
+        let mut count = 0;
+        let mut sent = 0;
         while let Some(result) = results.next().await {
             if let Some(bytes) = result? {
                 progress.add(bytes);
-                (count, sent) = (count + 1, sent + bytes);
+                count = count + 1;
+                sent = sent + bytes;
             }
         }
         Ok((count, sent))

@@ -48,7 +48,8 @@ fn member_samples(temp: &Path, snapshot: &Path) {
     let path = |name: &str| temp.join(name).to_string_lossy().into_owned();
     let place = temp.to_string_lossy().into_owned();
     let shown = (&place[..], "/var/lib");
-    let (etcd, dir) = (path("etcd"), path("bramble"));
+    let etcd = path("etcd");
+    let dir = path("bramble");
     member(etcd.as_ref(), snapshot, &[OWN]);
     in_the_manual("import-directory", &session(&["import", &etcd, "--data-dir", &dir], 0, shown));
     let other = path("other");
@@ -71,7 +72,9 @@ pub fn samples() {
     k3s_sample(tempfile::tempdir().expect("a directory").path());
     let temp = tempfile::tempdir().expect("a directory");
     let path = |name: &str| temp.path().join(name).to_string_lossy().into_owned();
-    let (file, dir, copy) = (path("backup.db"), path("bramble"), path("copy"));
+    let file = path("backup.db");
+    let dir = path("bramble");
+    let copy = path("copy");
     snapshot(&temp.path().join("source"), file.as_ref());
     let place = temp.path().to_string_lossy().into_owned();
     let shown = (&place[..], "/var/lib");
@@ -94,7 +97,9 @@ pub fn samples() {
 fn files_of_bramble_are_not_imported() {
     let temp = tempfile::tempdir().expect("a directory");
     let path = |name: &str| temp.path().join(name).to_string_lossy().into_owned();
-    let (image, store, new) = (path("monday.image"), path("store"), path("new"));
+    let image = path("monday.image");
+    let store = path("store");
+    let new = path("new");
     std::fs::write(&image, [&bramble_store::snapshot::image::MAGIC[..], &[7; 400]].concat())
         .expect("the disk works");
     Embedded::open(Path::new(&store), EmbeddedOptions::default())
@@ -117,7 +122,8 @@ fn files_of_bramble_are_not_imported() {
 fn an_import_by_root_belongs_to_the_owner_of_the_directory() {
     const OWNER: u32 = 4_711;
     let temp = tempfile::tempdir().expect("a directory");
-    let (file, dir) = (temp.path().join("state.db"), temp.path().join("bramble"));
+    let file = temp.path().join("state.db");
+    let dir = temp.path().join("bramble");
     crate::kine::database(&file, &[crate::kine::TABLE, crate::kine::PODS].concat());
     std::fs::create_dir(&dir).expect("made");
     if chown(&dir, Some(OWNER), Some(OWNER)).is_err() {
@@ -126,7 +132,8 @@ fn an_import_by_root_belongs_to_the_owner_of_the_directory() {
     let output =
         crate::manual::run(&["import", &file.to_string_lossy(), "--data-dir", &dir.to_string_lossy()]);
     assert!(output.status.success(), "{output:?}");
-    let (mut folders, mut files) = (vec![dir], 0);
+    let mut folders = vec![dir];
+    let mut files = 0;
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).expect("a directory") {
             let path = entry.expect("an entry").path();

@@ -44,9 +44,11 @@ pub fn database(path: &Path, statements: &str) {
 #[test]
 fn an_old_database_keeps_what_it_knows() {
     let temp = tempfile::tempdir().expect("a directory");
-    let (file, dir) = (temp.path().join("100%?.db"), temp.path().join("kept"));
+    let file = temp.path().join("100%?.db");
+    let dir = temp.path().join("kept");
     database(&file, &[TABLE, ROWS].concat());
-    let (source, target) = (file.to_string_lossy(), format!("{}/", dir.display()));
+    let source = file.to_string_lossy();
+    let target = format!("{}/", dir.display());
     let output = run(&["import", &source, "--data-dir", &target, "--keep-revisions", "-o", "json"]);
     assert!(output.status.success(), "{output:?}");
     let told: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");

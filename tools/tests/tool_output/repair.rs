@@ -91,7 +91,8 @@ fn a_member_that_has_others_is_not_repaired() {
     let of_two = damaged_member(2, |_| ());
     assert!(of_two.contains("bramblectl recover --data-dir DIR --single"), "{of_two}");
     let of_three = damaged_member(3, |_| ());
-    let (move_away, repair) = (of_three.find("Move /var/lib/bramble away"), of_three.find("--accept-loss"));
+    let move_away = of_three.find("Move /var/lib/bramble away");
+    let repair = of_three.find("--accept-loss");
     assert!(move_away.is_some() && move_away < repair, "{of_three}");
     assert!(of_three.contains("Repair it only if all other members are permanently lost"), "{of_three}");
     assert!(!of_three.contains("member invite"), "{of_three}");

@@ -39,7 +39,9 @@ fn images(dir: &Path, one: &str, other: &str) {
 pub fn samples() {
     let temp = tempfile::tempdir().expect("a directory");
     let path = |name: &str| temp.path().join(name).to_string_lossy().into_owned();
-    let (monday, tuesday, dir) = (path("monday.image"), path("tuesday.image"), path("bramble"));
+    let monday = path("monday.image");
+    let tuesday = path("tuesday.image");
+    let dir = path("bramble");
     images(&temp.path().join("source"), &monday, &tuesday);
     let place = temp.path().to_string_lossy().into_owned();
     let shown = |name: &str, arguments: &[&str], code: i32| {

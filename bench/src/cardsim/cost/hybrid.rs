@@ -20,7 +20,8 @@ impl Hybrid {
         };
         let mut seconds = 0.0;
         while left > 0 {
-            let (block, within) = (offset / preset.block_bytes, offset % preset.block_bytes);
+            let block = offset / preset.block_bytes;
+            let within = offset % preset.block_bytes;
             let bytes = left.min(preset.block_bytes - within);
             if bytes < preset.page_bytes || within % preset.page_bytes != 0 {
                 seconds += small_s + self.log_pages(preset, wear, block, offset, bytes, log_pages);

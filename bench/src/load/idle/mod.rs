@@ -85,7 +85,9 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
     let begin = Instant::now() + SETTLE;
     let times = Course { begin, end: begin + plan.measured, speed: plan.speed };
     let (stop, stopped) = tokio::sync::watch::channel(());
-    let (mut writers, mut readers, mut watchers) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
+    let mut writers = JoinSet::new();
+    let mut readers = JoinSet::new();
+    let mut watchers = JoinSet::new();
     let mut rng = Rng::new(plan.seed);
     let mut begin_one = |to: &mut JoinSet<Tally>, channel: &Channel, every_s, task| {
         let client = Client::new(channel.clone(), plan, rng.number());
@@ -114,12 +116,14 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
             begin_one(&mut readers, channel, CHECK_EVERY_S, Task::Check { resource });
         }
     }
-    let (wrote, read) = (gather(writers).await?, gather(readers).await?);
+    let wrote = gather(writers).await?;
+    let read = gather(readers).await?;
     // Waits for the events of the last writes.
     tokio::time::sleep(SETTLE).await;
     drop(stop);
     let events = gather(watchers).await?;
-    let (writes, nothing) = (Summary::of(&wrote, &events, plan.measured), Tally::default());
+    let writes = Summary::of(&wrote, &events, plan.measured);
+    let nothing = Tally::default();
     Ok(IdleSummary { writes, reads: Summary::of(&read, &nothing, plan.measured) })
 }
 

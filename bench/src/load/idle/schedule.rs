@@ -184,7 +184,8 @@ mod tests {
             let all = WRITERS.iter().map(|writer| writer.every_s).chain([EVENT_EVERY_S, COMPACT_EVERY_S]);
             all.map(|every_s| in_an_hour(every_s, speed)).sum()
         };
-        let (leaders, tens) = (2 * 1800, 4 * 360);
+        let leaders = 2 * 1800;
+        let tens = 4 * 360;
         assert_eq!(an_hour(1.0), leaders + tens + 12 + 60 + 12);
         assert_eq!(an_hour(16.0), 16 * an_hour(1.0));
     }

@@ -61,7 +61,8 @@ impl ApiServer {
 
     /// Creates or updates an object.
     pub(super) async fn put(&mut self, key: String, bytes: usize, lease: i64) -> Result<(), Status> {
-        let (key, value) = (Bytes::from(key), crate::value(self.revision as u64, bytes));
+        let key = Bytes::from(key);
+        let value = crate::value(self.revision as u64, bytes);
         self.tally.payload_bytes += (key.len() + value.len()) as u64;
         let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
         self.swap(&key, Request::RequestPut(put)).await?;

@@ -75,7 +75,8 @@ impl Year {
     /// A request has failed, or an answer is wrong.
     pub async fn day(&mut self) -> Result<(), Status> {
         self.day += 1;
-        let (day, lease) = (self.day, self.day as i64);
+        let day = self.day;
+        let lease = self.day as i64;
         self.api.grant(lease).await?;
         for job in 0..JOBS {
             self.job(&suffix((day, job)), lease).await?;
@@ -108,7 +109,8 @@ impl Year {
 
     /// A job runs one pod, which has events, and both are deleted.
     async fn job(&mut self, name: &str, lease: i64) -> Result<(), Status> {
-        let (job, pod) = (format!("/registry/jobs/batch/{name}"), format!("{PODS}batch/{name}"));
+        let job = format!("/registry/jobs/batch/{name}");
+        let pod = format!("{PODS}batch/{name}");
         self.api.put(job.clone(), 2_000, 0).await?;
         for phase in 0..4 {
             self.api.put(pod.clone(), 4_000, 0).await?;

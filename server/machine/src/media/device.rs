@@ -128,7 +128,8 @@ impl EmmcLife {
     /// Reads a device's registers from its directory in `/sys`.
     pub fn read(folder: &Path) -> Option<EmmcLife> {
         let register = |text: &str| u8::from_str_radix(text.strip_prefix("0x")?, 16).ok();
-        let (life, pre_eol) = (text(folder, "device/life_time")?, text(folder, "device/pre_eol_info")?);
+        let life = text(folder, "device/life_time")?;
+        let pre_eol = text(folder, "device/pre_eol_info")?;
         let (a, b) = life.split_once(' ')?;
         Some(EmmcLife { life_a: register(a)?, life_b: register(b)?, pre_eol: register(&pre_eol)? })
     }

@@ -102,7 +102,8 @@ mod tests {
             large_in_row: us(5),
             flush: us(6),
         };
-        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         assert_eq!(Remembered::read(&disk, dir).expect("nothing there"), None);
         for media in Media::ALL {

@@ -105,7 +105,9 @@ fn misaligned(media: Media, device: &BlockDevice) -> Option<String> {
     if start.is_multiple_of(unit) {
         return None;
     }
-    let (name, kind, kib) = (&device.name, media.word(), unit >> 10);
+    let name = &device.name;
+    let kind = media.word();
+    let kib = unit >> 10;
     Some(format!(
         "partition {partition} begins at byte {start}, which is not a multiple of {kib} KiB: on this device \
          ({kind}), Raft log frames then straddle erase blocks or pages, which causes up to 5× write amplification; \

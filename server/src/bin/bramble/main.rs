@@ -105,7 +105,8 @@ fn ignore_signals() {
 
 /// tokio panics if it cannot spawn a thread. That would silently kill the calling task, so the process exits instead.
 fn fail_without_threads(config: &Config) {
-    let (config, other_panics) = (config.clone(), std::panic::take_hook());
+    let config = config.clone();
+    let other_panics = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let text = panic.payload().downcast_ref::<String>().map_or("", String::as_str);
         match text.strip_prefix("OS can't spawn worker thread: ") {

@@ -99,7 +99,8 @@ impl Services {
     /// Returns the facts that this member knows without querying its peers.
     pub(crate) fn own_facts(&self) -> Facts {
         let Services { replica, cluster, config, .. } = self;
-        let (own, view) = (replica.ids.member, replica.view().ok());
+        let own = replica.ids.member;
+        let view = replica.view().ok();
         // Until a leader commits the first entry, the membership exists only in the log. The membership has no name for
         // a member that has never started, so that name is taken from the flags.
         let mut agreed = view.as_ref().and_then(rows::committed).unwrap_or_else(|| replica.raft.members());

@@ -81,7 +81,8 @@ impl Sensors {
     }
 
     fn device(&self, services: &Services) -> DeviceFacts {
-        let (metrics, media) = (&services.replica.metrics, services.media);
+        let metrics = &services.replica.metrics;
+        let media = services.media;
         let (flushes, flush_p99) = metrics.history.flushes();
         let all = metrics.log.latency();
         let mean_s = |SensorMark { flushes: before, .. }: &SensorMark| {

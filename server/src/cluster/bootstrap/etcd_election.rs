@@ -82,7 +82,8 @@ pub(crate) async fn resolve_placement(
     };
     let voters = etcd.voters();
     let others = etcd.others();
-    let (identity, mut warn_at) = (startup.identity(), Instant::now() + election);
+    let identity = startup.identity();
+    let mut warn_at = Instant::now() + election;
     loop {
         let own = pb::EtcdLog {
             cluster: etcd.cluster,
@@ -96,7 +97,9 @@ pub(crate) async fn resolve_placement(
         startup.set_etcd_log(own);
         let replies =
             join_all(others.iter().map(|urls| request_log(urls, own, &identity, net, election))).await;
-        let (mut logs, mut running, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+        let mut logs = Vec::new();
+        let mut running = Vec::new();
+        let mut missing = Vec::new();
         for (urls, reply) in others.iter().map(|urls| urls.join(",")).zip(replies) {
             match reply {
                 ElectionReply::Log(theirs) => match mismatch(&own, &theirs) {
@@ -134,7 +137,9 @@ pub(crate) async fn resolve_placement(
         }
         if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
-            let (missing, term, index) = (missing.join("; "), own.term, own.index);
+            let missing = missing.join("; ");
+            let term = own.term;
+            let index = own.index;
             match absent_candidate(&own, &logs) {
                 Some(candidate) => tracing::warn!(
                     candidate = format!("{candidate:x}"),
@@ -280,7 +285,8 @@ fn join_running_cluster(
     // At bootstrap, the founder had everything that etcd had committed. A higher revision therefore means that etcd has
     // run since then.
     if own.committed_revision > data.revision {
-        let (own, theirs) = (own.committed_revision, data.revision);
+        let own = own.committed_revision;
+        let theirs = data.revision;
         return Err(JoinError::NewerEtcdData { dir: config.data_dir.clone(), who: peer_name, own, theirs });
     }
     let restoration = Some(Restoration { data, without_data: vec![config.name.clone()] });

@@ -50,7 +50,9 @@ pub(crate) fn force_new_cluster(
     log.note_durable(applied);
     log.reset_to(applied)?;
     log.flush()?;
-    (recovered.last, recovered.purged, recovered.committed) = (Some(applied), Some(applied), Some(applied));
+    recovered.last = Some(applied);
+    recovered.purged = Some(applied);
+    recovered.committed = Some(applied);
     tracing::warn!(
         entry = applied.index,
         "forced a new single-member cluster; entries that only other members have are discarded"

@@ -64,7 +64,9 @@ pub(crate) async fn resolve_placement(
             None => Ok(placement_from_flags(config)),
         };
     }
-    let (own, started, mut warned_at) = (startup.identity(), Instant::now(), Duration::ZERO);
+    let own = startup.identity();
+    let started = Instant::now();
+    let mut warned_at = Duration::ZERO;
     // This flag stays set across rounds, because a peer that reported data still has that data if it stops responding.
     let mut any_has_data = own.has_data;
     loop {
@@ -76,8 +78,8 @@ pub(crate) async fn resolve_placement(
         });
         let heard = startup.heard();
         let members = members.chain(heard.identity.map(|theirs| (theirs, "another member".to_owned())));
-        let (mut unavailable, is_within_wait) =
-            (Vec::new(), started.elapsed() < election * PEER_WAIT_ELECTIONS);
+        let mut unavailable = Vec::new();
+        let is_within_wait = started.elapsed() < election * PEER_WAIT_ELECTIONS;
         // Only a founding member that had the restored data can report the data's summary, so prefer such a reply.
         match members.min_by_key(|(theirs, _)| theirs.restored.is_none()) {
             Some((theirs, _))
@@ -135,7 +137,8 @@ fn compare_restored_data(
     own: pb::Restored,
     replies: &[(&InitialMember, FounderState)],
 ) -> Result<Option<Restoration>, JoinError> {
-    let (mut seeds_cluster, mut without_data) = (true, Vec::new());
+    let mut seeds_cluster = true;
+    let mut without_data = Vec::new();
     for (other, reply) in replies {
         match reply {
             FounderState::Bootstrapping(Some(theirs)) if *theirs == own => {}

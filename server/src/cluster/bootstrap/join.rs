@@ -130,7 +130,8 @@ fn warn_on_duplicate_name(config: &Config, members: &[InitialMember]) {
 }
 
 async fn fetch_placement(config: &Config, net: &dyn PeerNet) -> Result<Placement, JoinError> {
-    let (started, mut reasons) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut reasons = Vec::new();
     if config.others().next().is_none() {
         return Err(JoinError::Nobody { reasons: "the flag lists no other member".into() });
     }

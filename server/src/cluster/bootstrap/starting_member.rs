@@ -64,7 +64,9 @@ impl StartingMember<'_> {
     ) -> Result<InitialMembership, BootstrapError> {
         let StartingMember { config, environment, ids, starts, .. } = self;
         let is_imported = writer.applied().is_some() && writer.membership().is_none();
-        let (disk, dir, random) = (&*environment.disk, &config.data_dir, environment.entropy.next_u64());
+        let disk = &*environment.disk;
+        let dir = &config.data_dir;
+        let random = environment.entropy.next_u64();
         let incarnation = if is_imported {
             Incarnation::restored(random, note::replaced_incarnation(disk, dir))
         } else {

@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn a_replaced_data_directory_is_detected() {
         let temp = tempfile::tempdir().expect("a directory");
-        let (dir, copy) = (temp.path().join("data"), temp.path().join("copy"));
+        let dir = temp.path().join("data");
+        let copy = temp.path().join("copy");
         fs::create_dir(&dir).expect("a directory");
         record(&dir);
         assert_eq!(since_last_start(&dir), SinceLastStart::Reboot, "it was never started");

@@ -71,8 +71,10 @@ pub(super) fn unresponsive_peers(cluster: &Cluster, known: &Members) -> Vec<Addr
         // This member has joined, but has not heard from a leader yet.
         return cluster.config.others().map(call::address).collect();
     }
-    let (raft, within) = (&cluster.replica.raft, cluster.replica.timing.heartbeat * MISSED_HEARTBEATS);
-    let (leads, round_trips) = (cluster.replica.leads(), cluster.contacts.round_trips());
+    let raft = &cluster.replica.raft;
+    let within = cluster.replica.timing.heartbeat * MISSED_HEARTBEATS;
+    let leads = cluster.replica.leads();
+    let round_trips = cluster.contacts.round_trips();
     if !leads && raft.hears_a_leader(within) {
         return Vec::new();
     }
@@ -93,8 +95,8 @@ fn lists_member(own: &pb::Identity, other: &Address) -> bool {
 /// Sends this member's view of the cluster to a peer, and returns the peer's view.
 pub(super) async fn exchange(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
     // Allow time for the peer to confirm its membership with its leader first.
-    let (raft, within) =
-        (&cluster.replica.raft, cluster.contacts.plus_round_trips(cluster.replica.timing.election, 4));
+    let raft = &cluster.replica.raft;
+    let within = cluster.contacts.plus_round_trips(cluster.replica.timing.election, 4);
     match raft.ask_at(other, 0, PeerRequest::Identify(own), within).await.ok()? {
         PeerResponse::Identity(theirs) => Some(theirs),
         // An earlier version of Bramble reports its membership, but not the log id of that membership.
@@ -157,7 +159,8 @@ pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: pb::Identity) -> pb::
 
 /// Compares this member's data with a peer's view, and acts on the verdict.
 fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
-    let (replica, config) = (&cluster.replica, &cluster.config);
+    let replica = &cluster.replica;
+    let config = &cluster.config;
     // Use the membership in the log: after startup, the applied state lags behind the log until there is a leader.
     let (members, at) = replica.raft.membership();
     let own = LocalIdentity {
@@ -178,8 +181,11 @@ fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict
         Verdict::Duplicate | Verdict::Ambiguous => replica.failure.trip(&why),
         // Several peers may report this concurrently, but only one thread may write the BELONGS file.
         Verdict::Outdated if !cluster.is_outdated.swap(true, Ordering::Relaxed) => {
-            let (disk, config, theirs) = (cluster.environment.disk.clone(), config.clone(), theirs.clone());
-            let (ids, failure) = (replica.ids, replica.failure.clone());
+            let disk = cluster.environment.disk.clone();
+            let config = config.clone();
+            let theirs = theirs.clone();
+            let ids = replica.ids;
+            let failure = replica.failure.clone();
             cluster.environment.threads.work(Box::new(move || {
                 let noted = outdated::mark_stale(&*disk, &config, ids, &theirs);
                 failure.trip(&noted.map_or_else(|error| error.to_string(), |()| why));
@@ -200,8 +206,9 @@ pub(crate) fn stop_as_clone(cluster: &Cluster, who: &str) {
 
 /// Returns the operator message for a verdict; `None` if nothing is wrong.
 fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
-    let (dir, name, urls) =
-        (config.data_dir.components().as_path().display(), &config.name, config.advertise_peer.join(","));
+    let dir = config.data_dir.components().as_path().display();
+    let name = &config.name;
+    let urls = config.advertise_peer.join(",");
     let set_aside = bramble_machine::startup::set_aside(&config.data_dir);
     let add_again = format!(
         "Its data remains in {dir}. To add it again, run `bramblectl member add {name} --peer-urls={urls}` on a \

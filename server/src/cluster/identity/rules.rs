@@ -106,10 +106,12 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
     if has_derived_ids && theirs.current && by_url(own.urls, members).is_some_and(has_other_ids) {
         return Verdict::Outdated;
     }
-    let (lineage, (record, row)) = (lineage(own, theirs, members), record(own, members));
+    let lineage = lineage(own, theirs, members);
+    let (record, row) = record(own, members);
     let is_at_own_url = row.is_some_and(|row| is_at(row, own.urls));
     let superseded = if is_at_own_url { Verdict::Outdated } else { Verdict::Duplicate };
-    let (has_same_ids, is_recorded) = (members.cluster == own.ids.cluster, own.is_recorded());
+    let has_same_ids = members.cluster == own.ids.cluster;
+    let is_recorded = own.is_recorded();
     let is_sole_voter = is_recorded && own.members.voters == [BTreeSet::from([own.ids.member])];
     // A member reports its revision only together with a committed membership.
     let is_committed = theirs.current || theirs.revision > 0;
@@ -157,8 +159,8 @@ impl LocalIdentity<'_> {
 }
 
 fn lineage(own: &LocalIdentity<'_>, theirs: &pb::Identity, members: &pb::Members) -> Lineage {
-    let (ours, other) =
-        (own.members.incarnation(), Incarnation { id: theirs.incarnation, replaces: theirs.replaces });
+    let ours = own.members.incarnation();
+    let other = Incarnation { id: theirs.incarnation, replaces: theirs.replaces };
     let is_shared = |row: &pb::PeerRow| {
         row.instance != 0 && own.members.peers.get(&row.id).is_some_and(|peer| peer.instance == row.instance)
     };
@@ -434,8 +436,8 @@ mod tests {
 
     #[test]
     fn a_member_without_data_takes_the_ids_that_the_cluster_has_for_its_address() {
-        let (own, cluster) =
-            (members(FIRST, &[(7, 0), (8, 0)]), peer_identity(FIRST, 30, &[(7, 69), (8, 80)]));
+        let own = members(FIRST, &[(7, 0), (8, 0)]);
+        let cluster = peer_identity(FIRST, 30, &[(7, 69), (8, 80)]);
         let blank = |machine, theirs: &pb::Identity| {
             judged_at(machine, &own, theirs, |own| (own.is_blank, own.is_at_first_address) = (true, true))
         };
@@ -490,7 +492,8 @@ mod tests {
         let started = |at: u64| {
             let mut peer_identity = peer_identity(FIRST, 30, &[(7, 70), (8, 80)]);
             let rows = &mut peer_identity.members.as_mut().expect("some").members;
-            (rows[0].start, rows[0].peer_urls) = (3 << 32, url(at));
+            rows[0].start = 3 << 32;
+            rows[0].peer_urls = url(at);
             peer_identity
         };
         let disk = SimDisk::new(1);

@@ -119,7 +119,8 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
         ..pb::Identity::default()
     };
     let at = (!["blank", "empty"].contains(&data)).then_some(LogId { term: 2, index: 20 });
-    let (members, urls) = (&own_members(data), &url(address));
+    let members = &own_members(data);
+    let urls = &url(address);
     let own = LocalIdentity {
         ids: IDS,
         starts,
@@ -161,7 +162,8 @@ fn lines(case: &mut Vec<&'static str>, starts: &Starts) -> Vec<String> {
 
 #[test]
 fn every_verdict_is_the_one_in_the_table() {
-    let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+    let disk = SimDisk::new(1);
+    let dir = Path::new("/data");
     disk.create_dir(dir).expect("a directory");
     let found = lines(&mut Vec::new(), &Starts::next(&disk, dir, 1).expect("a start"));
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cluster/identity/table.txt");

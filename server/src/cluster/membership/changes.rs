@@ -231,7 +231,8 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
 /// its votes and the entries that it acknowledged, so it is demoted until it has caught up. The member stays in the
 /// membership throughout, so a new leader can resume from any step.
 fn plan_announcement(new: &pb::PeerRow, found: Peer, votes: bool) -> Vec<Change> {
-    let (name, client_urls) = (new.name.clone(), new.client_urls.clone());
+    let name = new.name.clone();
+    let client_urls = new.client_urls.clone();
     // Another member may still be recorded at the new URLs: members that have swapped addresses are updated one at a
     // time.
     let peer_urls = if new.peer_urls.is_empty() { &found.peer_urls } else { &new.peer_urls }.clone();

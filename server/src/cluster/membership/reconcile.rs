@@ -84,7 +84,8 @@ fn moved_to(cluster: &Cluster) -> Option<Vec<String>> {
 /// Updates the peer URLs in a single-member cluster. Its member may have just been configured with a peer listener for
 /// the first time.
 async fn update_sole_peer_urls(cluster: &Cluster, members: &Members) {
-    let (urls, listens) = (&cluster.contacts.own_urls(), !cluster.config.cluster.listen.is_empty());
+    let urls = &cluster.contacts.own_urls();
+    let listens = !cluster.config.cluster.listen.is_empty();
     let is_known = members.peers.get(&cluster.replica.ids.member).is_none_or(|own| own.peer_urls == *urls);
     if members.peers.len() == 1 && listens && !is_known {
         let own =
@@ -147,7 +148,8 @@ async fn finish_joint_change(cluster: &Cluster) {
 
 /// Promotes one active member that has caught up: a joining member, or a learner if the cluster has too few voters.
 async fn promote(cluster: &Cluster, members: &Members) {
-    let (active, lacking) = (changes::active_members(cluster), changes::lacks_voters(cluster, members));
+    let active = changes::active_members(cluster);
+    let lacking = changes::lacks_voters(cluster, members);
     let ready = |(id, peer): &(&u64, &Peer)| {
         let wanted = (peer.joining || lacking) && !members.is_voter(**id) && peer.instance != 0;
         wanted && active.contains(id) && changes::in_sync(cluster, **id)

@@ -47,7 +47,8 @@ pub(crate) async fn add(
     address: &str,
     token: &str,
 ) -> Result<WitnessChange, WitnessChangeError> {
-    let (address, token) = (parse_address(address)?, token.parse::<WitnessToken>()?);
+    let address = parse_address(address)?;
+    let token = token.parse::<WitnessToken>()?;
     wait_until_settled(cluster).await?;
     let (members, replaced) = current(cluster).await?;
     let incarnation = check_fit(cluster, &members)?;
@@ -60,7 +61,8 @@ pub(crate) async fn add(
         incarnation,
     };
     if let Err(error) = ask(net(cluster), &witness, admit, WITNESS_TIMEOUT).await {
-        let (member, reason) = (cluster.config.name.clone(), with_remedy(&error));
+        let member = cluster.config.name.clone();
+        let reason = with_remedy(&error);
         return Err(WitnessChangeError::Unusable { member, address: witness.address, reason });
     }
     if let Err(error) = check_members(cluster, &members, Some(&witness)).await {

@@ -73,6 +73,7 @@ pub(crate) fn check_fit(cluster: &Cluster, members: &Members) -> Result<u64, Wit
 }
 
 pub(crate) fn from_row(row: &pb::WitnessRow) -> Option<Witness> {
-    let (pin, secret) = (row.pin[..].try_into().ok()?, row.secret[..].try_into().ok()?);
+    let pin = row.pin[..].try_into().ok()?;
+    let secret = row.secret[..].try_into().ok()?;
     Some(Witness { id: row.id, address: row.address.clone(), pin, secret })
 }

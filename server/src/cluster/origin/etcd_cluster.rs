@@ -171,7 +171,8 @@ mod tests {
     fn the_description_is_persisted() {
         let peers =
             [(1, EtcdPeer { urls: vec!["http://e".into(), "http://f".into()], is_learner: true })].into();
-        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         assert_eq!(EtcdCluster::noted(&disk, dir).expect("no note"), None);
         let last = LogId { term: 12, index: 34 };

@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn the_order_of_urls_and_members_does_not_matter() {
-        let (a, b) = ("http://a:1".to_string(), "http://b:1".to_string());
+        let a = "http://a:1".to_string();
+        let b = "http://b:1".to_string();
         assert_eq!(member_id(&[a.clone(), b.clone()], "t"), member_id(&[b, a], "t"));
         assert_eq!(cluster_id(&[1, 2]), cluster_id(&[2, 1]));
     }

@@ -25,7 +25,8 @@ const UNDERVOLTAGE_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Returns this member's report, which requires neither disk access nor a leader.
 pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
-    let (replica, environment) = (&cluster.replica, &cluster.environment);
+    let replica = &cluster.replica;
+    let environment = &cluster.environment;
     let Standing { term, leader, .. } = replica.raft.standing();
     let mut refusals = replica.raft.refusals();
     let mut links = cluster.contacts.book().links(Instant::now());

@@ -39,12 +39,14 @@ const TRANSFER_DELAY: Duration = Duration::from_secs(2);
 
 /// Sends hellos to all peers until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let (cluster, contacts) = (&*cluster, &cluster.contacts);
+    let contacts = &cluster.contacts;
+    let cluster = &*cluster;
     // A round does not wait for the responses of the previous one. Each of these futures has a timeout.
     let mut pending: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     let mut better_since = None;
     while cluster.replica.alive().is_ok() {
-        let (members, now) = (cluster.replica.raft.members(), Instant::now());
+        let members = cluster.replica.raft.members();
+        let now = Instant::now();
         contacts.change(|book| book.update(members.clone(), now));
         if members.peers.len() < 2 {
             pending.clear();
@@ -119,7 +121,8 @@ pub(crate) async fn probe_member(cluster: &Cluster, to: Address) -> Option<Probe
 
 /// Sends a hello to an address, and records the response in the address book.
 async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(), PeerCallError> {
-    let (contacts, asked_at) = (&cluster.contacts, Instant::now());
+    let contacts = &cluster.contacts;
+    let asked_at = Instant::now();
     let ask = async |ask| {
         let question = Question { greeting: Some(greeting(cluster.replica.ids, to.id, 0)), ask: Some(ask) };
         let answer = net.ask(to, question, contacts.unreachable_after).await;
@@ -175,7 +178,9 @@ fn build_hello(cluster: &Cluster, to: u64) -> pb::Hello {
 /// Handles a hello. Even a hello addressed to another member reveals the sender's address, which helps when members
 /// have swapped addresses.
 pub(crate) fn answer(cluster: &Cluster, greeting: &Greeting, hello: &pb::Hello) -> Answer {
-    let (contacts, ids, now) = (&cluster.contacts, cluster.replica.ids, Instant::now());
+    let contacts = &cluster.contacts;
+    let ids = cluster.replica.ids;
+    let now = Instant::now();
     let mut twin_at = None;
     if let Some(sender) = hello.sender.as_ref().filter(|_| greeting.cluster == ids.cluster) {
         let mut book = contacts.book();

@@ -87,7 +87,9 @@ pub(crate) struct AddressBook {
 
 impl AddressBook {
     pub(crate) fn new(own_id: u64, unreachable_after: Duration) -> AddressBook {
-        let (members, contacts, hints) = (Members::default(), BTreeMap::new(), VecDeque::new());
+        let members = Members::default();
+        let contacts = BTreeMap::new();
+        let hints = VecDeque::new();
         AddressBook { own_id, unreachable_after, members, contacts, hints }
     }
 
@@ -199,7 +201,9 @@ impl AddressBook {
             }
             contact.round_trips.push_back(probe.round_trip);
             contact.heard_at = Some(now);
-            (contact.route, contact.unanswered_since, contact.error) = (Some(probe), None, None);
+            contact.route = Some(probe);
+            contact.unanswered_since = None;
+            contact.error = None;
         }
     }
 
@@ -245,7 +249,8 @@ impl AddressBook {
     /// clone if a different process with the same instance has responded at the recorded URLs. Only responses to
     /// requests sent after the sender's first hello count.
     pub(crate) fn original_of(&mut self, sender: &pb::PeerRow, now: Instant) -> Option<Vec<String>> {
-        let (process, recorded) = (Process::of(sender), self.recorded(sender.id).to_vec());
+        let process = Process::of(sender);
+        let recorded = self.recorded(sender.id).to_vec();
         let PeerState { route, suspected_clone, .. } = self.contacts.get_mut(&sender.id)?;
         let route = route.as_ref()?;
         let other = route.process.filter(|other| *other != process)?;
@@ -346,7 +351,8 @@ impl AddressBook {
 
     /// Returns which members can dial which other members.
     pub(crate) fn connectivity(&self) -> Connectivity {
-        let (own_reach, mut dials) = (self.own_reach(), BTreeMap::new());
+        let own_reach = self.own_reach();
+        let mut dials = BTreeMap::new();
         let others = self.contacts.values().filter_map(|contact| Some(&contact.reach.as_ref()?.0));
         for reach in others.chain([&own_reach]) {
             dials.extend(reach.reached.iter().map(|row| ((reach.member, row.id), true)));
@@ -424,7 +430,8 @@ mod tests {
             ("other data", UNREACHABLE_AFTER, wiped, None, "b"),
         ] {
             let started = Instant::now();
-            let (mut book, now) = (book(started), started + silent_for);
+            let mut book = book(started);
+            let now = started + silent_for;
             book.start_round(started);
             book.update(members("b"), now);
             let reached = third_reaches.map(|process| row(2, process, "b")).into_iter().collect();
@@ -452,8 +459,10 @@ mod tests {
 
     #[test]
     fn a_clone_is_detected_only_once_both_processes_are_known_to_run() {
-        let (now, clone) = (Instant::now(), row(2, RESTARTED, "x"));
-        let (mut book, later) = (book(now), now + UNREACHABLE_AFTER / 2);
+        let now = Instant::now();
+        let clone = row(2, RESTARTED, "x");
+        let mut book = book(now);
+        let later = now + UNREACHABLE_AFTER / 2;
         assert_eq!(book.original_of(&clone, now), None, "it may have restarted");
         assert_eq!(book.original_of(&clone, later), None, "the other process has not answered since");
         answers(&mut book, "b", ORIGINAL, later);
@@ -463,7 +472,8 @@ mod tests {
 
     #[test]
     fn a_tls_cluster_accepts_plaintext_hints_only_from_members() {
-        let (now, mut secured) = (Instant::now(), members("b"));
+        let now = Instant::now();
+        let mut secured = members("b");
         secured.peers.values_mut().for_each(|peer| peer.peer_urls[0].insert(4, 's'));
         let mut book = AddressBook::new(1, UNREACHABLE_AFTER);
         book.update(secured, now);

@@ -104,7 +104,8 @@ impl Cluster {
     /// Returns the advertised client URLs. If the member issues its own server certificate, the client URLs are updated
     /// whenever the address in the peer URL changes.
     pub(crate) fn advertised_client_urls(&self) -> Vec<String> {
-        let (configured, current) = (&self.config.advertise_peer, self.contacts.own_urls());
+        let configured = &self.config.advertise_peer;
+        let current = self.contacts.own_urls();
         let moved = configured.first().zip(current.first()).filter(|_| self.pki.is_some());
         let follow = |url: &String| moved.and_then(|(from, to)| urls::moved_like(url, from, to));
         self.client_urls.iter().map(|url| follow(url).unwrap_or_else(|| url.clone())).collect()

@@ -47,8 +47,8 @@ pub(crate) struct Contacts {
 
 impl Contacts {
     pub(crate) fn new(replica: &Replica, own_urls: Vec<String>, routes: Arc<Routes>) -> Contacts {
-        let (own, unreachable_after) =
-            (replica.ids.member, replica.timing.election.max(UNREACHABLE_AFTER_MIN));
+        let own = replica.ids.member;
+        let unreachable_after = replica.timing.election.max(UNREACHABLE_AFTER_MIN);
         // Check the committed membership too: the latest membership in the log may list these URLs but never be
         // committed.
         let memberships =

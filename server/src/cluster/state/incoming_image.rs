@@ -33,16 +33,19 @@ impl IncomingImage {
         step_bytes: usize,
     ) -> io::Result<IncomingImage> {
         IncomingImage::remove(environment, data_dir).await?;
-        let (disk, path) = (environment.disk.clone(), data_dir.join(FILE_NAME));
+        let disk = environment.disk.clone();
+        let path = data_dir.join(FILE_NAME);
         let created = run_blocking(&*environment.threads, move || disk.open(&path, Open::CreateNew)).await;
         let file = created.ok_or_else(|| io::Error::other("creating the snapshot file panicked"))??;
-        let (threads, block) = (environment.threads.clone(), AlignedBuf::zeroed(step_bytes));
+        let threads = environment.threads.clone();
+        let block = AlignedBuf::zeroed(step_bytes);
         Ok(IncomingImage { image, file, threads, block, filled: 0, written: 0 })
     }
 
     /// Removes the file, if there is one.
     pub(crate) async fn remove(environment: &Environment, data_dir: &Path) -> io::Result<()> {
-        let (disk, path) = (environment.disk.clone(), data_dir.join(FILE_NAME));
+        let disk = environment.disk.clone();
+        let path = data_dir.join(FILE_NAME);
         let removed = run_blocking(&*environment.threads, move || {
             if disk.exists(&path)? { disk.unlink(&path) } else { Ok(()) }
         });
@@ -78,7 +81,8 @@ impl IncomingImage {
         let next = AlignedBuf::zeroed(self.block.len());
         let block = std::mem::replace(&mut self.block, next);
         let filled = std::mem::take(&mut self.filled);
-        let (file, at) = (self.file.clone(), self.written);
+        let file = self.file.clone();
+        let at = self.written;
         let written = run_blocking(&*self.threads, move || {
             file.write_at(at, block.slice(0, filled.next_multiple_of(ALIGN)))?;
             file.sync()

@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn an_invitation_admits_one_machine_until_it_expires() {
-        let (open, second) = (Invitations::default(), Duration::from_secs(1));
+        let open = Invitations::default();
+        let second = Duration::from_secs(1);
         let [one, other] = ["http://a:2380", "http://b:2380"].map(|url| [url.to_owned()]);
         open.add(7, 1, 10 * second);
         assert_eq!(open.redeem(8, &one, second), None);
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn an_invitation_admits_the_given_number_of_machines() {
-        let (open, second) = (Invitations::default(), Duration::from_secs(1));
+        let open = Invitations::default();
+        let second = Duration::from_secs(1);
         open.add(7, 2, 10 * second);
         let taken = ["a", "b", "c", "a"].map(|url| open.redeem(7, &[url.to_owned()], second));
         assert_eq!(

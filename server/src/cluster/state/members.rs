@@ -23,7 +23,8 @@ pub(crate) fn list(cluster: &Cluster, view: &View) -> Result<Vec<Member>, NotNow
         } else {
             (peer.name.clone(), peer.client_urls.clone())
         };
-        let (peer_urls, learner) = (peer.peer_urls.clone(), !members.votes(*id));
+        let peer_urls = peer.peer_urls.clone();
+        let learner = !members.votes(*id);
         list.push(Member { id: *id, name, peer_urls, client_urls, learner });
     }
     Ok(list)

@@ -39,9 +39,11 @@ pub(crate) fn snapshot_source(
 ) -> Images {
     Images::new(bytes_per_s, move || {
         let view = reader.view();
-        let (revision, last) = (view.revision(), view.applied());
+        let revision = view.revision();
+        let last = view.applied();
         tracing::info!(revision, "sending a snapshot to a member that is too far behind");
-        let (label, scans) = (label.clone(), scans.clone());
+        let label = label.clone();
+        let scans = scans.clone();
         let parts = move || {
             let export: Box<dyn Export> = Box::new(ImageExport::of_replica(view.clone(), label.clone()));
             export_chunks(export, scans.clone())

@@ -32,7 +32,8 @@ pub(super) fn first_of_stream(status: &Status) -> Response {
 
 /// Builds the final line of a failed stream.
 pub(super) fn line(status: &Status) -> String {
-    let (code, http) = (i32::from(status.code()), http_status(status.code()));
+    let code = i32::from(status.code());
+    let http = http_status(status.code());
     let error = json!({
         "grpc_code": code,
         "http_code": http.as_u16(),

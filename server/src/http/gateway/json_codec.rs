@@ -38,7 +38,8 @@ impl Malformed {
         let at = format!(" at line {} column {}", error.line(), error.column());
         let text = error.to_string();
         let what = text.strip_suffix(&at).unwrap_or(&text);
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         match error.classify() {
             Category::Eof => Malformed::cut_off(),
             Category::Syntax => Malformed::new(format!("proto: syntax error (line {line}:{column}): {what}")),

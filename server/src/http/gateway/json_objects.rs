@@ -121,7 +121,8 @@ pub(super) struct JsonObjects {
 impl JsonObjects {
     /// Creates a reader for objects of at most `bytes_max` bytes.
     pub fn new(body: Body, bytes_max: usize, patience: Option<Duration>, memory: BodyMemory) -> JsonObjects {
-        let (buffer, scan) = (BytesMut::new(), Scan::default());
+        let buffer = BytesMut::new();
+        let scan = Scan::default();
         JsonObjects {
             body,
             bytes_max,

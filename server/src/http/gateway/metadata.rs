@@ -44,8 +44,10 @@ impl Context {
     /// # Errors
     /// Fails if the timeout or binary metadata is malformed.
     pub fn of(parts: &Parts) -> Result<Context, Status> {
-        let (metadata, timeout) = (metadata(&parts.headers)?, requested_timeout(&parts.headers)?);
-        let (remote, permit) = (parts.extensions.get().cloned(), parts.extensions.get().cloned());
+        let metadata = metadata(&parts.headers)?;
+        let timeout = requested_timeout(&parts.headers)?;
+        let remote = parts.extensions.get().cloned();
+        let permit = parts.extensions.get().cloned();
         Ok(Context { metadata, remote, permit, deadline: timeout.map(timeout::deadline) })
     }
 

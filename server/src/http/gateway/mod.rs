@@ -188,7 +188,8 @@ impl Gateway {
 
     /// Handles a server-streaming or bidirectional RPC.
     async fn stream(&self, target: Target, context: Context, body: Body) -> Result<Response, Status> {
-        let (route, deadline) = (target.route, context.deadline);
+        let route = target.route;
+        let deadline = context.deadline;
         let answers = if target.streams.of_requests {
             let requests = self.requests(route, &context, body).await?;
             self.call(route, context, requests).await?

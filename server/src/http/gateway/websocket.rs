@@ -44,10 +44,8 @@ pub(super) fn asked(headers: &HeaderMap) -> bool {
 /// Accepts the websocket upgrade, and serves the RPC over the websocket.
 pub(super) async fn upgrade(gateway: Arc<Gateway>, request: Request) -> Response {
     let (mut parts, _) = request.into_parts();
-    let (connection, permit) = (
-        parts.extensions.remove::<Arc<OpenConnection>>(),
-        parts.extensions.get::<Arc<BudgetPermit>>().cloned(),
-    );
+    let connection = parts.extensions.remove::<Arc<OpenConnection>>();
+    let permit = parts.extensions.get::<Arc<BudgetPermit>>().cloned();
     let (Some(connection), Some(permit)) = (connection, permit) else {
         return error::alone(&Status::internal("a websocket without a permit"));
     };

@@ -200,7 +200,8 @@ mod tests {
 
     /// What h2 reads of frames that arrive in steps of so many bytes, and whether the filter goes on.
     fn through(bytes: &[u8], step: usize) -> (Vec<u8>, bool) {
-        let (mut reader, mut output) = (FrameReader::default(), Vec::new());
+        let mut reader = FrameReader::default();
+        let mut output = Vec::new();
         let mut filter = Some(AuthorityFilter::default());
         for piece in bytes.chunks(step) {
             reader.read(piece, |part| match filter.as_mut().map(|filter| filter.take(part, &mut output)) {
@@ -219,7 +220,8 @@ mod tests {
 
     #[test]
     fn a_forbidden_name_is_corrected_in_every_request() {
-        let (forbidden, allowed) = (block(b"http://127.0.0.1:2379"), block(b"http---127.0.0.1-2379"));
+        let forbidden = block(b"http://127.0.0.1:2379");
+        let allowed = block(b"http---127.0.0.1-2379");
         let connection = |block: &[u8]| {
             let mut padded = vec![3, 0, 0, 0, 0, 7];
             padded.extend(block);

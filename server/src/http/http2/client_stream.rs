@@ -333,7 +333,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
                 this.given += bytes;
                 return Poll::Ready(Ok(()));
             }
-            (this.corrected, this.given) = (Vec::new(), 0);
+            this.corrected = Vec::new();
+            this.given = 0;
             if this.authority.is_none() {
                 let before = buffer.filled().len();
                 let polled = this.poll_socket(context, buffer);

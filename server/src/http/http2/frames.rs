@@ -94,7 +94,8 @@ impl FrameReader {
             piece = rest;
             if self.head_len == HEAD_BYTES {
                 let head = Head::parse(self.head);
-                (self.head_len, self.payload_left) = (0, head.payload_bytes);
+                self.head_len = 0;
+                self.payload_left = head.payload_bytes;
                 seen(FramePart::Head(head));
             }
         }
@@ -146,7 +147,9 @@ mod tests {
         let heads =
             frames.map(|(kind, stream, payload_bytes)| Head { payload_bytes, kind, flags: 1, stream });
         for piece in 1..=bytes.len() {
-            let (mut reader, mut seen, mut payload) = (FrameReader::default(), Vec::new(), 0);
+            let mut reader = FrameReader::default();
+            let mut seen = Vec::new();
+            let mut payload = 0;
             bytes.chunks(piece).for_each(|piece| {
                 reader.read(piece, |part| match part {
                     FramePart::Head(head) => seen.push(head),

@@ -22,14 +22,16 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(bytes.len() * 2);
     let mut bits = bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1)).peekable();
     while bits.peek().is_some() {
-        let (mut code, mut length) = (0u32, 0u32);
+        let mut code = 0u32;
+        let mut length = 0u32;
         let found = loop {
             let Some(bit) = bits.next() else {
                 // The last byte is padded with up to seven 1-bits.
                 let filling = length < 8 && code == (1 << length) - 1;
                 return filling.then_some(text);
             };
-            (code, length) = (code << 1 | u32::from(bit), length + 1);
+            code = code << 1 | u32::from(bit);
+            length += 1;
             match lookup(code, length) {
                 Some(byte) => break byte,
                 None if length >= 13 => return None,
@@ -42,7 +44,8 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn lookup(code: u32, length: u32) -> Option<u8> {
-    let (mut first, mut before) = (0u32, 5);
+    let mut first = 0u32;
+    let mut before = 5;
     for (bits, members) in BY_LENGTH {
         first <<= bits - before;
         before = *bits;

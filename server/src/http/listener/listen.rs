@@ -210,7 +210,8 @@ impl Listeners {
     fn refuse(&self, reason: watch::Receiver<String>) -> io::Result<DropGuard> {
         let budget =
             Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, self.descriptors.clients));
-        let (limits, http) = (ConnectionLimits::new(budget, None), unavailable::routes(reason));
+        let limits = ConnectionLimits::new(budget, None);
+        let http = unavailable::routes(reason);
         let mut listeners = Vec::new();
         // A TLS listener that has not yet received its certificate from the cluster cannot respond.
         for bound in self.bound.iter().filter(|bound| !bound.tls || self.identity.is_some()) {

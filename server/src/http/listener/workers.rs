@@ -146,10 +146,12 @@ mod tests {
     #[tokio::test]
     async fn connections_are_spread_and_end_with_the_workers() {
         let workers = Workers::start(&mut WorkerThreads::default()).expect("threads");
-        let (tracker, stay) = (TaskTracker::new(), CancellationToken::new());
+        let tracker = TaskTracker::new();
+        let stay = CancellationToken::new();
         let (told, threads) = mpsc::channel();
         for _ in 0..2 * workers.workers.len() {
-            let (told, stay) = (told.clone(), stay.clone());
+            let told = told.clone();
+            let stay = stay.clone();
             workers.spawn(&tracker, async move {
                 told.send(thread::current().id()).expect("somebody listens");
                 stay.cancelled().await;

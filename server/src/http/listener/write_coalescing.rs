@@ -199,7 +199,8 @@ mod tests {
             }
             stream.shutdown().await
         };
-        let (mut received, sent) = (Vec::new(), pin!(sent));
+        let mut received = Vec::new();
+        let sent = pin!(sent);
         let (sent, read) = tokio::join!(coalescer.run(sent), client.read_to_end(&mut received));
         sent.and(read).expect("all of it");
         assert!(received == all, "in order, once");

@@ -71,7 +71,8 @@ fn memstats(status: &str) -> Value {
 /// Returns the Raft status in etcd's format, with ids in hexadecimal; `null` if the member has stopped.
 async fn raft_status(client: &Client) -> Value {
     let Ok(answer) = client.status(&Caller::member()).await else { return Value::Null };
-    let (id, status) = (answer.header.member_id, answer.body);
+    let id = answer.header.member_id;
+    let status = answer.body;
     let leads = status.leader == id;
     let state = match (leads, status.leader) {
         (true, _) => "StateLeader",

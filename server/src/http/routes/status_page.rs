@@ -28,12 +28,14 @@ const PAGE: &str = include_str!("status_page.html");
 
 /// Returns the routes. If `gate` is set, only users with the root role can read the data.
 pub(crate) fn routes(overview: &Arc<Overview>, gate: Option<&Client>) -> Router {
-    let (overview, gate) = (overview.clone(), gate.cloned());
+    let overview = overview.clone();
+    let gate = gate.cloned();
     let data = any(move |request: Request| {
         let overview = overview.clone();
         // Such a certificate was issued for this page, and its name need not be a user.
         let gate = gate.clone().filter(|_| request.extensions().get() != Some(&CertificateRole::Metrics));
-        let (refusal, caller) = (get_only(request.method()), caller(&request));
+        let refusal = get_only(request.method());
+        let caller = caller(&request);
         async move {
             match refusal {
                 Some(refusal) => refusal,
@@ -88,7 +90,8 @@ fn with_headers<const N: usize>(body: Body, headers: [(HeaderName, HeaderValue);
 /// injected into the page.
 fn policy(page: &str) -> String {
     let hash_of = |tag: &str| {
-        let (begin, end) = (format!("<{tag}>"), format!("</{tag}>"));
+        let begin = format!("<{tag}>");
+        let end = format!("</{tag}>");
         let inside =
             page.split_once(&begin).and_then(|(_, rest)| rest.split_once(&end)).map_or("", |(it, _)| it);
         STANDARD.encode(ring::digest::digest(&ring::digest::SHA256, inside.as_bytes()))

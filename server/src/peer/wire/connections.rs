@@ -97,7 +97,8 @@ impl Destinations {
     }
 
     fn destination(self: &Arc<Destinations>, to: &Address) -> Result<Arc<PeerDestination>, DialError> {
-        let (key, mut table) = ((to.urls.clone(), to.pin), self.table.lock());
+        let key = (to.urls.clone(), to.pin);
+        let mut table = self.table.lock();
         if let Some(known) = table.destinations.get(&key) {
             return Ok(known.clone());
         }
@@ -210,7 +211,8 @@ impl PeerDestination {
             progress: DialProgress::default(),
             result: Default::default(),
         });
-        (slot.attempt, slot.dialled) = (Some(attempt.clone()), Some(starts_at));
+        slot.attempt = Some(attempt.clone());
+        slot.dialled = Some(starts_at);
         self.dialer.settings.spawn(self.clone().run(kind, attempt.clone()));
         attempt
     }
@@ -219,8 +221,10 @@ impl PeerDestination {
         sleep_until(attempt.starts_at).await;
         let result = self.dialer.dial(&attempt.progress).await.map(Arc::new);
         if let Some(slot) = self.slots.lock().get_mut(&kind) {
-            (slot.channel, slot.failure) = (result.clone().ok(), result.clone().err());
-            (slot.attempt, slot.wrong_for) = (None, Vec::new());
+            slot.channel = result.clone().ok();
+            slot.failure = result.clone().err();
+            slot.attempt = None;
+            slot.wrong_for = Vec::new();
         }
         attempt.result.send_replace(Some(result));
     }

@@ -170,8 +170,10 @@ impl Dialer {
     }
 
     async fn round(&self, progress: &DialProgress) -> Result<PeerChannel, DialError> {
-        let (mut lookups, mut opening) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let (mut queue, mut tried) = (Vec::new(), Vec::new());
+        let mut lookups = FuturesUnordered::new();
+        let mut opening = FuturesUnordered::new();
+        let mut queue = Vec::new();
+        let mut tried = Vec::new();
         for (url, (_, parsed)) in self.urls.iter().enumerate() {
             match parsed.as_ref().map(|parsed| &parsed.host) {
                 Err(error) => progress.fail(url, None, error.clone()),
@@ -193,7 +195,8 @@ impl Dialer {
         }
         let mut next_start = Instant::now();
         loop {
-            let (now, is_idle) = (Instant::now(), lookups.is_empty() && opening.is_empty());
+            let now = Instant::now();
+            let is_idle = lookups.is_empty() && opening.is_empty();
             let start =
                 |one: &DialCandidate| if is_idle { now } else { one.not_before.max(next_start).max(now) };
             let next = queue.iter().enumerate().map(|(at, one)| (start(one), one.rank, at)).min();

@@ -63,7 +63,8 @@ impl HostNames {
         names.retain(|_, name| name.strong_count() > 0);
         let entry = names.entry((host.to_owned(), port)).or_default();
         entry.upgrade().unwrap_or_else(|| {
-            let (lookups, threads) = (watch::Sender::default(), self.threads.clone());
+            let lookups = watch::Sender::default();
+            let threads = self.threads.clone();
             let name = Arc::new(HostName { host: host.to_owned(), port, lookups, threads });
             *entry = Arc::downgrade(&name);
             name
@@ -106,7 +107,8 @@ impl HostName {
             let found = (name.host.as_str(), name.port).to_socket_addrs();
             drop(permit);
             name.lookups.send_modify(|lookups| {
-                (lookups.is_running, lookups.ended) = (false, Some(Instant::now()));
+                lookups.is_running = false;
+                lookups.ended = Some(Instant::now());
                 match found {
                     Ok(found) => lookups.addresses = interleaved(found.collect()),
                     Err(error) => {

@@ -115,7 +115,8 @@ impl PeerListener {
             match listener.accept().await {
                 Ok((socket, remote)) => {
                     let ip = remote.map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.ip());
-                    let (listener, connection) = (self.clone(), self.incoming.admit(ip));
+                    let listener = self.clone();
+                    let connection = self.incoming.admit(ip);
                     tokio::spawn(connection.evicted.clone().run_until_cancelled_owned(async move {
                         if let Err(error) = listener.handshake_and_serve(socket, remote, connection).await {
                             debug!(?remote, %error, "peer connection closed");

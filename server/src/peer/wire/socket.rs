@@ -122,7 +122,8 @@ impl<S: AsRawFd> WatchedSocket<S> {
     fn check_silence(&mut self, context: &mut Context<'_>) {
         let Timing { ping, silence } = self.timing;
         while self.check.as_mut().poll(context).is_ready() {
-            let (now, tcp) = (Instant::now(), TcpActivity::of(self.stream.as_raw_fd()));
+            let now = Instant::now();
+            let tcp = TcpActivity::of(self.stream.as_raw_fd());
             if let Some(active) = tcp.idle.and_then(|idle| now.checked_sub(idle)) {
                 self.last_activity = self.last_activity.max(active);
             }
@@ -185,7 +186,8 @@ impl<S: AsyncRead + AsRawFd + Unpin> AsyncRead for WatchedSocket<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let before = buffer.filled().len();
         std::task::ready!(
             this.guarded(context, |stream, context| Pin::new(stream).poll_read(context, buffer))
         )?;

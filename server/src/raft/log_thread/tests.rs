@@ -48,7 +48,8 @@ impl Notifier for SleepClock {
 /// Runs a log for a day, with one write at the beginning. Returns the occasions on which it asked for a note, and the
 /// number of disk writes after the first two minutes.
 fn run_for_a_day(disk: &SimDisk, note_of: fn(Occasion) -> Option<Bytes>) -> (Vec<Occasion>, u64) {
-    let (dir, clock) = (Path::new("/log"), Arc::new(SleepClock::default()));
+    let dir = Path::new("/log");
+    let clock = Arc::new(SleepClock::default());
     let options = LogOptions { segment_bytes: 1 << 20, ring_segments: 2, ..LogOptions::default() };
     let (log, recovered) = Log::open(Arc::new(disk.clone()), dir, options).expect("an empty disk");
     let meter = Metrics::new(Duration::from_secs(1)).0.log.clone();

@@ -72,7 +72,8 @@ impl WitnessClient {
         if generation == saved {
             return;
         }
-        let (disk, dir) = (self.environment.disk.clone(), self.data_dir.clone());
+        let disk = self.environment.disk.clone();
+        let dir = self.data_dir.clone();
         let write = move || note::write(&*disk, &dir, note::WITNESS, &format!("{id:016x} {generation}\n"));
         match run_blocking(&*self.environment.threads, write).await {
             Some(Ok(())) => self.known(id).saved = generation,
@@ -102,7 +103,8 @@ impl WitnessClient {
         action: WitnessAction,
         within: Duration,
     ) -> Result<Reply, WitnessError> {
-        let (id, asked_at) = (witness.id, Instant::now());
+        let id = witness.id;
+        let asked_at = Instant::now();
         let request =
             Request { id, secret: Secret(witness.secret), seen: self.known(id).generation(), action };
         let response = self.net.ask_witness(witness, request, within).await;
@@ -111,7 +113,8 @@ impl WitnessClient {
             // Responses may arrive out of order.
             Ok(reply) if known.record.is_some_and(|known| known.generation > reply.record.generation) => {}
             Ok(reply) => {
-                (known.record, known.failure) = (Some(reply.record), None);
+                known.record = Some(reply.record);
+                known.failure = None;
                 known.round_trip = asked_at.elapsed();
             }
             Err(error) => {

@@ -57,7 +57,8 @@ impl Followers {
         lag.silence = if sample.has_answered { Duration::ZERO } else { lag.silence + step };
         lag.goal_age += step;
         if sample.matched >= lag.goal {
-            (lag.goal, lag.took) = (length, Some(std::mem::take(&mut lag.goal_age)));
+            lag.goal = length;
+            lag.took = Some(std::mem::take(&mut lag.goal_age));
         }
     }
 
@@ -92,7 +93,8 @@ mod tests {
 
     /// Member 1 leads, 2 follows, and 9 is the witness.
     fn need(samples: Samples<'_>, voters: &[&[u64]], stopping: Option<u64>) -> PromiseNeed {
-        let (mut followers, step) = (Followers::new(Duration::from_secs(1)), Duration::from_millis(100));
+        let mut followers = Followers::new(Duration::from_secs(1));
+        let step = Duration::from_millis(100);
         for &(count, has_answered, matched, length) in samples {
             (0..count).for_each(|_| {
                 followers.observe(2, FollowerSample { has_answered, matched }, length, step, step * 3)
@@ -107,7 +109,8 @@ mod tests {
 
     #[test]
     fn the_promise_is_held_from_a_failure_until_the_follower_has_caught_up() {
-        let (well, gone) = ((5, true, 10, 10), (30, false, 10, 50));
+        let well = (5, true, 10, 10);
+        let gone = (30, false, 10, 50);
         let cases: [(_, Samples<'_>, _); 9] = [
             ("both run", &[well], Release),
             ("a short silence", &[well, (9, false, 10, 10)], Release),

@@ -110,7 +110,8 @@ impl Keeper {
     }
 
     async fn lead(&self, witness: &Witness) {
-        let (metrics, mut server) = (self.raft.metrics(), self.raft.server_metrics());
+        let metrics = self.raft.metrics();
+        let mut server = self.raft.server_metrics();
         let mut tenure: Option<Tenure> = None;
         loop {
             let leads_in = {
@@ -198,9 +199,11 @@ impl Keeper {
         if !self.send(witness, WitnessAction::Read).await {
             return false;
         }
-        (tenure.counter, tenure.may_be_out) = (tenure.counter + 1, true);
+        tenure.counter = tenure.counter + 1;
+        tenure.may_be_out = true;
         let Tenure { term, counter, .. } = *tenure;
-        let (floor, now_s) = (self.state.stand_in.flushed(), self.state.client.environment.calendar.now_s());
+        let floor = self.state.stand_in.flushed();
+        let now_s = self.state.client.environment.calendar.now_s();
         let granted = self
             .send(witness, WitnessAction::Promise { term, leader: view.leader, counter, floor, now_s })
             .await;
@@ -222,7 +225,9 @@ impl Keeper {
             );
         }
         tenure.counter += 1;
-        let (term, counter, floor) = (tenure.term, tenure.counter, tenure.acknowledged.max(view.committed));
+        let term = tenure.term;
+        let counter = tenure.counter;
+        let floor = tenure.acknowledged.max(view.committed);
         let granted =
             self.send(witness, WitnessAction::Release { term, leader: view.leader, counter, floor }).await;
         tenure.may_be_out &= !granted;

@@ -48,7 +48,8 @@ impl WitnessLink {
         is_pre_vote: bool,
         within: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (vote, last) = (types::vote(&ballot.vote), position(ballot.last_log_id.as_ref()));
+        let vote = types::vote(&ballot.vote);
+        let last = position(ballot.last_log_id.as_ref());
         let action = WitnessAction::Vote { term: vote.term, candidate: vote.node, last, is_pre_vote };
         let asked = self.state.client.ask(&self.witness, action, within).await;
         let Reply { granted, record } = asked.map_err(|error| Unreachable::from_string(error.to_string()))?;

@@ -75,7 +75,8 @@ impl Consensus {
     }
 
     pub(crate) fn witness_status(&self) -> Option<WitnessStatus> {
-        let (witness, state) = (self.witness()?, &self.witness);
+        let witness = self.witness()?;
+        let state = &self.witness;
         let (record, failure) = state.client.last_contact(witness.id);
         let last = position(self.log.visible(|visible| visible.last).map(types::raft_log_id).as_ref());
         Some(WitnessStatus {

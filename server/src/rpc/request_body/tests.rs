@@ -86,7 +86,8 @@ fn compressed_messages_are_decompressed_however_the_body_is_cut() {
 fn what_cannot_be_decompressed_is_refused_in_grpcs_words() {
     let bomb = packed(&vec![0; 50 * MAX]);
     assert!(bomb.len() <= MAX, "the bomb itself is short");
-    let (mut torn, mut flipped) = (packed(&[7; MAX]), packed(&[7; MAX]));
+    let mut torn = packed(&[7; MAX]);
+    let mut flipped = packed(&[7; MAX]);
     torn.truncate(torn.len() - 6);
     *flipped.last_mut().expect("not empty") ^= 1;
     let cases: [(u8, &[u8], bool, i32, &str); 8] = [
@@ -218,7 +219,8 @@ async fn a_client_that_sends_on_and_on_is_not_read_for_ever() {
 #[tokio::test(start_paused = true)]
 async fn each_message_of_a_stream_has_its_own_time() {
     use tokio_stream::StreamExt;
-    let (head, tail) = (message(0, b"abc")[..6].to_vec(), b"bc".to_vec());
+    let head = message(0, b"abc")[..6].to_vec();
+    let tail = b"bc".to_vec();
     let pieces = std::iter::once(head.clone()).chain(vec![[tail, head].concat(); 10]);
     let slowly = futures_util::StreamExt::then(tokio_stream::iter(pieces), |piece| async move {
         tokio::time::sleep(MESSAGE_TIMEOUT * 2 / 3).await;

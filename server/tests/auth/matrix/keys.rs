@@ -131,7 +131,8 @@ impl Matrix {
         let mut client = ElectionClient::new(self.world.front.clone());
         let name = bytes("be");
         let leader = || {
-            let (name, key) = (bytes("be"), bytes("be/4d"));
+            let name = bytes("be");
+            let key = bytes("be/4d");
             Some(election::LeaderKey { name, key, rev: 1, lease: self.lease })
         };
         let answer = match method {

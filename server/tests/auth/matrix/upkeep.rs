@@ -135,7 +135,8 @@ impl Matrix {
 
     pub(super) async fn auth(&self, method: &str, token: Option<&str>) -> Option<Row> {
         let mut client = self.world.auth();
-        let (name, role) = ("nosuch".to_owned(), "nosuch".to_owned());
+        let name = "nosuch".to_owned();
+        let role = "nosuch".to_owned();
         let answer = match method {
             "Authenticate" => {
                 let request = pb::AuthenticateRequest { name: "exact".into(), password: "pw-exact".into() };

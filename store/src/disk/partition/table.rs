@@ -177,7 +177,8 @@ impl PartitionTable {
     /// # Errors
     /// `UnexpectedEof` if the range extends beyond the file's allocated units; `NotFound`.
     pub fn locate(&self, name: &str, offset: u64, length: usize) -> io::Result<Vec<(u64, usize)>> {
-        let (file, unit_bytes) = (self.file(name)?, self.unit_bytes());
+        let file = self.file(name)?;
+        let unit_bytes = self.unit_bytes();
         let end = offset + length as u64;
         let mut pieces: Vec<(u64, usize)> = Vec::new();
         let mut at = offset;
@@ -251,7 +252,8 @@ impl PartitionTable {
     fn parse(bytes: &[u8]) -> Option<PartitionTable> {
         let mut rest = &bytes[16..];
         let mut number = || take(&mut rest).map(u64::from_le_bytes);
-        let (sequence, id) = (number()?, number()?);
+        let sequence = number()?;
+        let id = number()?;
         let owner = Owner { cluster: number()?, member: number()?, instance: number()? };
         let unit_bytes = u32::from_le_bytes(take(&mut rest)?);
         let count = u32::from_le_bytes(take(&mut rest)?);

@@ -151,7 +151,8 @@ impl World {
         inode.unsynced.push(Write { order, offset, data: first.to_vec() });
         if !rest.is_empty() {
             self.order += 1;
-            let (order, offset) = (self.order, offset + first.len());
+            let order = self.order;
+            let offset = offset + first.len();
             self.inodes[id].unsynced.push(Write { order, offset, data: rest.to_vec() });
         }
         gate.answer()

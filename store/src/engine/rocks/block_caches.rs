@@ -29,7 +29,8 @@ impl BlockCaches {
         options.set_capacity(rev_bytes);
         // One shard, because the index of a large file would displace everything else from a smaller one.
         options.set_num_shard_bits(0);
-        let (rev, idx) = (Cache::new_lru_cache_opts(&options), Cache::new_lru_cache(bytes - rev_bytes));
+        let rev = Cache::new_lru_cache_opts(&options);
+        let idx = Cache::new_lru_cache(bytes - rev_bytes);
         BlockCaches { rev, idx, bytes }
     }
 

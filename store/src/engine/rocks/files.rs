@@ -22,7 +22,8 @@ pub fn stage(from: &Path, to: &Path) -> Result<(), Fatal> {
     RealDisk.create_dir(to).map_err(io("create directory", to))?;
     for entry in fs::read_dir(from).map_err(io("list", from))? {
         let entry = entry.map_err(io("list", from))?;
-        let (old, new) = (entry.path(), to.join(entry.file_name()));
+        let old = entry.path();
+        let new = to.join(entry.file_name());
         let name = entry.file_name().to_string_lossy().into_owned();
         // Skip RocksDB's lock and its text logs.
         if name == "LOCK" || name.starts_with("LOG") || old.is_dir() {
@@ -102,7 +103,8 @@ impl Rocks {
             damaged @ Fatal::Damaged { .. } => Fatal::EngineDamaged(damaged.to_string()),
             other => other,
         })?;
-        let (profile, memory) = (Profile::Default, Profile::Default.memory());
+        let profile = Profile::Default;
+        let memory = Profile::Default.memory();
         let blocks = BlockCaches::new(cache_bytes);
         let families = [
             ColumnFamilyDescriptor::new(REV, family_options(Family::Rev, memory, &blocks)?),

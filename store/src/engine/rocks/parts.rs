@@ -22,9 +22,11 @@ pub(super) fn of(family: Family, files: &[LiveFile]) -> Vec<Part> {
         .filter_map(|file| Some((file.start_key.as_ref()?, file.end_key.as_ref()?, file.size)))
         .collect();
     ranges.sort_unstable();
-    let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
+    let mut parts = Vec::<Part>::new();
+    let mut bytes = 0;
     for (first, last, size) in ranges {
-        let (first, last) = (Bytes::copy_from_slice(first), Bytes::copy_from_slice(last));
+        let first = Bytes::copy_from_slice(first);
+        let last = Bytes::copy_from_slice(last);
         match parts.last_mut().filter(|_| bytes < bytes_max) {
             Some(part) => {
                 bytes += size;

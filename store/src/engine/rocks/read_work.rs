@@ -27,7 +27,9 @@ impl ReadWork {
             ]
             .map(|metric| context.metric(metric))
         };
-        let (before, result, after) = (counts(), reads(), counts());
+        let before = counts();
+        let result = reads();
+        let after = counts();
         let [erased_rows, rows, seeks, gets] = std::array::from_fn(|at| after[at] - before[at]);
         (result, ReadWork { erased_rows, rows, seeks: seeks + gets })
     }

@@ -43,7 +43,8 @@ impl Drop for Paths {
 impl Paths {
     /// Replaces the checkpoint's path in an error with the engine's path.
     fn own(&self, fatal: Fatal) -> Fatal {
-        let (there, here) = (self.checkpoint.to_string_lossy(), self.engine.to_string_lossy());
+        let there = self.checkpoint.to_string_lossy();
+        let here = self.engine.to_string_lossy();
         match fatal {
             Fatal::EngineDamaged(text) => Fatal::EngineDamaged(text.replace(&*there, &here)),
             Fatal::Engine(text) => Fatal::Engine(text.replace(&*there, &here)),

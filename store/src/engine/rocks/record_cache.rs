@@ -87,8 +87,8 @@ mod tests {
     /// Asks for the records of these numbers, and returns those that had to be read. There is no record 0.
     fn read(cache: &RecordCache, numbers: &[u8], bytes: usize) -> Vec<u8> {
         let record = |number: u8| (number > 0).then(|| Bytes::from(vec![number; bytes]));
-        let (rows, mut read): (Vec<RecordRow>, _) =
-            (numbers.iter().map(|number| [*number; 16]).collect(), vec![]);
+        let rows: Vec<RecordRow> = numbers.iter().map(|number| [*number; 16]).collect();
+        let mut read = vec![];
         let found = cache.get_or_read(&rows, |rows| {
             read.extend(rows.iter().map(|row| row[0]));
             Ok(rows.iter().map(|row| record(row[0])).collect())

@@ -45,7 +45,9 @@ impl InOrder for TableWriter<'_> {
             let table = self.names.with_extension(self.written.len().to_string());
             self.writer.open(&table).map_err(fatal)?;
             self.written.push(table);
-            (self.is_open, self.bytes, self.synced) = (true, 0, 0);
+            self.is_open = true;
+            self.bytes = 0;
+            self.synced = 0;
         }
         self.writer.put(key, value).map_err(fatal)?;
         self.bytes += key.len() + value.len();
@@ -88,7 +90,8 @@ impl Rocks {
     ) -> Result<(T, Vec<PathBuf>), E> {
         let options = last_level_options(family)?;
         let names = self.db.path().join(format!("sorted-{}-{number}", name(family)));
-        let (writer, written) = (SstFileWriter::create(&options), Vec::new());
+        let writer = SstFileWriter::create(&options);
+        let written = Vec::new();
         let mut rows =
             TableWriter { writer, names, written, is_open: false, bytes: 0, synced: 0, sync_bytes };
         let given = write(&mut rows)?;
@@ -141,7 +144,8 @@ impl Rocks {
                 .collect()
         });
         besides?;
-        let (mut given, mut paths) = (Vec::new(), Vec::new());
+        let mut given = Vec::new();
+        let mut paths = Vec::new();
         for made in made {
             let (one, written) = made?;
             given.push(one);

@@ -58,7 +58,8 @@ impl Waste {
 impl Rocks {
     /// Records the rows that a batch erases.
     pub(super) fn note_erased(&self, batch: &Batch) {
-        let (mut markers, mut measured) = (0, Vec::new());
+        let mut markers = 0;
+        let mut measured = Vec::new();
         for Change { family, key, .. } in batch.changes.iter().filter(|change| change.value.is_none()) {
             match family {
                 Family::Idx => markers += 1,
@@ -128,7 +129,8 @@ impl Rocks {
         let mut limits: Vec<&[u8]> = last_files.filter_map(|file| file.start_key.as_deref()).collect();
         limits.extend([&[][..], &[0xff][..]]);
         limits.sort_unstable();
-        let (mut parts, mut part_bytes) = (Vec::<Part>::new(), None);
+        let mut parts = Vec::<Part>::new();
+        let mut part_bytes = None;
         for zone in limits.windows(2) {
             let at = |limit: &[u8]| blocks.partition_point(|(row, _)| row < limit);
             let inside = &blocks[at(zone[0])..at(zone[1])];

@@ -31,7 +31,8 @@ pub(super) fn examine(segment: &Segment, header: &Header, from: u64, expected: u
     let mut tail = Tail { torn_until: 0, start: 0 };
     let mut offset = from;
     while let Some(block) = window.get(offset, BLOCK)? {
-        let (head, stamp) = (frame::head(block, offset), frame::stamp(block));
+        let head = frame::head(block, offset);
+        let stamp = frame::stamp(block);
         // Misplaced blocks of older frames are tolerated, because those frames were no longer needed when they were
         // damaged.
         let ours = stamp.epoch == header.epoch && stamp.sequence >= expected;

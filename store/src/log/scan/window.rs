@@ -38,7 +38,9 @@ impl<'a> Window<'a> {
         }
         if offset < self.at || wanted_end > self.at + self.have {
             let have = self.ahead.max(bytes as u64).min(self.end - offset);
-            (self.have, self.at, self.ahead) = (0, offset, AHEAD);
+            self.have = 0;
+            self.at = offset;
+            self.ahead = AHEAD;
             self.buf.grow(have as usize);
             let into = &mut self.buf[..have as usize];
             self.segment.file.read_at(offset, into).map_err(io_error("read", &self.segment.path))?;

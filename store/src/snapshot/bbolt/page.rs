@@ -46,7 +46,8 @@ pub(super) struct PageHeader {
 impl PageHeader {
     /// Decodes the header of page `number`.
     pub(super) fn decode(bytes: &[u8; HEAD_BYTES], number: PageNumber) -> Result<PageHeader, BboltError> {
-        let (own, flag) = (u64_at(bytes, 0), u16_at(bytes, 8));
+        let own = u64_at(bytes, 0);
+        let flag = u16_at(bytes, 8);
         if own != number {
             return Err(BboltError::damaged(number, format!("its header has page number {own}")));
         }
@@ -133,7 +134,8 @@ impl Page {
         let from = self.key_begins(at, u32_at(&self.bytes, head + 4))?;
         let key_ends = from + u64::from(u32_at(&self.bytes, head + 8));
         let ends = key_ends + u64::from(u32_at(&self.bytes, head + 12));
-        let (key, value) = (self.cut(at, from, key_ends)?, self.cut(at, key_ends, ends)?);
+        let key = self.cut(at, from, key_ends)?;
+        let value = self.cut(at, key_ends, ends)?;
         self.check_key(at, key)?;
         Ok(LeafElement { is_bucket: flags == 1, key, value })
     }

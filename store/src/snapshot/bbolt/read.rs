@@ -104,7 +104,8 @@ impl<S: Source> Bbolt<S> {
     /// # Errors
     /// [`BboltError`].
     pub fn buckets(&mut self) -> Result<Vec<Bucket>, BboltError> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         self.walk_tree(Root::Page(self.meta.root), true, |page, key, value| {
             bytes += key.len() + value.len();
             if found.len() == BUCKETS_MAX || bytes > ROOT_BYTES_MAX {
@@ -228,13 +229,11 @@ impl<S: Source> Bbolt<S> {
         let header = PageHeader::decode(&head, number)?;
         let pages = u64::from(header.overflow) + 1;
         self.mark(number, pages, number)?;
-        let (bytes, max) = (
-            pages * page_bytes,
-            match header.kind {
-                PageKind::Branch => BRANCH_BYTES_MAX.max(page_bytes),
-                PageKind::Leaf | PageKind::Freelist | PageKind::Meta => LEAF_BYTES_MAX,
-            },
-        );
+        let bytes = pages * page_bytes;
+        let max = match header.kind {
+            PageKind::Branch => BRANCH_BYTES_MAX.max(page_bytes),
+            PageKind::Leaf | PageKind::Freelist | PageKind::Meta => LEAF_BYTES_MAX,
+        };
         if bytes > max {
             return Err(BboltError::TooLarge { page: number, bytes, max });
         }
@@ -255,7 +254,8 @@ impl<S: Source> Bbolt<S> {
             BboltError::damaged(by, what)
         })?;
         for page in first..end {
-            let (word, bit) = ((page / 64) as usize, 1 << (page % 64));
+            let word = (page / 64) as usize;
+            let bit = 1 << (page % 64);
             if self.read[word] & bit != 0 {
                 return Err(BboltError::damaged(by, format!("page {page} is used twice")));
             }

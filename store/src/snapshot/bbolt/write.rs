@@ -38,7 +38,8 @@ impl Layout {
     /// Returns the two meta pages, which begin the file.
     pub fn metas(&self) -> Vec<u8> {
         let mut pages = vec![0; 2 * PAGE_BYTES];
-        let (page_bytes, Layout { root, end }) = (PAGE_BYTES as u32, *self);
+        let page_bytes = PAGE_BYTES as u32;
+        let Layout { root, end } = *self;
         for (number, transaction) in [(0, 2), (1, 1)] {
             let meta = Meta { page_bytes, root, freelist: None, end, transaction };
             let at = number as usize * PAGE_BYTES;

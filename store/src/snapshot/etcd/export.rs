@@ -208,7 +208,9 @@ impl Pass {
     /// Writes only the rows that survive compaction, regardless of how far the erasure of compacted rows has
     /// progressed. This ensures that the same state always produces the same file.
     fn history<V: Read>(&mut self, view: &ReadView<V>, left: &mut usize) -> Result<bool, ExportError> {
-        let (rows, floor, scrubbed) = (view.rows(), view.compacted(), view.is_scrubbed());
+        let rows = view.rows();
+        let floor = view.compacted();
+        let scrubbed = view.is_scrubbed();
         let mut cursor = rows.scan(Span::whole(Family::Rev).starting_at(&self.from))?;
         while let Some((row, record)) = cursor.row() {
             if self.is_enough(left) {

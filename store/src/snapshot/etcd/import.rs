@@ -147,7 +147,8 @@ pub(in crate::snapshot) fn read<S: Source, E: Engine>(
     let mut old = OldLog::default();
     let left_out = left_out(&mut file, &buckets, &mut old.members)?;
     let mut done = Imported { left_out, ..Imported::default() };
-    let (mut meta, mut auth) = (Meta::default(), Auth::default());
+    let mut meta = Meta::default();
+    let mut auth = Auth::default();
     each(&mut file, bucket(META), |name, value| meta.note(name, value))?;
     each(&mut file, bucket(AUTH), |name, value| auth.note(name, value))?;
     let mut out = Bulk::into(engine);
@@ -189,7 +190,8 @@ pub(in crate::snapshot) fn members_and_position<S: Source>(
 ) -> Result<(StoredMembers, u64), ImportError> {
     let buckets = file.buckets()?;
     let bucket = |name: &str| buckets.iter().find(|bucket| bucket.name == name.as_bytes());
-    let (mut meta, mut members) = (Meta::default(), Vec::new());
+    let mut meta = Meta::default();
+    let mut members = Vec::new();
     each(&mut file, bucket(META), |name, value| meta.note(name, value))?;
     each(&mut file, bucket(MEMBERS), |name, json| {
         members.push((tables::member(name), json.to_vec()));

@@ -77,7 +77,8 @@ impl Records {
         };
         let replaced = out.put_version(&kv.key, at, &version)?;
         if at.main > self.floor && !follows(&version, replaced, at) {
-            let (key, Revision { main, sub }) = (kv.key.escape_ascii(), at);
+            let key = kv.key.escape_ascii();
+            let Revision { main, sub } = at;
             let what =
                 format!("key {key}, revision {main}.{sub}: inconsistent with the key's previous version");
             return Err(ImportError::content(KEY, what));

@@ -33,7 +33,8 @@ impl EtcdStatus {
     /// [`ImportError`]: the file is damaged, or not an etcd database.
     pub fn of<S: Source>(mut file: Bbolt<S>) -> Result<EtcdStatus, ImportError> {
         let mut status = EtcdStatus { bytes: file.bytes(), ..EtcdStatus::default() };
-        let (mut meta, mut live) = (Meta::default(), KeyHashes::default());
+        let mut meta = Meta::default();
+        let mut live = KeyHashes::default();
         let buckets = file.buckets()?;
         if !buckets.iter().any(|bucket| bucket.name == KEY.as_bytes()) {
             return Err(ImportError::content(KEY, "the bucket is missing"));

@@ -33,7 +33,9 @@ pub fn check_trailer<S: Source>(source: &S) -> Result<(), TrailerError> {
     let failed = |offset, bytes| move |source| BboltError::Io { offset, bytes, source };
     let bytes = source.len().map_err(failed(0, 0))?;
     let end = bytes.saturating_sub(TRAILER_BYTES as u64);
-    let (mut hash, mut at, mut buffer) = (Sha256::new(), 0, vec![0; READ_BYTES]);
+    let mut hash = Sha256::new();
+    let mut at = 0;
+    let mut buffer = vec![0; READ_BYTES];
     while at < end {
         let length = (end - at).min(READ_BYTES as u64) as usize;
         let part = &mut buffer[..length];

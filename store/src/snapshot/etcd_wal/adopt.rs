@@ -199,7 +199,8 @@ pub fn adopt(
 
 /// Returns whether `member/` holds a restored store that is ready to be installed.
 fn has_restored_store(dir: &Path) -> Result<bool, AdoptError> {
-    let (store, unfinished) = (dir.join(RESTORED), dir.join(RESTORING));
+    let store = dir.join(RESTORED);
+    let unfinished = dir.join(RESTORING);
     if unfinished.exists() {
         return Err(AdoptError::Unrestored { path: unfinished });
     }

@@ -44,7 +44,9 @@ fn names(body: &[u8], last: u64) -> Option<[String; 2]> {
 }
 
 fn user_add(body: &[u8]) -> Option<Converted> {
-    let (mut name, mut hashed, mut no_password) = (String::new(), String::new(), false);
+    let mut name = String::new();
+    let mut hashed = String::new();
+    let mut no_password = false;
     for_known(body, |number, field| {
         match number {
             1 => name = field.text()?,
@@ -75,7 +77,8 @@ fn options(body: &[u8]) -> Option<bool> {
 }
 
 fn change_password(body: &[u8]) -> Option<Converted> {
-    let (mut name, mut hashed) = (String::new(), String::new());
+    let mut name = String::new();
+    let mut hashed = String::new();
     for_known(body, |number, field| {
         match number {
             1 => name = field.text()?,
@@ -93,7 +96,8 @@ fn change_password(body: &[u8]) -> Option<Converted> {
 }
 
 fn role_grant(body: &[u8]) -> Option<AuthChange> {
-    let (mut role, mut permission) = (String::new(), None);
+    let mut role = String::new();
+    let mut permission = None;
     for_known(body, |number, field| {
         match number {
             1 => role = field.text()?,
@@ -106,7 +110,9 @@ fn role_grant(body: &[u8]) -> Option<AuthChange> {
 }
 
 fn role_revoke(body: &[u8]) -> Option<AuthChange> {
-    let (mut role, mut key, mut range_end) = (String::new(), Bytes::new(), Bytes::new());
+    let mut role = String::new();
+    let mut key = Bytes::new();
+    let mut range_end = Bytes::new();
     for_known(body, |number, field| {
         match (number, field) {
             (1, field) => role = field.text()?,

@@ -194,8 +194,10 @@ impl<S: Source> Wal<S> {
         survey: &Survey,
         mut each: impl FnMut(&LogEntry) -> Result<(), WalError>,
     ) -> Result<u64, WalError> {
-        let (held, end) = (survey.held, survey.last);
-        let (mut seen, mut next) = (0, held + 1);
+        let held = survey.held;
+        let end = survey.last;
+        let mut seen = 0;
+        let mut next = held + 1;
         self.walk(held, |records, record| {
             if record.kind != RecordKind::Entry {
                 return Ok(());
@@ -351,7 +353,8 @@ impl Survey {
             self.alone &= self.metadata.as_deref().and_then(node_id) == Some(node);
         }
         self.entries += 1;
-        (self.last, self.last_term) = (index, term);
+        self.last = index;
+        self.last_term = term;
         Ok(())
     }
 
@@ -366,7 +369,8 @@ impl Survey {
                 last: LogId { term: self.last_term, index: self.last },
             });
         }
-        (self.term, self.commit) = (term, commit);
+        self.term = term;
+        self.commit = commit;
         Ok(())
     }
 
@@ -375,7 +379,8 @@ impl Survey {
         let [index, term, _] =
             three_known(data, |number, _| number == 3).ok_or(BadRecord::Undecodable("a snapshot record"))?;
         if index > self.last {
-            (self.last, self.last_term) = (index, self.last_term.max(term));
+            self.last = index;
+            self.last_term = self.last_term.max(term);
         }
         self.snapshot = self.snapshot.max(index);
         Ok(())
@@ -430,7 +435,10 @@ impl Survey {
 
 /// Decodes the entry in a record. Returns it with its term.
 fn entry_of<S: Source>(records: &Records<'_, S>, record: &Record) -> Result<(LogEntry, u64), WalError> {
-    let (mut kind, mut term, mut index, mut data) = (0, 0, 0, &[][..]);
+    let mut kind = 0;
+    let mut term = 0;
+    let mut index = 0;
+    let mut data = &[][..];
     let read = for_known(&record.data, |number, field| {
         match (number, field) {
             (1, Field::Number(number)) => kind = number,

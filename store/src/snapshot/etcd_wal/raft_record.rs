@@ -133,7 +133,9 @@ pub(super) fn changes_after<L: Source>(
 
 /// Decodes Raft's `ConfChange`.
 fn change_of(data: &[u8]) -> Option<MemberChange> {
-    let (mut kind, mut id, mut json) = (0, 0, Vec::new());
+    let mut kind = 0;
+    let mut id = 0;
+    let mut json = Vec::new();
     for_known(data, |number, field| {
         match (number, field) {
             (1, Field::Number(_)) => {}

@@ -143,13 +143,15 @@ impl<'a, S: Source> Records<'a, S> {
     /// Returns the bytes of the next record without its padding, and advances past it. Returns `None` at the end of the
     /// file.
     fn body(&mut self) -> Result<Option<Vec<u8>>, WalError> {
-        let (offset, left) = (self.offset, self.bytes - self.offset);
+        let offset = self.offset;
+        let left = self.bytes - self.offset;
         if left < FRAME_BYTES {
             return self.end(offset).map(|()| None);
         }
         let mut head = [0; FRAME_BYTES as usize];
         self.read(offset, &mut head)?;
-        let (length, mark) = (u64::from_le_bytes(head) & ((1 << 56) - 1), head[7]);
+        let length = u64::from_le_bytes(head) & ((1 << 56) - 1);
+        let mark = head[7];
         if head == [0; FRAME_BYTES as usize] {
             return self.end(offset).map(|()| None);
         }

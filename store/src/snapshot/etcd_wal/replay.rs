@@ -78,7 +78,9 @@ impl<E: Engine> Replay<E> {
         }
         let (mut writer, reader) = store::open(engine)?;
         writer.keep_answers(ANSWER_BYTES_MAX);
-        let (group, group_bytes, versions) = (Vec::new(), 0, 0);
+        let group = Vec::new();
+        let group_bytes = 0;
+        let versions = 0;
         let mut replay = Replay { writer, reader, group, group_bytes, versions, next: BEGINS_BEHIND };
         for (member, kind) in &done.left_out.alarms {
             replay.alarm(AlarmChange::Activate { member: *member, kind: *kind })?;
@@ -185,6 +187,7 @@ fn count<V: Read>(view: &ReadView<V>, done: &mut Imported) -> Result<(), WalErro
     done.users = view.users()?.len() as u64;
     done.roles = view.roles()?.len() as u64;
     done.auth_enabled = view.auth().enabled;
-    (done.file_revision, done.compacted) = (view.revision(), view.compacted());
+    done.file_revision = view.revision();
+    done.compacted = view.compacted();
     Ok(())
 }

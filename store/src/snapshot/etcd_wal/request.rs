@@ -45,7 +45,8 @@ pub(super) enum BadRequest {
 /// # Errors
 /// The reason why the request cannot be converted.
 pub(super) fn command_of(data: &[u8]) -> Result<Option<Command>, BadRequest> {
-    let (mut origin, mut body) = (Origin::default(), None);
+    let mut origin = Origin::default();
+    let mut body = None;
     let read = for_known(data, |number, field| {
         match (number, field) {
             (1, Field::Number(_)) => {}
@@ -136,7 +137,9 @@ pub(super) fn put(body: &[u8]) -> Option<PutRequest> {
 }
 
 pub(super) fn delete(body: &[u8]) -> Option<DeleteRequest> {
-    let (mut key, mut range_end, mut prev_kv) = (Bytes::new(), Bytes::new(), false);
+    let mut key = Bytes::new();
+    let mut range_end = Bytes::new();
+    let mut prev_kv = false;
     for_known(body, |number, field| {
         match number {
             1 => key = Bytes::copy_from_slice(field.bytes()?),
@@ -157,7 +160,8 @@ pub(super) fn range_of(key: Bytes, range_end: Bytes) -> Option<KeyRange> {
 
 /// Decodes a lease grant. Like etcd, rounds a short TTL up to the minimum. Ignores a grant that etcd rejects.
 fn grant(body: &[u8]) -> Option<Converted> {
-    let (mut ttl_s, mut id) = (0, LeaseId::NONE);
+    let mut ttl_s = 0;
+    let mut id = LeaseId::NONE;
     for_known(body, |number, field| {
         match number {
             1 => ttl_s = field.number()?,
@@ -178,7 +182,8 @@ fn checkpoints(body: &[u8]) -> Option<Vec<(LeaseId, i64)>> {
         if number != 1 {
             return None;
         }
-        let (mut id, mut left_s) = (LeaseId::NONE, 0);
+        let mut id = LeaseId::NONE;
+        let mut left_s = 0;
         for_known(field.bytes()?, |number, field| {
             match number {
                 1 => id = LeaseId(field.number()?),
@@ -194,7 +199,9 @@ fn checkpoints(body: &[u8]) -> Option<Vec<(LeaseId, i64)>> {
 }
 
 fn alarm(body: &[u8]) -> Option<Converted> {
-    let (mut action, mut member, mut kind) = (0, 0, 0);
+    let mut action = 0;
+    let mut member = 0;
+    let mut kind = 0;
     for_known(body, |number, field| {
         match number {
             1 => action = field.number()?,
@@ -235,7 +242,8 @@ fn one_number(body: &[u8], last: u64) -> Option<i64> {
 
 /// Handles requests of the v2 API, which members use to publish their own attributes.
 fn v2(data: &[u8]) -> Result<Option<Command>, BadRequest> {
-    let (mut method, mut path) = (String::new(), String::new());
+    let mut method = String::new();
+    let mut path = String::new();
     let read = for_known(data, |number, field| {
         match number {
             2 => method = field.text()?,

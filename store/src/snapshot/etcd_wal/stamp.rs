@@ -43,7 +43,8 @@ impl ImportStamp {
     /// Computes the fingerprint of `database` and of the store in `dir`.
     pub(super) fn read(database: &Path, dir: &Path) -> io::Result<ImportStamp> {
         let file = fs::File::open(database)?;
-        let (found, mut head) = (file.metadata()?, Vec::new());
+        let found = file.metadata()?;
+        let mut head = Vec::new();
         file.take(HEAD_BYTES).read_to_end(&mut head)?;
         Ok(ImportStamp {
             content: format!("{} {:08x}", found.len(), crc32fast::hash(&head)),

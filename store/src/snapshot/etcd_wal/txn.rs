@@ -62,7 +62,9 @@ fn op(body: &[u8], depth_left: usize) -> Option<Op> {
 
 /// Decodes a range request. Its response is discarded, so only the fields that can make it fail are relevant.
 fn range(body: &[u8]) -> Option<RangeRequest> {
-    let (mut key, mut range_end, mut revision) = (Bytes::new(), Bytes::new(), 0);
+    let mut key = Bytes::new();
+    let mut range_end = Bytes::new();
+    let mut revision = 0;
     for_known(body, |number, field| {
         match number {
             1 => key = Bytes::copy_from_slice(field.bytes()?),
@@ -80,8 +82,11 @@ fn range(body: &[u8]) -> Option<RangeRequest> {
 /// Decodes a comparison. As in etcd, the last operand wins, and an operand that does not match the target is treated as
 /// zero or empty.
 fn compare(body: &[u8]) -> Option<Compare> {
-    let (mut key, mut range_end) = (Bytes::new(), Bytes::new());
-    let (mut result, mut target, mut operand) = (0, 0, None);
+    let mut key = Bytes::new();
+    let mut range_end = Bytes::new();
+    let mut result = 0;
+    let mut target = 0;
+    let mut operand = None;
     for_known(body, |number, field| {
         match number {
             1 => result = field.number()?,

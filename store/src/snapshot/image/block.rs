@@ -68,7 +68,10 @@ impl Link {
         let mut head = [0; HEAD_BYTES];
         read(source, self.offset, &mut head)?;
         let number = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-        let (kind, codec, contents, stored) = (head[0], head[1], number(8), number(12));
+        let kind = head[0];
+        let codec = head[1];
+        let contents = number(8);
+        let stored = number(12);
         if head[2..4] != [0, 0] || number(4) != self.number {
             return Err(damaged("unexpected block at this offset"));
         }

@@ -138,7 +138,9 @@ impl KeyRows {
         let beyond = self.reader.i64().ok_or(Unreadable)?;
         self.main = self.main.checked_add(beyond).ok_or(Unreadable)?;
         let mut number = || self.reader.u64().and_then(|number| i64::try_from(number).ok()).ok_or(Unreadable);
-        let (sub, age, version) = (number()?, number()?, number()?);
+        let sub = number()?;
+        let age = number()?;
+        let version = number()?;
         let create = self.main.checked_sub(age).ok_or(Unreadable)?;
         let lease = LeaseId(self.reader.i64().ok_or(Unreadable)?);
         let at = Revision { main: self.main, sub };

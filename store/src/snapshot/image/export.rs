@@ -117,7 +117,8 @@ impl<V: Read> ImageExport<V> {
     }
 
     fn head(&mut self) -> Result<Step, ExportError> {
-        let (revision, compacted) = (self.view.revision(), self.view.compacted());
+        let revision = self.view.revision();
+        let compacted = self.view.compacted();
         let head = Head { revision, compacted, auth: self.view.auth() };
         let mut bytes = MAGIC.to_vec();
         bytes.extend(self.seal(kind::HEAD, &head.encode())?);
@@ -166,7 +167,8 @@ impl<V: Read> ImageExport<V> {
         let mut paused = Paused::Ended;
         while let Some((row, value)) = cursor.row() {
             if self.open.bytes.len() >= BLOCK_BYTES {
-                (paused, self.from) = (Paused::Full, row.to_vec());
+                paused = Paused::Full;
+                self.from = row.to_vec();
                 break;
             }
             if self.open.bytes.is_empty() {
@@ -184,12 +186,16 @@ impl<V: Read> ImageExport<V> {
     /// progressed. This ensures that the same state always produces the same image.
     fn history(&mut self) -> Result<Step, ExportError> {
         let view = self.view.clone();
-        let (rows, floor, scrubbed) = (view.rows(), view.compacted(), view.is_scrubbed());
+        let rows = view.rows();
+        let floor = view.compacted();
+        let scrubbed = view.is_scrubbed();
         let mut cursor = rows.scan(Span::whole(Family::Rev).starting_at(&self.from))?;
-        let (mut paused, mut looked_at) = (Paused::Ended, 0);
+        let mut paused = Paused::Ended;
+        let mut looked_at = 0;
         while let Some((row, record)) = cursor.row() {
             if let Some(why) = self.open.pauses(&mut looked_at) {
-                (paused, self.from) = (why, row.to_vec());
+                paused = why;
+                self.from = row.to_vec();
                 break;
             }
             let unreadable = || Fatal::Inconsistent(format!("cannot decode history row {row:02x?}"));
@@ -207,11 +213,13 @@ impl<V: Read> ImageExport<V> {
     fn keys(&mut self) -> Result<Step, ExportError> {
         let view = self.view.clone();
         let mut cursor = view.rows().scan(Span::prefix(&[table::KEYS]).starting_at(&self.from))?;
-        let (mut paused, mut looked_at) = (Paused::Ended, 0);
+        let mut paused = Paused::Ended;
+        let mut looked_at = 0;
         while let Some((row, value)) = cursor.row() {
             let Some(key) = key_of_newest(row) else { break };
             if let Some(why) = self.open.pauses(&mut looked_at) {
-                (paused, self.from) = (why, row.to_vec());
+                paused = why;
+                self.from = row.to_vec();
                 break;
             }
             let unreadable = || Fatal::Inconsistent(format!("cannot decode version row {row:02x?}"));

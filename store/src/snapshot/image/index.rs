@@ -42,7 +42,8 @@ impl Index {
         let mut index = Index::default();
         for _ in 0..reader.u64()? {
             let link = link(&mut reader)?;
-            let (main, sub) = (reader.u64()?.try_into().ok()?, reader.u64()?.try_into().ok()?);
+            let main = reader.u64()?.try_into().ok()?;
+            let sub = reader.u64()?.try_into().ok()?;
             index.history.push((link, Revision { main, sub }));
         }
         for _ in 0..reader.u64()? {
@@ -67,7 +68,8 @@ pub(super) fn put_link(out: &mut Vec<u8>, link: Link) {
 }
 
 pub(super) fn link(reader: &mut ByteReader) -> Option<Link> {
-    let (offset, number) = (reader.u64()?, reader.u64()?.try_into().ok()?);
+    let offset = reader.u64()?;
+    let number = reader.u64()?.try_into().ok()?;
     let crc = [reader.byte()?, reader.byte()?, reader.byte()?, reader.byte()?];
     Some(Link { offset, number, crc: u32::from_be_bytes(crc) })
 }

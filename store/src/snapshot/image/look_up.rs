@@ -32,7 +32,8 @@ impl<S: Source> Image<S> {
     /// Returns the live keys of a range.
     pub fn live_keys(&self, range: KeyRange) -> LiveKeys<'_, S> {
         let block = self.index.keys.partition_point(|(_, first)| *first <= range.start).saturating_sub(1);
-        let (waiting, found) = (VecDeque::new(), VecDeque::new());
+        let waiting = VecDeque::new();
+        let found = VecDeque::new();
         LiveKeys { image: self, range, block, rows: None, waiting, found }
     }
 }
@@ -79,7 +80,8 @@ impl<S: Source> LiveKeys<'_, S> {
         }
         let mut found: Vec<Option<KeyValue>> = vec![None; self.waiting.len()];
         // Records beyond the limit are dropped and looked up again later. The first one is always kept.
-        let (mut limit, mut bytes) = (found.len(), 0);
+        let mut limit = found.len();
+        let mut bytes = 0;
         for (block, places) in wanted {
             let rows = self.history(block)?;
             let (link, _) = self.image.index.history[block];

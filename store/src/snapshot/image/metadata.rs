@@ -86,7 +86,9 @@ impl Head {
     /// Decodes the HEAD block. Also returns the base revision of an incremental image, or 0 for a full image.
     pub(super) fn decode(contents: Vec<u8>) -> Option<(Head, i64)> {
         let mut reader = ByteReader::new(contents.into());
-        let (revision, compacted, since) = (reader.i64()?, reader.i64()?, reader.i64()?);
+        let revision = reader.i64()?;
+        let compacted = reader.i64()?;
+        let since = reader.i64()?;
         let enabled = match reader.u64()? {
             0 => false,
             1 => true,
@@ -122,7 +124,9 @@ impl Ended {
             content_bytes: reader.u64()?,
         };
         let content = reader.u64()?.try_into().ok()?;
-        let (made_at_s, cluster, member) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let made_at_s = reader.u64()?;
+        let cluster = reader.u64()?;
+        let member = reader.u64()?;
         let version = text(reader.bytes()?)?;
         Some(Ended { totals, content, label: Label { made_at_s, cluster, member, version } })
     }

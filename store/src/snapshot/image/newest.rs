@@ -78,13 +78,16 @@ pub(super) fn load_newest<S: Source + Sync>(
     engine: &Rocks,
     given: Given,
 ) -> Result<Imported, ImageLoadError> {
-    let (head, proofs) = (image.head(), RandomState::new());
+    let head = image.head();
+    let proofs = RandomState::new();
     let (auth, leases, mut seen) = tables(image, engine)?;
     let parts = image.block_runs(kind::KEYS, workers());
     let write = |part, out: &mut TableWriter<'_>| keys(image, part, &leases, &proofs, out);
     let (parts, tables) = engine.write_parts(Family::Idx, parts, write, || Ok(()))?;
-    let (mut newest, mut behind) = (Vec::new(), Vec::new());
-    let (mut buckets, mut on_leases) = (Vec::new(), Vec::new());
+    let mut newest = Vec::new();
+    let mut behind = Vec::new();
+    let mut buckets = Vec::new();
+    let mut on_leases = Vec::new();
     for part in parts {
         newest.push(part.newest);
         behind.push(part.seen);
@@ -147,7 +150,8 @@ fn tables<S: Source>(
     image: &Image<S>,
     engine: &Rocks,
 ) -> Result<(Auth, BTreeSet<LeaseId>, ReaderState), ImageLoadError> {
-    let (mut auth, mut leases) = (Auth::claimed(image.head().auth), BTreeSet::new());
+    let mut auth = Auth::claimed(image.head().auth);
+    let mut leases = BTreeSet::new();
     let mut out = Bulk::into(engine);
     let seen = image.walk_run(image.beginning(), &mut |item| match item {
         Item::Row { table, name, value } => {
@@ -171,8 +175,11 @@ fn keys<S: Source>(
     proofs: &RandomState,
     out: &mut TableWriter<'_>,
 ) -> Result<NewestKeys, ImageLoadError> {
-    let (mut newest, mut buckets, mut on_leases) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut row, mut value) = (newest_row(b""), Vec::new());
+    let mut newest = Vec::new();
+    let mut buckets = Vec::new();
+    let mut on_leases = Vec::new();
+    let mut row = newest_row(b"");
+    let mut value = Vec::new();
     let prefix = row.len();
     // The first bucket starts at the empty key.
     let mut bucket = part.is_first().then(|| CountBucket::at(Bytes::new()));
@@ -207,7 +214,8 @@ fn records<S: Source>(
     proofs: &RandomState,
     out: &mut TableWriter<'_>,
 ) -> Result<(usize, ReaderState), ImageLoadError> {
-    let (mut lists, mut found) = (None, 0);
+    let mut lists = None;
+    let mut found = 0;
     let seen = image.walk_run(part, &mut |item| {
         let Item::Record { at, tombstone, record } = item else { return Ok(()) };
         let wrong =

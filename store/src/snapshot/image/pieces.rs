@@ -51,8 +51,11 @@ pub fn split_image_with_origin<E: From<ImageError>>(
 ) -> Result<((Head, Ended), Option<u64>), E> {
     let source = SequentialSource { read: RefCell::new((image, 0)) };
     check_magic(&source, u64::MAX)?;
-    let (mut link, mut seen) = (first_link(), ReaderState::default());
-    let (mut head, mut origin, mut open) = (None, None, OpenPiece::default());
+    let mut link = first_link();
+    let mut seen = ReaderState::default();
+    let mut head = None;
+    let mut origin = None;
+    let mut open = OpenPiece::default();
     loop {
         let block = link.read(&source, u64::MAX)?;
         let next = block.next;

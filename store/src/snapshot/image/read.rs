@@ -202,7 +202,8 @@ impl<S: Source> Image<S> {
         if link != to {
             return Err(to.damaged("the preceding blocks do not end at this offset").into());
         }
-        let (version, key) = (self.index.history.get(seen.history), self.index.keys.get(seen.keys));
+        let version = self.index.history.get(seen.history);
+        let key = self.index.keys.get(seen.keys);
         let overlaps = version.is_some_and(|(_, first)| seen.last.is_some_and(|last| last >= *first))
             || key.is_some_and(|(_, first)| seen.last_key[..] >= first[..]);
         if overlaps { Err(to.damaged("the block is out of order").into()) } else { Ok(seen) }
@@ -406,7 +407,8 @@ pub(super) fn check_magic(source: &impl Source, bytes: u64) -> Result<(), ImageE
         return Err(ImageError::Foreign { what });
     }
     block::read(source, 0, &mut magic)?;
-    let (format, name) = (MAGIC[MAGIC.len() - 1], &MAGIC[..MAGIC.len() - 1]);
+    let format = MAGIC[MAGIC.len() - 1];
+    let name = &MAGIC[..MAGIC.len() - 1];
     if !magic.starts_with(name) {
         // A bbolt file begins with page number 0, and its magic number follows later.
         let what = if magic.starts_with(&[0; 8]) {

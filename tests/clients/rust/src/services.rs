@@ -18,10 +18,13 @@ async fn lease(client: &mut Client) -> Result<i64, Error> {
 }
 
 pub async fn locks(mut client: Client) -> Outcome {
-    let (inside, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let inside = Arc::new(AtomicUsize::new(0));
+    let most = Arc::new(AtomicUsize::new(0));
     let mut workers = Vec::new();
     for _ in 0..4 {
-        let (mut own, inside, most) = (client.clone(), inside.clone(), most.clone());
+        let mut own = client.clone();
+        let inside = inside.clone();
+        let most = most.clone();
         workers.push(tokio::spawn(async move {
             let lease = lease(&mut own).await?;
             for _ in 0..3 {
@@ -66,7 +69,8 @@ pub async fn election(mut client: Client) -> Outcome {
     client.proclaim("still one", Some(still.clone())).await?;
     saw("observed", value(observed.message().await?));
     saw("leader", value(Some(client.leader("office").await?)));
-    let (mut other, next) = (client.clone(), lease(&mut client).await?);
+    let mut other = client.clone();
+    let next = lease(&mut client).await?;
     let mut two = tokio::spawn(async move { campaign(&mut other, "two", next).await });
     saw("waits", tokio::time::timeout(WAITS, &mut two).await.is_err());
     let resign = ResignOptions::new().with_leader(one.leader().ok_or("a leader")?.clone());

@@ -59,7 +59,8 @@ impl CertCommand {
             CertCommand::RotateCa { finish } => done(rotate::run(&session, finish).await?),
             CertCommand::List => {
                 let answer = call(&session, service.list(session.request(ListRequest {}))).await?;
-                let (certificates, unconfirmed) = (answer.certificates, answer.unconfirmed);
+                let certificates = answer.certificates;
+                let unconfirmed = answer.unconfirmed;
                 done(CertificateList { certificates, unconfirmed, is_revocation: false })
             }
             CertCommand::Revoke { serial_or_name } => {

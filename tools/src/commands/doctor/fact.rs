@@ -124,7 +124,9 @@ impl<'a> Facts<'a> {
         value: impl Into<String>,
         advice: Option<impl Into<String>>,
     ) {
-        let (about, value, advice) = (self.about.clone(), value.into(), advice.map(Into::into));
+        let about = self.about.clone();
+        let value = value.into();
+        let advice = advice.map(Into::into);
         self.all.push(Fact { about, name, value, state, advice });
     }
 }
@@ -151,7 +153,8 @@ impl Report for Checkup {
     /// Formats one result per line, with any advice below it.
     fn text(&self) -> String {
         let width = self.facts.iter().map(|fact| fact.name.len()).max().unwrap_or(0);
-        let (mut text, mut about) = (String::new(), "");
+        let mut text = String::new();
+        let mut about = "";
         for fact in &self.facts {
             if fact.about != about {
                 about = &fact.about;

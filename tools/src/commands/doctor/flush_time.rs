@@ -50,7 +50,8 @@ pub fn measure(dir: &Path, frame_bytes: u32, length: Duration) -> io::Result<Flu
     let zeros = AlignedBuf::zeroed(FILE_BYTES as usize);
     file.fill_at(0, zeros.slice(0, FILE_BYTES as usize))?;
     file.sync()?;
-    let (begun, mut took) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut took = Vec::new();
     let offsets = (0..FILE_BYTES).step_by(frame_bytes as usize).cycle();
     for offset in offsets {
         if begun.elapsed() >= length && took.len() >= WRITES_MIN {
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn shares_of_few_and_of_many_times() {
-        let (many, few) = (FlushTimes::of(1..=200), FlushTimes::of(1..=3));
+        let many = FlushTimes::of(1..=200);
+        let few = FlushTimes::of(1..=3);
         assert_eq!((many.within(0.5).as_millis(), many.within(0.99).as_millis()), (101, 199));
         assert_eq!((few.within(0.5).as_millis(), few.within(0.99).as_millis()), (2, 3));
     }

@@ -50,7 +50,8 @@ pub(super) struct Place {
 
 /// Runs all checks. The total duration is twice `place.time`.
 pub(super) fn check(place: &Place) -> Vec<Fact> {
-    let (mut all, kernel) = (Vec::new(), Kernel::default());
+    let mut all = Vec::new();
+    let kernel = Kernel::default();
     let folder = existing(&place.data_dir);
     let device = kernel.device(&folder);
     let mut facts = Facts::new(HERE, &mut all);
@@ -121,7 +122,8 @@ fn space(facts: &mut Facts<'_>, folder: &Path) {
 /// Measures other programs' writes to the device.
 fn writers(facts: &mut Facts<'_>, kind: Media, device: Option<&BlockDevice>, time: Duration) {
     let written = || device.and_then(BlockDevice::written_bytes).unwrap_or(0);
-    let (before, of_device) = (Writers::look(&[std::process::id()]), written());
+    let before = Writers::look(&[std::process::id()]);
+    let of_device = written();
     std::thread::sleep(time);
     let after = Writers::look(&[std::process::id()]);
     let (ours, others): (Vec<_>, Vec<_>) =
@@ -150,7 +152,8 @@ fn writers(facts: &mut Facts<'_>, kind: Media, device: Option<&BlockDevice>, tim
 fn flushes(facts: &mut Facts<'_>, kind: Media, measured: std::io::Result<FlushTimes>, folder: &Path) {
     match measured {
         Ok(times) => {
-            let (p50, p99) = (times.within(0.5).as_secs_f64(), times.within(0.99).as_secs_f64());
+            let p50 = times.within(0.5).as_secs_f64();
+            let p99 = times.within(0.99).as_secs_f64();
             let kib = kind.settings().frame_align >> 10;
             let value = format!(
                 "p50 {:.1} ms, p99 {:.1} ms for {kib} KiB ({} writes)",
@@ -315,7 +318,8 @@ fn store(facts: &mut Facts<'_>, dir: &Path) {
     };
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
     if let Some(foreign) = entries.find(is_foreign) {
-        let (dir, name) = (dir.display(), foreign.file_name());
+        let dir = dir.display();
+        let name = foreign.file_name();
         facts.look(
             "owner",
             format!("{} in {dir} belongs to another user", name.to_string_lossy()),
@@ -395,7 +399,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_never_set_is_worse_than_one_that_drifts() {
-        let (now, s) = (SystemTime::UNIX_EPOCH, Duration::from_secs);
+        let now = SystemTime::UNIX_EPOCH;
+        let s = Duration::from_secs;
         let state = |now, synchronised| states(|facts| wall_clock(facts, now, synchronised))[0].1;
         assert_eq!(state(now + s(77), Some(true)), Verdict::Bad);
         let today = now + s(clock::SET_FROM_S + 1);

@@ -32,7 +32,8 @@ pub fn parse(line: &str) -> Result<Compare, CompareError> {
     let Parts { key: Some(key), operator: Some(operator), value: Some(value) } = &parts else {
         let got = |part: &Option<Vec<u8>>| quoted(part.as_deref().unwrap_or_default());
         let operator = parts.operator.as_deref().unwrap_or_default();
-        let (key, value) = (got(&parts.key), got(&parts.value));
+        let key = got(&parts.key);
+        let value = got(&parts.value);
         let got = format!("{target}({key}) {operator} {value}");
         return Err(CompareError::Incomplete { line: line.into(), got });
     };

@@ -185,7 +185,8 @@ pub async fn status_of(
 }
 
 async fn hash(ctl: &Ctl<'_>, endpoints: Vec<String>, revision: i64) -> Result<(), CallFailure> {
-    let (mut responses, mut failed) = (Vec::new(), Ok(()));
+    let mut responses = Vec::new();
+    let mut failed = Ok(());
     for endpoint in endpoints {
         match hash_of(ctl.connection, &endpoint, revision).await {
             Ok(response) => responses.push(EndpointResponse { endpoint, response }),
@@ -221,7 +222,8 @@ mod tests {
             client_ur_ls: urls.iter().map(|url| (*url).into()).collect(),
             ..Member::default()
         };
-        let (here, there) = ("http://localhost:2379", "http://10.0.0.2:2379");
+        let here = "http://localhost:2379";
+        let there = "http://10.0.0.2:2379";
         let (urls, shared) =
             distinct(vec![member("a", &[here]), member("b", &[there, here]), member("", &[])]);
         assert_eq!(urls, [here, there]);

@@ -201,7 +201,9 @@ impl Put {
         };
         let wrong = |why| CallFailure::arguments(format!("bad lease ID ({why}), expecting ID in Hex"));
         let lease = signed(&self.lease, 16).map_err(wrong)?;
-        let (prev_kv, ignore_value, ignore_lease) = (self.prev_kv, self.ignore_value, self.ignore_lease);
+        let prev_kv = self.prev_kv;
+        let ignore_value = self.ignore_value;
+        let ignore_lease = self.ignore_lease;
         Ok(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
     }
 }

@@ -194,7 +194,8 @@ impl HeldLease {
 /// Renews the lease. Stops when the lease expires or no renewal has been confirmed for a full TTL; from then on,
 /// another client may hold the lock.
 async fn renew(session: Session, id: i64, ttl: Duration) {
-    let (pause, mut expires) = (ttl / RENEWALS, Instant::now() + ttl);
+    let pause = ttl / RENEWALS;
+    let mut expires = Instant::now() + ttl;
     while Instant::now() < expires {
         let (requests, sent) = mpsc::channel(1);
         let request = session.request(ReceiverStream::new(sent));

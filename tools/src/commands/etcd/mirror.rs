@@ -90,7 +90,8 @@ impl Mirror {
             password: self.dest_password.clone(),
             ..ctl.connection.clone()
         };
-        let (from, to) = (ctl.session().await?, Session::open(&there, &there.endpoints).await?);
+        let from = ctl.session().await?;
+        let to = Session::open(&there, &there.endpoints).await?;
         let mut written =
             Written { to: &to, ctl, ops_max: self.max_txn_ops as usize, keys: 0, said: Instant::now() };
         let next = match self.rev {
@@ -118,7 +119,8 @@ impl Mirror {
 
     /// Copies all keys as of one revision, and returns that revision.
     async fn copy(&self, from: &Session, written: &mut Written<'_>) -> Result<i64, CallFailure> {
-        let ((mut key, range_end), mut revision) = (self.range(), 0);
+        let (mut key, range_end) = self.range();
+        let mut revision = 0;
         loop {
             let request = RangeRequest {
                 key,
@@ -177,7 +179,8 @@ impl Mirror {
                 }
                 let mut operations = Vec::new();
                 for event in answer.events {
-                    let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
+                    let kind = event.r#type();
+                    let kv = event.kv.unwrap_or_default();
                     next = next.max(kv.mod_revision + 1);
                     let key = self.renamed(&kv.key);
                     let operation = match kind {
@@ -213,7 +216,9 @@ impl Written<'_> {
     /// Writes the operations in order. A transaction may modify a key only once, so a second change to a key starts a
     /// new transaction.
     async fn write(&mut self, operations: Vec<Op>) -> Result<(), CallFailure> {
-        let (mut together, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut together = Vec::new();
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         for operation in operations {
             let (key, length) = match &operation {
                 Op::RequestPut(put) => (put.key.clone(), put.value.len()),

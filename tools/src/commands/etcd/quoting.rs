@@ -56,7 +56,8 @@ pub fn unescape(text: &str) -> Option<Vec<u8>> {
     let mut rest = text;
     while let Some((before, behind)) = rest.split_once('\\') {
         out.extend_from_slice(before.as_bytes());
-        let (kind, after) = (behind.chars().next()?, behind);
+        let kind = behind.chars().next()?;
+        let after = behind;
         let digits = |from: usize, to: usize, base| {
             let digits =
                 after.get(from..to).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()))?;

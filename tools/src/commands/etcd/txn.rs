@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn a_paragraph_ends_at_an_empty_line() {
         let mut input = "put a 1\n  del b  \n \nget c --prefix --limit=2\n\n".as_bytes();
-        let (success, failure) = (operations(&mut input).expect("two"), operations(&mut input).expect("one"));
+        let success = operations(&mut input).expect("two");
+        let failure = operations(&mut input).expect("one");
         assert_eq!((success.len(), failure.len()), (2, 1));
         let Some(Request::RequestRange(range)) = &failure[0].request else { panic!("{failure:?}") };
         assert_eq!((range.limit, range.range_end.as_ref()), (2, b"d".as_slice()));

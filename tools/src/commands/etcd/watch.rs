@@ -122,7 +122,8 @@ struct Environment {
 impl Environment {
     fn read() -> Result<Environment, CallFailure> {
         let read = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let (key, range_end) = (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END"));
+        let key = read("ETCDCTL_WATCH_KEY");
+        let range_end = read("ETCDCTL_WATCH_RANGE_END");
         match (&key, &range_end) {
             (None, Some(end)) => {
                 let end = super::print::quoted(&bytes(end));

@@ -205,7 +205,8 @@ impl Action {
             Action::CompareKeys { with } => equal(compare_keys(with, found, supervisor).await?),
             Action::ExportSqlite { dir } => equal(export_sqlite(dir, supervisor).await?),
             Action::RestoreEtcd { dir, name, restore } => {
-                let (bramble, file) = (LiveStore::connect(ENDPOINT, supervisor).await?, snapshot_path());
+                let bramble = LiveStore::connect(ENDPOINT, supervisor).await?;
+                let file = snapshot_path();
                 let original = save(&bramble, &file, snapshot::SaveFormat::Etcd).await?;
                 equal(original.check(&KeyDigest::of_etcd(&file)?, Allowance::Expired)?);
                 // k3s expects the directory to exist, and renames it before restoring.
@@ -322,7 +323,8 @@ async fn import(from: &OldStore, dir: &Path, found: &mut Findings) -> Result<(),
         // Another k3s server may have joined the cluster since the migration was planned.
         k3s::refuse_several(etcd_members(&etcd.join(k3s::ETCD_DATABASE))?)?;
     }
-    let (owner, options) = (Owner::of(dir), import::Options { raise: import::RAISE, skip_hash_check: false });
+    let owner = Owner::of(dir);
+    let options = import::Options { raise: import::RAISE, skip_hash_check: false };
     let imported = import::run(from.location(), dir, options, &Connection::default()).await?.imported;
     found.imported_revision = Some(imported.revision);
     found.keys_with_log = (imported.replayed > 0).then_some(imported.keys);
@@ -362,7 +364,8 @@ async fn save(
 }
 
 async fn export_sqlite(dir: &Path, supervisor: &Supervisor) -> Result<usize, Failure> {
-    let (file, database) = (Path::new(journal::FOLDER).join("bramble.image"), dir.join(SQLITE_FILES[0]));
+    let file = Path::new(journal::FOLDER).join("bramble.image");
+    let database = dir.join(SQLITE_FILES[0]);
     let bramble = LiveStore::connect(ENDPOINT, supervisor).await?;
     let original = save(&bramble, &file, snapshot::SaveFormat::Image).await?;
     let target = kine::prepare(&database)?;

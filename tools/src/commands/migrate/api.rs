@@ -83,7 +83,8 @@ impl KubeApi<'_> {
     /// Waits for the API. Returns its revision, and the objects that are not being deleted.
     pub(super) async fn objects(&self) -> Result<(i64, ObjectNames), Failure> {
         self.wait_until_ready().await?;
-        let (mut revision, mut objects) = (0, ObjectNames::new());
+        let mut revision = 0;
+        let mut objects = ObjectNames::new();
         for path in LISTS {
             let list = self.supervisor.retry(async || self.list(path).await).await?;
             revision = revision.max(list.metadata.resource_version.parse().unwrap_or(0));

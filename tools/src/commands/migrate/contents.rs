@@ -176,7 +176,9 @@ impl<'a> LiveStore<'a> {
         for (begin, end) in kine::RANGES {
             let mut next = Some(begin.to_vec());
             while let Some(key) = next {
-                let (key, range_end, limit) = (key.into(), end.into(), PAGE);
+                let key = key.into();
+                let range_end = end.into();
+                let limit = PAGE;
                 let request = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
                 let RangeResponse { kvs, more, .. } = self.range(request).await?;
                 next = kvs.last().filter(|_| more).map(|last| [&last.key[..], b"\0"].concat());
@@ -189,7 +191,8 @@ impl<'a> LiveStore<'a> {
 
     /// Writes and deletes keys in dqlite until it matches this store. Returns the number of keys.
     pub(super) async fn copy_to(&self, dqlite: &LiveStore<'_>) -> Result<usize, Failure> {
-        let (wanted, stale) = (self.digest(None).await?, dqlite.digest(None).await?);
+        let wanted = self.digest(None).await?;
+        let stale = dqlite.digest(None).await?;
         for (key, old) in stale.keys.iter().filter(|(key, _)| !wanted.keys.contains_key(*key)) {
             let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
             dqlite.change(key, old.mod_revision, Request::RequestDeleteRange(delete)).await?;
@@ -258,7 +261,8 @@ mod tests {
     #[test]
     fn a_copy_differs_only_as_allowed() {
         use Allowance::{Expired, Logged, Nothing};
-        let (a, event) = (("a", "1", 4), ("event", "2", 5));
+        let a = ("a", "1", 4);
+        let event = ("event", "2", 5);
         let cases = [
             (vec![a, event, ("compact_rev_key", "3", 3)], Nothing, true),
             (vec![a], Nothing, false),

@@ -88,9 +88,11 @@ pub(super) fn remove(path: &Path) -> Result<(), Failure> {
 /// anything.
 pub(super) fn move_names(from: &Path, names: &[String], to: &Path) -> Result<(), Failure> {
     for name in names.iter().filter(|name| exists(&from.join(name))) {
-        let (old, new) = (from.join(name), to.join(name));
+        let old = from.join(name);
+        let new = to.join(name);
         if exists(&new) {
-            let (old, new) = (old.display(), new.display());
+            let old = old.display();
+            let new = new.display();
             return Err(Failure::new(format!(
                 "cannot move {old}: {new} already exists; move it out of the way first"
             )));
@@ -144,7 +146,8 @@ impl Edit {
 
     /// Returns the inverse of this edit.
     pub(super) fn reversed(&self) -> Edit {
-        let (before, after) = (self.after.clone(), self.before.clone());
+        let before = self.after.clone();
+        let after = self.before.clone();
         Edit { path: self.path.clone(), before, after, new_dirs: Vec::new() }
     }
 

@@ -140,7 +140,8 @@ impl Journal {
 
     /// Rolls back the migration, and returns any non-fatal errors.
     async fn undo_all(&mut self, supervisor: &Supervisor) -> Result<Vec<String>, Failure> {
-        let (count, mut failures) = (self.procedure.actions.len(), Vec::new());
+        let count = self.procedure.actions.len();
+        let mut failures = Vec::new();
         while let Some(at) = self.begun.checked_sub(1) {
             let action = &self.procedure.actions[at];
             supervisor.say(&format!("Undo {}/{count}: {}", at + 1, action.describe()));

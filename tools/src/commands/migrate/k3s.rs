@@ -319,7 +319,8 @@ fn plan_there(
     config: &K3sConfig,
     bramble: &BrambleService,
 ) -> Result<(), Failure> {
-    let (server, Procedure { actions, switch, notes, .. }) = (config.server_dir(), procedure);
+    let server = config.server_dir();
+    let Procedure { actions, switch, notes, .. } = procedure;
     let db = server.join("db");
     let old = match from {
         Backend::Etcd => OldStore::Etcd(db.join("etcd")),
@@ -364,7 +365,8 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
             config.drop_in.display()
         )));
     };
-    let (db, actions) = (config.server_dir().join("db"), &mut procedure.actions);
+    let db = config.server_dir().join("db");
+    let actions = &mut procedure.actions;
     let names = match to {
         Backend::Etcd => vec!["etcd".to_owned()],
         _ => SQLITE_FILES.map(String::from).into(),
@@ -401,7 +403,8 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
     procedure.switch = actions.len() - 1;
     let (retire, note) = bramble.retire(UNIT)?;
     actions.extend(retire);
-    (procedure.to, procedure.notes) = (to.name().into(), vec![note]);
+    procedure.to = to.name().into();
+    procedure.notes = vec![note];
     Ok(())
 }
 

@@ -174,7 +174,8 @@ impl MigrationReport {
 
 impl Report for MigrationReport {
     fn text(&self) -> String {
-        let (title, count) = (&self.title, self.steps.len());
+        let title = &self.title;
+        let count = self.steps.len();
         let steps = self.steps.iter().zip(1..).map(|(step, number)| format!("[{number}/{count}] {step}\n"));
         let notes = self.notes.iter().map(|note| format!("- {note}\n"));
         match self.ending {

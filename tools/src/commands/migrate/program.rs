@@ -87,7 +87,8 @@ impl Supervisor {
         let interrupted = Arc::new(AtomicBool::new(false));
         // SIGHUP arrives when an SSH session is lost.
         for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-            let (mut signals, interrupted) = (signal(kind)?, interrupted.clone());
+            let mut signals = signal(kind)?;
+            let interrupted = interrupted.clone();
             tokio::spawn(async move {
                 signals.recv().await;
                 interrupted.store(true, Ordering::Relaxed);
@@ -173,12 +174,14 @@ impl Supervisor {
         let failed = |error: io::Error| Failure::new(format!("cannot run `{shown}`: {error}"));
         // Unlike a pipe, a memfd never blocks. It also keeps any Secrets in the output off the disk.
         let memory = || io::Result::Ok(File::from(memfd_create("output", MemfdFlags::CLOEXEC)?));
-        let (stdout, stderr) = (memory().map_err(failed)?, memory().map_err(failed)?);
+        let stdout = memory().map_err(failed)?;
+        let stderr = memory().map_err(failed)?;
         let mut command = Command::new(&invocation.words[0]);
         command.args(&invocation.words[1..]).args(&invocation.private).envs(&invocation.variables);
         // The child runs in its own process group, so it does not receive Ctrl-C from the terminal.
         command.stdin(stdin).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).process_group(0);
-        let (mut child, begun) = (command.spawn().map_err(failed)?, Instant::now());
+        let mut child = command.spawn().map_err(failed)?;
+        let begun = Instant::now();
         let failure = loop {
             if let Some(status) = child.try_wait().map_err(failed)? {
                 return Ok(Finished { status, stdout: written(stdout)?, stderr: written(stderr)? });

@@ -89,7 +89,8 @@ impl BrambleService {
             })?,
             Action::configure(&drop_in(), "private socket, restart after 1 s", |_| Some(DROP_IN.into()))?,
         ];
-        let (owner, dir) = (self.owner()?, &self.data_dir);
+        let owner = self.owner()?;
+        let dir = &self.data_dir;
         let backups = self.backup_dir().filter(|dir| *dir == BACKUP_DIR).map(Path::new);
         let missing = [dir.as_path()].into_iter().chain(backups).filter(|dir| !dir.exists());
         actions.extend(missing.map(|dir| Action::CreateDir { dir: dir.into(), owner }));

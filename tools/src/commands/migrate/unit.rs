@@ -48,7 +48,9 @@ impl UnitFile {
         text: &str,
         read: impl Fn(&Path) -> Result<Option<String>, Failure>,
     ) -> Result<UnitFile, Failure> {
-        let (mut unit, mut command, mut environment_files) = (UnitFile::default(), String::new(), Vec::new());
+        let mut unit = UnitFile::default();
+        let mut command = String::new();
+        let mut environment_files = Vec::new();
         for (key, value) in assignments(text) {
             match key.as_str() {
                 "ExecStart" => command = value,

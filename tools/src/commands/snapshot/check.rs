@@ -126,10 +126,12 @@ impl BackupCheck {
         path: PathBuf,
         interruption: &mut Interruption,
     ) -> Result<CheckedBackup, Failure> {
-        let (dir, bytes) = (scratch("check", &self.scratch_dir)?, length(&path));
+        let dir = scratch("check", &self.scratch_dir)?;
+        let bytes = length(&path);
         let restore = move |reading: &ReadMonitor| {
             let image = open_image_as(&path, |file| reading.of(file))?;
-            let (proven, ended) = (prove_image(&image, &path, dir.path())?, image.ended());
+            let proven = prove_image(&image, &path, dir.path())?;
+            let ended = image.ended();
             Ok(CheckedBackup {
                 place: path.display().to_string(),
                 made_at: made_at(&ended.label).map(|at| (at, ended.label.made_at_s)),

@@ -86,7 +86,8 @@ impl Diff {
 impl Differences {
     /// Compares one range of both images.
     fn add(&mut self, mut one: ComparedKeys, mut other: ComparedKeys) -> Result<(), Failure> {
-        let (mut left, mut right) = (one.next()?, other.next()?);
+        let mut left = one.next()?;
+        let mut right = other.next()?;
         loop {
             let order = match (&left, &right) {
                 (None, None) => return Ok(()),
@@ -94,10 +95,8 @@ impl Differences {
                 (None, Some(_)) => Ordering::Greater,
                 (Some(left), Some(right)) => left.key.cmp(&right.key),
             };
-            let (was, is) = (
-                if order.is_le() { std::mem::replace(&mut left, one.next()?) } else { None },
-                if order.is_ge() { std::mem::replace(&mut right, other.next()?) } else { None },
-            );
+            let was = if order.is_le() { std::mem::replace(&mut left, one.next()?) } else { None };
+            let is = if order.is_ge() { std::mem::replace(&mut right, other.next()?) } else { None };
             match (was, is) {
                 (Some(was), None) => self.keys.push((KeyDifference::Removed, was.key)),
                 (None, Some(is)) => self.keys.push((KeyDifference::Added, is.key)),
@@ -126,8 +125,9 @@ impl Report for Differences {
     fn text(&self) -> String {
         let count = |wanted| self.keys.iter().filter(|(change, _)| *change == wanted).count();
         let lines = self.keys.iter().map(|(change, key)| format!("{} {}\n", change.sign(), printable(key)));
-        let (added, removed, changed) =
-            (count(KeyDifference::Added), count(KeyDifference::Removed), count(KeyDifference::Changed));
+        let added = count(KeyDifference::Added);
+        let removed = count(KeyDifference::Removed);
+        let changed = count(KeyDifference::Changed);
         let lines: String = lines.collect();
         format!("{lines}{added} added, {removed} removed, {changed} changed, {} unchanged\n", self.same)
     }

@@ -80,7 +80,8 @@ impl Cat {
                 .next_kv()
                 .map_err(of_file(&self.origin.file))?,
             Some(rev) => {
-                let (revision, floor) = (image.head().revision, image.head().compacted);
+                let revision = image.head().revision;
+                let floor = image.head().compacted;
                 if rev > revision || rev < floor {
                     let text = format!(
                         "revision {rev} is not in the image, which has revisions {} to {revision}",

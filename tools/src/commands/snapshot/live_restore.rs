@@ -86,13 +86,15 @@ impl LiveRestore<'_> {
 
     /// Returns an empty report.
     pub(super) fn report(&self) -> LiveReport {
-        let (plan, counts) = (Plan::default(), WriteCounts::default());
+        let plan = Plan::default();
+        let counts = WriteCounts::default();
         LiveReport { plan, dry_run: self.dry_run, on_conflict: self.on_conflict, counts }
     }
 
     /// Repeats the comparison and writes the keys that differ.
     async fn write(&self, session: &Session) -> Result<WriteCounts, Failure> {
-        let (mut keys, mut writer) = (Comparison::of(self, session).await?, GuardedWriter::new(session));
+        let mut keys = Comparison::of(self, session).await?;
+        let mut writer = GuardedWriter::new(session);
         while let Some((state, kv)) = keys.next().await? {
             match state {
                 KeyState::Missing => writer.put(0, kv).await?,

@@ -118,8 +118,10 @@ impl Fetch {
 impl Prune {
     pub(super) async fn run(&self) -> CommandResult {
         let storage = self.verify.open(&self.url)?;
-        let (mut options, mut report) = (PruneOptions::new(self.keep.clone()), PruneReport::default());
-        (options.dry_run, options.grace) = (self.dry_run, self.grace);
+        let mut options = PruneOptions::new(self.keep.clone());
+        let mut report = PruneReport::default();
+        options.dry_run = self.dry_run;
+        options.grace = self.grace;
         if self.url.contains("history=") {
             // If the requested history does not exist, this fails with a list of the existing histories.
             BackupList::find(&storage).await?.choose(&self.url, Choice::default())?;
@@ -173,7 +175,8 @@ impl Report for ListReport {
 
 impl Report for FetchReport {
     fn text(&self) -> String {
-        let (to, backup) = (self.to.display(), &self.backup);
+        let to = self.to.display();
+        let backup = &self.backup;
         format!(
             "{to}: the backup of {}, revision {}, {}\n",
             backup.made_at(),

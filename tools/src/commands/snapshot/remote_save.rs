@@ -120,7 +120,8 @@ impl RemoteSave {
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
         let storage = self.verify.open(url)?.with_rate(self.rate);
         let mut options = SaveOptions::default();
-        (options.recipients, options.history) = (recipients, self.history.clone());
+        options.recipients = recipients;
+        options.history = self.history.clone();
         let (folder, report) = match self.from.as_deref() {
             None => interruption.run(self.save_member(&storage, connection, options)).await?,
             Some(path)
@@ -238,7 +239,8 @@ impl RemoteSave {
         mut options: SaveOptions,
     ) -> Result<(ClusterFolder, SaveReport), Failure> {
         let session = &Session::open(connection, &connection.endpoints).await?;
-        let (endpoint, mut request) = (session.endpoint(), session.request(ImageRequest {}));
+        let endpoint = session.endpoint();
+        let mut request = session.request(ImageRequest {});
         request.metadata_mut().insert(HISTORY_KEY, MetadataValue::from_static("wanted"));
         let answer = match session.step(session.backup().image(request)).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => {
@@ -315,7 +317,8 @@ fn standard_input() -> StreamedImage {
 
 impl RemoteSaveReport {
     fn new(storage: Storage, report: SaveReport) -> RemoteSaveReport {
-        let (restore_url, pruned) = (storage.quoted(), PruneReport::default());
+        let restore_url = storage.quoted();
+        let pruned = PruneReport::default();
         RemoteSaveReport { storage, report, is_current: true, restore_url, pruned, prune_error: None }
     }
 

@@ -192,7 +192,8 @@ fn check(part: &Path, format: SaveFormat, reading: &ReadMonitor) -> Result<Optio
 
 impl Report for Saved {
     fn text(&self) -> String {
-        let (path, bytes) = (self.path.display(), human(self.download.bytes));
+        let path = self.path.display();
+        let bytes = human(self.download.bytes);
         match &self.image {
             Some((revision, totals)) => format!(
                 "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: bramblectl snapshot restore {path} --data-dir DIR\n",

@@ -101,7 +101,8 @@ fn read_etcd(local: &LocalImage, reading: &ReadMonitor) -> Result<EtcdSnapshotSt
 impl Report for EtcdSnapshotStatus {
     fn text(&self) -> String {
         let EtcdStatus { hash, revision, keys, bytes, .. } = self.status;
-        let (path, bytes) = (self.path.display(), bytes::human(bytes));
+        let path = self.path.display();
+        let bytes = bytes::human(bytes);
         let (what, flag) = if self.has_sha256 {
             ("etcd snapshot, SHA-256 verified", "")
         } else {
@@ -138,7 +139,8 @@ impl Report for EtcdSnapshotStatus {
 
 impl Report for ImageStatus {
     fn text(&self) -> String {
-        let (head, ended) = (self.image.head(), self.image.ended());
+        let head = self.image.head();
+        let ended = self.image.ended();
         let compacted = match head.compacted {
             -1 => "never compacted".to_owned(),
             floor => format!("compacted at {floor}"),
@@ -162,8 +164,10 @@ impl Report for ImageStatus {
     }
 
     fn json(&self) -> Value {
-        let (head, ended) = (self.image.head(), self.image.ended());
-        let (totals, label) = (&ended.totals, &ended.label);
+        let head = self.image.head();
+        let ended = self.image.ended();
+        let totals = &ended.totals;
+        let label = &ended.label;
         json!({
             "file": self.path,
             "bytes": self.image.bytes(),
@@ -188,8 +192,12 @@ impl Report for ImageStatus {
     }
 
     fn as_in_etcd(&self, format: Format) -> Option<String> {
-        let (ended, revision, bytes) = (self.image.ended(), self.image.head().revision, self.image.bytes());
-        let (hash, keys, version) = (ended.content, ended.totals.keys, ended.label.version.as_str());
+        let ended = self.image.ended();
+        let revision = self.image.head().revision;
+        let bytes = self.image.bytes();
+        let hash = ended.content;
+        let keys = ended.totals.keys;
+        let version = ended.label.version.as_str();
         EtcdutlStatus { hash, revision, keys, bytes, version }.print(format)
     }
 }

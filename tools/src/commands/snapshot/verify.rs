@@ -62,7 +62,9 @@ impl Verify {
         let mut interruption =
             Interruption::catch(format!("{} was not verified", self.origin.file.display()))?;
         let local = interruption.run(self.origin.local(&self.scratch_dir)).await?;
-        let (path, level, scratch_dir) = (local.path().to_owned(), self.level, self.scratch_dir.clone());
+        let path = local.path().to_owned();
+        let level = self.level;
+        let scratch_dir = self.scratch_dir.clone();
         let work = (format!("verifying {}", path.display()), length(&path));
         let verify = move |reading: &ReadMonitor| verify(path, level, &scratch_dir, reading);
         let verified =
@@ -86,7 +88,8 @@ fn verify(
         }
         Level::Restore => Some(prove_image(&image, &path, scratch("verify", scratch_dir)?.path())?),
     };
-    let (totals, revision) = (format_totals(&image.ended().totals), image.head().revision);
+    let totals = format_totals(&image.ended().totals);
+    let revision = image.head().revision;
     Ok(Verified { path, level, totals, revision, proven })
 }
 

@@ -142,7 +142,8 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         match (status, output) {
             (Ok(status), Output::Text) => println!("{}", status.text()),
             (Ok(status), Output::Json) => {
-                let (mut json, facts) = (status.json(), survey.facts.as_ref());
+                let mut json = status.json();
+                let facts = survey.facts.as_ref();
                 json["cluster"] =
                     facts.filter(|facts| facts.cluster == status.cluster_id).map(cluster::json).into();
                 println!("{json}");

@@ -32,7 +32,8 @@ impl LocalFolder {
         bytes: u64,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackendError> {
-        let (root, (sender, result)) = (self.root.clone(), tokio::sync::oneshot::channel());
+        let root = self.root.clone();
+        let (sender, result) = tokio::sync::oneshot::channel();
         let thread = move || drop(sender.send(work(&root).map_err(|error| explain(&root, &error))));
         std::thread::Builder::new()
             .spawn(thread)
@@ -59,12 +60,14 @@ impl Backend for LocalFolder {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), BackendError> {
-        let (from, to) = (self.root.join(from), self.root.join(to));
+        let from = self.root.join(from);
+        let to = self.root.join(to);
         self.run(0, move |_| fs::rename(from, &to).and_then(|()| sync_name(&to))).await
     }
 
     async fn get(&self, path: &str) -> Result<Bytes, BackendError> {
-        let (bytes, path) = (self.length(path).await?, self.root.join(path));
+        let bytes = self.length(path).await?;
+        let path = self.root.join(path);
         self.run(bytes, move |_| fs::read(path).map(Bytes::from)).await
     }
 

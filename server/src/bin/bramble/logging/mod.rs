@@ -107,7 +107,8 @@ pub fn error_line(settings: &LogSettings, why: &str) -> String {
     if settings.format != Some(LogFormat::Json) {
         return format!("bramble: {why}\n");
     }
-    let (ts, at) = (humantime::format_rfc3339_micros(SystemTime::now()), std::panic::Location::caller());
+    let ts = humantime::format_rfc3339_micros(SystemTime::now());
+    let at = std::panic::Location::caller();
     let caller = format!("{}:{}", at.file(), at.line());
     format!("{}\n", serde_json::json!({"level": "error", "ts": ts.to_string(), "caller": caller, "msg": why}))
 }

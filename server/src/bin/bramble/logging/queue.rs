@@ -129,7 +129,8 @@ mod tests {
         };
         let (told, losses) = channel();
         let queue = Queue::begin(write, move |lost| told.send(lost).expect("a test")).expect("a thread");
-        let (line, begun) = ([b'x'; 1000], Instant::now());
+        let line = [b'x'; 1000];
+        let begun = Instant::now();
         let room = (BYTES_MAX / line.len()) as u64;
         (0..room + 7).for_each(|_| queue.add(&line));
         queue.finish(Instant::now() + Duration::from_millis(50));

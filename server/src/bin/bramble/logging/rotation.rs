@@ -188,7 +188,8 @@ impl Aside {
 
 /// Replaces a file with its compressed form. After a failure, the next rotation tries again.
 fn compress(path: &Path) -> io::Result<()> {
-    let (target, unfinished) = (compressed_path(path), path.with_extension("compressing"));
+    let target = compressed_path(path);
+    let unfinished = path.with_extension("compressing");
     let mut encoder = GzEncoder::new(File::create(&unfinished)?, Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;

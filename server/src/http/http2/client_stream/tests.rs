@@ -60,7 +60,8 @@ async fn forbidden_names_are_corrected_and_all_else_passes_as_it_is() {
     };
     let connection =
         |name: &[u8]| [PREFACE, &request(name)[..], &SOME_DATA, &request(name), &SETTINGS[..7]].concat();
-    let (forbidden, allowed) = (connection(b"http://a:1"), connection(b"http---a-1"));
+    let forbidden = connection(b"http://a:1");
+    let allowed = connection(b"http---a-1");
     let cases = [
         (&forbidden[..], &allowed[..]),
         (&allowed, &allowed),

@@ -113,7 +113,8 @@ impl SimpleLines {
             }
             Answer::UserDelete { user, .. } => self.line(format!("User {user} deleted")),
             Answer::Auth(response) => {
-                let (enabled, revision) = (response.enabled, response.auth_revision);
+                let enabled = response.enabled;
+                let revision = response.auth_revision;
                 self.line(format!("Authentication Status: {enabled}\nAuthRevision: {revision}"));
             }
         }

@@ -190,7 +190,8 @@ fn broken(cell: &str) -> Vec<String> {
             (0, count)
         } else {
             let ends = (from + 1..count).map(|to| {
-                let (long, lack) = (length(from, to) > limit, length(from, to).abs_diff(limit));
+                let long = length(from, to) > limit;
+                let lack = length(from, to).abs_diff(limit);
                 (lack * lack + best[to].0 + if long { TOO_LONG } else { 0 }, to)
             });
             ends.min().unwrap_or((TOO_LONG, count))

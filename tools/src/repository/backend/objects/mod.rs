@@ -69,7 +69,8 @@ impl ObjectStore {
 
     /// Returns the entries whose paths begin with `prefix`, up to their next slash.
     async fn entries(&self, prefix: &str) -> Result<Vec<opendal::Entry>, BackendError> {
-        let (operator, mut entries) = (self.operator().await?, Vec::new());
+        let operator = self.operator().await?;
+        let mut entries = Vec::new();
         let list = async {
             let mut lister = operator.lister(prefix).await?;
             while let Some(entry) = lister.try_next().await? {
@@ -127,8 +128,8 @@ impl Backend for ObjectStore {
         let entries = self.entries(folder).await?.into_iter().filter_map(|entry| {
             let name = entry.path().strip_prefix(folder).filter(|name| !matches!(*name, "" | "/"))?;
             let metadata = entry.metadata();
-            let (bytes, modified) =
-                (metadata.content_length(), metadata.last_modified().map(SystemTime::from));
+            let bytes = metadata.content_length();
+            let modified = metadata.last_modified().map(SystemTime::from);
             Some(Entry { name: name.to_owned(), bytes, modified, md5: md5(metadata) })
         });
         Ok(entries.collect())

@@ -65,7 +65,8 @@ impl ObjectTransport {
         ObjectError::from(
             match error.source().and_then(|source| source.downcast_ref::<reqsign_core::Error>()) {
                 Some(cause) => TRACE.with(|trace| trace.take().token_error).unwrap_or_else(|| {
-                    let (cause, credentials) = (cause.to_string(), self.access.credentials);
+                    let cause = cause.to_string();
+                    let credentials = self.access.credentials;
                     let cause = cause.lines().next().unwrap_or_default();
                     BackendError::permanent(format!(
                         "there are no usable credentials ({cause}); check {credentials}"

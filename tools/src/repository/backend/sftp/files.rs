@@ -41,7 +41,8 @@ impl SftpSession {
 
     /// Needs [`Extensions::POSIX_RENAME`].
     pub async fn replace(&self, from: &str, to: &str) -> Result<(), BackendError> {
-        let (from, to) = (remote(from), remote(to));
+        let from = remote(from);
+        let to = remote(to);
         self.send(|sftp, id| Ok(sftp.send_posix_rename_request(id, from, to)?.wait()))
             .await?
             .map_err(request_error)
@@ -76,7 +77,8 @@ impl SftpSession {
             folder = parent(folder);
         }
         for folder in missing.into_iter().rev() {
-            let (path, private) = (remote(folder), mode(0o700));
+            let path = remote(folder);
+            let private = mode(0o700);
             match self.send(|sftp, id| Ok(sftp.send_mkdir_request(id, path.clone(), private)?.wait())).await?
             {
                 Ok(()) => drop(
@@ -118,7 +120,8 @@ impl SftpSession {
     }
 
     pub async fn read(&self, handle: &Handle) -> Result<Bytes, BackendError> {
-        let (mut bytes, mut window) = (Vec::new(), WINDOW);
+        let mut bytes = Vec::new();
+        let mut window = WINDOW;
         loop {
             let mut replies = Vec::new();
             for offset in (bytes.len() as u64..).step_by(CHUNK).take(window) {
@@ -151,7 +154,8 @@ impl SftpSession {
     pub async fn names(&self, folder: &str) -> Result<Vec<NameEntry>, BackendError> {
         let path = remote(without_slash(folder));
         let opened = self.send(|sftp, id| Ok(sftp.send_opendir_request(id, path)?.wait()));
-        let (handle, mut names) = (opened.await?.map_err(request_error)?, Vec::new());
+        let handle = opened.await?.map_err(request_error)?;
+        let mut names = Vec::new();
         let listed = loop {
             match self.send(|sftp, id| Ok(sftp.send_readdir_request(id, Borrowed(&handle))?.wait())).await? {
                 Ok(more) if more.is_empty() => break Ok(names),

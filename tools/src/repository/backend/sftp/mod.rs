@@ -54,7 +54,8 @@ impl Backend for Sftp {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
-        let (session, path) = (self.session()?, self.path(path));
+        let session = self.session()?;
+        let path = self.path(path);
         let handle = match found(session.create(&path).await)? {
             Some(handle) => handle,
             None => {
@@ -77,7 +78,9 @@ impl Backend for Sftp {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), BackendError> {
-        let (session, from, to) = (self.session()?, self.path(from), self.path(to));
+        let session = self.session()?;
+        let from = self.path(from);
+        let to = self.path(to);
         // On a new connection, this request also waits until the server has announced its extensions.
         session.stat(&from).await?;
         if session.supports(Extensions::POSIX_RENAME) {
@@ -117,11 +120,13 @@ impl Backend for Sftp {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Entry>, BackendError> {
-        let (session, path) = (self.session()?, self.path(folder));
+        let session = self.session()?;
+        let path = self.path(folder);
         let Some(names) = found(session.names(&path).await)? else { return Ok(Vec::new()) };
         let mut entries = Vec::new();
         for entry in names {
-            let (name, mut metadata) = (entry.filename.to_string_lossy().into_owned(), entry.attrs);
+            let name = entry.filename.to_string_lossy().into_owned();
+            let mut metadata = entry.attrs;
             if name == "." || name == ".." {
                 continue;
             }

@@ -58,10 +58,12 @@ impl SftpSession {
     /// Starts connecting. Requests wait for the login to complete; if it fails, they return the login error.
     pub fn start(login: &SshLogin, stall: Duration) -> Result<SftpSession, BackendError> {
         let (group, pipes) = login.start()?;
-        let ((requests, queue), (end, ended)) = (mpsc::unbounded_channel(), watch::channel(None));
+        let (requests, queue) = mpsc::unbounded_channel();
+        let (end, ended) = watch::channel(None);
         let writer = openssh_sftp_client_lowlevel::connect(SftpQueue(requests), ()).map_err(request_error)?;
         let session = SftpSession { writer: writer.clone(), state: Arc::default(), ended };
-        let (state, login) = (session.state.clone(), login.clone());
+        let state = session.state.clone();
+        let login = login.clone();
         tokio::spawn(async move {
             let error = tokio::select! {
                 error = state.run(pipes, writer, queue, &login, stall) => error,
@@ -88,7 +90,8 @@ impl SftpSession {
         request: impl FnOnce(&mut SftpWriter, Id<Vec<u8>>) -> Result<F, Error>,
     ) -> impl Future<Output = Result<Result<T, Error>, BackendError>> {
         let reply = request(&mut self.writer.clone(), self.writer.create_response_id());
-        let (waiting, mut ended) = (self.state.waiting.clone(), self.ended.clone());
+        let waiting = self.state.waiting.clone();
+        let mut ended = self.ended.clone();
         async move {
             let _waiting = waiting;
             let ended = async { ended.wait_for(Option::is_some).await.ok()?.clone() };
@@ -113,7 +116,8 @@ impl SftpState {
     ) -> BackendError {
         let SshPipes { input, output, mut messages } = pipes;
         let reader = ReadEnd::new(output, READ_BUFFER_BYTES, writer.into_shared_data());
-        let (mut printed, (greeting, greeted)) = (Vec::new(), oneshot::channel());
+        let mut printed = Vec::new();
+        let (greeting, greeted) = oneshot::channel();
         tokio::select! {
             Err(error) = self.receive(reader, greeting) => match (error, self.extensions.get()) {
                 (Error::IOError(_), _) => {}

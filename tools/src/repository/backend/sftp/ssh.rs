@@ -81,7 +81,9 @@ impl SshLogin {
             ),
             _ => failed(error),
         })?;
-        let (input, output, messages) = (ssh.stdin.take(), ssh.stdout.take(), ssh.stderr.take());
+        let input = ssh.stdin.take();
+        let output = ssh.stdout.take();
+        let messages = ssh.stderr.take();
         group.0.push(ssh);
         let pipes = SshPipes {
             input: Sender::from_owned_fd(piped(input)).map_err(failed)?,

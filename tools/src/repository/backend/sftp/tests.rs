@@ -45,7 +45,8 @@ async fn a_lost_connection_is_transient_and_the_next_call_reconnects() {
     let dir = tempfile::tempdir().expect("a directory");
     let script =
         format!("[ -e seen ] && exec {SERVER}; touch seen; dd bs=1 count=5000 status=none | {SERVER}");
-    let (backend, bytes) = (through(&script, dir.path()), Bytes::from(vec![7; 100_000]));
+    let backend = through(&script, dir.path());
+    let bytes = Bytes::from(vec![7; 100_000]);
     assert_error(backend.put("file", bytes.clone()).await, Transient, "connection was lost");
     backend.put("file", bytes).await.expect("written");
 }
@@ -57,8 +58,8 @@ async fn slow_sftp_works_and_stalled_sftp_fails() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let slow = "while n=$(dd bs=16k count=1 status=none | tee /dev/fd/3 | wc -c); [ $n != 0 ]; do sleep 0.05; done 3>&1";
-    let (slow, stalled) =
-        (through(&format!("{slow} | {SERVER}"), dir.path()), through("sleep 600", dir.path()));
+    let slow = through(&format!("{slow} | {SERVER}"), dir.path());
+    let stalled = through("sleep 600", dir.path());
     let begun = std::time::Instant::now();
     let put = async { slow.put("file", vec![7; 1_000_000].into()).await.map(|()| begun.elapsed()) };
     let (put, list) = tokio::join!(put, stalled.list(""));

@@ -141,7 +141,8 @@ impl HttpDialer {
                 None => {}
             }
         }
-        let (address, cause) = (address(uri), bramble_tls::explain(error));
+        let address = address(uri);
+        let cause = bramble_tls::explain(error);
         BackendError::transient(format!(
             "the connection to {address} was lost ({cause}); check the server and the network"
         ))

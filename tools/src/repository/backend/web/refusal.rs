@@ -33,8 +33,8 @@ pub struct ErrorResponse<'a> {
 impl ErrorResponse<'_> {
     pub fn of(response: &Response<Bytes>) -> ErrorResponse<'_> {
         let body = String::from_utf8_lossy(response.body());
-        let (document, json) =
-            (xml::parse(&body), serde_json::from_str::<serde_json::Value>(&body).unwrap_or_default());
+        let document = xml::parse(&body);
+        let json = serde_json::from_str::<serde_json::Value>(&body).unwrap_or_default();
         let element = |name| xml::text(document.as_ref()?.root_element(), name);
         let code = element("Code").or_else(|| header(response, "x-ms-error-code"));
         let code = code.or(json["error"]["errors"][0]["reason"].as_str()).or(json["error"].as_str());
@@ -50,7 +50,9 @@ impl ErrorResponse<'_> {
 
     /// Returns the cause and the remedy. `deletes` is true if the request was to delete a file.
     pub fn explain(&self, access: AccessHints, deletes: bool) -> BackendError {
-        let (status, code, summary) = (self.response.status().as_u16(), self.code.as_str(), self.summary());
+        let status = self.response.status().as_u16();
+        let code = self.code.as_str();
+        let summary = self.summary();
         let message = self.message.to_lowercase();
         let credentials = access.credentials;
         let is_full =

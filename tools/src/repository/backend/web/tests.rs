@@ -16,10 +16,12 @@ fn serve(answer: impl Fn(&str, &mut BufReader<TcpStream>) -> String + Send + Syn
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     // Else this side would acknowledge a body long before it is read.
     rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 16 << 10).expect("set");
-    let (address, answer) = (listener.local_addr().expect("bound").to_string(), std::sync::Arc::new(answer));
+    let address = listener.local_addr().expect("bound").to_string();
+    let answer = std::sync::Arc::new(answer);
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, answer) = (BufReader::new(stream.expect("accepted")), answer.clone());
+            let mut stream = BufReader::new(stream.expect("accepted"));
+            let answer = answer.clone();
             std::thread::spawn(move || {
                 let mut head = String::new();
                 while stream.read_line(&mut head).is_ok_and(|length| length > 2) {}

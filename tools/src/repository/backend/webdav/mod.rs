@@ -43,7 +43,8 @@ impl WebDav {
             value.set_sensitive(true);
             value
         });
-        let (origin, root) = (origin.origin().ascii_serialization(), format!("/{}", url.prefix));
+        let origin = origin.origin().ascii_serialization();
+        let root = format!("/{}", url.prefix);
         Ok(WebDav { client: url.client(), origin, root, authorization, folders: Mutex::default() })
     }
 
@@ -88,7 +89,8 @@ impl WebDav {
     }
 
     async fn create_folders(&self, folder: &str) -> Result<(), BackendError> {
-        let (mut missing, mut above) = (Vec::new(), folder);
+        let mut missing = Vec::new();
+        let mut above = folder;
         while above != "/" && !self.folders.lock().contains(above) && !self.exists(above).await? {
             missing.push(above);
             above = parent(above);
@@ -179,7 +181,8 @@ impl Backend for WebDav {
         let resources = found(self.properties(&path, "1").await)?.unwrap_or_default();
         let mut entries = Vec::new();
         for resource in multistatus::members(resources, &path) {
-            let (name, modified) = (resource.name().to_owned(), resource.modified);
+            let name = resource.name().to_owned();
+            let modified = resource.modified;
             let bytes = match resource.bytes {
                 _ if resource.is_folder => {
                     entries.push(Entry::folder(&name));
