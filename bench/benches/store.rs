@@ -45,6 +45,7 @@ fn log(criterion: &mut Criterion) {
         while log.fill_ahead(u64::MAX).expect("fill") {}
         let mut next = 0;
         group.throughput(Throughput::Elements(entries));
+
         group.bench_function(BenchmarkId::from_parameter(entries), |bench| {
             bench.iter_batched(
                 || {
@@ -122,6 +123,7 @@ fn range(criterion: &mut Criterion) {
             reader.view().range(&RangeRequest::new(KeyRange::single(key(number)))).expect("range")
         });
     });
+
     group.bench_function("page of 500", |bench| bench.iter(|| reader.view().range(&page).expect("range")));
     group.bench_function("count", |bench| bench.iter(|| reader.view().range(&count).expect("range")));
     group.finish();
@@ -138,6 +140,7 @@ fn watch(criterion: &mut Criterion) {
         let spec = WatchSpec { range, start: 0, no_put: false, no_delete: false, prev_kv: false };
         hub.watch(StreamId(stream), spec, 0);
     }
+
     let change = |main: i64| {
         let kv = KeyValue {
             key: key(main as u64 % 100),
@@ -149,6 +152,7 @@ fn watch(criterion: &mut Criterion) {
         };
         Changes { main, changes: vec![ChangedKey { sub: 0, kind: EventKind::Put, kv }] }
     };
+
     group.throughput(Throughput::Elements(WATCHERS));
     group.bench_function("publish and take", |bench| {
         bench.iter_custom(|iterations| {
@@ -181,12 +185,14 @@ fn permit(criterion: &mut Criterion) {
         let applied = writer.apply(&[entry]).expect("applies");
         assert!(applied.answers[0].outcome.is_ok(), "{:?}", applied.answers);
     };
+
     for name in ["root", "user"] {
         let name = name.to_owned();
         let password = "hash".into();
         let no_password = false;
         change(AuthChange::UserAdd { name, password, no_password });
     }
+
     change(AuthChange::UserGrantRole { user: "root".into(), role: "root".into() });
     for role in 0..10 {
         let name = format!("role{role}");
@@ -199,6 +205,7 @@ fn permit(criterion: &mut Criterion) {
         }
         change(AuthChange::UserGrantRole { user: "user".into(), role: name });
     }
+
     change(AuthChange::Enable);
     let mut group = criterion.benchmark_group("permit, 10 roles of 10 ranges");
     let asked = |view: &ReadView<_>| {
@@ -208,6 +215,7 @@ fn permit(criterion: &mut Criterion) {
     let view = reader.view();
     let (origin, need) = asked(&view);
     group.bench_function("compiled", |bench| bench.iter(|| view.permit(black_box(&origin), &need).is_ok()));
+
     group.bench_function("first", |bench| {
         bench.iter_batched(
             || {

@@ -119,6 +119,7 @@ pub fn hold(options: CardOptions) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     println!("{}", card.files().display());
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
         match parse(&line) {

@@ -16,11 +16,13 @@ pub fn replay(path: &Path, card: Option<Preset>, times: u64, puts: Option<u64>) 
             return ExitCode::FAILURE;
         }
     };
+
     trace.puts = puts.unwrap_or(trace.puts);
     let per = if trace.puts == 0 { "request" } else { "put" };
     if std::io::stdout().is_terminal() {
         println!("{times} × {} sequential requests; modelled cost per {per}:", trace.requests.len());
     }
+
     println!("card        host KB  busy ms  flash KB  padding KB  p99 ms  longest ms  amplification");
     for preset in card.map_or(PRESETS.to_vec(), |card| vec![card]) {
         let report = Report::replay(&mut Model::new(preset), &trace, times);

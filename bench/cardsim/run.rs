@@ -28,6 +28,7 @@ pub fn run(
         let signals = Signals::new()?;
         let card = Card::make(options)?;
         card.open_account(record.map(open).transpose()?);
+
         let begun = Instant::now();
         let ended = runtime.block_on(follow(&card, signals, program))?;
         let seconds = begun.elapsed().as_secs_f64();
@@ -36,6 +37,7 @@ pub fn run(
         }
         Ok::<_, CardRunError>(ended)
     });
+
     match ended {
         Ok(status) => ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)),
         Err(error) => {
@@ -88,6 +90,7 @@ async fn follow(card: &Card, mut signals: Signals, program: &[String]) -> Result
     let words: Vec<_> = program.iter().map(|word| word.replace("{}", &folder.to_string_lossy())).collect();
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env("CARD", &folder).kill_on_drop(true);
+
     let mut child =
         command.spawn().map_err(|source| CardRunError::Program { program: words[0].clone(), source })?;
     let mut asked = false;

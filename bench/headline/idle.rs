@@ -78,6 +78,7 @@ impl Reading {
         if length >= RENEWED_WITHIN && self.renewed == before.renewed {
             return Err("the node did not renew its lease".into());
         }
+
         let minutes = length.as_secs_f64() / 60.0;
         let store_s = self.store.cpu_s - before.store.cpu_s;
         let plane_s = self.plane_cpu_s - before.plane_cpu_s;
@@ -123,6 +124,7 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
             Err(why) => session.failed(IDLE, &column, &why),
         }
     }
+
     let complete = async |site: &mut Site, ()| {
         let elections = site.column.variant == WITH_ELECTIONS;
         // A single k3s server holds a lease of its own on any etcd endpoint, but none on SQLite.
@@ -136,6 +138,7 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
         session.progress(&format!("Idle: settled; measuring for {:?}", session.line.idle_seconds));
         tokio::time::sleep(session.line.idle_seconds).await;
     }
+
     for (site, figures) in each(session, sites, async |site, before| site.read().await?.since(&before)).await
     {
         session.report.add(IDLE, site.column.clone(), figures);
@@ -155,6 +158,7 @@ async fn settle(session: &mut Session<'_>, sites: Vec<(Site, ())>) -> Vec<(Site,
         }
         Ok((account.map(|_| revision), is_settled))
     };
+
     let mut sites: Vec<_> = sites.into_iter().map(|(site, ())| (site, (None, false))).collect();
     while sites.iter().any(|(_, (_, is_settled))| !is_settled) {
         tokio::time::sleep(WINDOW).await;

@@ -145,6 +145,7 @@ impl CommandLine {
                 entrants.push(Entrant { column: Column { rival, variant }, programs });
             }
         }
+
         if self.parts.contains(&Part::Idle) && !self.control_plane.exists() {
             let path = self.control_plane.display();
             let remedy = "build it with bench/rivals, or set its path with --control-plane";
@@ -158,6 +159,7 @@ impl CommandLine {
             baselines::serve_echo(listen).await.map_err(|why| why.to_string())?;
             return Ok(ExitCode::SUCCESS);
         }
+
         let entrants = self.entrants()?;
         let matches = |part: &Part| match part {
             Part::Single => Some(session::selected(self).len()),
@@ -167,10 +169,12 @@ impl CommandLine {
         if self.parts.iter().filter_map(matches).max() == Some(0) {
             return Err("--only matches no scene".into());
         }
+
         let setup = Setup::describe(self, &entrants);
         let mut session = Session::new(self, &entrants);
         setup.save(&session)?;
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+
         for part in &self.parts {
             tokio::select! {
                 biased;

@@ -39,6 +39,7 @@ impl Plane {
             "clusters": [{ "name": "bench", "cluster": cluster }],
             "users": [{ "name": "bench", "user": { "token": token.trim() } }],
         });
+
         fs::write(dir.path().join("config"), config.to_string())?;
         fs::write(dir.path().join("tokens"), format!("{},admin,admin,system:masters\n", token.trim()))?;
         let mut plane = Plane { parts: Vec::new(), program, dir, keys: Certificates::make()? };
@@ -75,6 +76,7 @@ impl Plane {
             }
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
+
         let flags = ["--kubeconfig=config", "--secure-port=0", &format!("--leader-elect={elections}")];
         self.spawn("kube-controller-manager", &flags)?;
         self.spawn("kube-scheduler", &flags)?;

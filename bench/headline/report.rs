@@ -35,12 +35,14 @@ impl Setup {
             ("system".to_owned(), format!("{}, Linux {}", fact("system"), fact("kernel"))),
             ("command".to_owned(), format!("`{}`", command.join(" "))),
         ];
+
         for Entrant { column, programs } in entrants {
             let Some(path) = programs.path(column.rival) else { continue };
             let flags = if column.rival == Rival::Bramble { &programs.bramble_flags[..] } else { &[] };
             let flags: String = flags.iter().map(|flag| format!(" `{flag}`")).collect();
             facts.push((column.to_string(), version(path) + &flags));
         }
+
         if line.parts.contains(&Part::Idle) {
             let version = first_line(Command::new(&line.control_plane).args(["kube-apiserver", "--version"]));
             facts.push(("control plane".to_owned(), version));
@@ -53,16 +55,19 @@ impl Setup {
         for (name, fact) in &self.facts {
             let _ = writeln!(text, "| {name} | {fact} |");
         }
+
         let _ =
             writeln!(text, "| duration | {:.1} minutes |\n", session.begun.elapsed().as_secs_f64() / 60.0);
         if session.has_failed {
             text += "**Some measurements failed.** The reasons are below their tables.\n\n";
         }
+
         let _ = writeln!(text, "{DURABILITY}\n");
         for bramble in binaries(session).filter(|_| session.line.goals) {
             let _ =
                 writeln!(text, "## Goals of {bramble}\n\n{}", table(&goals::all(), &session.report, bramble));
         }
+
         let _ = write!(text, "## Figures\n\n{}## Method\n\n", session.report.markdown(""));
         let line = session.line;
         let parts = line.parts.iter().map(|part| method(*part, line));
@@ -85,6 +90,7 @@ impl Setup {
                     .collect::<Value>(),
             )
         });
+
         let all = json!({
             "setup": setup, "seconds": session.begun.elapsed().as_secs(), "failed": session.has_failed,
             "goals": goals.collect::<Map<_, _>>(), "scenes": session.report.compact_json(),

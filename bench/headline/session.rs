@@ -83,6 +83,7 @@ impl<'a> Session<'a> {
                     self.report.note(THREE_MEMBERS, Rival::Kine, "SQLite is not replicated");
                     continue;
                 }
+
                 self.progress(&format!("{part:?}, turn {turn} of {turns}: {}", entrant.column));
                 let (name, done) = match part {
                     Part::Kubernetes => {
@@ -96,10 +97,12 @@ impl<'a> Session<'a> {
                     Part::Single => (AFTER_SCENES.to_owned(), self.single(entrant, &self.disk()?).await),
                     Part::Cpu | Part::Idle => unreachable!("their servers do not take turns"),
                 };
+
                 if let Err(why) = done {
                     self.failed(&name, &entrant.column, &why);
                 }
             }
+
             // No server is always the first.
             let by = order.len().min(1);
             order.rotate_left(by);
@@ -157,6 +160,7 @@ impl<'a> Session<'a> {
         let begun = Instant::now();
         let before = cluster.usage()?;
         tokio::time::sleep(self.line.members_idle_seconds).await;
+
         let usage = cluster.usage()?;
         let seconds = begun.elapsed().as_secs_f64();
         let mut idle = Figures::from(memory_figures!(usage, ""));
@@ -172,15 +176,18 @@ impl<'a> Session<'a> {
         let mut server = start(entrant, disk).await?;
         let is_store = column.rival != Rival::Echo;
         let mut scenes = selected(self.line);
+
         if is_store {
             self.report.add(STARTED, column.clone(), memory_figures!(server.process_usage()?, "").into());
             create(&server, &KIB).await?;
         } else {
             scenes.retain(|scene| scene.name == LONE_PUT.name);
         }
+
         for scene in &scenes {
             self.play(scene.name, scene, column, &server, disk).await?;
         }
+
         if is_store {
             self.report.add(
                 AFTER_SCENES,
@@ -213,6 +220,7 @@ impl<'a> Session<'a> {
         let io_counts = || Ok(disk.device().io_counts()?);
         let mut figures = many.measure(column.rival, programs, &folder, io_counts).await?;
         figures.retain(|name, _| SHOWN_OF_MANY.iter().any(|begin| name.starts_with(begin)));
+
         let keys = figures["keys"];
         if keys < many.keys as f64 {
             let note =

@@ -89,6 +89,7 @@ impl CommandLine {
         let bramble = self.bramble.clone().or_else(beside).ok_or("cannot locate bramble; set --bramble")?;
         let programs = Programs { bramble, etcd: self.etcd.clone(), ..Programs::default() };
         let mut report = Report::default();
+
         for run in 1..=self.runs {
             for rival in [Rival::Etcd, Rival::Bramble] {
                 eprintln!("run {run} of {}: {}", self.runs, rival.name());
@@ -100,6 +101,7 @@ impl CommandLine {
                 }
             }
         }
+
         if let Some(path) = &self.json {
             std::fs::write(path, report.json().to_string())?;
         }
@@ -112,11 +114,13 @@ impl CommandLine {
         let folder = disk.files().join("data");
         let file = elsewhere.path().join("backup");
         std::fs::create_dir(&folder)?;
+
         let server = Running::start(rival, programs, &folder).await?;
         let mut channels = Vec::new();
         for _ in 0..CONNECTIONS {
             channels.push(server.connect().await?);
         }
+
         let data = data(self.keys, VALUE_BYTES);
         load::fill(&channels, &data, 1).await?;
         tokio::time::sleep(SETTLE).await;
@@ -124,6 +128,7 @@ impl CommandLine {
         let quiet = tool.save(&disk, &file).await?;
         let mut saved = tool.among_clients(&channels, &data, &file).await?;
         saved.extend(quiet);
+
         let came_back = match rival {
             Rival::Bramble => Some(tool.come_back(&channels[0], &data, &file).await?),
             // etcd can only restore everything.
@@ -170,12 +175,14 @@ impl Tool<'_> {
         let before = self.server.process_usage()?;
         self.server.forget_peak()?;
         let (took, own_peak) = run(self.saving(file)).await?;
+
         // Waits for the server's delayed writes, which belong to the save.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let wrote = disk.device().io_counts()? - asked;
         let after = self.server.process_usage()?;
         let peak = self.server.peak_bytes()?;
         let mb = |bytes: u64| bytes as f64 / 1e6;
+
         Ok(Figures::from([
             ("save s", took.as_secs_f64()),
             ("server CPU s", after.cpu_s - before.cpu_s),
@@ -205,6 +212,7 @@ impl Tool<'_> {
             warm_up: Duration::from_secs(2),
             seed: 7,
         };
+
         let alone = load::run(channels, &plan).await?;
         let until = Instant::now() + WATCHED + plan.warm_up;
         let saves = async {
@@ -215,6 +223,7 @@ impl Tool<'_> {
             }
             Ok::<f64, BenchError>(count)
         };
+
         let (beside, saves) = tokio::join!(load::run(channels, &plan), saves);
         let beside = beside?;
         let saves = saves?;
@@ -223,6 +232,7 @@ impl Tool<'_> {
                 return Err(BenchError::Failed(format!("a put failed: {summary}")));
             }
         }
+
         let us = |summary: &load::Summary, at: usize| summary.requests.quantiles_us[at] as f64;
         Ok(Figures::from([
             ("put p50 µs, quiet", us(&alone, 0)),
@@ -249,6 +259,7 @@ impl Tool<'_> {
                 command
             }
         };
+
         let (took, peak) = run(command).await?;
         Ok(Figures::from([
             ("restore s", took.as_secs_f64()),
@@ -268,11 +279,13 @@ impl Tool<'_> {
         if deleted.into_inner().deleted != LOST as i64 {
             return Err(BenchError::Failed(format!("expected to delete {LOST} keys with this prefix")));
         }
+
         let mut command = self.bramblectl();
         command.arg(format!("--endpoints=http://127.0.0.1:{}", self.server.port()));
         command
             .args(["snapshot", "restore", "--live", "--prefix", &String::from_utf8_lossy(prefix)])
             .arg(file);
+
         let (took, peak) = run(command).await?;
         Ok(Figures::from([
             ("restore s", took.as_secs_f64()),
@@ -289,6 +302,7 @@ async fn run(command: Command) -> Result<(Duration, u64), BenchError> {
     let id = child.id().ok_or("the command exited immediately")?;
     let mut ended = std::pin::pin!(child.wait_with_output());
     let mut peak = 0;
+
     let output = loop {
         tokio::select! {
             output = &mut ended => break output?,
@@ -296,6 +310,7 @@ async fn run(command: Command) -> Result<(Duration, u64), BenchError> {
             () = tokio::time::sleep(LOOK) => peak = peak.max(versus::peak_bytes(id).unwrap_or(0)),
         }
     };
+
     if output.status.success() {
         Ok((begun.elapsed(), peak))
     } else {

@@ -95,6 +95,7 @@ impl CommandLine {
                 self.scenes(rival, cluster, &mut report).await?;
             }
         }
+
         if let Some(path) = &self.json {
             std::fs::write(path, format!("{:#}\n", report.json()))?;
         }
@@ -155,10 +156,12 @@ async fn rebuild(cluster: &mut Cluster, mib: u64, report: &mut Report) -> Result
     for _ in 0..QUIET_WINDOWS {
         write_on(&leader, "put 1 KiB, 50/s", report).await?;
     }
+
     let lost = (leads + 1) % SIZE;
     let revision = cluster.lose(lost).await?;
     let begun = Instant::now();
     let mut rebuilt = std::pin::pin!(cluster.rebuilt(lost, revision));
+
     loop {
         tokio::select! {
             biased;
@@ -187,6 +190,7 @@ async fn write_on(leader: &[Channel], scene: &str, report: &mut Report) -> Resul
         warm_up: Duration::ZERO,
         seed: 2,
     };
+
     let told = load::run(leader, &plan).await?;
     let [p50_us, _, p99_us, _] = told.requests.quantiles_us;
     let figures = Figures::from([("p50 µs", p50_us as f64), ("p99 µs", p99_us as f64)]);

@@ -61,6 +61,7 @@ impl Seen<'_> {
         let arm = built_for == "aarch64" || built_for == "arm";
         let vendor = self.hypervisor.as_deref().unwrap_or("");
         let emulation = |why: &str| Kind::Emulation(why.to_owned());
+
         // An emulator for single programs, such as qemu-user, shows them the /proc/cpuinfo of the host.
         if arm && !self.cpuinfo.contains("CPU implementer") {
             return emulation("the CPU does not match this program's architecture");
@@ -68,10 +69,12 @@ impl Seen<'_> {
         if self.file.contains("/cardsim-") {
             return Kind::Model("the card is simulated by cardsim".to_owned());
         }
+
         let virtual_vendors = ["QEMU", "xen", "VMware", "innotek", "Amazon", "Google"];
         if self.card.starts_with("QEMU") || virtual_vendors.iter().any(|name| vendor.contains(name)) {
             return emulation("the machine is virtual");
         }
+
         let flags = line_of(self.cpuinfo, "flags").unwrap_or_default();
         if self.model.contains("dummy-virt") || flags.split(' ').any(|flag| flag == "hypervisor") {
             return emulation("the machine is virtual");
@@ -103,11 +106,13 @@ mod tests {
         let below = Seen { cpuinfo: pc, ..PI };
         assert_eq!(below.kind("aarch64").word(), "emulation");
         assert_eq!(below.kind("x86_64").word(), "board");
+
         let guest = Seen { cpuinfo: "flags : fpu hypervisor sse2\n", ..PI };
         assert_eq!(guest.kind("x86_64").word(), "emulation");
         assert_eq!(Seen { card: "QEMU!", ..PI }.kind("aarch64").word(), "emulation");
         assert_eq!(Seen { model: "linux,dummy-virt", ..PI }.kind("aarch64").word(), "emulation");
         assert_eq!(Seen { hypervisor: Some("QEMU".into()), ..PI }.kind("aarch64").word(), "emulation");
+
         let card = "/tmp/cardsim-7-x/fuse/card";
         assert_eq!(Seen { file: card, ..PI }.kind("aarch64").word(), "model");
         assert_eq!(Seen { file: card, ..guest }.kind("x86_64").word(), "model");

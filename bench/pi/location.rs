@@ -107,10 +107,12 @@ impl Location {
             ("mounted from".to_owned(), mount.source.clone()),
             ("free MiB".to_owned(), (free_bytes >> 20).to_string()),
         ]);
+
         let block = block_of(&mount);
         if let Some(start) = block.as_deref().and_then(|block| word(&block.join("start"))) {
             facts.insert("first sector of the partition".to_owned(), start);
         }
+
         let disk = block.map(whole);
         if let Some(disk) = &disk {
             facts.extend(facts_of(disk));

@@ -128,6 +128,7 @@ impl CommandLine {
                 self.report.display()
             )));
         }
+
         let location = Location::find(dir).map_err(|why| format!("{}: {why}", dir.display()))?;
         let room = if self.quick { ROOM_QUICK_BYTES } else { ROOM_BYTES };
         if location.free_bytes < room {
@@ -147,6 +148,7 @@ impl CommandLine {
         let programs = self.programs()?;
         let kind = board::kind(&board, &location, &programs.through);
         eprintln!("source of the figures: {kind}");
+
         let clock = Throttling::find();
         let mut facts = board.facts;
         facts.insert("clock held back, before".to_owned(), clock.describe());
@@ -159,6 +161,7 @@ impl CommandLine {
             only: &self.only,
             runs: self.runs,
         };
+
         let measurements = tokio::select! {
             measurements = plan.run() => measurements,
             _ = tokio::signal::ctrl_c() => return Err("interrupted; no report was written".into()),
@@ -169,6 +172,7 @@ impl CommandLine {
         for rival in rivals.iter().filter(|rival| matches!(rival, Rival::Etcd | Rival::Kine)) {
             facts.extend(programs.path(*rival).map(|path| (rival.name().to_owned(), version(path))));
         }
+
         facts.insert("Bramble's flags".to_owned(), programs.bramble_flags.join(" "));
         let quick = self.quick;
         Ok(Results { kind, quick, board: facts, location: location.facts, reasons, left_out, measurements })
@@ -181,9 +185,11 @@ fn cannot_be_known(kind: &Kind, location: &Location, clock_tells: bool, silent: 
         .device
         .is_none()
         .then(|| "the directory is not on a local disk, so bytes and flushes were not counted".to_owned());
+
     // The times of an emulation mean nothing anyway.
     let no_clock = (!clock_tells && !matches!(kind, Kind::Emulation(_)))
         .then(|| "cannot detect CPU throttling (vcgencmd is missing or not permitted)".to_owned());
+
     // Even root cannot read this for a few processes.
     let hidden = (silent > 0 && !rustix::process::geteuid().is_root())
         .then(|| format!("the writes of {silent} processes of other users are not visible; run as root"));

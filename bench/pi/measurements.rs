@@ -106,6 +106,7 @@ impl Plan<'_> {
             if let Err(why) = self.shapes(run, &mut measurements).await {
                 measurements.failures.push(Failure { run, rival: Rival::Bare, why: why.to_string() });
             }
+
             for scenes in &WORKLOADS[..self.lengths.workloads] {
                 for rival in self.rivals {
                     eprintln!("run {run} of {}: {}, {} keys", self.runs, rival.name(), scenes[0].data.keys);
@@ -150,17 +151,20 @@ impl Plan<'_> {
         if !scenes.iter().any(|scene| scene.name.contains(self.only)) {
             return Ok(());
         }
+
         let folder = self.folder()?;
         let is_kubernetes = scenes[0].work == Work::Kubernetes;
         if is_kubernetes && !scenes[0].is_for(rival) {
             return Ok(());
         }
+
         let programs = if is_kubernetes { self.programs.with_tls()? } else { self.programs.clone() };
         let server = Running::start(rival, &programs, folder.path()).await?;
         let filler = scenes[0].connect(&server).await?;
         load::fill(&filler, &scenes[0].data, 1)
             .await
             .map_err(|why| format!("cannot write the initial keys: {why}"))?;
+
         for scene in scenes.iter().filter(|scene| scene.name.contains(self.only)) {
             let channels = scene.connect(&server).await?;
             let reason = self.quiet(Some(server.id()))?;

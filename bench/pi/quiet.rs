@@ -61,6 +61,7 @@ fn look(device: Option<&Device>, server: Option<u32>, length: Duration) -> io::R
     let of_device = bytes()?;
     let of_server = own();
     std::thread::sleep(length);
+
     let device = bytes()? - of_device;
     let server = own().saturating_sub(of_server);
     Ok(Written { device, server, others: before.until(&Writers::look(&ours)) })
@@ -83,6 +84,7 @@ impl Written {
                 )
             })
         };
+
         too_much(&self.others, seconds)
             .map(|what| format!("before the measurement, {what}"))
             .or_else(by_nobody)
@@ -100,10 +102,12 @@ mod tests {
             Written { device, server, others }
         };
         assert!(written(4096, 0, &[]).is_quiet(10.0));
+
         let busy = written(1 << 20, 1 << 20, &[]);
         assert!(!busy.is_quiet(10.0) && busy.reason(10.0).is_none());
         let nobody = written(1 << 20, 4096, &[]).reason(10.0).expect("a reason");
         assert!(nobody.contains("1016 KiB") && nobody.contains("no process accounts for"), "{nobody}");
+
         let named = written(1 << 20, 0, &[("dpkg", 1 << 20)]);
         assert!(!named.is_quiet(10.0));
         assert!(named.reason(10.0).expect("a reason").contains("dpkg"));

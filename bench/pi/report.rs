@@ -70,6 +70,7 @@ impl Results {
             let path = dir.join(name);
             fs::write(&path, text).map_err(|why| failed(&path, why))
         };
+
         for plot in &plots {
             write(&format!("plots/{}", plot.file), &plot.svg)?;
         }
@@ -82,21 +83,25 @@ impl Results {
         for reason in self.invalid() {
             let _ = writeln!(text, "- {reason}");
         }
+
         for left_out in &self.left_out {
             let _ = writeln!(text, "- left out: {left_out}");
         }
+
         for (title, facts) in [("The machine", &self.board), ("The disk", &self.location)] {
             let _ = writeln!(text, "\n## {title}\n\n| | |\n|---|---|");
             for (name, fact) in facts {
                 let _ = writeln!(text, "| {name} | {} |", fact.replace('|', "\\|"));
             }
         }
+
         let _ = writeln!(text, "\n## Log write patterns ({})\n\n{}", self.kind, self.shapes());
         let _ =
             writeln!(text, "## Workloads ({})\n\n{}", self.kind, self.workloads().markdown(self.kind.word()));
         if self.measurements.workloads.iter().any(|part| part.rival == Rival::Kine) {
             let _ = writeln!(text, "{DURABILITY}\n");
         }
+
         let _ = writeln!(text, "## Plots ({})\n", self.kind);
         for plot in plots {
             let _ = writeln!(text, "![{}](plots/{})\n", plot.title, plot.file);
@@ -113,6 +118,7 @@ impl Results {
                 None => runs.push((&part.name, vec![figures])),
             }
         }
+
         let mut text = format!("| {} | {} |\n", self.kind.word(), OF_A_SHAPE.join(" | "));
         let _ = writeln!(text, "|---|{}", "---|".repeat(OF_A_SHAPE.len()));
         for (name, runs) in &runs {
@@ -187,6 +193,7 @@ impl Part {
             });
         let took_us: BTreeMap<String, u64> =
             self.measured.curve.iter().map(|(part, us)| (part.to_string(), *us)).collect();
+
         json!({
             "figures_are_of": kind.word(),
             "name": self.name,
@@ -220,6 +227,7 @@ mod tests {
             part("2,000 keys, 3 puts/s", Rival::Bramble, reasons),
             part("2,000 keys, 3 puts/s", Rival::Kine, &[]),
         ];
+
         Results {
             kind,
             quick: false,
@@ -251,6 +259,7 @@ mod tests {
                 (&json!(false), &json!(reason))
             );
         }
+
         let mut failed = account(Kind::Board("Pi".to_owned()), &[]);
         failed.measurements.failures.push(Failure { run: 2, rival: Rival::Etcd, why: "it ended".to_owned() });
         assert!(failed.verdict().starts_with("INVALID"));
@@ -269,6 +278,7 @@ mod tests {
         // The row "model" in the table of the machine begins in the same way.
         assert_eq!(corners.count(), 1 + 1 + 1, "{text}");
         assert!(text.contains("| append | 10.00 | – | – | – | 4096 |"), "{text}");
+
         let json = account.json();
         for part in json["shapes"].as_array().into_iter().chain(json["workloads"].as_array()).flatten() {
             assert_eq!(part["figures_are_of"], "model");

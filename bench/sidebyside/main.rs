@@ -195,6 +195,7 @@ impl CommandLine {
             let before = storage.io_counts()?;
             let measured = self.lengths().of(scene);
             storage.open_account();
+
             let times = tokio::task::spawn_blocking(move || bare.run(scene.rate, measured));
             let times = times.await??;
             let mut figures: Figures = (storage.io_counts()? - before).figures(times.count as f64).into();
@@ -210,27 +211,33 @@ impl CommandLine {
         let data = storage.files().join("data");
         std::fs::create_dir(&data)?;
         self.pin(SERVER_PROCESSOR)?;
+
         let server = Running::start(rival, programs, &data).await?;
         self.pin(LOAD_PROCESSOR)?;
         quiet(&storage).await?;
         report.add("idle", rival, standing(&server)?);
+
         for scene in self.scenes().filter(|scene| scene.is_for(rival)) {
             if let Some(reason) = rival.unsupported(scene.work) {
                 report.note(scene.name, rival, reason);
                 continue;
             }
+
             let channels = scene.connect(&server).await?;
             let device = storage.device();
             let length = self.lengths().of(scene);
             storage.open_account();
+
             let mut measured = scene.measure(&server, &channels, device.as_ref(), length).await?;
             let per_s = measured.figures.get("per s").copied().unwrap_or_default();
             measured.figures.extend(storage.account(per_s, length + WARM_UP)?);
             report.add_measured(scene.name, rival, measured);
         }
+
         if self.idle_seconds > 0 && rival != Rival::Echo {
             report.add("left alone", rival, self.left_alone(&server, &storage).await?);
         }
+
         let server = server.restart(programs).await?;
         tokio::time::sleep(IDLE).await;
         report.add("after a restart", rival, standing(&server)?);
@@ -263,6 +270,7 @@ impl CommandLine {
         let before = storage.io_counts()?;
         let cpu_s = usage()?.cpu_s;
         tokio::time::sleep(Duration::from_secs(self.idle_seconds)).await;
+
         let asked = storage.io_counts()? - before;
         let per_s = 1.0 / self.idle_seconds as f64;
         Ok(Figures::from([
@@ -336,6 +344,7 @@ fn compare_with_goals(mut line: CommandLine) -> Result<(), BenchError> {
         let table = goals::table(&goals::COMMON, report, &Rival::Bramble.into());
         println!("## CPUs {name}\n\n{table}\n{}", report.markdown(name));
     }
+
     if let Some(path) = &line.json {
         write(
             path,

@@ -46,6 +46,7 @@ pub async fn soak(line: &CommandLine, minutes: f64) -> Result<(), BenchError> {
             Plan { asks: RequestSet::All, speed: line.speed, measured, seed: 1 },
         ));
     }
+
     let mut courses = Vec::new();
     while let Some(done) = rivals.join_next().await {
         courses.push(done??);
@@ -67,6 +68,7 @@ async fn one(
     for _ in 0..RESOURCES.len() {
         channels.push(server.connect().await?);
     }
+
     idle::fill(&channels, &plan).await.map_err(|why| format!("cannot write the initial keys: {why}"))?;
     quiet(&storage).await?;
     storage.open_account();
@@ -82,10 +84,12 @@ async fn one(
         let minute = begun.elapsed().as_secs_f64() / 60.0;
         samples.0.push(Sample::look(&server, storage.io_counts()?, minute)?);
     }
+
     let played = playing.await??;
     if played.failed() > 0 {
         return Err(BenchError::Failed(format!("{}: {played}", rival.name())));
     }
+
     let mut figures = samples.figures();
     figures.insert("CPU ms/s", (cpu_s()? - cpu_before_s) * 1e3 / begun.elapsed().as_secs_f64());
     figures.extend(written(&samples, &played));
@@ -109,6 +113,7 @@ fn written(samples: &Samples, played: &IdleSummary) -> Figures {
         ("device writes/min", asked.writes as f64 / minutes),
         ("flushes/min", asked.flushes as f64 / minutes),
     ]);
+
     let own = last.own.iter().map(|(name, now)| (*name, now - first.own.get(name).unwrap_or(&0.0)));
     figures.extend(own);
     figures
@@ -120,6 +125,7 @@ fn tell(line: &CommandLine, courses: &[Course]) -> Result<(), BenchError> {
     for course in courses {
         report.add(&name, course.rival, course.figures.clone());
     }
+
     println!("{}", report.markdown(""));
     if let Some(path) = &line.json {
         let samples: serde_json::Map<_, _> = courses
@@ -129,6 +135,7 @@ fn tell(line: &CommandLine, courses: &[Course]) -> Result<(), BenchError> {
         let all = serde_json::json!({ "figures": report.json(), "samples": samples });
         write(path, &format!("{all:#}\n"))?;
     }
+
     let Some(dir) = &line.plots else { return Ok(()) };
     std::fs::create_dir_all(dir).map_err(|why| format!("cannot create {}: {why}", dir.display()))?;
     let plots: [(&str, &str, Shown); 3] = [
@@ -136,6 +143,7 @@ fn tell(line: &CommandLine, courses: &[Course]) -> Result<(), BenchError> {
         ("files", "files of the server, MB", |sample| sample.file_bytes as f64 / 1e6),
         ("device", "sent to the device, MB", |sample| sample.asked.bytes as f64 / 1e6),
     ];
+
     for (file, y, of) in plots {
         let lines: Vec<_> =
             courses.iter().map(|course| course.samples.line(course.rival.name(), of)).collect();

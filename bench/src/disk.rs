@@ -108,6 +108,7 @@ impl Disk {
             .map_err(doing("a directory"))?;
         let image = dir.path().join("image");
         File::create(&image).and_then(|file| file.set_len(bytes)).map_err(doing("the image"))?;
+
         let arguments = ["--find", "--show", "--direct-io=on"].map(Into::into);
         let device = run("losetup", arguments.into_iter().chain([image.into_os_string()]))?;
         let disk = Disk { device, dir, mounted: false };

@@ -38,6 +38,7 @@ impl Board {
         let kernel = kernel.into_iter().flatten().collect::<Vec<_>>().join(" ");
         let pages = fs::read_to_string("/proc/self/smaps").unwrap_or_default();
         let clock = "/sys/devices/system/cpu/cpu0/cpufreq";
+
         let facts = [
             ("model", Some(model.clone())),
             ("compatible", at("/proc/device-tree/compatible")),

@@ -110,6 +110,7 @@ pub fn bars(title: &str, groups: &[Group]) -> Result<String, PlotError> {
             names.push(name);
         }
     }
+
     let rows: usize = groups.iter().map(|group| group.bars.len() + 2).sum();
     draw(title, ROW * (rows as u32 + 3), |area| {
         text(area, title, (MARGIN, MARGIN), 16)?;
@@ -176,6 +177,7 @@ where
         .y_label_area_size(64)
         .build_cartesian_2d(x, y)?;
     chart.configure_mesh().x_desc(axes.x).y_desc(axes.y).max_light_lines(0).draw()?;
+
     for (nth, line) in lines.iter().enumerate() {
         let colour = colour(nth);
         let series = LineSeries::new(line.points.iter().copied(), colour.stroke_width(2));
@@ -184,6 +186,7 @@ where
             .label(&line.name)
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2)));
     }
+
     let mut names = chart.configure_series_labels();
     names.position(axes.base.names()).background_style(WHITE.mix(0.8)).border_style(BLACK);
     names.draw().map_err(DrawError::from)
@@ -236,6 +239,7 @@ mod tests {
             .filter(|line| line.starts_with("<rect"))
             .filter_map(|line| line.split_once("width=\"")?.1.split('"').next()?.parse().ok())
             .collect();
+
         assert_eq!(widths[1..], [520.0, 260.0, 520.0], "{svg}");
         assert_eq!(svg.matches("#E69F00").count(), 2, "{svg}");
         assert!(svg.contains("one 10.00") && svg.contains("put &lt;&amp;&gt; 1 KiB"), "{svg}");

@@ -88,6 +88,7 @@ impl Log {
             }
             Shape::Append | Shape::Fallocate => (Kind::Cached(File::create_new(&path)?), RECORD),
         };
+
         if let (Shape::Fallocate, Kind::Cached(file)) = (shape, &file) {
             rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, FILE_BYTES)?;
             file.sync_all()?;
@@ -101,6 +102,7 @@ impl Log {
         if self.at + self.step as u64 > self.end {
             self.at = 0;
         }
+
         match &self.file {
             Kind::Cached(file) => {
                 file.write_all_at(&[b'x'; RECORD], self.at)?;
@@ -153,6 +155,7 @@ mod tests {
             let mut log = Log::make(shape, dir.path()).expect("a log");
             let times = log.run(Some(100.0), Duration::from_millis(100)).expect("writes");
             assert_eq!(times.count, 10, "{shape:?}");
+
             let bytes = std::fs::metadata(dir.path().join("log")).expect("the file").len();
             let wanted = if shape == Shape::Append { 10 * RECORD as u64 } else { FILE_BYTES };
             assert_eq!(bytes, wanted, "{shape:?}");

@@ -43,6 +43,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
             }
         }
     };
+
     let write = async move {
         while let Some((due, bytes)) = in_flight.recv().await {
             sleep_until(due).await;

@@ -38,6 +38,7 @@ fn recorded_traces_cost_what_the_fitted_model_says() {
         let puts = report.puts as f64;
         let kb = 1e3 * puts;
         let ms = 1e3;
+
         let found = [
             ("host KB", report.host_bytes as f64 / kb, 0.06),
             ("ms", report.busy_s() / puts * ms, 0.006),
@@ -46,6 +47,7 @@ fn recorded_traces_cost_what_the_fitted_model_says() {
             ("flash KB", report.wear.nand_bytes as f64 / kb, 0.06),
             ("padding KB", report.wear.padding_bytes as f64 / kb, 0.06),
         ];
+
         for (at, (what, ours, digit)) in found.into_iter().enumerate() {
             let theirs = number(at + 2);
             assert!(near(ours, theirs, digit), "{} {}: {what} {ours} for {theirs}", words[0], words[1]);

@@ -36,6 +36,7 @@ async fn played(asks: RequestSet) -> (IdleSummary, i64, Result<(), Code>) {
     for _ in 0..RESOURCES.len() {
         channels.push(server.connect().await.expect("a connection"));
     }
+
     let plan = Plan { asks, speed: SPEED, measured: MEASURED, seed: 7 };
     idle::fill(&channels, &plan).await.expect("the objects are put");
     let before = revision(&channels[0]).await;
@@ -59,6 +60,7 @@ async fn each_write_is_one_revision_that_watches_are_told_and_history_is_compact
     assert_eq!(played.failed(), 0, "{played}");
     let writes = played.writes.requests.count;
     assert_one_revision_each(revisions, &played);
+
     // 1.42 writes per second. No watch covers the API server's own leases, 0.2 per second, and the compaction key.
     let expected = MEASURED.as_secs_f64() * SPEED;
     assert!((1.40 * expected..1.45 * expected).contains(&(writes as f64)), "{played}");

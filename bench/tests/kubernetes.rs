@@ -52,6 +52,7 @@ async fn events_that_differ_from_the_acknowledged_writes_fail_the_scene() {
         let put = PutRequest { key: "/registry/pods/other".into(), value: "x".into(), ..Default::default() };
         while other.put(put.clone()).await.is_ok() {}
     });
+
     let summary = load::run(&channels, &plan()).await.expect("a run");
     writer.abort();
     assert_eq!(summary.failed, [(Code::DataLoss as i32, 1)].into(), "{summary}");

@@ -33,6 +33,7 @@ fn a_quick_run_tells_all_its_parts_and_whether_it_counts() {
         "--only",
         "client",
     ];
+
     let output = pi(&quick, dir.path(), &report);
     let said =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -45,15 +46,18 @@ fn a_quick_run_tells_all_its_parts_and_whether_it_counts() {
     assert_eq!(json["invalid_because"].as_array().is_some_and(Vec::is_empty), valid, "{said}");
     assert!(json["left_out"][0].as_str().is_some_and(|why| why.contains("/missing/etcd")), "{said}");
     assert!(json["left_out"][1].as_str().is_some_and(|why| why.contains("/missing/kine")), "{said}");
+
     for (fact, of) in
         [("kernel", "machine"), ("processors", "machine"), ("file system", "disk"), ("folder", "disk")]
     {
         assert!(json[of][fact].is_string(), "{fact}: {said}");
     }
+
     assert_eq!(json["shapes"].as_array().map(Vec::len), Some(6), "{said}");
     let workloads = json["workloads"].as_array().expect("workloads");
     assert_eq!(workloads.len(), 3, "{said}");
     assert_eq!(workloads[0]["name"], "Kubernetes updates, 16 clients");
+
     for part in workloads {
         assert_eq!(part["figures_are_of"], json["figures_are_of"]);
         let figure =
@@ -80,11 +84,13 @@ fn what_cannot_be_measured_is_said_before_anything_is_done() {
     let message = |output: &Output| String::from_utf8_lossy(&output.stderr).into_owned();
     let there = pi(&["--quick", "--bramble", env!("CARGO_BIN_EXE_pi")], dir.path(), dir.path());
     assert!(message(&there).contains("already exists"), "{there:?}");
+
     let report = dir.path().join("report");
     let missing = pi(&["--quick"], &dir.path().join("missing"), &report);
     assert!(message(&missing).contains("missing"), "{missing:?}");
     let no_server = pi(&["--bramble", "/missing/bramble", "--quick"], dir.path(), &report);
     assert!(message(&no_server).contains("Bramble is not at /missing/bramble"), "{no_server:?}");
+
     for output in [there, missing, no_server] {
         assert_eq!(output.status.code(), Some(1));
     }

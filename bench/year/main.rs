@@ -91,6 +91,7 @@ impl Contestant {
         let mut anonymous_bytes = 0;
         let mut file_backed_bytes = 0;
         let mut files = 0;
+
         for _ in 0..days {
             self.year.day().await?;
             let usage = self.server.process_usage()?;
@@ -99,6 +100,7 @@ impl Contestant {
             file_backed_bytes += usage.file_backed_bytes;
             files += file_bytes(self.server.data(), &["log", "wal"])?;
         }
+
         let tally = self.year.take_tally();
         let now = self.totals()?;
         let month = Month {
@@ -126,6 +128,7 @@ async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
     let mut programs =
         Programs { bramble, etcd: line.etcd, bramble_flags: line.bramble_flag, ..Programs::default() };
     programs.skip_media_probe();
+
     let mut contestants = Vec::new();
     let mut years = Vec::new();
     for rival in line.rivals {
@@ -138,6 +141,7 @@ async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
         contestants.push((contestant.totals()?, contestant));
         years.push((rival, Vec::new()));
     }
+
     for number in 1..=line.months {
         for ((totals, contestant), (rival, months)) in contestants.iter_mut().zip(&mut years) {
             // Work that a server does between its turns counts towards its next month.

@@ -49,6 +49,7 @@ pub fn tables(years: &[(Rival, Vec<Month>)]) -> String {
             let first = values[0];
             let last = values[values.len() - 1];
             values.sort_by(f64::total_cmp);
+
             let least = values[0];
             let median = values[values.len() / 2];
             let most = values[values.len() - 1];
@@ -59,6 +60,7 @@ pub fn tables(years: &[(Rival, Vec<Month>)]) -> String {
             );
         }
     }
+
     for (rival, months) in years {
         let sum = |of: fn(&Month) -> u64| months.iter().map(of).sum::<u64>();
         let requests = sum(|month| month.requests);

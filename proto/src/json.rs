@@ -170,6 +170,7 @@ impl Visitor<'_> for NumberVisitor {
         if !self.quoted || !begins_well {
             return Err(refused());
         }
+
         match text.parse::<i128>() {
             Ok(number) => Ok(number),
             Err(_) => match text.parse::<f64>() {

@@ -18,6 +18,7 @@ fn many_ways_to_say_the_same() {
         serializable: true,
         ..Default::default()
     };
+
     let ways = [
         r#"{"key":"Zm9v","limit":"1000","sort_order":"DESCEND","sort_target":"VERSION","serializable":true}"#,
         r#"{"key":"Zm9v","limit":1000,"sortOrder":2,"sortTarget":1.0,"serializable":true}"#,
@@ -25,6 +26,7 @@ fn many_ways_to_say_the_same() {
         r#"{"key":"Zm9v","limit":"1e3","sort_order":"DESCEND","sort_target":"VERSION","serializable":true,
             "range_end":null,"revision":null,"keys_only":null,"min_mod_revision":"0","unknown":{"a":[1,{}]}}"#,
     ];
+
     for way in ways {
         assert_eq!(range(way).expect(way), wanted, "{way}");
     }
@@ -45,6 +47,7 @@ fn base64_in_gos_spirit() {
         let read = range(&format!(r#"{{"key":"{text}"}}"#)).expect(text);
         assert_eq!(read.key, bytes, "{text}");
     }
+
     for text in ["Z", "Z!==", "Zm9v=", "=", "Zg===", "+_8="] {
         assert!(range(&format!(r#"{{"key":"{text}"}}"#)).is_err(), "{text}");
     }
@@ -76,6 +79,7 @@ fn what_is_no_number_enum_or_claim_is_refused() {
     ] {
         assert!(range(json).is_err(), "{json}");
     }
+
     let extreme = range(r#"{"limit":"-9223372036854775808","revision":9223372036854775807,"sort_order":99}"#);
     let extreme = extreme.expect("the widest numbers fit");
     assert_eq!((extreme.limit, extreme.revision, extreme.sort_order), (i64::MIN, i64::MAX, 99));
@@ -101,12 +105,14 @@ fn unions_lists_and_nesting() {
             "failure":null}"#,
     )
     .expect("a transaction");
+
     assert_eq!(txn.compare[0].target_union, Some(TargetUnion::CreateRevision(0)));
     assert_eq!(txn.compare[1].target(), CompareTarget::Lease);
     assert_eq!(txn.compare[1].target_union, Some(TargetUnion::Lease(7)));
     let Some(Request::RequestTxn(inner)) = &txn.success[0].request else { panic!("{txn:?}") };
     let Some(Request::RequestPut(put)) = &inner.failure[0].request else { panic!("{txn:?}") };
     assert_eq!((put.key.as_ref(), put.value.as_ref()), (&b"a"[..], &b"1"[..]));
+
     let twice = r#"{"request_put":{},"request_range":{}}"#;
     assert!(serde_json::from_str::<pb::RequestOp>(twice).expect_err("one of them only").is_data());
     let filters: pb::WatchCreateRequest =
@@ -136,10 +142,12 @@ fn what_is_written() {
         more: true,
         count: 0,
     };
+
     assert_eq!(
         serde_json::to_string(&response).expect("JSON"),
         r#"{"header":{"cluster_id":"18446744073709551615","revision":"7","raft_term":"2"},"kvs":[{"key":"w7s/","lease":"-1"}],"more":true}"#
     );
+
     let grant = pb::LeaseGrantResponse { id: 7, ttl: 60, ..Default::default() };
     assert_eq!(serde_json::to_string(&grant).expect("JSON"), r#"{"ID":"7","TTL":"60"}"#);
     let live = pb::LeaseTimeToLiveResponse {
@@ -147,6 +155,7 @@ fn what_is_written() {
         keys: vec!["a".into(), "b".into()],
         ..Default::default()
     };
+
     assert_eq!(serde_json::to_string(&live).expect("JSON"), r#"{"grantedTTL":"9","keys":["YQ==","Yg=="]}"#);
     let delete = mvccpb::Event { r#type: 1, ..Default::default() };
     assert_eq!(serde_json::to_string(&delete).expect("JSON"), r#"{"type":"DELETE"}"#);

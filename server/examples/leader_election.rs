@@ -209,6 +209,7 @@ impl Children {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let stdout = child.stdout.take().ok_or("no standard output")?;
         self.processes.push((name, child));
+
         let sender = self.sender.clone();
         std::thread::spawn(move || {
             BufReader::new(stdout)

@@ -325,6 +325,7 @@ mod tests {
             std::future::pending::<()>().await;
             drop(holds);
         });
+
         has_begun.await.expect("it runs");
         tasks.join();
         assert_eq!(Arc::strong_count(&held), 1);
@@ -350,6 +351,7 @@ mod tests {
                 let _ = forward.send(item);
             }
         };
+
         let thread = SystemThreads.spawn("test", Box::new(body)).expect("a thread");
         sender.send(1).expect("it is taken");
         assert_eq!(received.recv_timeout(LONG), Ok(1));

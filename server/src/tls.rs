@@ -92,6 +92,7 @@ impl Identity {
         {
             generated::make(files, own)?;
         }
+
         // Hash the files first, so that a change during loading is detected.
         let stamps = stamps(files);
         let current = Current {
@@ -100,6 +101,7 @@ impl Identity {
             checked: Instant::now(),
             authorities: None,
         };
+
         Ok(Identity {
             files: files.clone(),
             current: Mutex::new(current),
@@ -190,10 +192,12 @@ impl Identity {
         {
             warn!(%error, "cannot renew an expiring certificate");
         }
+
         let stamps = stamps(&self.files);
         if stamps == current.stamps {
             return;
         }
+
         current.stamps = stamps;
         match load(&self.files, self.pki.as_deref()) {
             Ok(config) => {
@@ -227,6 +231,7 @@ fn load(files: &ClientTls, pki: Option<&Pki>) -> Result<ServerConfig, TlsError> 
             .filter(|(version, _)| (files.version_min..=files.version_max).contains(version))
             .map(|(_, version)| version)
             .collect();
+
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&versions)
         .map_err(|error| TlsError::Suites(error.to_string()))?;
@@ -234,6 +239,7 @@ fn load(files: &ClientTls, pki: Option<&Pki>) -> Result<ServerConfig, TlsError> 
         (Some(ca), true) => builder.with_client_cert_verifier(verifier(files, ca, provider, issued)?),
         _ => builder.with_no_client_auth(),
     };
+
     const CERTIFICATE: &str = "the certificate";
     const KEY: &str = "the key";
     let cert_file = &files.cert_file;
@@ -246,8 +252,10 @@ fn load(files: &ClientTls, pki: Option<&Pki>) -> Result<ServerConfig, TlsError> 
         Unfit::Key(why) => malformed(KEY, key_file, why),
         Unfit::Mismatch => TlsError::Mismatch { cert: cert_file.clone(), key: key_file.clone() },
     })?;
+
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
     // ChaCha20 is used if either side lacks AES instructions.
     config.ignore_client_order = !bramble_tls::has_aes_instructions();
     Ok(config)
@@ -260,6 +268,7 @@ fn provider(allowed: &[String]) -> Result<CryptoProvider, TlsError> {
     if allowed.is_empty() {
         return Ok(provider);
     }
+
     let name = |suite: &rustls::SupportedCipherSuite| format!("{:?}", suite.suite());
     let known: Vec<String> = provider.cipher_suites.iter().map(name).collect();
     let wanted: Vec<String> = allowed.iter().map(|wanted| iana_name(wanted)).collect();

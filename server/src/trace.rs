@@ -95,11 +95,13 @@ mod tests {
             step("two");
             7
         };
+
         let (answer, trace) = record(request).await;
         step("after it");
         assert_eq!(answer, 7);
         let names: Vec<_> = trace.steps().map(|(name, _)| name).collect();
         assert_eq!(names, ["one", "two"]);
+
         let sum: Duration = trace.steps().map(|(_, took)| took).sum();
         assert!(sum <= trace.elapsed());
         assert!(trace.to_string().starts_with("[\"'one' (duration: "), "{trace}");
@@ -114,6 +116,7 @@ mod tests {
             step("one");
             begun.elapsed()
         };
+
         let (took, trace) = record(request).await;
         assert!(trace.elapsed() < took, "{:?} of {took:?}", trace.elapsed());
         assert_eq!(trace.steps().count(), 1);

@@ -33,6 +33,7 @@ pub(crate) fn deliver<T: Send + 'static>(
             None => by_runtime.push((runtime, vec![result])),
         }
     }
+
     for (TaskRuntime(runtime), results) in by_runtime {
         match runtime.filter(|_| results.len() > 1) {
             Some(runtime) => drop(runtime.spawn(async move { results.into_iter().for_each(dispatch) })),
@@ -63,6 +64,7 @@ mod tests {
         let [first, second] = &runtimes;
         let (sender, received) = channel();
         let result = |runtime, number: u32| (runtime, (sender.clone(), number));
+
         let results = vec![
             result(of(first), 1),
             result(TaskRuntime::current(), 2),
@@ -70,11 +72,13 @@ mod tests {
             result(of(first), 4),
             result(TaskRuntime::current(), 5),
         ];
+
         let dispatch = |(sender, number): (Sender<(ThreadId, u32)>, u32)| {
             let _ = sender.send((thread::current().id(), number));
         };
         deliver(results, dispatch);
         drop(sender);
+
         let mut received: Vec<_> = received.iter().collect();
         received.sort_by_key(|(_, number)| *number);
         let here = thread::current().id();

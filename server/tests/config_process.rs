@@ -33,6 +33,7 @@ impl Running {
         let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().expect("started");
         let log = BufReader::new(child.stderr.take().expect("a pipe"));
         let mut running = Running { child, log, ready: serde_json::Value::Null };
+
         loop {
             let mut line = String::new();
             let length = running.log.read_line(&mut line).expect("a line");
@@ -41,6 +42,7 @@ impl Running {
             for key in ["level", "ts", "caller", "msg"] {
                 assert!(fields[key].is_string(), "{key} in {line}");
             }
+
             if fields["msg"] == "ready to serve client requests" {
                 running.ready = fields;
                 return running;
@@ -102,6 +104,7 @@ fn it_tells_systemd_and_ends_by_the_signal() {
         let path = dir.path().join("notify");
         let systemd = UnixDatagram::bind(&path).expect("bound");
         systemd.set_read_timeout(Some(PATIENCE)).expect("set");
+
         let mut command = bramble();
         command.env("NOTIFY_SOCKET", &path);
         let running = Running::start(command, dir.path());
@@ -110,13 +113,16 @@ fn it_tells_systemd_and_ends_by_the_signal() {
             let length = systemd.recv(&mut buffer).expect("a message");
             String::from_utf8_lossy(&buffer[..length]).trim_end().to_owned()
         };
+
         assert_eq!(told(), "READY=1");
         assert!(get(running.addr(), "/health").contains(r#"{"health":"true","reason":""}"#));
+
         // A connection that stays open, which must not delay the stop.
         let _idle = TcpStream::connect(running.addr()).expect("connected");
         let begun = Instant::now();
         running.signal(signal);
         assert_eq!(told(), "STOPPING=1");
+
         let (status, _) = running.end();
         assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
         assert_eq!(status.signal(), Some(number), "{status}");
@@ -139,6 +145,7 @@ fn a_terminal_gets_only_json_if_that_is_the_format() {
     let dir = tempfile::tempdir().expect("a directory");
     let program = env!("CARGO_BIN_EXE_bramble");
     let urls = "--listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:0";
+
     // The first run fails. The second one is stopped when it is ready.
     let line = format!(
         "{program} --log-format=json --log-outputs=stdout {urls} --data-dir=/dev/null/d; \
@@ -147,11 +154,13 @@ fn a_terminal_gets_only_json_if_that_is_the_format() {
     );
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").current_dir(dir.path());
+
     let Ok(output) = script.stdin(Stdio::null()).output() else {
         return crate::skip::skip("the program `script` is missing", "sudo apt install bsdutils");
     };
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("/dev/null/d") && text.contains("ready to serve"), "{text}");
+
     for line in text.lines() {
         assert!(serde_json::from_str::<serde_json::Value>(line).is_ok(), "{line}");
     }
@@ -166,6 +175,7 @@ fn the_start_names_a_lower_limit_than_max_request_bytes() {
         let mut command = bramble();
         command.args([flag, "--media=ssd", "--max-request-bytes=32MiB"]);
         command.arg(format!("--log-outputs=stderr,{}", path.display()));
+
         let running = Running::start(command, dir.path());
         running.signal("-TERM");
         running.end();
@@ -184,6 +194,7 @@ fn a_second_member_on_the_same_data_is_refused() {
     let mut second = bramble();
     second.arg(format!("--data-dir={}", dir.path().join("data").display()));
     second.args(["--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:0"]);
+
     let output = second.output().expect("run");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{errors}");
@@ -202,6 +213,7 @@ fn an_address_in_use_leaves_no_data_behind() {
     let mut command = bramble();
     command.arg(format!("--data-dir={}", dir.path().join("data").display()));
     command.args([format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")]);
+
     let output = command.output().expect("run");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{errors}");
@@ -270,6 +282,7 @@ fn a_certificate_outside_its_validity_is_wrong() {
             rcgen::date_time_ymd(1970, 1, 1) + std::time::UNIX_EPOCH.elapsed().expect("the clock is set");
         let day = rcgen::date_time_ymd(1970, 1, 2) - rcgen::date_time_ymd(1970, 1, 1);
         [params.not_before, params.not_after] = days.map(|days| now + day * days as f64);
+
         let key = rcgen::KeyPair::generate().expect("a key");
         let files = [("cert", params.self_signed(&key).expect("signed").pem()), ("key", key.serialize_pem())];
         let flags = files.map(|(name, pem)| {
@@ -280,6 +293,7 @@ fn a_certificate_outside_its_validity_is_wrong() {
         let (code, told, errors) = check_config(&[flags, urls].concat());
         (code, told + &errors)
     };
+
     for (days, status, text) in
         [([-9, -1], 1, "has expired"), ([1, 99], 1, "is not yet valid"), ([-9, 10], 0, "expires in ")]
     {
@@ -343,6 +357,7 @@ fn the_log_can_go_to_a_file_as_text() {
     let path = dir.path().join("bramble.log");
     let mut command = bramble();
     command.arg(format!("--log-outputs=stderr,{}", path.display()));
+
     let running = Running::start(command, dir.path());
     running.signal("-TERM");
     running.end();
@@ -365,11 +380,13 @@ fn the_unit_of_the_packages_is_right() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("bramble.service");
     std::fs::write(&path, unit.replace("/usr/bin/bramble", env!("CARGO_BIN_EXE_bramble"))).expect("written");
+
     let Ok(output) = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&path).output() else {
         return crate::skip::skip("systemd-analyze is missing", "sudo apt install systemd");
     };
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && errors.is_empty(), "{errors}");
+
     let backups =
         about_backups.lines().find_map(|line| line.split_once("--backup-dir=")).expect("an example").1;
     let writable = unit.lines().find_map(|line| line.strip_prefix("ReadWritePaths=")).expect("some paths");

@@ -33,6 +33,7 @@ fn the_manual_has_this_very_table() {
     let end = "<!-- flags: end -->";
     let (head, rest) = page.split_once(begin).expect("the table's begin mark");
     let (table, tail) = rest.split_once(end).expect("the table's end mark");
+
     if std::env::var_os("UPDATE_README").is_some() {
         std::fs::write(path, format!("{head}{begin}{}{end}{tail}", help::markdown())).expect("written");
     } else {
@@ -64,6 +65,7 @@ fn bash_completes_flags_and_their_values() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
+
     assert_eq!(completed("bramble --media s"), "ssd sd-a1 sd-basic");
     assert_eq!(completed("bramble --media = sd"), "sd-a1 sd-basic");
     assert_eq!(

@@ -45,6 +45,7 @@ impl Served {
             .build()
             .await
             .expect("the node starts");
+
         node.ready(PATIENCE).await.expect("the node is ready");
         let front = Front::new(node.client(), RpcLimits::default());
         Served { node, front, _dir: dir }
@@ -119,6 +120,7 @@ async fn headers_are_whole_outside_and_bare_inside_a_transaction() {
     let txn = pb::TxnRequest { success: ops, ..Default::default() };
     let answer = served.kv().txn(txn).await.expect("the transaction").into_inner();
     assert_eq!(answer.header, Some(pb::ResponseHeader { revision: 3, ..first }));
+
     let bare = |revision| Some(pb::ResponseHeader { revision, ..Default::default() });
     match &answer.responses.iter().map(|one| one.response.as_ref()).collect::<Vec<_>>()[..] {
         [
@@ -131,6 +133,7 @@ async fn headers_are_whole_outside_and_bare_inside_a_transaction() {
         }
         other => panic!("other answers than operations: {other:?}"),
     }
+
     let read = served.kv().range(pb::RangeRequest { revision: 2, ..get("k") }).await.expect("the range");
     assert_eq!(read.get_ref().header.map(|header| header.revision), Some(3), "now, not what was read");
     assert_eq!(read.get_ref().kvs[0].value.as_ref(), b"v");
@@ -149,20 +152,24 @@ async fn refusals_have_etcds_codes_and_texts() {
     assert_eq!(refused(kv.range(get("")).await), empty);
     assert_eq!(refused(kv.put(pb::PutRequest::default()).await), empty);
     assert_eq!(refused(kv.delete_range(pb::DeleteRangeRequest::default()).await), empty);
+
     let sorted = pb::RangeRequest { sort_order: 3, ..get("k") };
     assert_eq!(
         refused(kv.range(sorted).await),
         refusal(Code::InvalidArgument, "etcdserver: invalid sort option")
     );
+
     let future = "etcdserver: mvcc: required revision is a future revision";
     let later = pb::RangeRequest { revision: 9, ..get("k") };
     assert_eq!(refused(kv.range(later).await), refusal(Code::OutOfRange, future));
     let compaction = pb::CompactionRequest { revision: 9, physical: false };
     assert_eq!(refused(kv.compact(compaction).await), refusal(Code::OutOfRange, future));
+
     let leased = pb::PutRequest { key: bytes("k"), lease: 7, ..Default::default() };
     let no_lease = refusal(Code::NotFound, "etcdserver: requested lease not found");
     assert_eq!(refused(kv.put(leased).await), no_lease);
     assert_eq!(refused(served.lease().lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await), no_lease);
+
     let long = pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 0 };
     let too_long = refusal(Code::OutOfRange, "etcdserver: too large lease TTL");
     assert_eq!(refused(served.lease().lease_grant(long).await), too_long);
@@ -187,6 +194,7 @@ async fn messages_too_large_are_refused_by_grpc_and_commands_by_the_node() {
     let answer = refused(served.kv().put(put(3_000_000)).await);
     let text = "grpc: received message larger than max (3000008 vs. 2097152)";
     assert_eq!(answer, refusal(Code::ResourceExhausted, text));
+
     let answer = refused(served.kv().put(put(1_600_000)).await);
     assert_eq!(answer, refusal(Code::InvalidArgument, "etcdserver: request is too large"));
     served.kv().put(put(1_500_000)).await.expect("large, but not too large");
@@ -205,6 +213,7 @@ async fn no_list_is_too_large_for_the_memory_that_there_is() {
             let value = vec![n; 1_500_000].into();
             served.kv().put(pb::PutRequest { key, value, ..Default::default() }).await.expect("put");
         }
+
         let all = pb::RangeRequest { range_end: bytes("l"), ..get("k") };
         let read = async |request| {
             served
@@ -214,14 +223,17 @@ async fn no_list_is_too_large_for_the_memory_that_there_is() {
                 .await
                 .map(tonic::Response::into_inner)
         };
+
         let list = read(all.clone()).await.expect("all of it");
         let values: Vec<_> = list.kvs.iter().map(|kv| (kv.value[0], kv.value.len())).collect();
         assert_eq!(values, (0..count).map(|n| (n, 1_500_000)).collect::<Vec<_>>());
         assert_eq!((list.count, list.more), (i64::from(count), false));
+
         let page =
             read(pb::RangeRequest { limit: i64::from(count) - 1, ..all.clone() }).await.expect("a page");
         assert_eq!((page.kvs.len() as i64, page.count, page.more), (list.count - 1, list.count, true));
         assert_eq!(page.header, list.header);
+
         // An answer that cannot be split may take the whole memory budget, if there is no other limit.
         let descending = pb::range_request::SortOrder::Descend as i32;
         match read(pb::RangeRequest { sort_order: descending, ..all }).await {
@@ -276,6 +288,7 @@ async fn keep_alives_are_answered_one_by_one() {
     let granted =
         served.lease().lease_grant(pb::LeaseGrantRequest { ttl: 60, id: -5 }).await.expect("a lease");
     assert_eq!((granted.get_ref().id, granted.get_ref().ttl), (-5, 60));
+
     let (requests, stream) = mpsc::channel(16);
     let mut answers =
         served.lease().lease_keep_alive(ReceiverStream::new(stream)).await.expect("a stream").into_inner();
@@ -285,11 +298,13 @@ async fn keep_alives_are_answered_one_by_one() {
         assert_eq!((answer.id, answer.ttl), (id, ttl));
         assert!(answer.header.is_some());
     }
+
     drop(requests);
     assert!(next(&mut answers).await.expect("a clean end").is_none());
     let unknown = pb::LeaseTimeToLiveRequest { id: 77, keys: true };
     let unknown = served.lease().lease_time_to_live(unknown).await.expect("an answer").into_inner();
     assert_eq!((unknown.id, unknown.ttl, unknown.granted_ttl), (77, -1, 0));
+
     let leases =
         served.lease().lease_leases(pb::LeaseLeasesRequest {}).await.expect("the leases").into_inner();
     assert_eq!(leases.leases, [pb::LeaseStatus { id: -5 }]);
@@ -306,11 +321,13 @@ async fn streams_end_as_unavailable_when_the_node_stops() {
     let mut health = HealthClient::new(served.front.clone());
     let mut health = health.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
     assert_eq!(next(&mut health).await.expect("no error").expect("an answer").status, 1);
+
     let stopping = tokio::spawn(served.node.shutdown());
     let stopped = refusal(Code::Unavailable, "etcdserver: server stopped");
     assert_eq!(refused(next(&mut watch).await), stopped);
     assert_eq!(refused(next(&mut keep_alives).await), stopped);
     assert_eq!(refused(next(&mut health).await), stopped);
+
     tokio::time::timeout(PATIENCE, stopping).await.expect("in time").expect("no panic");
     let mut kv = KvClient::new(served.front);
     assert_eq!(refused(kv.put(pb::PutRequest { key: bytes("k"), ..Default::default() }).await), stopped);
@@ -381,6 +398,7 @@ async fn range_streams_and_their_refusals_with_etcds_texts() {
         let answer = served.kv().range_stream(request).await.map(|_| ());
         assert_eq!(refused(answer), refusal(code, text));
     }
+
     let later = pb::RangeRequest { revision: 99, ..all() };
     let mut stream = served.kv().range_stream(later).await.expect("a stream").into_inner();
     let future = "etcdserver: mvcc: required revision is a future revision";
@@ -397,15 +415,18 @@ async fn alarms_are_raised_listed_and_cleared_one_by_one() {
         assert!(answer.header.is_some_and(|header| header.revision > 0 && header.member_id != 0));
         Ok(answer.alarms.iter().map(|it| (it.member_id, it.alarm)).collect::<Vec<_>>())
     };
+
     let get = 0;
     let activate = 1;
     let deactivate = 2;
     let nothing: Result<Vec<(u64, i32)>, Status> = ask(get, 0, 0).await;
     assert_eq!(nothing.expect("listed"), []);
     assert_eq!(ask(activate, 7, 0).await.expect("no alarm is no change"), []);
+
     for _ in 0..2 {
         assert_eq!(ask(activate, 7, 1).await.expect("raised"), [(7, 1)]);
     }
+
     ask(activate, 8, 1).await.expect("raised");
     ask(activate, 0, 1).await.expect("raised");
     ask(activate, 7, 2).await.expect("raised");
@@ -414,12 +435,15 @@ async fn alarms_are_raised_listed_and_cleared_one_by_one() {
     assert_eq!(ask(get, 0, 9).await.expect("no such kind"), []);
     assert_eq!(ask(deactivate, 9, 1).await.expect("there is no member 9"), []);
     assert_eq!(ask(deactivate, 7, 2).await.expect("cleared"), [(7, 2)]);
+
     for no_alarm in [0, 9, -1] {
         assert_eq!(ask(deactivate, 7, no_alarm).await.expect("none was raised"), []);
     }
+
     for (action, alarm) in [(7, 0), (-1, 1), (1, 9), (1, -1)] {
         assert_eq!(refused(ask(action, 7, alarm).await).0, Code::InvalidArgument, "{action} {alarm}");
     }
+
     let put = pb::PutRequest { key: bytes("k"), ..Default::default() };
     let space = refusal(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
     assert_eq!(refused(served.kv().put(put).await), space);
@@ -454,16 +478,19 @@ async fn upkeep_answers_as_etcd_does() {
     ] {
         assert_eq!(refused(maintenance.downgrade(request).await), refusal(code, text));
     }
+
     for action in [2, 0, 1] {
         let answer = maintenance.downgrade(ask(action, "3.5")).await.expect("it can").into_inner();
         assert_eq!((answer.version.as_str(), answer.header.map(|it| it.revision)), ("3.7", Some(2)));
     }
+
     let running = refusal(Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress");
     assert_eq!(refused(maintenance.downgrade(ask(0, "3.5")).await), running);
     let status = maintenance.status(pb::StatusRequest {}).await.expect("answered").into_inner();
     let info = status.downgrade_info.expect("always there");
     assert_eq!((info.enabled, info.target_version.as_str()), (true, "3.5.0"));
     assert_eq!(status.db_size_quota, 2 << 30);
+
     // An earlier version can read the data once they are flushed.
     let begun = std::time::Instant::now();
     while maintenance.status(pb::StatusRequest {}).await.expect("answered").into_inner().storage_version
@@ -487,6 +514,7 @@ async fn a_snapshot_is_a_file_and_its_hash() {
         file.extend_from_slice(&part.blob);
         remaining.push((file.len() as u64 + part.remaining_bytes, part.remaining_bytes));
     }
+
     let (last, parts) = remaining.split_last().expect("parts");
     assert_eq!(last.1, 0);
     assert!(parts.len() > 3 && parts.iter().all(|part| part.0 + 32 == last.0), "{remaining:?}");
@@ -517,6 +545,7 @@ async fn refusals_of_locks_and_elections_are_unknown_with_the_text() {
     assert_eq!(refused(elections.leader(who()).await), refusal(Code::Unknown, "election: no leader"));
     let missing = refusal(Code::Unknown, "\"leader\" field must be provided");
     assert_eq!(refused(elections.resign(v3electionpb::ResignRequest::default()).await), missing);
+
     let proclaim = |leader| v3electionpb::ProclaimRequest { leader, value: bytes("v") };
     assert_eq!(refused(elections.proclaim(proclaim(None)).await), missing);
     let campaign = v3electionpb::CampaignRequest { name: throne.clone(), lease: 0, value: bytes("me") };
@@ -526,6 +555,7 @@ async fn refusals_of_locks_and_elections_are_unknown_with_the_text() {
         (leader.name.as_ref(), leader.rev, won.header.map(|it| it.revision)),
         (&b"throne"[..], 4, Some(4))
     );
+
     let stale = v3electionpb::LeaderKey { rev: leader.rev + 1, ..leader.clone() };
     assert_eq!(
         refused(elections.proclaim(proclaim(Some(stale))).await),
@@ -556,6 +586,7 @@ async fn garbage_and_deep_nesting_are_errors_and_the_node_lives() {
         (code, text.as_str()),
         (Code::InvalidArgument, "etcdserver: too many operations in txn request")
     );
+
     // The message ends before its announced length.
     let body = http_body_util::Full::new(bytes::Bytes::from_static(b"\0\0\0\x10\0garbage"));
     let request = http::Request::post("/etcdserverpb.KV/Put").header("content-type", "application/grpc");

@@ -13,6 +13,7 @@ async fn the_accept_loop_outlives_a_full_file_table() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = Some(open + 20);
     setrlimit(Resource::Nofile, limit).expect("lowered");
+
     let mut held = Vec::new();
     loop {
         match TcpStream::connect(served.addrs[0]).await {
@@ -23,6 +24,7 @@ async fn the_accept_loop_outlives_a_full_file_table() {
             }
         }
     }
+
     assert!(held.len() >= 10);
     // Leaves one file descriptor for our connection, and none for the server to accept it.
     held.pop();

@@ -52,6 +52,7 @@ async fn a_healthy_member() {
     let addr = node.client_addrs()[0];
     let ready =
         "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
+
     let cases = [
         ("/health", r#"{"health":"true","reason":""}"#),
         ("/health?serializable=true&exclude=NOSPACE", r#"{"health":"true","reason":""}"#),
@@ -68,11 +69,13 @@ async fn a_healthy_member() {
         ),
         ("/readyz/non_learner", "ok\n"),
     ];
+
     for (path, body) in cases {
         let answer = ask(addr, "GET", path).await;
         assert_eq!((answer.status, answer.body.as_str()), (200, body), "{path}");
         assert_eq!(answer.header("content-type"), Some(PLAIN), "{path}");
     }
+
     let version = ask(addr, "GET", "/version").await;
     assert_eq!(version.body, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
     assert_eq!(version.header("content-type"), Some("application/json"));
@@ -80,6 +83,7 @@ async fn a_healthy_member() {
         let answer = ask(addr, "GET", path).await;
         assert_eq!((answer.status, answer.body.as_str()), (404, "404 page not found\n"), "{path}");
     }
+
     for path in ["/health", "/livez", "/readyz/non_learner", "/version"] {
         let answer = ask(addr, "POST", path).await;
         assert_eq!((answer.status, answer.body.as_str()), (405, "Method Not Allowed\n"), "{path}");
@@ -99,6 +103,7 @@ async fn alarms_make_a_member_ill_unless_they_are_excluded() {
         let change = AlarmChange::Activate { member: 7, kind };
         node.client().change_alarm(&Caller::default(), Some(change)).await.expect("raised");
     };
+
     raise(AlarmKind::NoSpace).await;
     let full = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
     let well = r#"{"health":"true","reason":""}"#;
@@ -106,14 +111,17 @@ async fn alarms_make_a_member_ill_unless_they_are_excluded() {
         let answer = ask(addr, "GET", path).await;
         (answer.status, answer.body)
     };
+
     assert_eq!(status_and_body("/health").await, (503, full.to_owned()));
     assert_eq!(status_and_body("/health?serializable=true").await, (503, full.to_owned()));
     assert_eq!(status_and_body("/health?exclude=NOSPACE").await, (200, well.to_owned()));
     assert_eq!(status_and_body("/readyz").await.0, 200, "a full member can be read");
+
     raise(AlarmKind::Corrupt).await;
     let corrupt = "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n";
     assert_eq!(status_and_body("/health?exclude=NOSPACE").await, (503, corrupt.to_owned()));
     assert_eq!(status_and_body("/health?exclude=NOSPACE&exclude=CORRUPT").await, (200, well.to_owned()));
+
     let (status, body) = status_and_body("/readyz").await;
     assert!(status == 503 && body.contains("[-]data_corruption failed: alarm activated: CORRUPT"), "{body}");
     assert_eq!(status_and_body("/readyz?exclude=data_corruption").await.0, 200);
@@ -127,6 +135,7 @@ async fn a_member_that_has_stopped_is_not_healthy() {
     let node = node(dir.path()).await;
     let client = node.client();
     node.shutdown().await;
+
     let app = bramble_server::http::routes(client);
     for (path, line) in [
         ("/livez", "[-]serializable_read failed: "),
@@ -154,17 +163,20 @@ async fn wear_is_served_where_metrics_are() {
         listen_metrics: vec![format!("http://{metrics}").parse().expect("a URL")],
         ..Config::default()
     };
+
     let node = Node::builder().config(config).build().await.expect("started");
     node.ready(Duration::from_secs(20)).await.expect("ready");
     let key = "/registry/pods/default/web".to_owned();
     let put = bramble_store::types::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
     node.client().put(&Caller::default(), put).await.expect("answered");
+
     for addr in [node.client_addrs()[0], metrics] {
         let answer = ask(addr, "GET", "/debug/wear").await;
         assert_eq!(answer.status, 200, "{addr}: {}", answer.body);
         assert_eq!(answer.header("content-type"), Some("application/json; charset=utf-8"));
         let json: serde_json::Value = serde_json::from_str(&answer.body).expect("JSON");
         let keys: Vec<&str> = json.as_object().expect("an object").keys().map(String::as_str).collect();
+
         let wanted = [
             "date",
             "device",
@@ -175,6 +187,7 @@ async fn wear_is_served_where_metrics_are() {
             "top_prefixes",
             "windows",
         ];
+
         assert_eq!(keys, wanted, "{json:#}");
         assert_eq!(json["windows"]["today"]["writes"], 1);
         assert_eq!(json["top_prefixes"][0]["prefix"], "/registry/pods/");

@@ -27,6 +27,7 @@ async fn http1_and_http2_on_one_port() {
     )
     .await
     .expect("HTTP/2");
+
     tokio::spawn(connection);
     for (content_type, from) in [("text/plain", "http says hello"), ("application/grpc", "rpc says hello")] {
         let request = http::Request::get("http://host/hello").header("content-type", content_type);
@@ -35,11 +36,13 @@ async fn http1_and_http2_on_one_port() {
         let body = http_body_util::BodyExt::collect(answer.into_body()).await.expect("a body").to_bytes();
         assert_eq!(body, from);
     }
+
     // gRPC needs HTTP/2. Other requests with its content type count as HTTP, with all checks for that.
     let mut stream = served.connect().await;
     let request =
         b"GET /hello HTTP/1.1\r\nhost: h\r\ncontent-type: application/grpc\r\nconnection: close\r\n\r\n";
     stream.write_all(request).await.expect("sent");
+
     let answer = String::from_utf8_lossy(&read_all(&mut stream).await).into_owned();
     assert!(answer.ends_with("http says hello"), "{answer}");
     served.stop().await;
@@ -55,6 +58,7 @@ async fn probes_and_http_have_listeners_of_their_own() {
         ask(served.connect().await, "/hello").await.starts_with("HTTP/1.1 404"),
         "HTTP has left the gRPC port"
     );
+
     let http = TcpStream::connect(served.http_addrs[0]).await.expect("connected");
     assert!(ask(http, "/hello").await.ends_with("http says hello"));
     let probes = TcpStream::connect(served.metrics_addrs[0]).await.expect("connected");
@@ -91,16 +95,19 @@ async fn unix_sockets_with_the_odd_suffix() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("kine.sock:12379");
     let url = format!("unix://{}", path.display());
+
     // A crashed process leaves such a socket behind.
     drop(UnixListener::bind(&path).expect("bound"));
     let served = serve(&listening(&url));
     let answer = ask(UnixStream::connect(&path).await.expect("connected"), "/hello").await;
     assert!(answer.ends_with("http says hello"));
+
     // Another process answers, so the socket is in use.
     let error = Listeners::bind(&listening(&url)).err().expect("refused").to_string();
     assert!(error.contains("another process is listening"), "{error}");
     served.stop().await;
     assert!(!path.exists(), "the file goes with the listener");
+
     std::fs::write(&path, "precious").expect("written");
     let error = Listeners::bind(&listening(&url)).err().expect("refused").to_string();
     assert!(error.contains("is not a socket"), "{error}");
@@ -146,15 +153,18 @@ async fn of_too_many_silent_connections_the_oldest_is_closed() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum.map_or(Some(4096), |most| Some(most.min(4096)));
     setrlimit(Resource::Nofile, files).expect("a process may have as many files as it was given");
+
     let served = serve(&listening("http://127.0.0.1:0"));
     let mut silent = Vec::new();
     for _ in 0..896 {
         silent.push(served.connect().await);
     }
+
     let begun = Instant::now();
     assert!(ask(served.connect().await, "/hello").await.ends_with("http says hello"), "a newcomer is served");
     assert_eq!(read_all(&mut silent[0]).await, b"", "closed for it");
     assert!(begun.elapsed() < Duration::from_secs(5), "not because it was silent for too long");
+
     // The other connections still work, and so do new ones.
     for stream in &mut silent[1..3] {
         send(stream, "/hello").await;
@@ -173,6 +183,7 @@ async fn stopping_ends_open_streams_in_time() {
     let mut buffer = [0; 12];
     watching.read_exact(&mut buffer).await.expect("it has begun");
     assert_eq!(&buffer, b"HTTP/1.1 200");
+
     let begun = Instant::now();
     let addr = served.addrs[0];
     served.stop().await;

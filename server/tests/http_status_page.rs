@@ -33,6 +33,7 @@ async fn start(dir: &std::path::Path, status_page: bool) -> (Node, SocketAddr) {
         status_page,
         ..Config::default()
     };
+
     let node = Node::builder().config(config).build().await.expect("started");
     node.ready(Duration::from_secs(60)).await.expect("ready");
     (node, metrics)
@@ -52,17 +53,20 @@ async fn the_page_is_for_everybody_and_its_data_for_root() {
         assert_eq!((status, &json["verdict"]["text"]), (200, &"All is well".into()), "{json:#}");
         assert_eq!((&json["members"][0]["role"], &json["keys"]), (&"leader".into(), &0.into()), "{json:#}");
     }
+
     let client = node.client();
     let everybody = Caller::default();
     for name in ["root", "ann"] {
         let password = NewPassword::Plain("secret".into());
         client.user_add(&everybody, name, password).await.expect("added");
     }
+
     client.user_grant_role(&everybody, "root", "root").await.expect("granted");
     client.auth_enable(&everybody).await.expect("enabled");
     let token = async |name| client.authenticate(&everybody, name, "secret").await.expect("a token").body;
     let root = token("root").await;
     let ann = token("ann").await;
+
     for (header, wanted) in [
         (String::new(), 400),
         ("authorization: nonsense\r\n".to_owned(), 401),
@@ -83,6 +87,7 @@ async fn an_alarm_just_after_the_first_start_is_an_event() {
     let client = node.client();
     let raise = AlarmChange::Activate { member: client.header().member_id, kind: AlarmKind::NoSpace };
     client.change_alarm(&Caller::default(), Some(raise)).await.expect("raised");
+
     let is_listed = async {
         loop {
             let (_, _, body) = get(metrics, "/status.json", "").await;

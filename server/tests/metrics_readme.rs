@@ -64,6 +64,7 @@ async fn the_manual_has_all_metrics_and_no_others() {
         keep: "1".parse().expect("a rule"),
         bytes_per_s: None,
     };
+
     let config = Config {
         backup: Some(backup),
         remote_backup: Some(remote),
@@ -73,6 +74,7 @@ async fn the_manual_has_all_metrics_and_no_others() {
     let node = Node::builder().config(config).data_dir(dir.path().join("data")).in_process_only();
     let node = node.build().await.expect("the node starts");
     node.ready(Duration::from_secs(20)).await.expect("the node gets ready");
+
     let served = served(&node.metrics_text());
     node.shutdown().await;
     let documented = documented();
@@ -81,6 +83,7 @@ async fn the_manual_has_all_metrics_and_no_others() {
             documented.get(name).unwrap_or_else(|| panic!("docs/metrics.md: no row for {name}"));
         assert_eq!(described, family, "{name}");
     }
+
     for (name, (_, may_be_empty)) in &documented {
         assert!(*may_be_empty || served.contains_key(name), "docs/metrics.md: the member has no {name}");
     }

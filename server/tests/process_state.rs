@@ -39,6 +39,7 @@ async fn run_cluster(dir: &Path) {
         private_key_file: Some(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys/hmac.secret")),
         ttl: Duration::from_secs(300),
     });
+
     let member = |name: &str| {
         let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let builder = Node::builder().config(config.clone()).name(name).data_dir(dir.join(name));
@@ -46,6 +47,7 @@ async fn run_cluster(dir: &Path) {
     };
     let a = member("a").build().await.expect("the node starts");
     a.ready(PATIENCE).await.expect("the node gets ready");
+
     let b = member("b").join(a.invite().await.expect("invited")).build().await.expect("the node joins");
     a.client().put("k", "v").await.expect("written");
     a.client().defragment(&Caller::default()).await.expect("defragmented");
@@ -83,12 +85,15 @@ fn a_member_changes_nothing_process_wide() {
         assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
         return;
     }
+
     // glibc installs handlers of its own with the first thread.
     std::thread::spawn(|| {}).join().expect("no panic");
+
     // A soft limit below the hard one, so that raising it would show.
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let lower = rustix::process::Rlimit { current: files.maximum.map(|most| most - 1), ..files };
     rustix::process::setrlimit(rustix::process::Resource::Nofile, lower).expect("a lower limit");
+
     let previous = std::panic::take_hook();
     let hook: Box<dyn Fn(&std::panic::PanicHookInfo<'_>) + Send + Sync> =
         Box::new(move |panic| previous(panic));

@@ -73,6 +73,7 @@ impl Ca {
             reason_code: None,
             invalidity_date: None,
         };
+
         let params = CertificateRevocationListParams {
             this_update: rcgen::date_time_ymd(2020, 1, 1),
             next_update: day(1),
@@ -136,6 +137,7 @@ fn trusting(
         .with_protocol_versions(versions)
         .expect("versions")
         .with_root_certificates(roots);
+
     let mut config = match own {
         Some(pair) => {
             let key = PrivateKeyDer::try_from(pair.key.serialize_der()).expect("a key");
@@ -196,6 +198,7 @@ async fn client_certificates() {
     tls.trusted_ca_file = Some(files.write("ca.crt", &ca.pem));
     tls.crl_file = Some(files.write("crl.pem", &ca.revoke(77)));
     tls.client_auth = true;
+
     let served = serve(&config(tls));
     let purpose = ExtendedKeyUsagePurpose::ClientAuth;
     let cases = [
@@ -205,6 +208,7 @@ async fn client_certificates() {
         ("revoked", Some(ca.sign(77, purpose)), false),
         ("a server's", Some(ca.server()), false),
     ];
+
     for (what, own, expected) in cases {
         for version in BOTH {
             let got_in = gets_in(&served, client(&ca, own.as_ref(), &[], &[*version])).await;
@@ -219,6 +223,7 @@ async fn certificates_made_out_to_a_host_name() {
     let ca = Ca::new();
     let files = Files::new();
     let own = ca.sign(2, ExtendedKeyUsagePurpose::ClientAuth);
+
     // The test's certificates are valid for localhost and 127.0.0.1.
     let cases = [
         (&["localhost"][..], true),
@@ -227,6 +232,7 @@ async fn certificates_made_out_to_a_host_name() {
         (&["elsewhere.test"], false),
         (&["10.0.0.1"], false),
     ];
+
     for (hostnames, expected) in cases {
         let mut tls = files.server(&ca.server());
         tls.trusted_ca_file = Some(files.write("ca.crt", &ca.pem));
@@ -239,6 +245,7 @@ async fn certificates_made_out_to_a_host_name() {
         }
         served.stop().await;
     }
+
     let mut tls = files.server(&ca.server());
     tls.trusted_ca_file = Some(files.write("ca.crt", &ca.pem));
     tls.client_auth = true;
@@ -254,6 +261,7 @@ async fn a_certificate_names_its_user_where_it_is_meant_to() {
     let mut tls = files.server(&ca.server());
     tls.trusted_ca_file = Some(files.write("ca.crt", &ca.pem));
     tls.client_auth = true;
+
     let ann = ca.sign_for(2, ExtendedKeyUsagePurpose::ClientAuth, Some("ann"));
     let nameless = ca.sign_for(3, ExtendedKeyUsagePurpose::ClientAuth, None);
     for (names_users, own, who) in [(true, &ann, "ann"), (true, &nameless, "nobody"), (false, &ann, "nobody")]
@@ -273,12 +281,14 @@ async fn versions_and_suites_can_be_narrowed() {
     let files = Files::new();
     let mut tls = files.server(&ca.server());
     tls.version_min = TlsVersion::V1_3;
+
     let served = serve(&config(tls.clone()));
     assert!(!gets_in(&served, client(&ca, None, &[], &[&rustls::version::TLS12])).await);
     assert!(gets_in(&served, client(&ca, None, &[], &[&rustls::version::TLS13])).await);
     served.stop().await;
     tls.version_min = TlsVersion::V1_2;
     tls.version_max = TlsVersion::V1_2;
+
     // The first is named without its hash in Go, and rustls does not have the second.
     tls.cipher_suites =
         vec!["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305".into(), "TLS_RSA_WITH_AES_128_CBC_SHA".into()];
@@ -286,6 +296,7 @@ async fn versions_and_suites_can_be_narrowed() {
     let stream = connect(&served, client(&ca, None, &[], BOTH)).await.expect("a handshake");
     let suite = stream.get_ref().1.negotiated_cipher_suite().expect("a suite").suite();
     assert_eq!(format!("{suite:?}"), "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256");
+
     served.stop().await;
     tls.cipher_suites = vec!["nonsense".into()];
     assert!(Listeners::bind(&config(tls)).err().expect("refused").to_string().contains("nonsense"));
@@ -306,10 +317,12 @@ async fn a_renewal_that_keeps_size_and_time_is_noticed() {
         }
         tls
     };
+
     let served = serve(&config(install(&ca.server())));
     let renewed = ca.server();
     install(&renewed);
     tokio::time::sleep(Duration::from_millis(1100)).await;
+
     let stream = connect(&served, client(&ca, None, &[], BOTH)).await.expect("a handshake");
     assert_eq!(stream.get_ref().1.peer_certificates().expect("a certificate")[0], *renewed.cert.der());
     drop(stream);
@@ -325,14 +338,17 @@ async fn changed_files_serve_the_next_handshake() {
         stream.get_ref().1.peer_certificates().expect("a certificate")[0].clone()
     };
     let old = connect(&served, client(&ca, None, &[], BOTH)).await.expect("a handshake");
+
     // A new certificate without its key: the server keeps using the old pair.
     let renewed = ca.server();
     files.write("server.crt", &renewed.cert.pem());
     tokio::time::sleep(Duration::from_millis(1100)).await;
+
     let still = connect(&served, client(&ca, None, &[], BOTH)).await.expect("a handshake");
     assert_eq!(subject(&still), subject(&old));
     files.write("server.key", &renewed.key.serialize_pem());
     let deadline = SystemTime::now() + Duration::from_secs(10);
+
     loop {
         let stream = connect(&served, client(&ca, None, &[], BOTH)).await.expect("a handshake");
         if subject(&stream) == *renewed.cert.der() {
@@ -358,10 +374,12 @@ async fn a_server_signs_its_own_certificate() {
         self_signed: Some(own),
         ..ClientTls::default()
     };
+
     let root = || CertificateDer::from_pem_file(&cert_file).expect("a certificate");
     let served = serve(&config(tls.clone()));
     let first = root();
     assert!(gets_in(&served, trusting(first.clone(), None, &[], BOTH)).await);
+
     served.stop().await;
     let served = serve(&config(tls.clone()));
     assert_eq!(root(), first, "a start takes what is there");
@@ -371,10 +389,12 @@ async fn a_server_signs_its_own_certificate() {
         .open(&cert_file)
         .and_then(|file| file.set_modified(long_ago))
         .expect("a time");
+
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert!(!gets_in(&served, trusting(first.clone(), None, &[], BOTH)).await, "it was made anew");
     assert!(gets_in(&served, trusting(root(), None, &[], BOTH)).await);
     served.stop().await;
+
     // A power failure can leave them like this.
     files.write("made/key.pem", &Ca::new().server().key.serialize_pem());
     let served = serve(&config(tls));
@@ -405,6 +425,7 @@ fn wrong_files_are_named() {
         text.contains("does not match") && names(&text, &other_key) && names(&text, &good.cert_file),
         "{text}"
     );
+
     let missing = PathBuf::from("/nonexistent/server.crt");
     assert!(names(&refused(ClientTls { cert_file: missing.clone(), ..good.clone() }), &missing));
     let junk = files.write("junk.pem", "junk");
@@ -414,6 +435,7 @@ fn wrong_files_are_named() {
         let text = refused(ClientTls { cert_file: cert.clone(), key_file: key.clone(), ..good.clone() });
         assert!(names(&text, wrong), "{text}");
     }
+
     for ca_file in [&junk, &broken, &missing] {
         let tls = ClientTls { trusted_ca_file: Some(ca_file.clone()), client_auth: true, ..good.clone() };
         assert!(names(&refused(tls), ca_file));

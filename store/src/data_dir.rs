@@ -219,10 +219,12 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
     if path.as_os_str().is_empty() || disk.exists(path).map_err(failed("check for", path))? {
         return Ok(());
     }
+
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     if let Some(parent) = parent {
         make_directories(disk, parent)?;
     }
+
     match disk.create_dir(path) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
         done => done.map_err(failed("create directory", path))?,
@@ -282,10 +284,12 @@ fn refuse_unfit(disk: &dyn Disk, path: &Path, names: &[String]) -> Result<(), Da
     if names.iter().any(|name| name == "FORMAT" || name == "IDENTITY") {
         return Ok(());
     }
+
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     if has("member") && !has(note::ETCD) && !member_folder::is_placeholder(disk, path) {
         return Err(DataDirError::Etcd { path: path.to_owned() });
     }
+
     // RocksDB would mix its files with any unrelated files in its directory. The log's path must be a directory, not a
     // regular file.
     let strange = |name: &&String| match name.as_str() {
@@ -293,6 +297,7 @@ fn refuse_unfit(disk: &dyn Disk, path: &Path, names: &[String]) -> Result<(), Da
         "log" => disk.list(&path.join(name)).is_err(),
         _ => false,
     };
+
     match names.iter().find(strange) {
         Some(name) => Err(DataDirError::Foreign { path: path.to_owned(), name: name.clone() }),
         None => Ok(()),
@@ -398,6 +403,7 @@ fn read_small(disk: &dyn Disk, path: &Path) -> Result<String, DataDirError> {
         let what = format!("unexpected size of {bytes} bytes");
         return Err(DataDirError::Damaged { path: path.to_owned(), what });
     }
+
     let mut buf = vec![0; bytes as usize];
     file.read_at(0, &mut buf).map_err(failed("read", path))?;
     String::from_utf8(buf).map_err(|_| DataDirError::Damaged {

@@ -109,12 +109,14 @@ mod tests {
         for (start, end) in [("a", "c"), ("x", ""), ("c", "d"), ("m", "n"), ("b", "o"), ("z", "a")] {
             set.insert(&range(start, end));
         }
+
         assert_eq!(set.len(), 2, "{set:?}");
         for (key, inside) in
             [("a", true), ("n", true), ("o", false), ("x", true), ("x\0", false), ("A", false)]
         {
             assert_eq!(set.contains(key.as_bytes()), inside, "{key}");
         }
+
         set.insert(&range("y", "\0"));
         assert!(set.contains(b"zz") && !set.contains(b"w"));
         let mut other = KeySet::default();

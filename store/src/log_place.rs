@@ -104,6 +104,7 @@ impl LogPlace {
             label.map_or(format_options.unit_bytes, |label| label.unit_bytes),
             options,
         )?;
+
         let mut moved = 0;
         let partition = match (&recorded, label) {
             (Some(Recorded::Partition(id, _)), found) => {
@@ -122,6 +123,7 @@ impl LogPlace {
                 partition
             }
         };
+
         note_partition(&*disk, dir.path(), recorded.as_ref(), &partition)?;
         remove_segments(&*disk, &dir.log_path())?;
         Ok(LogPlace { moved, ..LogPlace::on(partition, options) })
@@ -174,6 +176,7 @@ fn fit(
     while needed(segment_bytes) > claimed.bytes() && segment_bytes / 2 >= SEGMENT_BYTES_MIN {
         segment_bytes /= 2;
     }
+
     let needed = needed(segment_bytes);
     if needed > claimed.bytes() {
         return Err(PlaceError::TooSmall { path: device.to_owned(), bytes: claimed.bytes(), needed });
@@ -206,6 +209,7 @@ fn recorded(disk: &dyn Disk, dir: &Path) -> Result<Option<Recorded>, PlaceError>
         );
         DataDirError::Damaged { path: dir.join(PLACE), what }
     };
+
     let text = match note::read(disk, dir, PLACE) {
         Ok(Some(text)) => text,
         Ok(None) => return Ok(None),
@@ -263,9 +267,11 @@ fn label_of(claimed: &Claimed, device: &Path, dir: &Path, ids: Ids) -> Result<Op
         Contents::Damaged { what } => return Err(PlaceError::Damaged { path, what }),
         Contents::Foreign { what } => return Err(PlaceError::Occupied { path, what }),
     };
+
     if label.owner == owner(ids) {
         return Ok(Some(label));
     }
+
     let Owner { member, instance, .. } = label.owner;
     let dir = dir.to_owned();
     Err(PlaceError::Others { path, member, instance, dir, own_instance: ids.instance })
@@ -303,6 +309,7 @@ fn move_log(disk: &dyn Disk, dir: &Path, partition: &Partition) -> Result<usize,
         let bytes = file.len().map_err(failed("read", &path))?;
         files.push((name, path, file, bytes));
     }
+
     let unit_bytes = u64::from(partition.label().unit_bytes);
     let needed: u64 = files.iter().map(|(.., bytes)| bytes.next_multiple_of(unit_bytes)).sum();
     if needed > partition.capacity_bytes() {
@@ -310,6 +317,7 @@ fn move_log(disk: &dyn Disk, dir: &Path, partition: &Partition) -> Result<usize,
         let bytes = partition.capacity_bytes() + unit_bytes;
         return Err(PlaceError::TooSmall { path, bytes, needed: needed + unit_bytes });
     }
+
     let moved = files.len();
     for (name, path, from, bytes) in files {
         let to_path = partition.path().join(name);

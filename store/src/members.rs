@@ -186,6 +186,7 @@ pub fn encode_with_witness(members: &Members, witness: Option<&Witness>) -> Byte
     let joining = version > 1 || witness.is_some() || members.peers.values().any(|peer| peer.joining);
     let mut out = vec![if joining { FORMAT_JOINING } else { FORMAT }];
     let incarnation = (version >= INCARNATION_SINCE || witness.is_some()).then(|| members.incarnation());
+
     if version > 1 || witness.is_some() {
         out = vec![match (witness, incarnation) {
             (Some(_), _) => FORMAT_WITNESS,
@@ -194,10 +195,12 @@ pub fn encode_with_witness(members: &Members, witness: Option<&Witness>) -> Byte
         }];
         put_len(&mut out, version as usize);
     }
+
     if let Some(Incarnation { id, replaces }) = incarnation {
         out.extend_from_slice(&id.to_be_bytes());
         out.extend_from_slice(&replaces.to_be_bytes());
     }
+
     put_len(&mut out, members.voters.len());
     for set in &members.voters {
         put_len(&mut out, set.len());
@@ -205,6 +208,7 @@ pub fn encode_with_witness(members: &Members, witness: Option<&Witness>) -> Byte
             out.extend_from_slice(&id.to_be_bytes());
         }
     }
+
     put_len(&mut out, members.peers.len());
     for (id, peer) in &members.peers {
         out.extend_from_slice(&id.to_be_bytes());
@@ -219,6 +223,7 @@ pub fn encode_with_witness(members: &Members, witness: Option<&Witness>) -> Byte
             out.extend_from_slice(&peer.start.to_be_bytes());
         }
     }
+
     if let Some(witness) = witness {
         witness.put(&mut out);
     }
@@ -246,6 +251,7 @@ pub fn decode_with_witness(bytes: &[u8]) -> Result<(Members, Option<Witness>), &
         FORMAT_VERSION | FORMAT_INCARNATION | FORMAT_WITNESS => (true, rest.varint()?),
         _ => return Err(NEWER),
     };
+
     let version = u32::try_from(version).ok().filter(|version| *version <= STATE_VERSION).ok_or(NEWER)?;
     let has_incarnation = format >= FORMAT_INCARNATION;
     let incarnation = if has_incarnation {
@@ -253,11 +259,13 @@ pub fn decode_with_witness(bytes: &[u8]) -> Result<(Members, Option<Witness>), &
     } else {
         Incarnation::default()
     };
+
     let mut members = Members::default();
     for _ in 0..rest.len()? {
         let count = rest.len()?;
         members.voters.push((0..count).map(|_| rest.number()).collect::<Result<_, _>>()?);
     }
+
     for _ in 0..rest.len()? {
         let id = rest.number()?;
         let peer = Peer {
@@ -350,6 +358,7 @@ mod tests {
             client_urls: vec![format!("http://10.0.0.{n}:2379"), "unix:///run/b.sock".into()],
             ..Peer::default()
         };
+
         Members {
             voters: vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])],
             peers: (1..=4).map(|n| (n, peer(n))).collect(),
@@ -373,6 +382,7 @@ mod tests {
         let bytes = encode(&agreed);
         assert_eq!(bytes[..2], [3, 2]);
         assert_eq!(decode(&bytes), Ok(agreed.clone()));
+
         // A member that is added later does not state a version, but must understand it.
         agreed.peers.get_mut(&4).expect("it is there").version = 0;
         assert_eq!((encode(&agreed), agreed.version()), (bytes.clone(), 2));
@@ -388,17 +398,21 @@ mod tests {
             .peers
             .values_mut()
             .for_each(|peer| (peer.version, peer.incarnation, peer.start) = (3, first, 9));
+
         let bytes = encode(&agreed);
         assert_eq!(bytes[..18], [&[4, 3, 0, 0, 0, 0, 0, 0, 0, 7][..], &[0; 8]].concat());
         assert_eq!(decode(&bytes), Ok(agreed.clone()));
+
         // A member that is added later does not know the incarnation yet.
         let added = agreed.peers.get_mut(&4).expect("it is there");
         added.version = 0;
         added.incarnation = Incarnation::default();
         assert_eq!((encode(&agreed), agreed.incarnation()), (bytes, first));
+
         let second = Incarnation::new(0, Some(first));
         assert_eq!(second, Incarnation { id: 1, replaces: 7 });
         assert_eq!(Incarnation::new(8, Some(Incarnation::default())).replaces, Incarnation::UNKNOWN);
+
         // A downgrade removes the incarnation.
         agreed.peers.values_mut().for_each(|peer| peer.version = 1);
         assert_eq!((encode(&agreed)[0], agreed.incarnation()), (1, Incarnation::default()));

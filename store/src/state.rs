@@ -75,6 +75,7 @@ impl<V: Read> State<'_, V> {
         if self.rows.bytes() >= self.batch_bytes_max {
             self.early.between_entries(&mut self.rows, &self.meta)?;
         }
+
         let mut request = None;
         let mut op = None;
         let outcome = match &entry.payload {
@@ -93,12 +94,14 @@ impl<V: Read> State<'_, V> {
                 self.command(entry.id, &command)
             }
         };
+
         let outcome = match outcome {
             Ok(reply) => Ok(reply),
             Err(ReadError::Refused(refusal)) => Err(refusal),
             Err(ReadError::Fatal(fatal)) => return Err(fatal),
         };
         self.meta.applied = Some(entry.id);
+
         let answers = &mut self.done.answers;
         answers.push(AppliedEntry { id: entry.id, request, op, outcome });
         Ok(&answers[answers.len() - 1])
@@ -121,6 +124,7 @@ impl<V: Read> State<'_, V> {
         if command.fence_term.is_some_and(|term| term != id.term) {
             return Err(Refusal::Overtaken.into());
         }
+
         self.meta.alarms.permit(&command.action)?;
         self.permit(command)?;
         match &command.action {
@@ -262,6 +266,7 @@ impl<V: Read> State<'_, V> {
             let token = token.clone();
             self.done.auth.push(AuthEffect::TokenAssigned { user, token });
         }
+
         let revision = self.meta.revision;
         let auth_revision = self.meta.auth.revision;
         Ok(Reply::Authenticated { revision, token, auth_revision })
@@ -299,6 +304,7 @@ impl<V: Read> State<'_, V> {
             floor: self.meta.floor,
             next: Revision { main: self.meta.revision + 1, sub: 0 },
         };
+
         let reply = body(&mut txn)?;
         let revision = txn.revision();
         self.meta.revision = revision;
@@ -322,6 +328,7 @@ fn perform<V: Read>(txn: &mut WriteTxn<'_, V>, op: &Op) -> Result<OpReply, ReadE
             Err(Fatal::Inconsistent("a nested transaction was passed as a single operation".into()).into())
         }
     };
+
     // A rejection at this point would leave the transaction partially applied.
     reply.map_err(|error| match error {
         ReadError::Refused(refusal) => Fatal::Inconsistent(format!(

@@ -78,6 +78,7 @@ impl StateMeta {
             None if is_empty(rows)? => return Ok(None),
             None => return Err(Fatal::Inconsistent("the engine has rows but no format version".into())),
         }
+
         let mut meta = StateMeta {
             membership: members::load(rows)?,
             alarms: Alarms::load(rows)?,
@@ -88,6 +89,7 @@ impl StateMeta {
         if let Some([revision]) = read(rows, REVISION)? {
             meta.revision = revision;
         }
+
         if let Some([floor]) = read(rows, FLOOR)? {
             meta.floor = floor;
         }
@@ -118,6 +120,7 @@ impl StateMeta {
         if *floor != before.floor {
             write(rows, FLOOR, [*floor]);
         }
+
         if *scrub != before.scrub {
             write(rows, SCRUB, [scrub.target, scrub.next.main, scrub.next.sub]);
         }
@@ -127,6 +130,7 @@ impl StateMeta {
         if *auth != before.auth {
             write(rows, AUTH, [i64::from(auth.enabled), auth.revision as i64]);
         }
+
         if *downgrade != before.downgrade {
             match downgrade {
                 Some(target) => rows.put(Family::Idx, meta_row(DOWNGRADE), target.clone()),

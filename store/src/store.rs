@@ -341,6 +341,7 @@ impl<E: Engine> Writer<E> {
             downgrade: member.downgrade.clone(),
             ..self.meta.clone()
         };
+
         for alarm in &member.alarms {
             meta.alarms.change(&mut rows, *alarm);
         }
@@ -453,6 +454,7 @@ impl<E: Engine> Writer<E> {
         if self.meta.scrub.is_done() {
             return Ok(Scrub::Idle);
         }
+
         let mut rows = self.staged();
         let mut meta = self.meta.clone();
         let erased = mvcc::scrub(&mut rows, &mut meta.scrub, &mut self.passed, rows_max.max(1))?;

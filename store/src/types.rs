@@ -160,6 +160,7 @@ impl KeyRange {
         while end.last() == Some(&0xff) {
             end.pop();
         }
+
         match end.last_mut() {
             None => KeyRange { start, end: RangeEnd::Open },
             Some(last) => {

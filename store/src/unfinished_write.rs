@@ -85,6 +85,7 @@ pub(crate) fn take_back<E: Engine>(engine: &E, revision: i64) -> Result<(), Fata
     if !state_meta::is_unfinished(&engine.view())? {
         return Ok(());
     }
+
     let main = revision.saturating_add(1);
     let mut last = Revision { main, sub: i64::MAX };
     loop {
@@ -92,6 +93,7 @@ pub(crate) fn take_back<E: Engine>(engine: &E, revision: i64) -> Result<(), Fata
         let mut rows = Staged::new(view.clone());
         let mut cursor = view.cursor_in(history_span(Revision { main, sub: 0 }, main));
         cursor.seek_back(&crate::codec::rows::rev_row(last, true))?;
+
         while let Some(row) = HistoryRow::at(&cursor)?.filter(|_| rows.bytes() < BATCH_BYTES) {
             let LeaseMove { key, from, to } =
                 mvcc::take_back(&mut rows, Bytes::copy_from_slice(row.key), row.at, row.tombstone)?;
@@ -101,10 +103,12 @@ pub(crate) fn take_back<E: Engine>(engine: &E, revision: i64) -> Result<(), Fata
             last = row.at;
             cursor.prev()?;
         }
+
         let is_done = cursor.row().is_none();
         if is_done {
             state_meta::stage_unfinished(&mut rows, false);
         }
+
         engine.write(rows.into_batch())?;
         if is_done {
             return Ok(());

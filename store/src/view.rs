@@ -139,6 +139,7 @@ impl<V: Read> ReadView<V> {
         let state_view = self.state_view();
         let verdicts = mvcc::verdicts(&state_view, request)?;
         mvcc::check_reads(&state_view, request, &verdicts)?;
+
         // `Err(None)` means that the memory budget was exceeded.
         let ran = mvcc::run(request, &verdicts, &mut |op| match op {
             Op::Range(range) => match state_view.range(range, budget) {
@@ -151,6 +152,7 @@ impl<V: Read> ReadView<V> {
                 Err(Some(writes.into()))
             }
         });
+
         match ran {
             Ok(reply) => Ok(Some(TxnReply { revision: state_view.revision, ..reply })),
             Err(None) => Ok(None),
@@ -384,13 +386,16 @@ pub(crate) fn permit<R: Read>(
         | Need::Read(_)
         | Need::Write(_) => return check.permit(origin, need),
     };
+
     if !check.status.enabled {
         return Ok(());
     }
+
     match check.root(origin) {
         Err(ReadError::Refused(_)) => {}
         done => return done,
     }
+
     // This takes one lookup for each permitted range that contains keys attached to the lease, regardless of the number
     // of keys.
     let mut unchecked = Some(Bytes::new());

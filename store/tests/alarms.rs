@@ -35,6 +35,7 @@ impl World {
             fence_term: None,
             action,
         };
+
         let bytes = codec::encode(&command);
         assert_eq!(codec::decode(bytes.clone()).expect("decodes"), command);
         let entry = Entry { id: LogId { term: 1, index: self.index }, payload: Payload::Command(bytes) };
@@ -67,6 +68,7 @@ fn the_quota_clears_its_own_alarm() {
     assert_eq!(world.listed(UNDER), []);
     assert_eq!(world.listed(OVER), [NOSPACE]);
     assert_eq!(world.raised(), (true, true));
+
     let put = Action::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
     assert_eq!(world.apply(put.clone()), Err(Refusal::NoSpace));
     world.reopen();

@@ -68,6 +68,7 @@ fn a_read_stops_soon_after_its_budget_ends() {
     let view = world.reader.view();
     let by_value = RangeRequest { target: SortTarget::Value, order: SortOrder::Descend, ..all() };
     let twice = TxnRequest { success: vec![Op::Range(all()), Op::Range(all())], ..TxnRequest::default() };
+
     for room in [0, 100, 5_000, 19 * VALUE_BYTES, 100 * VALUE_BYTES] {
         let asked = Cell::new(0);
         let lend = |bytes: usize| {
@@ -78,11 +79,13 @@ fn a_read_stops_soon_after_its_budget_ends() {
         let found = view.range_within(&all(), &lend).expect("read");
         assert_eq!(found.is_some(), fits, "budget of {room}");
         assert!(asked.get() <= room + 64 * 2 * VALUE_BYTES, "needs {} with a budget of {room}", asked.get());
+
         asked.set(0);
         assert_eq!(view.range_within(&by_value, &lend).expect("read").is_some(), fits, "budget of {room}");
         asked.set(0);
         assert_eq!(view.txn_within(&twice, &lend).expect("read").is_some(), fits, "budget of {room}");
     }
+
     // Keys without values take memory too.
     let keys = RangeRequest { detail: Detail::KeysOnly, ..all() };
     assert!(view.range_within(&keys, &|_| false).expect("read").is_none());
@@ -99,6 +102,7 @@ fn an_answer_left_out_changes_nothing_else() {
         success: vec![Op::Range(all()), Op::Put(put("new")), Op::Range(all())],
         ..TxnRequest::default()
     };
+
     let small = PutRequest { prev_kv: true, ..put("k03") };
     let group = || {
         vec![
@@ -109,13 +113,16 @@ fn an_answer_left_out_changes_nothing_else() {
             Action::Put(put("last")),
         ]
     };
+
     let cut = bounded.apply(group());
     let whole = endless.apply(group());
     let revision = 21;
+
     // Answers that fit are there, whatever did not fit before them.
     for n in [0, 2, 4] {
         assert_eq!(reply(&cut, n), reply(&whole, n));
     }
+
     assert_eq!(reply(&cut, 1), &Reply::LeftOut { revision: revision + 2 });
     assert_eq!(reply(&cut, 3), &Reply::LeftOut { revision: revision + 4 });
     let Reply::Delete(deleted) = reply(&whole, 3) else { panic!("a delete answers as one") };

@@ -20,10 +20,12 @@ fn file(buckets: &[Pairs]) -> Vec<u8> {
             }
             writer.end_bucket(name);
         }
+
         let (rest, layout) = writer.finish();
         out.extend(rest);
         (out, layout)
     };
+
     let (pages, layout) = pass();
     let (_, again) = pass();
     assert_eq!(layout, again, "the same keys, the same file");
@@ -37,6 +39,7 @@ fn read(file: &[u8]) -> Result<Vec<Pairs>, BboltError> {
     let buckets = bbolt.buckets()?;
     let names: Vec<&[u8]> = buckets.iter().map(|bucket| &bucket.name[..]).collect();
     assert!(names.is_sorted() && names.len() <= NAMES.len());
+
     let mut all = Vec::new();
     for bucket in &buckets {
         let mut pairs = Pairs::new();
@@ -61,6 +64,7 @@ fn every_shape_of_tree_comes_back() {
     let mut shapes: Vec<Pairs> = [0, 1, 2, 3, 80, 81, 150, 151, 400].map(|n| numbered(n, small)).into();
     shapes.push(numbered(100, large));
     shapes.push(numbered(3, |_| vec![7; 1 << 20]));
+
     // Three levels of branch pages; and keys so long that two hardly fit into one page.
     shapes.push(numbered(60_000, |_| Vec::new()));
     shapes.push((0..30_u8).map(|n| (vec![n; 32_768], vec![n])).collect());
@@ -116,6 +120,7 @@ fn damage_is_named() {
     };
     let page = |number: usize| number * 4096;
     type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
+
     let expected: [(Change<'_>, &str); 10] = [
         (&|file| file.truncate(page(5)), "the file is truncated"),
         (&|file| file.truncate(100), "the file is truncated"),
@@ -128,6 +133,7 @@ fn damage_is_named() {
         (&word(page(2) + 20, 8), "page 2 is damaged: element 0 overlaps the element headers"),
         (&word(page(2) + 28, 5_000), "page 2 is damaged: element 0 ends at"),
     ];
+
     for (change, text) in expected {
         let message = message(change);
         assert!(message.contains(text), "{message:?} instead of {text:?}");

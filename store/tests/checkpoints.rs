@@ -35,6 +35,7 @@ fn a_long_lease_is_written_down_every_interval() {
         [(LeaseId(1), 15)],
         "rounded up, and not the short one"
     );
+
     assert_eq!(deadlines.due_checkpoints(ms(20_000)), []);
     let applied = Lease { remaining_s: 15, ..lease(1, 25) };
     deadlines.checkpointed(&applied, ms(10_500));
@@ -166,6 +167,7 @@ impl World {
             self.apply(usize::MAX);
             self.reached[0] += 1;
         }
+
         let row = self.rows[&id];
         assert_eq!(self.deadlines.renew(id, self.now), Some(row.ttl_s), "seed {}", self.seed);
         self.promise(&row);
@@ -206,10 +208,12 @@ impl World {
         self.apply(kept);
         self.log.clear();
         self.held_up.clear();
+
         let grace = ms(self.random.below(2_000) as u64);
         let all: Vec<Lease> = self.rows.values().copied().collect();
         self.deadlines.demote();
         self.deadlines.promote(&all, self.now, grace);
+
         for (id, owned) in &self.owned {
             let left = self.deadlines.remaining(*id, self.now).expect("replicated");
             let known = s(owned.known_s as u64);

@@ -76,6 +76,7 @@ fn everything(store: &Embedded, oldest: i64) -> Result<String, String> {
         let all = RangeRequest { revision, ..RangeRequest::new(KeyRange::prefix("")) };
         store.range(&all).map_err(|why| why.to_string())
     };
+
     for revision in (oldest..=store.revision()).step_by(7).chain([0]) {
         for kv in every(revision)?.kvs {
             let value = crc32fast_of(&kv.value);
@@ -110,6 +111,7 @@ fn template(dir: &Path) -> Template {
     let mut earlier = Files::new();
     let lease = store.lease_grant(LeaseId::NONE, 600).expect("granted");
     let mut oldest = 2;
+
     for n in 0..230u64 {
         let noise: Vec<u8> = (0..40).flat_map(|_| rng.number().to_le_bytes()).collect();
         let request = PutRequest {
@@ -118,6 +120,7 @@ fn template(dir: &Path) -> Template {
             lease: if n % 9 == 0 { lease } else { LeaseId::NONE },
             ..PutRequest::default()
         };
+
         store.put_with(request).expect("the disk works");
         if n % 13 == 12 {
             store.delete(format!("key/{:02}", (n * 7) % 60)).expect("the disk works");
@@ -125,6 +128,7 @@ fn template(dir: &Path) -> Template {
         if n % 40 == 39 {
             store.flush().expect("the disk works");
         }
+
         if n == 120 {
             files(dir, Path::new(""), &mut earlier);
             oldest = store.revision() - 30;
@@ -132,6 +136,7 @@ fn template(dir: &Path) -> Template {
             while store.maintain(std::time::Duration::ZERO).expect("the disk works").more {}
         }
     }
+
     let truth = everything(&store, oldest).expect("whole");
     store.close().expect("the disk works");
     let mut now = Files::new();
@@ -192,6 +197,7 @@ fn judge(dir: &Path, file: &Path, template: &Template) -> Result<bool, String> {
         Ok(store) => everything(&store, template.oldest),
     };
     let name = file.file_name().expect("a name").to_string_lossy();
+
     match outcome {
         Ok(seen) if seen == template.truth => Ok(false),
         Ok(seen) => Err(format!("served {} bytes of another state", seen.len())),
@@ -214,6 +220,7 @@ fn damaged_files_are_refused_by_name_or_harmless() {
     let template = template(&home);
     lay_out(&dir, &template.now);
     assert_eq!(judge(&dir, Path::new("none"), &template), Ok(false), "undamaged");
+
     let damages = std::env::var("BRAMBLE_DAMAGES").map_or(DAMAGES, |text| text.parse().expect("a number"));
     let seed = crate::common::Rng::first_seed();
     let mut rng = Rng::new(seed);
@@ -223,6 +230,7 @@ fn damaged_files_are_refused_by_name_or_harmless() {
         let mut refused = 0;
         let mut harmless = 0;
         let mut same = 0;
+
         for _ in 0..damages {
             let path = candidates[rng.below(candidates.len() as u64) as usize];
             let mut all = template.now.clone();
@@ -232,6 +240,7 @@ fn damaged_files_are_refused_by_name_or_harmless() {
                 same += 1;
                 continue;
             }
+
             lay_out(&dir, &all);
             match judge(&dir, path, &template) {
                 Ok(true) => refused += 1,
@@ -239,6 +248,7 @@ fn damaged_files_are_refused_by_name_or_harmless() {
                 Err(wrong) => panic!("{} {how}: {wrong}", path.display()),
             }
         }
+
         println!("{kind}: {refused} refused, {harmless} harmless, {same} left the file as it was");
         // A block from an earlier time, or a swap in a small file, may change nothing; most changes do.
         assert!(refused + harmless > damages / 4, "{kind}");

@@ -21,6 +21,7 @@ fn the_ids_of_the_first_whole_start_stay() {
     let dir = open(&disk, IDS).expect("an empty disk");
     assert!(dir.fresh() && dir.ids() == IDS);
     drop(dir);
+
     let dir = open(&disk, OTHER).expect("it is there");
     assert!(!dir.fresh() && dir.ids() == IDS);
     let text = disk.contents(Path::new("/var/bramble/IDENTITY")).expect("it was written");
@@ -44,10 +45,12 @@ fn a_first_start_may_be_cut_at_every_call() {
                 assert_eq!(open(&disk, OTHER).expect("it was whole").ids(), IDS, "seed {seed}");
                 break;
             }
+
             disk.power_on();
             let dir = open(&disk, OTHER).unwrap_or_else(|e| panic!("seed {seed} call {call}: {e}"));
             // The ids come from the first or from the second start, never from both, and do not change later.
             assert!(dir.ids() == IDS || dir.ids() == OTHER);
+
             let ids = dir.ids();
             disk.cut();
             assert_eq!(open(&disk, Ids { cluster: 0, ..IDS }).expect("it is there").ids(), ids);
@@ -87,11 +90,13 @@ fn damage_and_strangers_are_refused() {
             disk.set_contents(&path("IDENTITY"), &whole).expect("it is there");
         }
     }
+
     disk.set_contents(&path("FORMAT"), b"bramble data 2\n").expect("it is there");
     let e = open(&disk, IDS).err().expect("a newer format");
     assert!(matches!(e, DataDirError::Newer { found: 2, known: 1, .. }), "{e}");
     disk.set_contents(&path("FORMAT"), b"bramble data x\n").expect("it is there");
     assert!(matches!(open(&disk, IDS), Err(DataDirError::Damaged { .. })));
+
     disk.set_contents(&path("FORMAT"), b"bramble data 1\n").expect("it is there");
     disk.create_dir(&path("log")).expect("new");
     disk.unlink(&path("IDENTITY")).expect("it is there");
@@ -143,10 +148,12 @@ fn one_process_at_a_time_on_a_real_disk() {
     let holder = e.to_string();
     let ours = format!("pid {}", std::process::id());
     assert!(holder.contains(&ours), "{holder}");
+
     let mode = |p: &Path| std::fs::metadata(p).expect("it is there").permissions().mode() & 0o777;
     assert_eq!((mode(&path), mode(&path.join("IDENTITY")), mode(&path.join("LOCK"))), (0o700, 0o600, 0o600));
     drop(first);
     assert_eq!(real().expect("it was let go").ids(), IDS);
+
     let file = temp.path().join("file");
     std::fs::write(&file, "x").expect("a file");
     let e = DataDir::open(Arc::new(RealDisk), &file, IDS).err().expect("a file");

@@ -43,6 +43,7 @@ fn run(seed: u64, reached: &mut [u64; 6]) {
     let mut model = BTreeMap::<LeaseId, Plain>::new();
     let mut now = s(100);
     let mut replicated = BTreeMap::<LeaseId, Lease>::new();
+
     for _ in 0..200 {
         now += ms(random.below(900) as u64);
         let id = LeaseId(random.below(12) as i64 - 4);
@@ -80,6 +81,7 @@ fn run(seed: u64, reached: &mut [u64; 6]) {
                 for known in replicated.values_mut() {
                     known.remaining_s = if random.one_in(3) { 1 + random.below(5) as i64 } else { 0 };
                 }
+
                 let all: Vec<Lease> = replicated.values().copied().collect();
                 deadlines.promote(&all, now, grace);
                 let left =
@@ -107,6 +109,7 @@ fn check_due(
     let due = deadlines.due(now, max);
     let due_in_model = model.values().filter(|plain| plain.is_due(now)).count();
     assert_eq!(due.len(), max.min(due_in_model), "seed {seed}");
+
     for id in due {
         let plain = model.get_mut(&id).expect("only leases there are");
         assert!(plain.is_due(now), "seed {seed}: {id:?} too early");
@@ -167,6 +170,7 @@ fn a_revoke_that_was_refused_is_tried_again_at_once() {
     deadlines.refused(LeaseId(7));
     assert_eq!(deadlines.due(ms(4_999), 10), [], "not handed out yet");
     assert_eq!(deadlines.due(s(5), 10), [LeaseId(7)]);
+
     deadlines.refused(LeaseId(7));
     assert_eq!(deadlines.due(ms(5_500), 10), [LeaseId(7)]);
     assert_eq!(deadlines.due(ms(6_000), 10), []);
@@ -229,6 +233,7 @@ fn a_mass_of_leases_is_spread_after_a_promotion() {
     let all: Vec<Lease> = (1..=10_000).map(|id| lease(id, 10)).collect();
     deadlines.promote(&all, s(0), s(1));
     let mut ended = 0;
+
     for second in 0..40 {
         let mut now_ended = 0;
         loop {
@@ -240,6 +245,7 @@ fn a_mass_of_leases_is_spread_after_a_promotion() {
                 break;
             }
         }
+
         assert!(second >= 11 || now_ended == 0, "early at {second}");
         assert!(now_ended <= ENDING_PER_SECOND, "{now_ended} in second {second}");
         ended += now_ended;
@@ -254,6 +260,7 @@ fn renewals_take_no_memory() {
     for id in 1..=100 {
         deadlines.granted(&lease(id, 30), s(0));
     }
+
     for round in 1..=50_000_u64 {
         let now = ms(round * 7);
         for id in 1..=100 {

@@ -44,6 +44,7 @@ fn calls_answer_as_on_the_wire() {
     let again = PutRequest { key: "a".into(), value: "2".into(), prev_kv: true, ..PutRequest::default() };
     let reply = store.put_with(again).expect("put");
     assert_eq!((reply.revision, reply.prev_kv.expect("was there").value.as_ref()), (3, &b"1"[..]));
+
     store.put("b", "3").expect("put");
     let all = store.range(&RangeRequest::new(KeyRange::all())).expect("range");
     assert_eq!((all.count, all.kvs[0].version, all.revision), (2, 2, 4));
@@ -72,10 +73,12 @@ fn a_transaction_compares_and_writes_at_one_revision() {
         success: vec![put("a", value), put("b", value)],
         failure: vec![Op::Range(RangeRequest::new(KeyRange::single("a")))],
     };
+
     let first = store.txn(create("first")).expect("txn");
     assert!(first.succeeded);
     let second = store.txn(create("second")).expect("txn");
     assert!(!second.succeeded);
+
     let OpReply::Range(range) = &second.replies[0] else { panic!("{second:?}") };
     assert_eq!(range.kvs[0].value.as_ref(), b"first");
     assert_eq!(store.revision(), 2, "both keys at one revision, the refused branch wrote nothing");
@@ -89,11 +92,13 @@ fn errors_are_reported_and_nothing_is_written() {
     let empty = store.put("", "x").expect_err("an empty key");
     assert!(matches!(empty, EmbeddedError::Invalid(Invalid::EmptyKey)), "{empty}");
     assert!(matches!(store.get(""), Err(EmbeddedError::Invalid(Invalid::EmptyKey))));
+
     let unleased = PutRequest { key: "a".into(), lease: LeaseId(7), ..PutRequest::default() };
     let refused = store.put_with(unleased).expect_err("no such lease");
     assert!(matches!(refused, EmbeddedError::Refused(Refusal::LeaseNotFound)), "{refused}");
     let future = store.compact(10).expect_err("the future");
     assert!(matches!(future, EmbeddedError::Refused(Refusal::Future { .. })), "{future}");
+
     let large = store.put("a", vec![0; 70_000]).expect_err("more than a segment holds");
     assert!(matches!(large, EmbeddedError::TooLarge { .. }), "{large}");
     assert_eq!(store.revision(), 1);
@@ -107,15 +112,18 @@ fn leases_end_when_the_program_advances_the_time() {
     let with = |key: &'static str| PutRequest { key: key.into(), lease, ..PutRequest::default() };
     store.put_with(with("a")).expect("put");
     store.put_with(with("b")).expect("put");
+
     let begun = store.maintain(seconds(100)).expect("maintain");
     assert_eq!(begun.next_lease_end, Some(seconds(110)));
     assert_eq!(store.lease_keep_alive(lease, seconds(105)).expect("renew"), 10);
     assert_eq!(store.maintain(seconds(114)).expect("maintain").expired, 0);
     assert_eq!(value(&store, "a"), Some(Vec::new()));
+
     let before = store.revision();
     assert_eq!(store.maintain(seconds(115)).expect("maintain").expired, 1);
     assert_eq!((value(&store, "a"), value(&store, "b")), (None, None));
     assert_eq!(store.revision(), before + 1, "both keys at one revision");
+
     let gone = store.lease_keep_alive(lease, seconds(116)).expect_err("it ended");
     assert!(matches!(gone, EmbeddedError::Refused(Refusal::LeaseNotFound)));
     let chosen = store.lease_grant(LeaseId(77), 5).expect("grant");
@@ -132,14 +140,17 @@ fn a_watch_reads_on_from_where_it_is() {
     let mut watch = store.watch(KeyRange::prefix("a/"), 2).with_prev_kv();
     store.put("a/1", "y").expect("put");
     store.delete("a/1").expect("delete");
+
     let mut seen = Vec::new();
     while seen.len() < 3 {
         seen.extend(watch.next(Duration::ZERO).expect("next"));
     }
+
     let short: Vec<_> = seen.iter().map(|e| (e.kind, e.kv.mod_revision, e.prev_kv.is_some())).collect();
     use EventKind::{Delete, Put};
     assert_eq!(short, [(Put, 2, false), (Put, 4, true), (Delete, 5, true)]);
     assert_eq!(watch.next(Duration::ZERO).expect("next"), []);
+
     let writer = std::thread::spawn(move || store.put("a/2", "z").expect("put").revision);
     let event = watch.next(seconds(30)).expect("next").pop().expect("the write woke it");
     assert_eq!(event.kv.mod_revision, writer.join().expect("the writer"));
@@ -178,6 +189,7 @@ fn maintenance_flushes_and_the_ring_is_used_again() {
         store.put("a", vec![7; 3000]).expect("put");
         flushes += u64::from(store.maintain(seconds(second)).expect("maintain").flushed);
     }
+
     assert!((5..60).contains(&flushes), "{flushes} flushes of half a ring in 300 frames");
     assert!(log_bytes(&disk) <= 4 * 64 * 1024);
     store.flush().expect("flush");
@@ -197,10 +209,12 @@ fn a_failed_write_ends_writing_and_is_not_repeated() {
     let engine = Mem::new();
     let store = open(&shared, &engine).expect("open");
     store.put("a", "kept").expect("put");
+
     let mut watch = store.watch(KeyRange::all(), 0);
     disk.fail_at_call(disk.calls() + 1, bramble_store::disk::sim::Fault::Io);
     let first = store.put("b", "lost").expect_err("the disk failed");
     assert!(matches!(first, EmbeddedError::Fatal(_)), "{first}");
+
     let calls = disk.calls();
     assert!(matches!(store.put("c", "x"), Err(EmbeddedError::Fatal(_))));
     assert!(matches!(store.maintain(seconds(1)), Err(EmbeddedError::Fatal(_))));
@@ -208,6 +222,7 @@ fn a_failed_write_ends_writing_and_is_not_repeated() {
         matches!(watch.next(seconds(30)), Err(EmbeddedError::Fatal(_))),
         "a waiting caller gets the error immediately"
     );
+
     assert_eq!(disk.calls(), calls, "nothing was tried again");
     assert_eq!(value(&store, "a"), Some(b"kept".to_vec()), "reads still work");
     drop((store, watch));
@@ -280,6 +295,7 @@ fn callers_at_the_same_time_share_flushes() {
     let shared: Arc<dyn Disk> = Arc::new(SlowDisk(disk.clone()));
     let store = open(&shared, &Mem::new()).expect("open");
     let before = disk.counts().syncs;
+
     let mut revisions: Vec<i64> = std::thread::scope(|scope| {
         let puts = |caller: u64| {
             let store = store.clone();
@@ -291,6 +307,7 @@ fn callers_at_the_same_time_share_flushes() {
         let callers: Vec<_> = (0..CALLERS).map(|caller| scope.spawn(puts(caller))).collect();
         callers.into_iter().flat_map(|caller| caller.join().expect("a caller")).collect()
     });
+
     revisions.sort_unstable();
     let expected: Vec<i64> = (2..2 + (CALLERS * PUTS) as i64).collect();
     assert_eq!(revisions, expected, "each put has its own revision");

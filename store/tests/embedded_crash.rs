@@ -139,6 +139,7 @@ fn live(random: &mut Rng, cuts: usize, lying: bool) -> usize {
         recent_bytes: random.below(30_000),
         ..LogOptions::default()
     };
+
     let options = EmbeddedOptions { log, ..EmbeddedOptions::default() };
     let open = || {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -146,10 +147,12 @@ fn live(random: &mut Rng, cuts: usize, lying: bool) -> usize {
             Ok(AnyEngine::from(engine.clone()))
         })
     };
+
     disk.set_lying(lying);
     let mut model = Model { keys: BTreeMap::new(), revision: 1 };
     let mut now = Duration::ZERO;
     let mut happened = 0;
+
     for _ in 0..cuts {
         disk.cut_at_call(Some(disk.calls() + 1 + random.below(120) as u64));
         let mut under_way = None;
@@ -166,14 +169,17 @@ fn live(random: &mut Rng, cuts: usize, lying: bool) -> usize {
                 assert!(under_way.is_some() || disk.powered(), "a cut went unnoticed");
             }
         }
+
         assert!(!disk.powered(), "only a cut ends it");
         disk.cut_at_call(None);
         disk.power_on();
         engine.crash();
+
         let found = Model::read(&open().expect("open after a cut"));
         let mut with = model.clone();
         under_way.iter().for_each(|step| with.apply(step));
         assert!(found == model || found == with, "under way: {under_way:?}\nfound {found:?}\nnot {model:?}");
+
         happened += usize::from(found == with && found != model);
         model = found;
         disk.kill();
@@ -208,6 +214,7 @@ fn dropped_without_a_flush_and_opened_again() {
     let mut model = Model { keys: BTreeMap::new(), revision: 1 };
     let mut random = Rng::from_seed(3);
     let mut now = Duration::ZERO;
+
     for life in 0..5 {
         let store = open();
         assert_eq!(Model::read(&store), model);
@@ -218,6 +225,7 @@ fn dropped_without_a_flush_and_opened_again() {
                 model.apply(&step);
             }
         }
+
         let second = Embedded::open(&path, EmbeddedOptions::default());
         assert!(matches!(second, Err(EmbeddedError::DataDir(_))), "the directory is in use");
         if life % 2 == 0 {

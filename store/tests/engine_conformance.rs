@@ -70,6 +70,7 @@ fn walk(view: &impl Read, mirror: &Mirror, random: &mut Rng) {
         #[allow(deprecated)]
         return moves(view.cursor(family), &rows, path, random);
     }
+
     let start = any_key(random);
     let end = any_key(random);
     rows.retain(|key, _| start <= *key && *key < end);
@@ -119,6 +120,7 @@ fn compare(view: &impl Read, mirror: &Mirror, random: &mut Rng) {
         assert_eq!(found, expected, "{family:?} {key:?}");
         walk(view, mirror, random);
     }
+
     let family = any_family(random);
     let keys: Vec<Bytes> = (0..random.below(200)).map(|_| any_key(random)).collect();
     let expected: Vec<_> = keys.iter().map(|key| mirror.rows(family).get(key.as_ref()).cloned()).collect();
@@ -141,10 +143,12 @@ fn conform(engine: &impl Engine, random: &mut Rng) {
         if random.below(6) == 0 {
             engine.flush().expect("flush");
         }
+
         compare(&engine.view(), &mirror, random);
         if random.below(4) == 0 {
             pinned.push((engine.view(), mirror.clone()));
         }
+
         let (view, then) = &pinned[random.below(pinned.len())];
         compare(view, then, random);
         let batch = staged_over(view.clone(), then.clone(), random);

@@ -19,6 +19,7 @@ fn numbered(number: u64, value: Bytes) -> Batch {
     let digits = Bytes::copy_from_slice(&number.to_be_bytes());
     let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
     let name = [b"k", scattered.as_slice(), &digits].concat();
+
     Batch {
         changes: vec![
             row(Family::Rev, &digits, value),
@@ -40,6 +41,7 @@ fn whole_prefix(view: &impl Read) -> u64 {
         assert_eq!(number(key), rows, "rev has a gap");
         cursor.next().expect("next");
     }
+
     assert_eq!(rows, applied, "rows in rev, applied id");
     let mut names = 0;
     let mut cursor = view.cursor_in(Span::whole(Family::Idx));
@@ -124,6 +126,7 @@ mod rocks {
                     }
                 }
             });
+
             loop {
                 let next = applied.load(Ordering::SeqCst) + 1;
                 engine.write(numbered(next, filler(&mut random))).expect("write");
@@ -229,6 +232,7 @@ mod rocks {
         engine.flush().expect("flush");
         drop(engine);
         flip_in_largest_file(dir.path());
+
         let damaged = match Rocks::open(dir.path(), RocksOptions::default()) {
             Err(fatal) => Err(fatal),
             Ok(engine) => read_all(&engine.view()),
@@ -267,6 +271,7 @@ mod rocks {
         let empty = unflushed(&engine);
         (1..=500).for_each(|n| engine.write(numbered(n, filler(&mut random))).expect("write"));
         assert!(unflushed(&engine) > empty + 1_000_000, "{:?}", engine.size());
+
         engine.flush().expect("flush");
         assert!(unflushed(&engine) < 100_000, "{:?}", engine.size());
         assert!((1_000_000..1_500_000).contains(&engine.size().total_bytes), "{:?}", engine.size());

@@ -51,6 +51,7 @@ fn deleted_rows_free_their_space_during_writes() {
         let engine =
             Rocks::open(dir.path(), RocksOptions { profile, ..RocksOptions::default() }).expect("opens");
         let mut random = Rng::from_seed(7);
+
         for first in (0..ROWS).step_by(1000) {
             let changes = (first..first + 1000).flat_map(|n| {
                 let value = noise(&mut random);
@@ -61,6 +62,7 @@ fn deleted_rows_free_their_space_during_writes() {
                 engine.flush().expect("flushed");
             }
         }
+
         let kept = |n: &u32| n.is_multiple_of(50);
         let before = engine.view();
         let erased = (0..ROWS).filter(|n| !kept(n));
@@ -89,14 +91,17 @@ fn deleted_rows_free_their_space_during_writes() {
                 }
                 n
             });
+
             defragment(&engine);
             done.store(true, Ordering::Relaxed);
             writer.join().expect("no panic")
         });
+
         let after = disk_bytes(dir.path());
         assert!(after < full / 8, "{full} → {after}");
         let size = engine.size();
         assert!(size.total_bytes < full / 8, "{size:?}");
+
         let expected: Vec<u32> = (0..ROWS).filter(kept).collect();
         let view = engine.view();
         assert_eq!(keys(&view, Family::Rev), expected);

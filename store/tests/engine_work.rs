@@ -35,6 +35,7 @@ fn flushes_and_compactions_are_counted_in_the_bytes_of_their_files() {
     let rocks = Rocks::open(dir.path(), RocksOptions::default()).expect("opens");
     let mut random = Rng::from_seed(7);
     assert_eq!((rocks.work().flush_bytes, rocks.work().compaction_written_bytes), (0, 0));
+
     let written = write(&rocks, &mut random, 2000);
     assert_eq!(rocks.work().flush_bytes, 0, "in memory so far");
     rocks.flush().expect("flushes");
@@ -42,6 +43,7 @@ fn flushes_and_compactions_are_counted_in_the_bytes_of_their_files() {
     assert_eq!(first, table_bytes(dir.path()));
     assert!(first >= written, "{first} of {written}");
     assert_eq!(rocks.work().compactions, 0, "a flush is none");
+
     // The engine merges four files with the same keys after some time. RocksDB counts the bytes that it read
     // after those that it wrote.
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -50,6 +52,7 @@ fn flushes_and_compactions_are_counted_in_the_bytes_of_their_files() {
             && work.compaction_written_bytes > 0
             && work.compaction_read_bytes >= work.compaction_written_bytes
     };
+
     while !told(rocks.work()) {
         assert!(
             Instant::now() < deadline,
@@ -71,6 +74,7 @@ fn pinned_views_are_counted_while_they_are_held() {
     let two = rocks.view();
     let copy = one.clone();
     assert_eq!(rocks.work().pinned_views, 2, "a copy pins nothing more");
+
     drop((one, two));
     assert_eq!(rocks.work().pinned_views, 1);
     drop(copy);
@@ -98,6 +102,7 @@ fn a_rate_holds_a_flush_back() {
         rocks.flush().expect("flushes");
         begun.elapsed()
     };
+
     // 4 MB at 2 MB a second, of which a first part is not limited.
     let held_back = took(Some(2_000_000));
     assert!(held_back > Duration::from_secs(1), "{held_back:?}");

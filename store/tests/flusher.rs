@@ -75,6 +75,7 @@ fn a_flush_reports_only_durable_entries() {
     let flusher = writer.flusher();
     let entry = |index| Entry { id: LogId { term: 1, index }, payload: Payload::Blank };
     writer.apply(&[entry(0)]).expect("applies");
+
     let work: Work = Box::new(move || drop(writer.apply(&[entry(1)]).expect("applies")));
     *meanwhile.lock().expect("no thread panics") = Some(work);
     let reported = flusher.flush().expect("flushes");

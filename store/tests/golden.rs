@@ -42,6 +42,7 @@ fn everything() -> TxnRequest {
         success: vec![Op::Put(put("n", "1", 0))],
         failure: vec![Op::Delete(DeleteRequest { range: KeyRange::prefix("n"), prev_kv: true })],
     };
+
     TxnRequest {
         compare: vec![
             compare("a", "", CompareTarget::Version(1), CompareResult::Equal),
@@ -78,6 +79,7 @@ fn administration() -> Vec<Action> {
         password: password.into(),
         no_password,
     };
+
     let auth = [
         add("root", "$2a$10$hash", false),
         add("by-certificate", "", true),
@@ -98,6 +100,7 @@ fn administration() -> Vec<Action> {
         AuthChange::UserChangePassword { name: text("root"), password: "$2a$10$other".into() },
         AuthChange::UserDelete { name: text("gone") },
     ];
+
     let on = [
         AuthChange::Enable,
         AuthChange::Authenticate { user: text("root"), token: text("abcdefghijklmnop") },
@@ -110,6 +113,7 @@ fn administration() -> Vec<Action> {
         AlarmChange::UnderQuota { member: 9 },
         AlarmChange::OverQuota { member: 8 },
     ];
+
     let downgrades = [
         DowngradeChange::Enable { target_version: text("3.4.0") },
         DowngradeChange::Cancel,
@@ -137,6 +141,7 @@ fn commands() -> Vec<Command> {
     .zip(1..)
     .map(|(action, counter)| command(counter, action))
     .collect();
+
     commands.push(Command {
         origin: Origin { user: "root".into(), auth_revision: 4 },
         fence_term: Some(1),
@@ -180,6 +185,7 @@ fn rows_keep_their_bytes() {
     let mut entries = vec![Payload::Membership("members".into()), Payload::Blank];
     entries.extend(commands().iter().map(|command| Payload::Command(codec::encode(command))));
     entries.pop();
+
     let entries: Vec<_> = entries
         .into_iter()
         .zip(0..)
@@ -188,6 +194,7 @@ fn rows_keep_their_bytes() {
     let applied = writer.apply(&entries).expect("applies");
     assert!(applied.answers.iter().all(|answer| answer.outcome.is_ok()), "{:?}", applied.answers);
     assert_eq!(reader.view().membership(), Some(&(entries[0].id, "members".into())));
+
     writer.prepare_flush().expect("prepares");
     let mut found = String::new();
     for family in [Family::Rev, Family::Idx] {
@@ -215,11 +222,13 @@ fn strange_commands_are_fatal_and_never_skipped() {
     assert!(matches!(changed(1, 99), Err(Fatal::Unknown { .. })), "kind");
     assert!(matches!(changed(2, 4), Err(Fatal::Unknown { .. })), "required version");
     assert!(matches!(changed(3, 4), Err(Fatal::Inconsistent(_))), "flags");
+
     for command in commands() {
         let bytes = codec::encode(&command);
         for length in 0..bytes.len() {
             assert!(codec::decode(bytes.slice(..length)).is_err(), "{length} bytes of {command:?}");
         }
+
         let longer = [&bytes[..], b"\0"].concat();
         assert!(codec::decode(longer.into()).is_err(), "one byte more than {command:?}");
         for at in 0..bytes.len() {
@@ -248,6 +257,7 @@ fn entries_follow_each_other_and_overtaken_commands_do_nothing() {
     assert!(matches!(outcomes[2], Ok(Reply::LeaseGranted { .. })));
     assert_eq!(reader.view().leases().expect("reads").len(), 2);
     assert_eq!(reader.view().applied(), Some(LogId { term: 4, index: 2 }));
+
     for wrong in [entry(4, 2, None), entry(4, 4, None), entry(3, 3, None)] {
         assert!(matches!(writer.apply(&[wrong]), Err(Fatal::Inconsistent(_))));
     }
@@ -266,6 +276,7 @@ fn leases_without_keys_end_with_a_command() {
         let payload = Payload::Command(codec::with_ended(&ended.collect::<Vec<_>>(), &command));
         Entry { id: LogId { term: 1, index }, payload }
     };
+
     let begun =
         [entry(0, grant(1), &[]), entry(1, grant(2), &[]), entry(2, grant(3), &[]), entry(3, put(2), &[])];
     writer.apply(&begun).expect("applies");

@@ -34,6 +34,7 @@ fn flushed(compacted: bool) -> u64 {
     let dir = dir.expect("a directory");
     let store = Embedded::open(dir.path(), EmbeddedOptions::default()).expect("opens");
     let mut random = Rng::from_seed(11);
+
     for revision in 0..REVISIONS {
         let put = |key| {
             Op::Put(PutRequest {
@@ -42,6 +43,7 @@ fn flushed(compacted: bool) -> u64 {
                 ..PutRequest::default()
             })
         };
+
         store
             .txn(TxnRequest { success: (0..KEYS).map(put).collect(), ..TxnRequest::default() })
             .expect("written");
@@ -50,6 +52,7 @@ fn flushed(compacted: bool) -> u64 {
         }
         while store.maintain(Duration::from_secs(1)).expect("maintained").more {}
     }
+
     assert_eq!(table_bytes(dir.path()), 0, "it all lies in memory so far");
     store.flush().expect("flushed");
     let bytes = table_bytes(dir.path());

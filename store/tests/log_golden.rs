@@ -37,6 +37,7 @@ fn write(disk: &SimDisk) {
         entry(id(1, 2), Payload::Command("put".into())),
     ])
     .expect("they follow");
+
     log.save_committed(id(1, 1));
     log.flush().expect("the disk works");
     log.truncate_after(Some(id(1, 1))).expect("it is there");
@@ -46,6 +47,7 @@ fn write(disk: &SimDisk) {
         log.save_vote(Vote { term: 1, node: 300, committed: true });
         log.flush().expect("the disk works");
     }
+
     log.note_durable(id(1, 1));
     log.purge(id(1, 1));
     log.append(&[entry(id(2, 3), Payload::Command(vec![0x62; 9000].into()))]).expect("it follows");
@@ -101,6 +103,7 @@ fn unshow(text: &str, disk: &SimDisk) {
             file.resize(file.len() + length.parse::<usize>().expect("a length"), byte);
         }
     }
+
     disk.create_dir(Path::new("/log")).expect("an empty disk");
     for (name, bytes) in files {
         let path = Path::new("/log").join(name);

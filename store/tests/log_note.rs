@@ -29,6 +29,7 @@ fn a_note_waits_for_a_frame_and_costs_no_write_of_its_own() {
     assert_eq!(none, None);
     put(&mut log);
     log.flush().expect("the disk works");
+
     let before = disk.counts();
     put(&mut log);
     log.flush().expect("the disk works");
@@ -36,6 +37,7 @@ fn a_note_waits_for_a_frame_and_costs_no_write_of_its_own() {
     let before = disk.counts();
     log.save_note("one".into());
     assert!(!log.pending(), "no request waits for it");
+
     log.flush().expect("the disk works");
     assert_eq!(disk.counts(), before, "nothing but the note: nothing is written");
     put(&mut log);
@@ -56,6 +58,7 @@ fn a_note_is_written_again_behind_each_passing_on() {
         log.flush().expect("the disk works");
         log.note_durable(id);
         log.purge(id);
+
         // Checks what a restart finds, at every position in the ring.
         let (mut again, note) = open(&disk.survivor());
         assert_eq!(note, Some("kept".into()), "round {round}, epoch {}", log.usage().epoch);
@@ -74,12 +77,14 @@ fn a_seal_takes_the_note_along_and_is_written_for_it_alone() {
     put(&mut log);
     log.save_note("one".into());
     log.seal().expect("the disk works");
+
     let before = disk.counts();
     log.seal().expect("the disk works");
     assert_eq!(disk.counts(), before, "sealed, and nothing new");
     log.save_note("two".into());
     log.seal().expect("the disk works");
     assert_eq!(disk.counts().writes, before.writes + 1);
+
     log.seal().expect("the disk works");
     assert_eq!(disk.counts().writes, before.writes + 1);
     assert_eq!(open(&disk.survivor()).1, Some("two".into()));

@@ -164,12 +164,14 @@ fn a_log_is_moved_to_a_partition_and_a_move_may_be_cut_at_every_call() {
             running.write(&all);
             drop(running);
             assert!(machine.segments_in_directory() >= 2, "more than one segment is moved");
+
             machine.disk.cut_at_call(Some(machine.disk.calls() + call));
             let before = cuts;
             let mut running = machine.start_through_cuts(Some(DEVICE), &mut cuts);
             running.assert_holds(&all);
             assert_eq!(running.recovered.vote.map(|vote| vote.node), Some(2));
             assert_eq!(machine.segments_in_directory(), 0, "it is in one place");
+
             running.write(&entries(40..45));
             machine.disk.cut();
             drop(running);
@@ -197,10 +199,12 @@ fn a_cut_leaves_a_table_as_it_was_or_as_it_is_to_be() {
             for n in 0..80 {
                 partition.open(&path(n), Open::CreateNew).expect("it is new");
             }
+
             partition.sync_dir(Path::new(DEVICE)).expect("the power is on");
             machine.disk.cut_at_call(Some(machine.disk.calls() + call));
             partition.unlink(&path(seed % 80)).expect("it is there");
             partition.open(&path(80), Open::CreateNew).expect("it is new");
+
             let saved = partition.sync_dir(Path::new(DEVICE));
             drop(partition);
             if saved.is_err() {
@@ -210,6 +214,7 @@ fn a_cut_leaves_a_table_as_it_was_or_as_it_is_to_be() {
                 machine.disk.cut_at_call(None);
                 machine.disk.cut();
             }
+
             let contents = claim().contents().expect("it can be read");
             assert!(matches!(contents, Contents::Log { label: found } if found == label), "{contents:?}");
             let partition = claim().mount().expect("it can be read");
@@ -217,6 +222,7 @@ fn a_cut_leaves_a_table_as_it_was_or_as_it_is_to_be() {
             assert_eq!(there(80), !there(seed % 80), "half of it, seed {seed} call {call}");
             assert!(there(80) || saved.is_err(), "it was lost, seed {seed} call {call}");
             assert_eq!(partition.list(Path::new(DEVICE)).expect("it can be listed").len(), 80);
+
             if saved.is_ok() {
                 break;
             }
@@ -288,11 +294,13 @@ fn either_copy_of_the_table_is_enough_and_other_data_are_kept() {
     let mut running = machine.start(OURS, Some(DEVICE), 5).expect("an empty partition");
     running.write(&entries(0..30));
     drop(running);
+
     let whole = machine.bytes_of(DEVICE);
     let damage = |ats: &[u64]| {
         machine.disk.set_contents(Path::new(DEVICE), &whole).expect("it is there");
         ats.iter().for_each(|at| machine.disk.flip_bit(Path::new(DEVICE), *at, 3).expect("it is there"));
     };
+
     for bad in [0, 7, 20, 100, 4000] {
         for copy in [0, COPY_AT] {
             damage(&[copy + bad]);
@@ -303,17 +311,21 @@ fn either_copy_of_the_table_is_enough_and_other_data_are_kept() {
             assert!(machine.bytes_of(DEVICE)[..4096] == machine.bytes_of(DEVICE)[COPY_AT as usize..][..4096]);
         }
     }
+
     damage(&[20, COPY_AT + 20]);
     let both = machine.refusal(OURS, Some(DEVICE));
     assert!(both.contains("/partition is damaged: both copies"), "{both}");
+
     // A program that creates a file system would write here, and may miss the copy.
     damage(&[]);
     let mut bytes = whole.clone();
     bytes[1080..1082].copy_from_slice(&[0x53, 0xef]);
     machine.disk.set_contents(Path::new(DEVICE), &bytes).expect("it is there");
+
     let refusal = machine.refusal(OURS, Some(DEVICE));
     assert!(refusal.contains("an ext4 file system"), "{refusal}");
     assert!(machine.bytes_of(DEVICE) == bytes, "something was written");
+
     // A device that has become smaller.
     machine.disk.set_contents(Path::new(DEVICE), &whole[..2 * UNIT_BYTES as usize]).expect("it is there");
     let refusal = machine.refusal(OURS, Some(DEVICE));
@@ -326,6 +338,7 @@ fn a_plain_file_serves_as_one_and_keeps_its_length() {
     let path = temp.path().join("partition");
     let bytes = 88 << 20;
     std::fs::File::create(&path).and_then(|file| file.set_len(bytes)).expect("a sparse file");
+
     let real: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::open(real.clone(), &temp.path().join("data"), OURS).expect("a new directory");
     let large = LogOptions { frame_align: 16384, segment_bytes: 64 << 20, ..LogOptions::default() };
@@ -333,6 +346,7 @@ fn a_plain_file_serves_as_one_and_keeps_its_length() {
     let open = |place: LogPlace| Log::open(place.disk, &place.dir, place.options).expect("a log");
     let place = find().expect("it has space for a ring of smaller segments");
     assert_eq!((place.options.segment_bytes, place.options.frame_align), (16 << 20, 16384));
+
     let (mut log, _) = open(place);
     let busy = find().err().expect("it is taken").to_string();
     assert!(busy.contains("is in use"), "{busy}");
@@ -340,6 +354,7 @@ fn a_plain_file_serves_as_one_and_keeps_its_length() {
         log.append(&entries(from * 20..from * 20 + 20)).expect("they follow");
         log.flush().expect("the disk works");
     }
+
     drop(log);
     let (log, recovered) = open(find().expect("it was let go"));
     assert_eq!(recovered.last.map(|id| id.index), Some(199));

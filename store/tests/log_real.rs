@@ -20,12 +20,14 @@ fn write_and_read_back(dir: &Path, frame_align: u32) {
     let (mut log, _) = open();
     let reader = log.reader();
     log.save_vote(Vote { term: 3, node: 1, committed: true });
+
     for index in 0..400 {
         log.append(&[entry(index)]).expect("it follows");
         assert_eq!(log.flush().expect("the disk works").last, Some(LogId { term: 3, index }));
         if index % 8 == 0 {
             log.fill_ahead(1 << 20).expect("the disk works");
         }
+
         if index % 100 == 99 {
             log.note_durable(LogId { term: 3, index: index - 60 });
             log.purge(LogId { term: 3, index: index - 50 });
@@ -33,6 +35,7 @@ fn write_and_read_back(dir: &Path, frame_align: u32) {
             assert_eq!(old, (index - 59..index - 49).map(entry).collect::<Vec<_>>());
         }
     }
+
     assert!(log.usage().epoch > 3, "{:?}", log.usage());
     log.seal().expect("the disk works");
     drop(log);
@@ -40,6 +43,7 @@ fn write_and_read_back(dir: &Path, frame_align: u32) {
     assert_eq!(recovered.vote, Some(Vote { term: 3, node: 1, committed: true }));
     assert_eq!((recovered.torn_frames, recovered.last), (0, Some(LogId { term: 3, index: 399 })));
     assert_eq!(recovered.purged, Some(LogId { term: 3, index: 339 }));
+
     let entries = log.read(340..400, u64::MAX).expect("they are there");
     assert_eq!(entries, (340..400).map(entry).collect::<Vec<_>>());
     assert!(RealDisk.free_bytes(dir).expect("a file system") > 0);
@@ -86,6 +90,7 @@ fn a_log_that_is_given_a_smaller_ring_is_not_full_by_that() {
             .expect("a log on a real disk")
             .0
     };
+
     let write = |log: &mut Log, entries: std::ops::Range<u64>| {
         for index in entries {
             log.append(&[entry(index)]).expect("it follows");
@@ -94,13 +99,16 @@ fn a_log_that_is_given_a_smaller_ring_is_not_full_by_that() {
     };
     let mut log = open(&large);
     assert_eq!(log.usage().ring_bytes, 4 << 20);
+
     // Two and a half segments.
     write(&mut log, 0..160);
     drop(log);
     let mut log = open(&small);
     write(&mut log, 160..161);
+
     let usage = log.usage();
     assert_eq!((usage.used_bytes >> 20, usage.ring_bytes), (3, (3 << 20) + (1 << 20)), "{usage:?}");
+
     // Old segments no longer count once the log does not need them.
     log.note_durable(LogId { term: 3, index: 160 });
     log.purge(LogId { term: 3, index: 160 });

@@ -82,6 +82,7 @@ fn files_of_the_background_check_are_private() {
     let change = Change { family: Family::Idx, key: "secret".into(), value: Some("7f3a".into()) };
     engine.write(Batch { changes: vec![change] }).expect("written");
     engine.flush().expect("flushed");
+
     let mut readback = engine.readback().expect("second names");
     assert!(dir.join("engine.scrub").is_dir());
     assert_eq!(readable_by_others(&dir), nothing());

@@ -36,6 +36,7 @@ impl Lab {
         let dir = temp.path().join("data");
         let mut lab = Lab { _temp: temp, dir, states: BTreeMap::from([(1, BTreeMap::new())]) };
         let store = lab.open();
+
         for n in 0..puts {
             lab.put(&store, &format!("key/{:03}", n % 200), &format!("value {n} {}", noise(n)));
             if flushes.contains(&n) {
@@ -72,6 +73,7 @@ impl Lab {
         let examination = self.examine();
         let findings = examination.findings().clone();
         drop(examination);
+
         let after = contents(&self.dir);
         assert_eq!(before.keys().collect::<Vec<_>>(), after.keys().collect::<Vec<_>>(), "files came or went");
         assert!(before == after, "looking changed a file");
@@ -101,6 +103,7 @@ impl Lab {
         let old = RangeRequest { revision: saved.max(2), ..RangeRequest::new(KeyRange::single("key/000")) };
         let refusal = store.range(&old).expect_err("history of another meaning").to_string();
         assert!(refusal.contains("compacted"), "{refusal}");
+
         // The store must keep working until the old history has been deleted.
         self.put(&store, "after", "the repair");
         while store.maintain(std::time::Duration::ZERO).expect("the disk works").more {}
@@ -187,11 +190,13 @@ fn a_whole_directory_is_left_alone() {
     let before = contents(&lab.dir);
     let examination = lab.examine();
     assert!(examination.findings().damages.is_empty() && examination.finished().is_none());
+
     drop(examination);
     assert!(before == contents(&lab.dir));
     let open = lab.open();
     let refused = Examination::of(&lab.dir).err().expect("it is in use").to_string();
     assert!(refused.contains("in use by another process"), "{refused}");
+
     drop(open);
     let nothing = Examination::of(&lab.dir.join("absent"));
     assert!(matches!(nothing.err(), Some(RepairError::DataDir(_))));
@@ -205,6 +210,7 @@ fn damage_to_log_entries_that_the_engine_has_loses_nothing() {
     let (findings, repaired) = lab.repair();
     assert_eq!(findings.damages[0].part, Part::Log);
     assert_eq!(findings.damages[0].path, path);
+
     let (from, to) = findings.damages[0].bytes.expect("a range");
     assert!((from..to).contains(&(at as u64)), "{from}..{to} for {at}");
     assert_eq!((findings.source, findings.loss.is_none()), (RepairSource::Engine, true));
@@ -258,10 +264,12 @@ fn a_log_that_reaches_back_is_all_that_is_needed() {
         ("a table is gone", |dir| fs::remove_file(engine_file(dir, ".sst")).expect("it was there")),
         ("the engine is gone", |dir| fs::remove_dir_all(dir.join("engine")).expect("it was there")),
     ];
+
     for (what, harm) in harms {
         println!("{what}");
         let lab = Lab::new(25, &[5, 10]);
         harm(&lab.dir);
+
         // Damage in a table shows only when the table is read.
         if what == "a table" {
             let found = lab.examine().findings().clone();
@@ -290,6 +298,7 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
     store.put_with(leased).expect("the disk works");
     store.flush().expect("the disk works");
     store.close().expect("the disk works");
+
     let tables: Vec<PathBuf> = contents(&lab.dir.join("engine"))
         .into_keys()
         .filter(|path| path.extension().is_some_and(|e| e == "sst"))
@@ -299,19 +308,23 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
         let bytes = fs::read(path).expect("a file");
         bytes.windows(text.len()).any(|window| window == text.as_bytes())
     });
+
     let table = table.expect("it is stored").clone();
     change(&table, |bytes| {
         let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).expect("found above");
         bytes[at] ^= 1;
     });
+
     let examination = lab.examine();
     let findings = examination.findings().clone();
     println!("{findings:#?}");
     assert_eq!((findings.source, &findings.damages[0].path), (RepairSource::Rows, &table));
+
     let [hole] = &findings.loss.holes[..] else { panic!("{:?}", findings.loss.holes) };
     assert!(hole.after < 252 && hole.before.is_some_and(|before| before > 252 && before < 300), "{hole:?}");
     assert!(findings.loss.entries.is_none() && findings.loss.tables.is_empty());
     examination.repair().expect("repaired");
+
     // The damaged revisions were overwritten later, so every key has its newest value.
     let newest = lab.newest();
     lab.goes_on_from(newest);
@@ -333,20 +346,24 @@ fn a_key_without_its_newest_version_gets_the_previous_one() {
             path.extension().is_some_and(|e| e == "sst").then_some((path, at))
         })
         .expect("it is stored");
+
     change(&table, |bytes| bytes[at] ^= 1);
     let examination = lab.examine();
     println!("{:#?}", examination.findings());
     let hole = examination.findings().loss.holes[0].clone();
     let lost = |revision: i64| revision > hole.after && hole.before.is_none_or(|before| revision < before);
     assert!(lost(801), "{hole:?}");
+
     examination.repair().expect("repaired");
     let store = lab.open();
     let found = store.get(key).expect("readable").expect("an older version");
     assert!(found.value.starts_with(b"value 599 "), "{found:?}");
+
     let newest = lab.states[&lab.newest()].clone();
     let kept = newest.iter().filter(|(_, (_, revision))| !lost(*revision));
     let there = state(&store);
     assert!(kept.clone().count() > 100 && kept.clone().all(|(key, value)| there.get(key) == Some(value)));
+
     drop(store);
     lab.states.insert(0, there);
     lab.goes_on_from(0);
@@ -383,11 +400,13 @@ fn a_repair_that_was_cut_short_is_finished() {
     fs::write(lab.dir.join("REPAIR"), "damaged-1").expect("a file");
     fs::create_dir(lab.dir.join("repair.new")).expect("a directory");
     fs::rename(lab.dir.join("log"), lab.dir.join("repair.new/log")).expect("moved");
+
     let refused = Embedded::open(&lab.dir, options()).expect_err("it is not whole").to_string();
     assert!(
         refused.contains("was interrupted") && refused.contains("bramblectl repair --data-dir"),
         "{refused}"
     );
+
     let examination = lab.examine();
     assert_eq!(examination.finished(), Some(&*lab.dir.join("damaged-1")));
     assert!(examination.findings().damages.is_empty());
@@ -410,14 +429,17 @@ fn lost_small_files_are_rebuilt() {
         }
         fs::write(&identity, &whole).expect("a file");
     }
+
     fs::remove_file(lab.dir.join("FORMAT")).expect("it was there");
     let (findings, repaired) = lab.repair();
     assert_eq!(findings.damages[0].part, Part::Format);
     assert_eq!(repaired.revision, None);
+
     lab.is_whole();
     fs::write(&identity, "nothing").expect("a file");
     let refused = Examination::of(&lab.dir).err().expect("it must refuse").to_string();
     assert!(refused.contains("copy the IDENTITY"), "{refused}");
+
     fs::write(lab.dir.join("FORMAT"), "bramble data 2\n").expect("a file");
     let refused = Examination::of(&lab.dir).err().expect("a newer one").to_string();
     assert!(refused.contains("newer bramble"), "{refused}");
@@ -468,6 +490,7 @@ fn a_segment_that_is_cut_short_may_have_held_more() {
     loses_its_end("inside a frame", |bytes| bytes.truncate(block_of(bytes, "value 4 ") + 4096));
     loses_its_end("inside a block", |bytes| bytes.truncate(block_of(bytes, "value 4 ") + 4096 + 700));
     loses_its_end("behind the header", |bytes| bytes.truncate(4096));
+
     // The file grew after its header was written, so the log only refuses to open if something else is
     // damaged.
     loses_its_end("after it had grown", |bytes| {
@@ -490,6 +513,7 @@ fn blocks_of_later_frames_prove_that_there_was_more() {
         let end = last + 4096;
         bytes[end..].fill(0);
     });
+
     loses_its_end("two blocks changed places", |bytes| {
         let second = block_of(bytes, "value 4 ") + 4096;
         let last = block_of(bytes, "value 5 ");
@@ -497,6 +521,7 @@ fn blocks_of_later_frames_prove_that_there_was_more() {
         front[second..second + 4096].swap_with_slice(&mut back[..4096]);
         bytes[last + 4096..].fill(0);
     });
+
     loses_its_end("the frame's first block is empty", |bytes| {
         let long = block_of(bytes, "value 4 ");
         let last = block_of(bytes, "value 5 ");
@@ -516,6 +541,7 @@ fn a_vote_without_a_whole_frame_is_no_whole_log() {
         }),
         ("no frame is left", |bytes| bytes.truncate(4096)),
     ];
+
     for (what, harm) in harms {
         loses_its_end(what, |bytes| {
             // The flags of a committed vote.

@@ -48,6 +48,7 @@ fn record(kv: &KeyValue) -> Vec<u8> {
     if !kv.key.is_empty() {
         bytes(1, &kv.key, &mut out);
     }
+
     number(2, kv.create_revision, &mut out);
     number(3, kv.mod_revision, &mut out);
     number(4, kv.version, &mut out);
@@ -93,6 +94,7 @@ fn pieces_are_below_the_bound_as_large_as_they_may_be_and_lose_nothing() {
         let pieces = fragments(&events, envelope, bound);
         let whole: Vec<Event> = pieces.iter().flat_map(|piece| piece.events).cloned().collect();
         assert_eq!(whole, events, "seed {seed}");
+
         let mut rest = &events[..];
         for piece in &pieces {
             let last = piece.events.len() == rest.len();

@@ -61,6 +61,7 @@ impl World {
             step_watchers_max: 1 + random.below(8),
             ..HubOptions::default()
         };
+
         let mut world = World {
             writer,
             reader,
@@ -73,6 +74,7 @@ impl World {
             mirrors: BTreeMap::new(),
             reading: Vec::new(),
         };
+
         if random.one_in(2) {
             world.hub.limit_revisions(random.below(400));
         }
@@ -88,6 +90,7 @@ impl World {
             let payload = Payload::Command(codec::encode(&command));
             let id = LogId { term: 1, index: self.index };
             self.index += 1;
+
             let applied = self.writer.apply(&[Entry { id, payload }]).expect("applies");
             for changes in applied.changes {
                 self.written.insert(changes.main, changes.changes.clone());
@@ -135,6 +138,7 @@ impl World {
             _ => floor + random.below((self.revision() + 1 - floor).max(1) as usize) as i64,
         };
         reached.from_floor += usize::from(self.floors.contains(&start));
+
         let range = match random.below(3) {
             0 => KeyRange::all(),
             1 => KeyRange::prefix(vec![b'a' + random.below(4) as u8]),
@@ -154,6 +158,7 @@ impl World {
                 assert!(promised <= self.revision());
                 continue;
             };
+
             match delivery.what {
                 What::Compacted { floor } => {
                     let mirror = self.mirrors.remove(&id).expect("known");
@@ -176,6 +181,7 @@ impl World {
                 continue;
             };
             assert!(!(part.is_empty() && large.is_read()), "the last part has an event");
+
             events.extend(part);
             if large.is_read() {
                 self.hear(large.watcher, &events, reached);
@@ -211,6 +217,7 @@ impl World {
             self.hub.catch_up(&self.reader.view()).expect("reads");
             (0..4).for_each(|stream| self.take(StreamId(stream), reached));
         }
+
         let revision = self.revision();
         for mirror in self.mirrors.values().filter(|mirror| mirror.spec.start <= revision) {
             mirror.check(revision, &self.states[&revision]);
@@ -249,6 +256,7 @@ impl Mirror {
                 "{:?} instead of {due:?} at {main}",
                 event.prev_kv
             );
+
             reached.prev += usize::from(event.prev_kv.is_some());
             match event.kind {
                 EventKind::Put => self.keys.insert(event.kv.key.clone(), event.kv.clone()),

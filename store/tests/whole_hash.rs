@@ -75,6 +75,7 @@ fn replicas_with_one_state_have_one_hash_and_every_change_another() {
     let mut busy = Replica::new();
     let mut lazy = Replica::new();
     let mut seen = vec![busy.hash()];
+
     for entry in &log {
         busy.apply(std::slice::from_ref(entry));
         let before = busy.hash();
@@ -85,6 +86,7 @@ fn replicas_with_one_state_have_one_hash_and_every_change_another() {
         assert!(!seen.contains(&before), "{entry:?} changed nothing");
         seen.push(before);
     }
+
     lazy.apply(&log);
     assert_eq!(lazy.hash(), busy.hash());
     let blank = Entry { id: LogId { term: 2, index: log.len() as u64 }, payload: Payload::Blank };

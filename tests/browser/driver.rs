@@ -47,6 +47,7 @@ impl Browser {
         let mut command = Command::new(program);
         // The browser belongs to the same group, so both end together.
         command.arg(format!("--port={port}")).process_group(0);
+
         let driver = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let driver = driver.expect("chromedriver starts");
         let mut browser = Browser { driver, port, session: String::new(), profile };
@@ -55,11 +56,13 @@ impl Browser {
             assert!(begun.elapsed() < WITHIN, "chromedriver does not listen");
             std::thread::sleep(Duration::from_millis(20));
         }
+
         let mut arguments: Vec<String> = ARGUMENTS.map(str::to_owned).into();
         arguments.push(format!("--user-data-dir={}", browser.profile.path().display()));
         if tools::is_root() {
             arguments.push("--no-sandbox".to_owned());
         }
+
         let wanted = json!({
             "browserName": "chrome",
             "goog:chromeOptions": { "args": arguments },
@@ -80,10 +83,12 @@ impl Browser {
             "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
         );
         stream.write_all((head + &body).as_bytes()).expect("sent");
+
         // The connection stays open after the answer: the browser that chromedriver starts inherits it.
         let mut answer = BufReader::new(stream);
         let mut head = String::new();
         let mut length = 0;
+
         while !head.ends_with("\r\n\r\n") {
             let begin = head.len();
             assert!(
@@ -96,6 +101,7 @@ impl Browser {
                 length = value.trim().parse().expect("a number");
             }
         }
+
         let mut body = vec![0; length];
         answer.read_exact(&mut body).expect("the whole answer");
         let mut json: Value = serde_json::from_slice(&body).expect("JSON");

@@ -39,12 +39,15 @@ async fn one_member() {
         browser.until(&["All is well.", "This cluster has one member.", "n1 started for the first time."]);
     // The charts begin with the second sample, after ten seconds.
     assert!(["This member has just started.", "Last 5"].iter().any(|words| new.contains(words)), "{new}");
+
     browser.look("new");
     put(&server, "/registry/pods/default/web").await;
+
     // The first sample only notes where the counters stand; each further one is a point of the charts.
     let text = browser.until(&["/registry/pods/", "p99 write latency", "peak "]);
     assert!(text.contains("No scheduled backups on this member."), "{text}");
     browser.look("one");
+
     // The page is usable without a pointer: its first stop is the first chart, where the keys move through the time.
     browser.press(TAB);
     browser.press(LEFT);
@@ -53,6 +56,7 @@ async fn one_member() {
     assert_eq!(focused[0], "Writes");
     assert!(focused[1].as_str().is_some_and(|value| value.contains(" at ")), "{focused}");
     assert_eq!(browser.complaints(), Vec::<String>::new());
+
     drop(server);
     let lost = browser.until(&["This member is unreachable.", " since "]);
     assert!(lost.contains("This page retries automatically."), "{lost}");
@@ -67,6 +71,7 @@ async fn text_of_users_stays_text() {
     browser.open(&server.url);
     browser.until(&["All is well."]);
     put(&server, key).await;
+
     let text = browser.until(&["/<script>document.title='taken'</script>/"]);
     assert!(text.contains("<img src=x"), "{text}");
     browser.look("markup");
@@ -83,21 +88,26 @@ async fn three_members_of_which_one_is_down() {
     let leader = cluster.leader().await;
     browser.open(&cluster.server(leader).url.clone());
     browser.until(&["All is well.", "3 voters, tolerates 1 failure"]);
+
     let card = browser.card(&format!("n{}", leader + 1));
     for word in ["Leader", "Healthy", &cluster.peer_urls()[leader], &cluster.all_endpoints()[leader]] {
         assert!(card.contains(word), "{word}: {card}");
     }
+
     browser.look("three");
     let down = (leader + 1) % 3;
     let other = (leader + 2) % 3;
     cluster.kill(down);
+
     let address = &cluster.peer_urls()[down];
     let said = format!("n{} ({address}) is unreachable", down + 1);
     let words = [said.as_str(), " since ", "3 voters, tolerates no failure"];
     let text = browser.until(&words);
     assert!(!text.contains("Peer connectivity"), "{text}");
+
     let card = browser.card(&format!("n{}", down + 1));
     assert!(card.contains("Unreachable") && card.contains(address) && !card.contains("Follower"), "{card}");
+
     // The leader notes it with its next sample.
     browser.until(&[&format!("n{} became unreachable.", down + 1)]);
     browser.look("down");
@@ -106,10 +116,12 @@ async fn three_members_of_which_one_is_down() {
     cluster.kill(leader);
     browser.until(&["No quorum", "3 voters, no leader"]);
     assert!(browser.card(&format!("n{}", other + 1)).contains("Not serving"));
+
     browser.look("lost");
     for at in [leader, down] {
         cluster.restart(at);
     }
+
     cluster.wait_all();
     browser.until(&["All is well."]);
     assert_eq!(browser.complaints(), Vec::<String>::new());
@@ -141,15 +153,18 @@ async fn a_firewall_shows_who_reaches_whom() {
     if !tools::require_namespaces() {
         return;
     }
+
     let cluster = Cluster::start_in_networks(&patient(), 3);
     let Some(browser) = Browser::start() else { return };
     let leader = cluster.leader().await;
     browser.open(&cluster.all_endpoints()[leader]);
+
     let text = browser.until(&["All is well."]);
     assert!(!text.contains("Peer connectivity"), "{text}");
     browser.screenshot_for_readme();
     let walled = (leader + 1) % 3;
     cluster.networks().firewall(walled, cluster.peer_urls()[walled].rsplit(':').next().expect("a port"));
+
     let link = format!("n{} → n{}: ", leader + 1, walled + 1);
     browser.until(&["Peer connectivity", &link, "Not serving", "3 voters, tolerates no failure"]);
     browser.look("firewall");
@@ -167,6 +182,7 @@ fn an_expired_certificate_is_shown_on_the_metrics_listener() {
         format!("--key-file={}", key.display()),
         format!("--listen-metrics-urls={metrics}"),
     ];
+
     let _server = flags.into_iter().fold(patient().https(), Setup::arg).start();
     browser.open(&metrics);
     browser.until(&["has expired"]);
@@ -182,6 +198,7 @@ async fn only_root_sees_the_data_where_clients_connect() {
     let server = patient().arg(format!("--listen-metrics-urls={metrics}")).start();
     let mut auth = Wire::connect(&server.url).await.auth();
     auth.role_add(pb::AuthRoleAddRequest { name: "reader".into() }).await.expect("a role");
+
     for (name, role) in [("root", "root"), ("ann", "reader")] {
         let role = role.to_owned();
         let add =
@@ -191,10 +208,12 @@ async fn only_root_sees_the_data_where_clients_connect() {
             .await
             .expect("granted");
     }
+
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("enabled");
     browser.open(&metrics);
     browser.until(&["All is well."]);
     browser.open(&server.url);
+
     let asked = browser.until(&["Login required."]);
     assert!(!asked.contains("Members"), "{asked}");
     browser.look("login");
@@ -205,6 +224,7 @@ async fn only_root_sees_the_data_where_clients_connect() {
         browser.press(password);
         browser.press(ENTER);
     };
+
     log_in("root", "wrong");
     browser.until(&["authentication failed, invalid user ID or password"]);
     browser.run("document.forms[0].elements.password.value = ''");
@@ -212,6 +232,7 @@ async fn only_root_sees_the_data_where_clients_connect() {
     browser.until(&["This user does not have the root role."]);
     log_in("root", "pass-1");
     browser.until(&["All is well."]);
+
     // Who has logged in need not do so again after a reload.
     browser.open(&server.url);
     browser.until(&["All is well."]);

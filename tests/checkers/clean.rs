@@ -23,6 +23,7 @@ fn a_thousand_good_histories_pass() {
         assert!(violations.is_empty(), "seed {seed}: {:?}\n{}", violations[0].property, violations[0].text);
         count(&history, &mut met);
     }
+
     println!("{met:?}");
     for (what, least) in
         [("unknown", 3000), ("refused", 3000), ("lease ends", 300), ("compacted watches", 30)]
@@ -36,6 +37,7 @@ fn count(history: &History, met: &mut BTreeMap<&str, usize>) {
     let messages = || history.watches.iter().flat_map(|watch| &watch.messages);
     let (log, _) = replay::check(history);
     let ends = |cause: &replay::Cause| matches!(cause, replay::Cause::LeaseEnd { .. });
+
     for (what, count) in [
         ("calls", history.calls.len()),
         ("unknown", calls(Call::unknown)),
@@ -77,6 +79,7 @@ fn a_long_history_passes() {
     let calls: usize = given.unwrap_or(20_000);
     let seed = Rng::first_seed();
     println!("BRAMBLE_HISTORY_OPERATIONS={calls}");
+
     let began = Instant::now();
     let history = world::history(seed, Plan { calls, clients: 8, lost_per_mille: 10 });
     println!("{calls} calls, {} events made in {:?}", watch::events(&history), began.elapsed());
@@ -86,6 +89,7 @@ fn a_long_history_passes() {
         println!("{what}: {:?}", began.elapsed());
         assert!(violations.is_empty(), "{what}: {:?}\n{}", violations[0].property, violations[0].text);
     };
+
     let began = Instant::now();
     let (log, violations) = replay::check(&history);
     assert!(violations.is_empty(), "{:?}\n{}", violations[0].property, violations[0].text);

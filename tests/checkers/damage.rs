@@ -31,6 +31,7 @@ pub fn all_are_found(kinds: &[(&str, Damage, Property)], checker: Checker) {
         if open.is_empty() {
             break;
         }
+
         let good = world::history(seed, Plan { calls: 200, clients: 4, lost_per_mille: 15 });
         let (log, _) = replay::check(&good);
         for (name, damage, property) in open {
@@ -38,6 +39,7 @@ pub fn all_are_found(kinds: &[(&str, Damage, Property)], checker: Checker) {
             if damage(&mut bad, &log, &mut Rng::from_seed(seed)).is_none() {
                 continue;
             }
+
             assert!(bad != good, "seed {seed}: {name} changed nothing");
             let violations = checker(&bad, &log);
             let found: Vec<Property> = violations.iter().map(|violation| violation.property).collect();
@@ -45,6 +47,7 @@ pub fn all_are_found(kinds: &[(&str, Damage, Property)], checker: Checker) {
                 found.contains(property),
                 "seed {seed}: {name} was not found to break {property:?}: {violations:#?}"
             );
+
             let report = violations.iter().find(|violation| violation.property == *property);
             assert!(
                 report.is_some_and(|report| report.text.len() > 20),
@@ -53,6 +56,7 @@ pub fn all_are_found(kinds: &[(&str, Damage, Property)], checker: Checker) {
             *damaged.entry(name).or_default() += 1;
         }
     }
+
     println!("found: {damaged:?}");
     for (name, ..) in kinds {
         let done = damaged.get(name).copied().unwrap_or(0);

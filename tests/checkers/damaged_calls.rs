@@ -224,6 +224,7 @@ fn revision_left_out(history: &mut History, _: &Log, rng: &mut Rng) -> Option<()
         raise(&mut kv.create);
         raise(&mut kv.modified);
     };
+
     for answer in history.calls.iter_mut().filter_map(answer_mut) {
         raise(&mut answer.revision);
         let answers = match &mut answer.body {
@@ -231,6 +232,7 @@ fn revision_left_out(history: &mut History, _: &Log, rng: &mut Rng) -> Option<()
             Body::Txn { answers, .. } => answers.as_mut_slice(),
             Body::Done | Body::Granted(_) | Body::KeptAlive(_) => &mut [],
         };
+
         for answer in answers {
             match answer {
                 OpAnswer::Range { kvs, .. } => kvs.iter_mut().for_each(raise_kv),
@@ -239,6 +241,7 @@ fn revision_left_out(history: &mut History, _: &Log, rng: &mut Rng) -> Option<()
             }
         }
     }
+
     for message in history.watches.iter_mut().flat_map(|watch| &mut watch.messages) {
         raise(&mut message.revision);
         if let bramble_tests::history::What::Events { events, .. } = &mut message.what {
@@ -293,6 +296,7 @@ fn torn_transaction(history: &mut History, log: &Log, rng: &mut Rng) -> Option<(
             (both && txn).then_some((index, old))
         })
     };
+
     let list = some(history, rng, |call| torn(call).is_some())?;
     let (index, old) = torn(&history.calls[list])?;
     *got_mut(&mut history.calls[list])?.get_mut(index)? = old;
@@ -315,6 +319,7 @@ fn deleted_key_is_back(history: &mut History, log: &Log, rng: &mut Rng) -> Optio
         let certain = event.delete && matches!(delete.request, Request::Op(_));
         overwritten(history, log, call, event.kv.modified, key).filter(|_| certain)
     };
+
     let read = some(history, rng, |call| gone(call).is_some())?;
     let kv = gone(&history.calls[read])?;
     answer_mut(&mut history.calls[read])?.body =

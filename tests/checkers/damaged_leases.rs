@@ -116,6 +116,7 @@ fn granted_for_longer(history: &mut History, log: &Log, rng: &mut Rng) -> Option
             answer.body = Body::KeptAlive(1000);
         }
     }
+
     let Outcome::Answered(answer) = &mut history.calls[grant].outcome else { return None };
     answer.body = Body::Granted(1000);
     Some(())
@@ -164,6 +165,7 @@ fn ended_without_its_revoke(history: &mut History, log: &Log, rng: &mut Rng) -> 
     };
     let (call, lease, revision, _) = some(revoked(history).into_iter().filter(took_keys).collect(), rng)?;
     let (grant, _, ttl_s, _) = grant_of(history, lease)?;
+
     // The next revision now shows when it ended. No call of unknown outcome may have ended it instead.
     let seen = log.at(revision + 1)?.seen;
     let unknown = history.calls.iter().any(|call| call.unknown() && call.began <= seen);
@@ -193,6 +195,7 @@ fn lived_longer(history: &mut History, log: &Log, rng: &mut Rng) -> Option<()> {
     let clean = |end: &(i64, i64, u64)| untouched(history, end.0);
     let (lease, revision, _) = some(ended(log).into_iter().filter(clean).collect(), rng)?;
     let (grant, ..) = grant_of(history, lease)?;
+
     // Moves its grant and its renewals far back, so that it should have ended long before.
     for call in &mut history.calls {
         let of =
@@ -205,6 +208,7 @@ fn lived_longer(history: &mut History, log: &Log, rng: &mut Rng) -> Option<()> {
             answer.revision = 1;
         }
     }
+
     let late = 1 + history.calls[grant].answer().map_or(0, |_| 5 * SECOND) + LATE;
     let still = history.calls.iter().any(|call| {
         let plain = matches!(&call.request, Request::Op(Op::Put(_)));
@@ -219,6 +223,7 @@ fn still_there_at_the_end(history: &mut History, log: &Log, rng: &mut Rng) -> Op
     let left: Vec<i64> = state.leases().filter(|lease| untouched(history, *lease)).collect();
     let lease = some(left, rng)?;
     grant_of(history, lease)?;
+
     let last = history.calls.iter().filter(|call| !call.unknown()).map(|call| call.ended).max()?;
     let at = last + 100 * SECOND;
     let range =

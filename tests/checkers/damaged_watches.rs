@@ -394,6 +394,7 @@ fn skips_what_is_compacted(history: &mut History, log: &Log, rng: &mut Rng) -> O
             _ => None,
         })
         .collect();
+
     let below =
         |watch: &Watch| certain.iter().any(|(floor, ended)| watch.start < *floor && *ended < watch.began);
     let (watch, message) =

@@ -26,6 +26,7 @@ impl Watcher {
             fragment: world.rng.percent(30),
             messages: Vec::new(),
         };
+
         let mut watcher = Watcher { index, watch: 0, next: 0 };
         watcher.create(world, watch);
         watcher
@@ -61,6 +62,7 @@ impl Watcher {
             self.say(world, What::Canceled(world.floor));
             return self.again(world, world.floor);
         }
+
         match world.rng.below(20) {
             0 => self.again(world, self.next),
             1 if self.index != 0 => {
@@ -99,15 +101,18 @@ impl Watcher {
             events.extend(change.iter().filter(wanted).cloned());
             self.next += 1;
         }
+
         let fragment = watch.fragment;
         for event in &mut events {
             // Above the compacted revision previous values are available; below they are not.
             let had = watch.prev_kv && event.kv.modified > world.floor;
             event.prev = event.prev.take().filter(|_| had);
         }
+
         if events.is_empty() {
             return;
         }
+
         if fragment && world.rng.percent(50) {
             let rest = events.split_off(world.rng.below(events.len()));
             self.say(world, What::Events { events, more: true });

@@ -92,6 +92,7 @@ impl World {
             let watcher = Watcher::open(self, index);
             self.watchers.push(watcher);
         }
+
         while self.history.calls.len() < self.plan.calls {
             self.now += 1 + self.rng.next_u64() % 20;
             self.expire();
@@ -116,6 +117,7 @@ impl World {
                 self.step(client);
             }
         }
+
         self.now += 1;
         let range = Range { keys: Span::all(), revision: 0, limit: 0, serializable: false };
         self.begin(0, Request::Op(Op::Range(range)));
@@ -124,6 +126,7 @@ impl World {
         self.now += 1;
         self.history.calls[call].outcome = outcome;
         self.history.calls[call].ended = self.now;
+
         let mut watchers = std::mem::take(&mut self.watchers);
         for watcher in &mut watchers {
             self.now += 1;
@@ -254,6 +257,7 @@ impl World {
             Request::Op(op) => std::slice::from_ref(op),
             _ => &[],
         };
+
         let there = |op: &Op| match op {
             Op::Put(put) => put.lease == 0 || self.leases.contains_key(&put.lease),
             Op::Range(_) | Op::Delete { .. } => true,
@@ -261,6 +265,7 @@ impl World {
         if !ops.iter().all(there) {
             return None;
         }
+
         let ran = self.state.run(request, self.revision() + 1);
         self.commit(ran.events);
         match request {

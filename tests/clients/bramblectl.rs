@@ -77,6 +77,7 @@ fn certificates() {
         [&certs.authority, &certs.client_cert, &certs.client_key].map(|path| path.display());
     let url = server.url.clone();
     let bare = server.address();
+
     let lines = [
         (0, format!("put a 1 --endpoints={url} --cacert={ca} --cert={cert} --key={key}")),
         (0, format!("get a --endpoints={bare} --cacert={ca} --cert={cert} --key={key}")),
@@ -85,6 +86,7 @@ fn certificates() {
         (1, format!("get a --endpoints={bare} --command-timeout=1s")),
         (128, format!("get a --endpoints={url} --cacert={ca}-absent")),
     ];
+
     for (code, line) in lines {
         let run = |program: &Path| {
             let output = Command::new(program).args(line.split(' ')).output().expect("it runs");
@@ -136,6 +138,7 @@ fn comparable(answer: &str) -> String {
         let complaint = answer.lines().find(|line| line.starts_with("Error:")).unwrap_or_default();
         return format!("{status}\n{complaint}");
     }
+
     let lists_members = answer.contains("no member has the ID or name");
     let own = |line: &&str| {
         line.starts_with("In etcd v3.6, the operation will be suspended")

@@ -35,6 +35,7 @@ fn session(server: &Server, commands: &[(&str, &str)]) -> String {
     let (client, peer) = server.ports;
     let [cluster, member] = ids;
     let mut text = lines;
+
     for ((id, shown), port) in [cluster, member].iter().zip(SHOWN).zip([client, peer]) {
         let decimal = u64::from_str_radix(shown, 16).expect("an id").to_string();
         text = text.replace(&format!("{id:x}"), shown).replace(&id.to_string(), &decimal);
@@ -65,6 +66,7 @@ fn shown(server: &Server, line: &str, input: &str) -> String {
         .stderr(Stdio::piped())
         .spawn()
         .expect("bramblectl runs");
+
     child.stdin.take().expect("it was asked for").write_all(input.as_bytes()).ok();
     let output = child.wait_with_output().expect("bramblectl ends");
     let complaint = String::from_utf8_lossy(&output.stderr).lines().next().map(|line| format!("{line}\n"));
@@ -72,6 +74,7 @@ fn shown(server: &Server, line: &str, input: &str) -> String {
         Some(0) => String::new(),
         code => format!("$ echo $?\n{}\n", code.unwrap_or(-1)),
     };
+
     let typed = if input.is_empty() { String::new() } else { format!(" <<END\n{input}END") };
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     format!("$ bramblectl {line}{typed}\n{printed}{}{status}", complaint.unwrap_or_default())
@@ -94,6 +97,7 @@ fn drawn_anew(text: &str) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
     let mut first = true;
+
     let line = |line: &str| match line.chars().next() {
         Some('+') => format!(
             "+{}",

@@ -41,11 +41,13 @@ fn a_lock_is_held_while_a_command_runs() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = dir.path().join("hold");
     std::fs::write(&hold, "").expect("a file of the test");
+
     let lock = |script: &str| {
         let mut command = ctl(&server, &["lock", "door", "sh", "-c", script]);
         command.current_dir(dir.path()).stdout(Stdio::piped());
         command
     };
+
     let wait_for_keys = |count: usize| {
         let begun = Instant::now();
         let keys = || done(ctl(&server, &["get", "door/", "--prefix", "--keys-only"]));
@@ -54,16 +56,19 @@ fn a_lock_is_held_while_a_command_runs() {
             std::thread::sleep(POLL);
         }
     };
+
     let holds = "echo $ETCD_LOCK_KEY; while [ -e hold ]; do sleep 0.1; done; touch left; exit 7";
     let first = lock(holds).spawn().expect("bramblectl runs");
     wait_for_keys(1);
     let second = lock("test -e left && echo mine").spawn().expect("bramblectl runs");
     wait_for_keys(2);
+
     // A second command that does not wait for the lock gets time to run too early.
     std::thread::sleep(Duration::from_millis(500));
     std::fs::remove_file(&hold).expect("a file of the test");
     let second = second.wait_with_output().expect("it ends");
     assert!(second.status.success() && errors(&second).contains("mine"), "both hold it");
+
     let first = first.wait_with_output().expect("it ends");
     assert_eq!(first.status.code(), Some(7), "the command's own");
     assert!(errors(&first).starts_with("door/"), "{}", errors(&first));
@@ -77,6 +82,7 @@ fn a_mirror_has_old_and_new_keys() {
     for (key, value) in [("app/a", "1"), ("app/b", "2"), ("other", "3")] {
         done(ctl(&from, &["put", key, value]));
     }
+
     let mut mirror = ctl(&from, &["make-mirror", &to.url, "--prefix=app/", "--dest-prefix=copy/"])
         .spawn()
         .expect("bramblectl runs");
@@ -88,6 +94,7 @@ fn a_mirror_has_old_and_new_keys() {
             std::thread::sleep(POLL);
         }
     };
+
     becomes("copy/a\n1\ncopy/b\n2\n");
     done(ctl(&from, &["put", "app/a", "new"]));
     done(ctl(&from, &["del", "app/b"]));
@@ -104,6 +111,7 @@ fn the_version_and_the_wrong_scheme() {
     let mut status = ctl(&server, &["status"]);
     status.env("ETCDCTL_WRITE_OUT", "table");
     assert!(done(status).contains("leader in term"), "it has no table, and says it in words");
+
     let mut wrong = Command::new(tools::bramblectl());
     wrong.args(["--endpoints", &server.url.replace("http://", "https://"), "--insecure-skip-tls-verify"]);
     let output = wrong

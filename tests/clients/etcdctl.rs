@@ -84,6 +84,7 @@ fn same_as(etcd: Option<Setup>, program: Option<PathBuf>, script: &str) {
     let (Some(program), Some(etcd)) = (program, etcd) else { return };
     let steps = script_of(script);
     let ours = ours();
+
     // Each server gets the commands in order, but neither server waits for the other.
     let (expected, found) = std::thread::scope(|scope| {
         let theirs = scope.spawn(|| answers(&program, etcd, &steps));
@@ -149,6 +150,7 @@ impl Session {
             mask,
             background: VecDeque::new(),
         };
+
         let words = ["get", "nothing", "-w", "json"].map(str::to_string);
         let answer = session.etcdctl(&words, "");
         session.mask.learn_ids(&String::from_utf8_lossy(&answer.stdout));
@@ -178,6 +180,7 @@ impl Session {
         if words.iter().any(|word| word.contains("MIRROR")) {
             self.mirror();
         }
+
         let words: Vec<String> = words.iter().map(|word| self.fill(word)).collect();
         let number = words.get(1).and_then(|word| word.parse().ok()).unwrap_or(0);
         match words[0].as_str() {
@@ -239,6 +242,7 @@ impl Session {
             command.env("ETCDCTL_DIAL_TIMEOUT", ANSWERS_WITHIN);
             command.env("ETCDCTL_COMMAND_TIMEOUT", ANSWERS_WITHIN);
         }
+
         command.envs(variables.iter().filter_map(|word| word.split_once('=')));
         command.args(arguments).env("ETCDCTL_API", "3");
         if !arguments.iter().any(|argument| argument.starts_with("--endpoints")) {
@@ -263,10 +267,12 @@ impl Session {
         let mut child = self.command(arguments).stdout(stdout).stderr(stderr).spawn().expect("etcdctl runs");
         let mut stdin = child.stdin.take().expect("its input was asked for");
         stdin.write_all(input.as_bytes()).ok();
+
         // An interactive watch ends with its standard input; the others do not read it.
         if !input.is_empty() {
             child.stdin = Some(stdin);
         }
+
         let [printed, complaints] = files;
         let repeats = arguments.iter().any(|argument| argument == "--progress-notify");
         self.background.push_back(Background { child, printed, complaints, repeats });
@@ -280,6 +286,7 @@ impl Session {
         if first.child.try_wait().expect("our own child").is_none() {
             kill_process(id, signal).expect("a signal to our own child");
         }
+
         let status = first.child.wait().expect("our own child");
         let exit = if signal == Signal::INT { format!("exit {:?}\n", status.code()) } else { String::new() };
         let complaints = read(&first.complaints);

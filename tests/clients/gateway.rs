@@ -51,10 +51,12 @@ fn compare(etcd: Option<Setup>, generation: Generation) {
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.extension().is_some_and(|kind| kind == "script"))
         .collect();
+
     scripts.sort();
     assert!(scripts.len() >= 5, "only {} scripts", scripts.len());
     let mut requests = 0;
     let mut different = Vec::new();
+
     for script in &scripts {
         let (count, found) = run(script, &curl, &etcd, generation);
         println!("{}: {count} requests, {} different", script.display(), found.len());
@@ -84,10 +86,12 @@ fn run(path: &Path, curl: &Curl, etcd: &Setup, generation: Generation) -> (usize
         }
         Session::new(curl.clone(), setup.start(), certs.clone(), generation)
     };
+
     let mut theirs = start(etcd.clone());
     let mut ours = start(Setup::bramble());
     let mut requests = 0;
     let mut different = Vec::new();
+
     for step in &steps {
         requests += usize::from(step.is_request());
         let expected = theirs.run(step);

@@ -88,6 +88,7 @@ impl Mask {
         for (id, name) in [(self.cluster, "CLUSTER"), (self.member, "MEMBER")] {
             text = text.replace(&id.to_string(), name).replace(&format!("{id:x}"), name);
         }
+
         let (client, peer) = self.ports;
         text = text.replace(&format!("127.0.0.1:{client}"), "SERVER");
         text = text.replace(&format!("127.0.0.1:{peer}"), "PEER");
@@ -95,12 +96,14 @@ impl Mask {
             let decimal = u64::from_str_radix(lease, 16).unwrap_or_default().to_string();
             text = text.replace(lease, "LEASE").replace(&decimal, "LEASE");
         }
+
         // An id with fewer than sixteen digits is padded with spaces.
         for name in ["LEASE", "MEMBER", "CLUSTER"] {
             while let Some(at) = text.find(&format!("  {name}")) {
                 text.remove(at);
             }
         }
+
         for before in OWN {
             text = mask_after(&text, before);
         }

@@ -1,7 +1,6 @@
 //! Debian's Patroni manages two PostgreSQL servers with Bramble, through its `etcd3` section and the JSON
 //! gateway. They elect a leader, replicate, and fail over when the leader and its database are killed.
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -143,6 +142,7 @@ impl Node {
             chown(base, Some(user), Some(group)).expect("root gives away");
             chown(&dir, Some(user), Some(group)).expect("root gives away");
         }
+
         let node = Node {
             name,
             programs: programs.clone(),

@@ -53,6 +53,7 @@ impl Program {
             let client = self.spawn(&server);
             Run { setup, server, client, printed: String::new() }
         });
+
         let [theirs, ours] = std::thread::scope(|scope| {
             let threads = runs.map(|run| scope.spawn(move || run.finish()));
             threads.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -90,6 +91,7 @@ impl Run {
                 writeln!(input, "done").expect("the program waits for this line");
             }
         }
+
         let status = self.client.wait().expect("our own child");
         let kind = self.server.kind;
         assert!(status.success(), "the program failed on {kind:?} ({status}); it printed\n{}", self.printed);

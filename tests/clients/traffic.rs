@@ -82,6 +82,7 @@ fn every_deployment_serves_honest_traffic() {
     if !tools::require_release_check() {
         return;
     }
+
     for number in 0..16 {
         let [pi, tls, auth, has_peers] = [1, 2, 4, 8].map(|bit| number & bit != 0);
         assert_served(

@@ -66,6 +66,7 @@ async fn a_member_checks_its_backups_and_remembers_a_failure() {
         );
         flags.split(' ').fold(Setup::bramble().data_dir(&data), Setup::arg).start()
     };
+
     let server = start("1s");
     let passed =
         backups_when(&server, |all| ["folder", "url"].iter().all(|place| all["checks"][place]["keys"] == 20));
@@ -73,6 +74,7 @@ async fn a_member_checks_its_backups_and_remembers_a_failure() {
         passed["checks"]["folder"]["restored"] == true && passed["checks"]["url"]["restored"] == false,
         "{passed:#}"
     );
+
     assert!(passed["checks"]["url"]["bytes"].as_u64() > Some(1_000_000), "{passed:#}");
     let by_hand = format!("backup check {}", folder.display());
     says(bramblectl(&by_hand).expect("it is whole"), "revision 21, 20 keys");
@@ -109,6 +111,7 @@ async fn a_passphrase_opens_the_backups_that_were_made_with_it() {
     says(bramblectl(&save).expect_err("never in plain text"), "BRAMBLE_BACKUP_PASSPHRASE");
     with_passphrase("first one", &save).expect("saved");
     says(with_passphrase("first one\r\n", &save).expect("saved"), "unchanged since the backup of");
+
     for piece in pieces(dir.path()) {
         assert!(fs::read(&piece).expect("there").starts_with(b"age-encryption.org/v1"));
         assert_eq!(
@@ -165,16 +168,20 @@ async fn three_new_members_begin_with_a_backup_and_one_of_them_sends_the_next() 
     let server = with_twenty_keys(Setup::bramble()).await;
     let url = format!("file://{}/there", dir.path().display());
     bramblectl(&format!("--endpoints={} snapshot save {url}", server.url)).expect("saved");
+
     let dirs = ["a", "b", "c"].map(|name| dir.path().join(name));
     for dir in &dirs {
         bramblectl(&format!("snapshot restore {url} --data-dir {}", dir.display())).expect("restored");
     }
+
     let setup = Setup::bramble().arg("--backup-schedule=@yearly").arg(format!("--backup-to={url}"));
     let mut cluster = Cluster::start_in(&setup.arg("--election-timeout=5000"), &dirs);
     let leader = cluster.leader().await;
     backups_when(cluster.server(leader), |all| all["remote"]["last"].is_object());
+
     let made = |at| backups_when(cluster.server(at), |_| true)["remote"]["outcomes"]["made"].as_u64();
     assert_eq!((0..3).map(made).sum::<Option<u64>>(), Some(1));
+
     // The restored cluster replaces the old one, whose backups lie before its own.
     says(bramblectl(&format!("backup check {url}")).expect("whole"), "revision 1000000021, 20 keys");
     says(bramblectl(&format!("snapshot verify {url} --revision 21")).expect("whole"), "revision 21");

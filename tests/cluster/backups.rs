@@ -64,6 +64,7 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
     for n in 0..20 {
         wire.kv().put(noise(n)).await.expect("written");
     }
+
     clock.set("+48h");
     let failed = ended(&server, "failed", 1);
     assert!(
@@ -71,6 +72,7 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
         "{failed:#}"
     );
     assert_eq!(failed["last"]["file"], first["last"]["file"]);
+
     clock.set("+96h");
     ended(&server, "failed", 2);
     assert_eq!(names(&folder).len(), 1, "the old one, and nothing that was begun: {:?}", names(&folder));

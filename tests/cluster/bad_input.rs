@@ -43,6 +43,7 @@ async fn garbage_on_the_port() {
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
         b"GET /health HTTP/1.1\r\nHost: \xff\xff\r\n\r\n",
     ];
+
     let mut held = Vec::new();
     for round in 0..120 {
         let mut stream = TcpStream::connect(server.address()).expect("the port is open");
@@ -67,12 +68,14 @@ async fn sizes() {
     };
     let empty = wire.kv().put(put(0, 1)).await.expect_err("an empty key");
     assert_eq!((empty.code(), empty.message()), (Code::InvalidArgument, "etcdserver: key is not provided"));
+
     let large = wire.kv().put(put(1, REQUEST_MAX_BYTES)).await.expect_err("above a request");
     assert_eq!((large.code(), large.message()), (Code::InvalidArgument, "etcdserver: request is too large"));
     let larger = wire.kv().put(put(1, 3_000_000)).await.expect_err("above a message");
     let text = "grpc: received message larger than max (3000008 vs. 2097152)";
     assert_eq!((larger.code(), larger.message()), (Code::ResourceExhausted, text));
     assert_eq!(revision(&wire).await, 2, "nothing was written");
+
     wire.kv().put(put(1_500_000, 10)).await.expect("a key of 1.5 MB is legal");
     wire.kv().put(put(10, 1_500_000)).await.expect("so is a value");
     let both = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
@@ -96,6 +99,7 @@ async fn numbers_that_mean_nothing() {
             (Code::InvalidArgument, "etcdserver: invalid sort option")
         );
     }
+
     for action in [3, 7, -1] {
         let alarm = pb::AlarmRequest { action, member_id: 0, alarm: 1 };
         let refused = wire.maintenance().alarm(alarm).await.expect_err("no such action");
@@ -131,6 +135,7 @@ async fn say_transactions_without_bounds() {
         println!("depth {depth}: {:?}, {} characters", refused.code(), refused.message().len());
         assert_ne!(refused.code(), Code::Unavailable, "depth {depth} ended the connection");
     }
+
     let wide = pb::TxnRequest {
         success: vec![op(Op::RequestRange(pb::RangeRequest::default())); 20_000],
         ..Default::default()
@@ -153,6 +158,7 @@ async fn delete_then_keep_the_value_is_answered() {
         let wire = Wire::connect(&server.url).await;
         let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
         wire.kv().put(put).await.expect("a write");
+
         for keep in ["value", "lease"] {
             let all = pb::DeleteRangeRequest {
                 key: "k".into(),
@@ -165,6 +171,7 @@ async fn delete_then_keep_the_value_is_answered() {
                 ignore_lease: keep == "lease",
                 ..Default::default()
             };
+
             let success = vec![op(Op::RequestDeleteRange(all)), op(Op::RequestPut(put))];
             let answer = wire.kv().txn(pb::TxnRequest { success, ..Default::default() }).await;
             println!("{round}, keeping the {keep}: {answer:?}");

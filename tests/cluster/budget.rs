@@ -37,6 +37,7 @@ async fn a_slowly_read_range_stream_takes_its_bytes_once_and_gives_them_back() {
     for n in 0..KEYS {
         wire.kv().put(put(n)).await.expect("put");
     }
+
     for pause in [0, 1, 5, 20] {
         let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let mut stream = wire.kv().range_stream(all).await.expect("a stream").into_inner();
@@ -48,6 +49,7 @@ async fn a_slowly_read_range_stream_takes_its_bytes_once_and_gives_them_back() {
             let used = answer_bytes(&server);
             assert!(used < (READ_AHEAD + KEYS * VALUE_BYTES * 4) as f64, "{used} bytes are counted");
         }
+
         assert_eq!(found, KEYS);
         let deadline = Instant::now() + Duration::from_secs(10);
         while answer_bytes(&server) > 0.0 {

@@ -60,6 +60,7 @@ async fn lifetime(wire: &Wire, meanwhile: impl FnOnce()) -> Duration {
     let key = pb::PutRequest { key: "k".into(), lease: lease.into_inner().id, ..Default::default() };
     wire.kv().put(key).await.expect("answered");
     meanwhile();
+
     let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
     loop {
         let found = wire.kv().range(get.clone()).await.expect("answered").into_inner();
@@ -77,6 +78,7 @@ async fn leases_and_elections_follow_another_clock() {
     let Some(clock) = WallClock::at(dir.path(), "@1970-01-02 00:00:00") else { return };
     let mut server = clock.give_to(Setup::bramble()).start();
     assert!(years(&server).iter().all(|year| year == "1970"), "{:?}", years(&server));
+
     let wire = Wire::connect(&server.url).await;
     let elected_in = term(&wire).await;
     for jump in ["@1970-01-02 00:00:00", "+3h", "-5h", "@1970-01-01 00:00:10", "+0"] {
@@ -87,6 +89,7 @@ async fn leases_and_elections_follow_another_clock() {
             "{jump}: {lived:?}"
         );
     }
+
     assert_eq!(term(&wire).await, elected_in, "an election because of a clock");
     server.terminate(Duration::from_secs(60)).expect("it stops");
     assert!(years(&server).iter().any(|year| year != "1970"), "the clock has jumped");
@@ -105,6 +108,7 @@ async fn a_client_certificate_is_not_yet_valid_in_1970() {
         let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
         Wire::connect_as(&url, &certs, "client").await.kv().range(get).await.map(drop)
     };
+
     // The server may refuse the connection itself, and then the harness panics.
     let refused = tokio::spawn(ask(server.url.clone(), certs.clone())).await;
     assert!(!matches!(refused, Ok(Ok(()))), "a certificate of a time to come");

@@ -17,6 +17,7 @@ fn a_closed_pipe_ends_output_quietly_and_no_other_work() {
         command.current_dir(dir.path()).env("ETCDCTL_ENDPOINTS", &server.url).args(line.split(' '));
         command
     };
+
     let cases = [
         ("put a b", 141),
         ("watch a --rev=1", 141),
@@ -32,23 +33,27 @@ fn a_closed_pipe_ends_output_quietly_and_no_other_work() {
         ("version", 0),
         ("--help", 141),
     ];
+
     for (line, code) in cases {
         let output = command(line).stdout(closed()).output().expect("it runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
         let complaint = stderr.lines().find(|line| !line.starts_with("Using image: "));
         assert_eq!((output.status.code(), complaint), (Some(code), None), "{line}");
     }
+
     assert_eq!(
         command("get e --prefix").output().expect("it runs").stdout,
         b"",
         "the candidate has resigned"
     );
+
     for (line, code) in
         [("get", 128), ("keys absent", 1), ("status --nonsense", 2), ("snapshot save second", 0)]
     {
         let status = command(line).stdout(closed()).stderr(closed()).status().expect("it runs");
         assert_eq!(status.code(), Some(code), "{line}");
     }
+
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     let output = command("status").stdout(full).output().expect("it runs");
     assert!(output.status.code() == Some(1) && output.stderr.starts_with(b"Error: "), "{output:?}");

@@ -64,6 +64,7 @@ fn certificates() -> tempfile::TempDir {
         write(name, params.self_signed(&key).expect("signed").pem());
         Issuer::new(params, key)
     };
+
     let ca = authority("ca");
     let other = authority("other-ca");
     let pairs = [
@@ -74,6 +75,7 @@ fn certificates() -> tempfile::TempDir {
         ("elsewhere", &ca, "10.0.0.1", 2020..3000),
         ("foreign", &other, "127.0.0.1", 2020..3000),
     ];
+
     for (serial, (name, issuer, host, years)) in (1u64..).zip(pairs) {
         let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
         params.serial_number = Some(serial.into());
@@ -83,12 +85,14 @@ fn certificates() -> tempfile::TempDir {
         write(name, params.signed_by(&key, issuer).expect("signed").pem());
         write(&format!("{name}.key"), key.serialize_pem());
     }
+
     let revoked = RevokedCertParams {
         serial_number: 1u64.into(),
         revocation_time: date_time_ymd(2021, 1, 1),
         reason_code: None,
         invalidity_date: None,
     };
+
     let list = CertificateRevocationListParams {
         this_update: date_time_ymd(2021, 1, 1),
         next_update: date_time_ymd(3000, 1, 1),
@@ -119,6 +123,7 @@ fn refusals_of(setup: Setup, revoked: &str) {
     let plain = setup.in_memory().start();
     let at = |flags: &str| format!("--endpoints={} {flags}", tls.address());
     assert_succeeds(dir.path(), &format!("get a {}", at(&as_client("good"))));
+
     let cases = [
         (at(""), "the server expects TLS"),
         (format!("--endpoints={} --cacert=ca", plain.address()), "the server speaks plaintext"),
@@ -130,6 +135,7 @@ fn refusals_of(setup: Setup, revoked: &str) {
         (at("--cacert=other-ca"), "the server's certificate is from an unknown certificate authority"),
         (format!("--endpoints=127.0.0.1:{}", free_port()), NOTHING_LISTENS),
     ];
+
     for command in ["get a", "status"] {
         let lines =
             cases.clone().map(|(flags, cause)| (format!("{command} {flags} --command-timeout=3s"), cause));
@@ -157,9 +163,11 @@ fn faults_of_the_member_are_explained() {
         (member("future"), "the server's certificate is not yet valid"),
         (member("elsewhere"), "the server's certificate does not match the host name"),
     ];
+
     if let Some(clock) = WallClock::at(dir.path(), "@1970-01-02 00:00:00") {
         cases.push((clock.give_to(member("good")), "the member's clock is wrong"));
     }
+
     for (setup, cause) in cases {
         let server = setup.start();
         assert_fail(
@@ -175,6 +183,7 @@ fn no_command_waits_for_a_suspended_member() {
     let suspended = Setup::bramble().in_memory().start();
     let running = Setup::bramble().in_memory().start();
     suspended.pause();
+
     let commands = [
         "status",
         "doctor --time=0",
@@ -191,6 +200,7 @@ fn no_command_waits_for_a_suspended_member() {
         "import URL --data-dir=new",
         "make-mirror URL",
     ];
+
     for scheme in ["http", "https"] {
         let url = format!("{scheme}://{}", suspended.address());
         let flags = format!("--endpoints={url} --cacert=ca --command-timeout=2s");

@@ -13,6 +13,7 @@ fn doctor(data_dir: &Path, more: &[&str]) -> (Vec<Value>, i32) {
     for name in ["ETCDCTL_ENDPOINTS", "ETCD_BACKUP_DIR"] {
         asked.env_remove(name);
     }
+
     let asked = asked.args(["doctor", "-o", "json", "--time=300ms", "--data-dir"]).arg(data_dir).args(more);
     let output = asked.output().expect("bramblectl runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

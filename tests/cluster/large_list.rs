@@ -19,11 +19,13 @@ async fn a_list_is_read_twice_only_where_memory_is_short() {
     for (key, value) in (0..KEYS).map(record) {
         wire.kv().put(pb::PutRequest { key, value, ..Default::default() }).await.expect("written");
     }
+
     let reads = || {
         let page = crate::start_stop::get(&server.address().to_string(), "metrics");
         let total = page.lines().find_map(|line| line.strip_prefix("etcd_mvcc_range_total "));
         total.and_then(|total| total.parse::<usize>().ok()).expect("it counts reads")
     };
+
     // A part has ten keys.
     for (limit, keys, parts) in [(600, 600, 60..=62), (900, 900, 95..=120), (0, KEYS, 115..=140)] {
         let before = reads();

@@ -32,6 +32,7 @@ async fn every_kind_of_work_is_done_and_counted() {
     let channels = [endpoint.connect().await.expect("the server was ready")];
     let data = Data { keys: 50, value_bytes: 256, noise_percent: 50, mixed: false };
     fill(&channels, &data, 1).await.expect("filled");
+
     let works = [
         Work::Put,
         Work::Get,
@@ -41,6 +42,7 @@ async fn every_kind_of_work_is_done_and_counted() {
         Work::Watch { watchers: 3 },
         Work::Lease,
     ];
+
     for work in works {
         let measured = Duration::from_millis(300);
         let warm_up = Duration::from_millis(50);
@@ -52,11 +54,13 @@ async fn every_kind_of_work_is_done_and_counted() {
         assert!((55..=65).contains(&requests.count), "{work:?}: {report}");
         assert!(report.failed.is_empty() && requests.max_us > 0, "{work:?}: {report}");
         assert_eq!(requests.bytes_per_s > 0.0, work != Work::Lease, "{work:?}: {report}");
+
         match work {
             Work::Watch { .. } => counts_events(&channels, &plan, report).await,
             _ => assert!(report.events.is_none(), "{work:?}: {report}"),
         }
     }
+
     let mut nobody = Plan {
         work: Work::Put,
         data,
@@ -66,6 +70,7 @@ async fn every_kind_of_work_is_done_and_counted() {
         warm_up: Duration::ZERO,
         seed: 1,
     };
+
     drop(server);
     loop {
         let report = run(&channels, &nobody).await.expect("failures are counted");

@@ -95,18 +95,22 @@ async fn a_log_moves_to_a_partition_and_survives_there() {
     file.read_exact_at(&mut byte, at)
         .and_then(|()| file.write_all_at(&[byte[0] ^ 4], at))
         .expect("a flipped bit");
+
     let message = refusal(&with(&device));
     assert!(message.contains("00000000.seg is damaged") && message.contains("--log-partition"), "{message}");
     let (code, _, errors) = repair(&data, &[]);
     assert!(code == 1 && errors.contains("start with --log-partition"), "{errors}");
+
     let (code, message, _) = repair(&data, &["--log-partition", &on]);
     assert!(code == 3 && message.contains(&format!("--log-partition {on} --accept-loss")), "{message}");
     let (code, message, errors) = repair(&data, &["--log-partition", &on, "--accept-loss"]);
     assert_eq!(code, 0, "{message}{errors}");
+
     // The repaired log is in the data directory, and the server moves it to the partition again.
     let mut server = with(&device).start();
     let saved = count(&server).await;
     assert!((1..=90).contains(&saved), "{saved}: {message}");
+
     write(&server, 100..110).await;
     server.kill();
     let server = with(&device).start();
@@ -138,6 +142,7 @@ async fn a_put_is_one_block_and_one_flush_on_a_device() {
     if !tools::require_root("attaching a loop device") {
         return;
     }
+
     let dir = tempfile::tempdir().expect("a temporary directory");
     let disk = match Disk::bare(PARTITION_BYTES, dir.path()) {
         Ok(disk) => disk,
@@ -149,6 +154,7 @@ async fn a_put_is_one_block_and_one_flush_on_a_device() {
     let at_start = disk.device().io_counts().expect("counted");
     let mut server = setup.clone().start();
     write(&server, 0..10).await;
+
     let before = wait_until_quiet(&disk, at_start);
     write(&server, 10..60).await;
     let asked = disk.device().io_counts().expect("counted") - before;

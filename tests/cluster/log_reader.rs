@@ -36,6 +36,7 @@ fn unread(dir: &Path) -> (Child, String, PipeReader) {
         .stdout(Stdio::null())
         .stderr(writer)
         .spawn();
+
     let server = server.expect("it starts");
     let begun = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
@@ -59,6 +60,7 @@ async fn requests_go_on_while_nobody_reads_the_log() {
         let answer = tokio::time::timeout(Duration::from_secs(30), wire.kv().range(range())).await;
         answer.unwrap_or_else(|_| panic!("request {at} waits for the log")).expect("an answer");
     }
+
     // The reader goes on.
     let is_loss =
         |line: &Value| line["msg"].as_str().is_some_and(|msg| msg.contains("log lines were dropped"));
@@ -74,10 +76,12 @@ async fn requests_go_on_while_nobody_reads_the_log() {
         }
         lines
     });
+
     // The server logs how many lines were lost once its queue is empty. Until then it may lose more.
     told.recv_timeout(Duration::from_secs(60)).ok();
     terminate(&server);
     server.wait().expect("our own child");
+
     let lines = read.join().expect("no panic");
     let lost = lines.iter().find(|line| is_loss(line));
     let lost = lost.and_then(|line| line["lines"].as_u64()).expect("it tells how many lines were lost");
@@ -94,6 +98,7 @@ async fn it_stops_while_nobody_reads_the_log() {
     for _ in 0..100 {
         wire.kv().range(range()).await.expect("an answer");
     }
+
     terminate(&server);
     let begun = Instant::now();
     while server.try_wait().expect("our own child").is_none() {

@@ -36,10 +36,12 @@ async fn clients_cannot_take_the_descriptors_of_storage() {
         assert!(!server.log().contains("Too many open files"));
         get(server.address(), "/version")
     };
+
     let held: Vec<_> = (0..520).map(connect).collect();
     assert_eq!(held[64].0, "HTTP/1.1 200", "the soft limit was raised");
     assert_eq!(held[519].0, "HTTP/1.1 503");
     assert_eq!(get(server.address(), "/readyz").0, "HTTP/1.1 200");
+
     // More than a memtable holds.
     for key in 0..40 {
         let put =
@@ -63,13 +65,16 @@ fn too_few_threads_end_the_member_with_advice() {
             None
         }
     };
+
     for threads in 1..16 {
         let Some((setup, _cgroup)) = limited(threads) else { return };
         assert_fails_with(setup.spawn(), "TasksMax=");
     }
+
     let Some((setup, cgroup)) = limited(1000) else { return };
     let server = setup.start();
     std::fs::write(cgroup.folder().join("pids.max"), "1").expect("lowered");
+
     // A scrape needs a thread.
     let mut scrape = TcpStream::connect(server.address()).expect("a connection");
     scrape.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("sent");

@@ -35,6 +35,7 @@ fn because(server: &Server, reason: &str, endpoint: &str, flags: &[String]) -> V
             .filter(|line| line["reason"].as_str().is_some_and(|why| why.contains(reason)))
             .cloned()
             .collect();
+
         if !with.is_empty() {
             return with;
         }

@@ -57,6 +57,7 @@ fn flip(dir: &Path, revision: i64) -> PathBuf {
     let mut files: Vec<PathBuf> =
         std::fs::read_dir(dir).expect("a directory").flatten().map(|e| e.path()).collect();
     files.sort();
+
     for path in files.into_iter().filter(|path| path.is_file()) {
         let mut bytes = std::fs::read(&path).expect("a file");
         if let Some(at) = bytes.windows(value.len()).position(|window| window == value) {
@@ -133,6 +134,7 @@ async fn rot_in_a_table() {
     let setup = Setup::bramble().data_dir(&data);
     let mut server = setup.clone().start();
     fill(&server, 200).await;
+
     // Flushes the engine.
     Wire::connect(&server.url)
         .await
@@ -140,13 +142,16 @@ async fn rot_in_a_table() {
         .defragment(pb::DefragmentRequest {})
         .await
         .expect("answered");
+
     server.terminate(PATIENCE).expect("it stops");
     let file = flip(&data.join("engine"), 100);
     let mut server = setup.clone().arg("--scrub-interval=100ms").spawn();
     assert!(server.wait_exit(PATIENCE).is_some_and(|status| !status.success()), "{}", server.log());
+
     names_the_repair(&server, &data, file.file_name().expect("a name").to_str().expect("text"));
     let (code, printed, _) = repair(&data, &["--accept-loss"]);
     assert_eq!(code, 0);
+
     // The log still has all entries.
     assert!(printed.contains("nothing is lost") && printed.contains("revision 200,"), "{printed}");
     assert_eq!(keys(&setup.start()).await, (99, 200));

@@ -23,6 +23,7 @@ async fn ask(server: &Server) {
         ],
         ..Default::default()
     };
+
     let delete = pb::DeleteRangeRequest { key: "foo".into(), ..Default::default() };
     wire.kv().put(put).await.expect("put");
     wire.kv().range(range).await.expect("read");
@@ -56,6 +57,7 @@ async fn a_slow_read_is_written_as_etcd_writes_it() {
     let etcd = etcd.arg("--warning-apply-duration=1ns").start();
     let bramble = Setup::bramble().arg("--warning-apply-duration=1ns").start();
     let mut written = Vec::new();
+
     for server in [&etcd, &bramble] {
         ask(server).await;
         let of_read = |line: &Value| line["prefix"] == "read-only range ";
@@ -63,6 +65,7 @@ async fn a_slow_read_is_written_as_etcd_writes_it() {
         written.push(all.into_iter().find(of_read).expect("just seen"));
         assert!(!server.log().contains(SECRET), "{:?} wrote a value", server.kind);
     }
+
     assert_eq!(keys(&written[0]), keys(&written[1]));
     for key in ["level", "expected-duration", "request"] {
         // Go's protobuf library varies the spaces between fields from build to build, on purpose.
@@ -70,6 +73,7 @@ async fn a_slow_read_is_written_as_etcd_writes_it() {
             |at: usize| written[at][key].as_str().expect("text").split_whitespace().collect::<Vec<_>>();
         assert_eq!(words(0), words(1), "{key}");
     }
+
     let found =
         |line: &Value| line["response"].as_str().expect("text").starts_with("range_response_count:1 ");
     assert!(found(&written[0]) && found(&written[1]), "{written:?}");
@@ -82,6 +86,7 @@ async fn a_slow_request_is_written_with_its_sizes_and_steps() {
     let is = |line: &Value, name: &str| line["response type"] == format!("/etcdserverpb.KV/{name}");
     let all = lines(&bramble, "request stats", |line| is(line, "DeleteRange"));
     let of = |name: &str| all.iter().find(|line| is(line, name)).expect("one of each");
+
     let expected = [
         ("Put", 1, 0, "key:\"foo\" value_size:32 "),
         ("Range", 0, 1, "key:\"foo\" range_end:\"fop\" "),
@@ -94,6 +99,7 @@ async fn a_slow_request_is_written_with_its_sizes_and_steps() {
         ),
         ("DeleteRange", 0, 1, "key:\"foo\" "),
     ];
+
     for (name, requests, responses, content) in expected {
         let line = of(name);
         assert_eq!(line["level"], "warn");
@@ -102,11 +108,13 @@ async fn a_slow_request_is_written_with_its_sizes_and_steps() {
             (line["request count"].as_i64(), line["response count"].as_i64()),
             (Some(requests), Some(responses))
         );
+
         for size in ["request size", "response size"] {
             assert!(line[size].as_u64().is_some_and(|bytes| bytes > 4), "{name}: {size} in {line}");
         }
         assert!(line["remote"].as_str().expect("text").starts_with("127.0.0.1:"), "{line}");
     }
+
     let traces = lines(&bramble, "trace[", |line| line["msg"].as_str().expect("text").ends_with("] range"));
     let range = traces.iter().find(|line| line["msg"].as_str().expect("text").ends_with("] range"));
     let steps = range.expect("just seen")["steps"].to_string();
@@ -142,6 +150,7 @@ async fn the_log_file_is_rotated() {
         .arg(r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 1, "compress": true}"#)
         .arg("--warning-unary-request-duration=1ns")
         .start();
+
     let wire = Wire::connect(&bramble.url).await;
     let deadline = Instant::now() + Duration::from_secs(60);
     let aside = || {

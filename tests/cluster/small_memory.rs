@@ -95,7 +95,7 @@ async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize) {
         for event in response.expect("the stream continues").expect("the stream continues").events {
             let at = event.kv.expect("a record").mod_revision;
             assert!(at > revision, "{at} after {revision}");
-            seen = seen + 1;
+            seen += 1;
             revision = at;
         }
     }
@@ -113,6 +113,7 @@ async fn read_until_compacted(mut stream: Streaming<pb::WatchResponse>) {
             assert!(at > revision, "{at} after {revision}");
             revision = at;
         }
+
         if response.canceled {
             assert!(response.compact_revision > revision, "{response:?} after {revision}");
             return;
@@ -142,7 +143,7 @@ async fn compact(wire: Wire, over: Arc<AtomicBool>) -> usize {
             let request = pb::CompactionRequest { revision, ..Default::default() };
             wire.kv().compact(request).await.expect("compacted");
             compacted = revision;
-            times = times + 1;
+            times += 1;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -196,6 +197,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
         standing.push(watch(&wire, None).await);
         connections.push(wire);
     }
+
     let mut reading: Vec<JoinHandle<()>> = Vec::new();
     for connection in 0..CONNECTIONS {
         let wire = Wire::connect_with_window(&server.url, 1 << 20).await;
@@ -207,6 +209,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
         }
         connections.push(wire);
     }
+
     let over = Arc::new(AtomicBool::new(false));
     let compacting = tokio::spawn(compact(wire.clone(), over.clone()));
     let writers: Vec<_> = (0..WRITERS).map(|writer| tokio::spawn(write(wire.clone(), writer))).collect();
@@ -214,6 +217,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     for writer in writers {
         times.extend(writer.await.expect("all is written"));
     }
+
     over.store(true, Ordering::Relaxed);
     for reader in reading {
         reader.await.expect("every event comes, in order");
@@ -233,6 +237,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     for stream in standing {
         read_until_compacted(stream).await;
     }
+
     assert!(server.alive(), "{}", server.log());
     let peak = status(&server, "VmHWM:");
     let anonymous = status(&server, "RssAnon:");
@@ -243,6 +248,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
         anonymous / MIB,
         taken.unwrap_or(0) / MIB
     );
+
     assert!(peak <= CEILING_MIB * MIB, "{} MiB were resident", peak / MIB);
     if let Some(cgroup) = &cgroup {
         assert_eq!(cgroup.kills(), 0, "{}", server.log());

@@ -24,6 +24,7 @@ async fn the_first_answer_comes_soon() {
         kv.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.expect("a read");
         times.push(server.started.elapsed());
     }
+
     times.sort();
     println!("process start to first linearizable read: {times:?}");
     // The limit is 100 ms on a machine that does nothing else.
@@ -37,6 +38,7 @@ async fn it_stops_with_open_watches_and_keeps_what_it_acknowledged() {
     let mut server = setup.clone().start();
     let wire = Wire::connect(&server.url).await;
     let mut streams = Vec::new();
+
     for _ in 0..20 {
         let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -45,10 +47,12 @@ async fn it_stops_with_open_watches_and_keeps_what_it_acknowledged() {
         stream.message().await.expect("an answer").expect("created");
         streams.push(stream);
     }
+
     for index in 0..50 {
         let put = pb::PutRequest { key: format!("k{index}").into(), value: "v".into(), ..Default::default() };
         wire.kv().put(put).await.expect("a write");
     }
+
     let began = Instant::now();
     let (server_gone, ports) = tokio::task::spawn_blocking(move || {
         let gone = server.terminate(promised(STOP_WITHIN));
@@ -56,6 +60,7 @@ async fn it_stops_with_open_watches_and_keeps_what_it_acknowledged() {
     })
     .await
     .expect("no panic");
+
     println!("stopped in {:?} with {} watches open", began.elapsed(), streams.len());
     assert!(server_gone.is_some(), "still running");
     for stream in &mut streams {
@@ -63,6 +68,7 @@ async fn it_stops_with_open_watches_and_keeps_what_it_acknowledged() {
         // makes clients resume.
         while let Ok(Some(_)) = stream.message().await {}
     }
+
     let server = setup.start_on(ports);
     let all =
         pb::RangeRequest { key: "k".into(), range_end: "l".into(), count_only: true, ..Default::default() };
@@ -88,6 +94,7 @@ async fn acknowledged_writes_outlive_a_kill() {
         }
         server.kill();
     }
+
     let server = setup.start();
     let mut kv = Wire::connect(&server.url).await.kv();
     let all =
@@ -107,6 +114,7 @@ async fn kubeadm_starts_it() {
     for flag in certs.server_flags() {
         setup = setup.arg(flag);
     }
+
     let server = setup
         .arg("--feature-gates=InitialCorruptCheck=true")
         .arg(format!("--peer-cert-file={}", certs.server_cert.display()))
@@ -117,6 +125,7 @@ async fn kubeadm_starts_it() {
         .arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"))
         .arg("--watch-progress-notify-interval=5s")
         .start();
+
     assert!(server.log().contains("ready to serve client requests"));
     for path in ["livez", "readyz", "health"] {
         let answer = get(&format!("127.0.0.1:{metrics}"), path);
@@ -168,6 +177,7 @@ async fn a_lease_ends_after_its_time_and_not_before() {
     let began = Instant::now();
     let lease = wire.lease().lease_grant(grant).await.expect("a grant").into_inner();
     assert_eq!(lease.ttl, 2, "the least time to live with the default election timeout");
+
     let key = Bytes::from_static(b"leased");
     let put = pb::PutRequest { key: key.clone(), lease: lease.id, ..Default::default() };
     wire.kv().put(put).await.expect("a write");

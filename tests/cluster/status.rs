@@ -54,6 +54,7 @@ async fn counting_proxy(server: &Server) -> (String, Arc<AtomicUsize>) {
     let to = server.address();
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
+
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             counted.fetch_add(1, Ordering::Relaxed);

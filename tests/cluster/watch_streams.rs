@@ -36,6 +36,7 @@ async fn a_half_closed_stream_continues() {
         let mut stream =
             wire.watch().watch(tokio_stream::once(request)).await.expect("a stream").into_inner();
         assert!(next(&mut stream).await.created);
+
         for _ in 0..3 {
             let revision = put(&wire, "k").await;
             let response = next(&mut stream).await;
@@ -61,6 +62,7 @@ async fn progress_comes_by_itself() {
             ..Default::default()
         })
     };
+
     let requests = tokio_stream::iter([asks(0, 1), asks(revision + 100, 2)]).chain(tokio_stream::pending());
     let mut stream = wire.watch().watch(requests).await.expect("a stream").into_inner();
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
@@ -73,6 +75,7 @@ async fn progress_comes_by_itself() {
         );
         assert_eq!(mark.header.expect("a header").revision, revision);
     }
+
     let newer = put(&wire, "other").await;
     loop {
         let mark = next(&mut stream).await;

@@ -253,12 +253,14 @@ fn ties(asked: &pb::RangeRequest, theirs: &mut pb::RangeResponse, ours: &mut pb:
     if asked.sort_target == 0 {
         return;
     }
+
     let hidden = asked.keys_only && asked.sort_target == 4;
     // Without a sort order and filters, etcd applies the limit in key order before it sorts, so it cuts no
     // group.
     let filtered = asked.min_mod_revision | asked.max_mod_revision | asked.min_create_revision;
     let sorts_first = asked.sort_order != 0 || (filtered | asked.max_create_revision) != 0;
     let cut = sorts_first && theirs.more && ours.more;
+
     for kvs in [&mut theirs.kvs, &mut ours.kvs] {
         for group in kvs.chunk_by_mut(|a, b| hidden || target(asked, a) == target(asked, b)) {
             group.sort_by(|a, b| a.key.cmp(&b.key));

@@ -41,6 +41,7 @@ pub async fn call(sides: &mut [Side; 2], call: &Call) -> Result<[Outcome; 2], St
     let was_there = exists(&wires[0], &key).await;
     let begun = Instant::now() + if was_there { BEGUN_WITHIN } else { Duration::ZERO };
     let [first, second] = sides;
+
     {
         let mut answers = pin!(async { tokio::join!(first.call(call), second.call(call)) });
         let deadline = Instant::now() + WITHIN;
@@ -50,17 +51,20 @@ pub async fn call(sides: &mut [Side; 2], call: &Call) -> Result<[Outcome; 2], St
                 (theirs, ours) = &mut answers => return Ok([theirs, ours]),
                 () = tokio::time::sleep(LOOK_AGAIN) => {}
             }
+
             if Instant::now() > begun
                 && waits(&wires[0], &name, &key).await
                 && waits(&wires[1], &name, &key).await
             {
                 break;
             }
+
             if Instant::now() > deadline {
                 return Err("one side answers and the other waits, or one never begins to".to_string());
             }
         }
     }
+
     let deadline = Instant::now() + WITHIN;
     for (wire, who) in wires.iter().zip(["etcd", "bramble"]) {
         while exists(wire, &key).await {
@@ -83,6 +87,7 @@ async fn waits(wire: &bramble_tests::wire::Wire, name: &[u8], key: &Bytes) -> bo
         sort_order: pb::range_request::SortOrder::Ascend as i32,
         ..Default::default()
     };
+
     let found = wire.kv().range(range).await.map_or_else(|_| Vec::new(), |answer| answer.into_inner().kvs);
     let own = found.iter().find(|kv| kv.key == key);
     own.is_some_and(|own| found.iter().any(|kv| kv.create_revision < own.create_revision))

@@ -86,11 +86,13 @@ pub fn call(world: &World, rng: &mut Rng) -> Call {
     {
         return call;
     }
+
     // Such a session mostly has an active alarm.
     if world.kind == Kind::Alarms && world.alarms.is_empty() && rng.percent(30) {
         let granted = world.leases.len() >= LEASES_BEFORE_ALARM;
         return call_to(if granted { "Alarm" } else { "LeaseGrant" }, world, rng);
     }
+
     let all = || COMMON.iter().chain(special(world.kind));
     let sum: u32 = all().map(|(weight, _)| weight).sum();
     let mut roll = rng.below(sum as usize) as u32;
@@ -193,6 +195,7 @@ fn alarm(world: &World, rng: &mut Rng) -> pb::AlarmRequest {
     if world.kind != Kind::Alarms || rng.percent(20) {
         return pb::AlarmRequest { action: 0, member_id, alarm: *rng.pick(&[0, 1, 2, 7]) };
     }
+
     let on: Vec<&(i32, u64)> = world.alarms.iter().collect();
     match on.first() {
         Some((_, _)) if rng.percent(75) => {
@@ -244,6 +247,7 @@ pub fn put(world: &World, rng: &mut Rng, wild: u32) -> pb::PutRequest {
     if rng.below(120) == 0 {
         value = Bytes::from(vec![b'v'; *rng.pick(&[TOO_LARGE_BYTES, MESSAGE_TOO_LARGE_BYTES, 300_000])]);
     }
+
     pb::PutRequest {
         key: world.key(rng, wild),
         value,
@@ -315,6 +319,7 @@ pub fn act(world: &World, rng: &mut Rng, living: &[i64], pair: &StreamPair) -> A
             if world.kind == Kind::Auth && create.range_end.as_ref() == b"\0" {
                 create.range_end = Bytes::new();
             }
+
             // Otherwise events that etcd has erased at the compacted revision could not be told from events
             // that it has yet to send.
             if pair.waits(world.revision) && create.start_revision == world.floor {
@@ -340,6 +345,7 @@ fn watch(world: &World, rng: &mut Rng, living: &[i64]) -> pb::WatchCreateRequest
         1 if !living.is_empty() => *rng.pick(living),
         _ => 0,
     };
+
     pb::WatchCreateRequest {
         key,
         range_end,

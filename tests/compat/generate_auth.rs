@@ -180,6 +180,7 @@ fn roots_missing(auth: &AuthWorld, has_token: bool, rng: &mut Rng) -> Option<Req
         // The server may still refuse this.
         return Some(Request::AuthEnable(pb::AuthEnableRequest {}));
     }
+
     let Some(password) = auth.users.get(ROOT) else {
         return Some(add(ROOT, rng));
     };
@@ -201,12 +202,14 @@ fn others_missing(world: &World, rng: &mut Rng) -> Vec<Request> {
     let roles = ROLES.iter().map(|name| name.to_string());
     let (there, absent): (Vec<String>, Vec<String>) = roles.partition(|name| auth.roles.contains(name));
     all.extend(absent.into_iter().map(|name| Request::RoleAdd(pb::AuthRoleAddRequest { name })));
+
     for (name, password) in auth.users.iter().filter(|(name, _)| *name != ROOT) {
         let has_role = auth.granted.iter().any(|(user, _)| user == name);
         if !has_role && !there.is_empty() {
             let role = rng.pick(&there).clone();
             all.push(Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: name.clone(), role }));
         }
+
         let has_token = auth.tokens.iter().any(|token| token.living && token.user == *name);
         if let (false, Some(password)) = (has_token, password) {
             let name = name.clone();
@@ -214,6 +217,7 @@ fn others_missing(world: &World, rng: &mut Rng) -> Vec<Request> {
             all.push(Request::Authenticate(pb::AuthenticateRequest { name, password }));
         }
     }
+
     for name in there {
         if auth.permitted.iter().filter(|(role, _, _)| *role == name).count() < 2 {
             let perm = Some(permission(world, rng));

@@ -43,6 +43,7 @@ fn leader(world: &World, rng: &mut Rng) -> Option<el::LeaderKey> {
     if rng.percent(5) {
         return None;
     }
+
     let name = rng.pick::<&[u8]>(NAMES);
     let lease = lease(world, rng);
     let key = match rng.below(20) {
@@ -50,6 +51,7 @@ fn leader(world: &World, rng: &mut Rng) -> Option<el::LeaderKey> {
         1 | 2 => key(world, rng),
         _ => key_of(name, lease),
     };
+
     let held = world.held.get(&key).copied();
     let rev = held.filter(|_| !rng.percent(20)).unwrap_or_else(|| world.some_revision(rng));
     Some(el::LeaderKey { name: Bytes::from_static(name), key, rev, lease })

@@ -36,6 +36,7 @@ pub fn txn(world: &World, rng: &mut Rng, wild: u32) -> pb::TxnRequest {
     if rng.percent(2) {
         return pb::TxnRequest::default();
     }
+
     let mut plan = Plan { wild, tidy: rng.percent(70), reads: rng.percent(15), written: HashSet::new() };
     loop {
         let candidate = level(world, rng, &mut plan, 0);
@@ -100,6 +101,7 @@ fn compare(world: &World, rng: &mut Rng, wild: u32, unknown: bool) -> pb::Compar
     if world.picked_leases() && target == 4 && (result == 1 || result == 2) {
         result = 0;
     }
+
     let target_union = match about {
         _ if rng.percent(6) => None,
         0 => Some(TargetUnion::Version(*rng.pick(&[0, 1, 2, 3, -1, i64::MAX]))),
@@ -120,6 +122,7 @@ fn crowded(world: &World, rng: &mut Rng) -> pb::TxnRequest {
         let read = pb::RangeRequest { key: Bytes::from_static(b"a"), ..Default::default() };
         vec![pb::RequestOp { request: Some(Op::RequestRange(read)) }; count]
     };
+
     match rng.below(4) {
         0 => pb::TxnRequest { success: reads(count), ..Default::default() },
         1 => pb::TxnRequest { failure: reads(count), ..Default::default() },

@@ -27,6 +27,7 @@ impl Grid {
             "more" => !begins(option, &["beside ", "as ", "with "]),
             _ => true,
         };
+
         for option in options.iter().filter(counts) {
             let cell = (rpc.to_string(), option.clone(), outcome.to_string());
             *self.cells.entry(cell).or_default() += 1;

@@ -96,6 +96,7 @@ async fn answers_are_those_of_etcd() {
         run.sessions,
         run.grid.len()
     );
+
     // Prints differences before the long grid, since CI keeps only a part of a long output.
     let differences = &run.differences;
     assert!(
@@ -104,6 +105,7 @@ async fn answers_are_those_of_etcd() {
         differences.len(),
         differences[0]
     );
+
     let thin = run.grid.thin_lines();
     println!("{} cells with fewer than {HITS_MIN} hits:\n{}", thin.len(), thin.join("\n"));
     assert!(wanted < THOROUGH || !run.grid.is_thin(), "too many thin cells, seed {seed}");
@@ -123,6 +125,7 @@ async fn scripts_walk_alike() {
         scripted::hash(&setups),
         scripted::two_faults(&setups)
     );
+
     let sorted = if is_compared_with_itself() { Ok(()) } else { scripted::sorted_stream(&setups).await };
     let differences: Vec<String> =
         [locks, downgrade, quota, hash, faults, sorted].into_iter().filter_map(Result::err).collect();

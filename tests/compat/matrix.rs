@@ -135,6 +135,7 @@ async fn one(setups: [Setup; 2], (_, who): (&'static str, Who)) -> (Vec<String>,
         Ok(identity) => identity,
         Err(what) => return (Vec::new(), vec![format!("before the questions: {what}")]),
     };
+
     let mut outcomes = Vec::new();
     let mut differences = Vec::new();
     for question in matrix_requests::all() {
@@ -167,6 +168,7 @@ async fn start(setups: [Setup; 2], certs: &Certs, who: Who) -> [Side; 2] {
         Who::Certificate(..) => certs.server_flags().into_iter().fold(setup.https(), Setup::arg),
         _ => setup,
     });
+
     match who {
         Who::Certificate(..) => tokio::join!(
             Side::start_with_certificate(&setups[0], certs, "client"),
@@ -182,9 +184,11 @@ async fn prepare(session: &mut Session, certs: &Certs, who: Who) -> Result<Ident
     for request in matrix_requests::before() {
         session.call(request).await?;
     }
+
     if who == Who::AuthOff {
         return Ok(Identity::Nobody);
     }
+
     session.call(matrix_requests::enable()).await?;
     session.call(matrix_requests::authenticate("root")).await?;
     let own = match who {
@@ -192,9 +196,11 @@ async fn prepare(session: &mut Session, certs: &Certs, who: Who) -> Result<Ident
         Who::Certificate(_, token) => token,
         Who::AuthOff | Who::Sends(_) => None,
     };
+
     if let Some(name) = own {
         session.call(matrix_requests::authenticate(name)).await?;
     }
+
     match who {
         Who::Sends(identity) => return Ok(identity),
         Who::Deleted(name) => session.call(Call::by(ROOTS, matrix_requests::delete(name))).await?,

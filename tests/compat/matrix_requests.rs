@@ -54,6 +54,7 @@ pub fn before() -> Vec<Request> {
         all.push(Request::UserAdd(pb::AuthUserAddRequest { name, password, ..Default::default() }));
         all.push(grant_role(user, "root"));
     }
+
     for (user, permission) in USERS {
         let own = name(user);
         let password = name(PASSWORD);
@@ -134,6 +135,7 @@ fn keys() -> Asked {
     let delete = |key, end, prev_kv| {
         Request::DeleteRange(pb::DeleteRangeRequest { key: bytes(key), range_end: bytes(end), prev_kv })
     };
+
     vec![
         ("of the key", Request::Range(range("m/a", "", false))),
         ("of the range", Request::Range(range("m/a", "m/c", false))),
@@ -264,6 +266,7 @@ fn last() -> Asked {
     let password = name(PASSWORD);
     let user = name("half");
     let role = name("half");
+
     vec![
         ("", Request::UserAdd(pb::AuthUserAddRequest { name: victim(), password, ..Default::default() })),
         (

@@ -72,6 +72,7 @@ impl Names {
                 *lease = self.own_lease(*lease);
             }
         }
+
         for op in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut op.request {
                 Some(request_op::Request::RequestPut(put)) => put.lease = self.own_lease(put.lease),
@@ -105,6 +106,7 @@ impl Names {
         if let Some(header) = reply.header_mut() {
             self.mask_header(header);
         }
+
         match &mut reply {
             Reply::Range(range) => range.kvs.iter_mut().for_each(|kv| self.mask_kv(kv)),
             Reply::RangeStream(pb::RangeStreamResponse { range_response: Some(range) }) => {
@@ -182,6 +184,7 @@ impl Names {
             status.errors.iter().map(|text| text.replace("  ", " ").replace(&own, "memberID:1 "));
         let mut errors: Vec<String> = complaints.collect();
         errors.sort();
+
         *status = pb::StatusResponse {
             leader: u64::from(leads),
             errors,

@@ -41,6 +41,7 @@ pub fn of(call: &Call, world: &World) -> Vec<String> {
         Request::MemberList(it) => found.push(format!("linearizable={}", it.linearizable)),
         other => options_auth::of(other, world, &mut found),
     }
+
     found.extend(around(call, world));
     found.sort();
     found.dedup();
@@ -128,6 +129,7 @@ pub fn of_watch(create: &pb::WatchCreateRequest, pair: &StreamPair, world: &Worl
         format!("progress_notify={}", create.progress_notify),
         format!("watch_id={}", if create.watch_id == 0 { "picked" } else { sign(create.watch_id) }),
     ];
+
     if world.kind == Kind::Auth {
         found.push(of_identity(&pair.caller.identity, world));
     }
@@ -146,6 +148,7 @@ fn range(it: &pb::RangeRequest, world: &World, found: &mut Vec<String>) {
             sign(it.limit)
         }
     ));
+
     found.push(format!("revision={}", revision(it.revision, world)));
     let order = known(it.sort_order, 2);
     let target = known(it.sort_target, 4);
@@ -154,6 +157,7 @@ fn range(it: &pb::RangeRequest, world: &World, found: &mut Vec<String>) {
     } else {
         found.push(format!("order={order} x target={target}"));
     }
+
     let flags = [
         (it.serializable, "serializable"),
         (it.keys_only, "keys_only"),
@@ -174,11 +178,13 @@ fn put(it: &pb::PutRequest, world: &World, found: &mut Vec<String>) {
         1_000_001..=2_000_000 => "above a request",
         _ => "above a message",
     };
+
     found.push(format!("key={}", if it.key.is_empty() { "none" } else { "some" }));
     found.push(format!("value={size}"));
     if it.lease != 0 {
         found.push(lease("lease", it.lease, world));
     }
+
     let flags =
         [(it.prev_kv, "prev_kv"), (it.ignore_value, "ignore_value"), (it.ignore_lease, "ignore_lease")];
     found.extend(flags.iter().filter(|(set, _)| *set).map(|(_, name)| (*name).to_string()));
@@ -196,6 +202,7 @@ fn txn(it: &pb::TxnRequest, world: &World, depth: usize, found: &mut Vec<String>
     if ops >= 128 {
         found.push(format!("ops={ops}"));
     }
+
     for op in it.success.iter().chain(&it.failure) {
         let mut inner = Vec::new();
         let name = match &op.request {
@@ -233,12 +240,14 @@ fn compare(it: &pb::Compare) -> Vec<String> {
         | (Some(TargetUnion::Lease(_)), 4) => "set",
         _ => "of another target",
     };
+
     let over = if it.range_end.is_empty() { "key" } else { "range" };
     let target = known(it.target, 4);
     let result = known(it.result, 3);
     if target == "unknown" || result == "unknown" {
         return vec!["compare with an unknown enum".to_string()];
     }
+
     vec![
         format!("compare target={target} x result={result}"),
         format!("compare target={target} x value {about}"),

@@ -56,6 +56,7 @@ impl Run {
                 tokio::spawn(one(self.setups.clone(), number, self.seed, self.grid.clone()))
             })
             .collect();
+
         for lane in lanes {
             let (grid, counts, difference) = lane.await.expect("a session does not panic");
             self.counts.add(&counts);

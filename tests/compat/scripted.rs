@@ -56,21 +56,25 @@ pub async fn locks(setups: &[Setup; 2]) -> Result<(), String> {
             lease: 1,
         }),
     });
+
     let ways: [(Request, Request, Request); 4] = [
         (lock(1), lock(2), unlock),
         (lock(1), lock(2), revoke.clone()),
         (campaign(1), campaign(2), resign),
         (campaign(1), campaign(2), revoke),
     ];
+
     for (holds, waits, lets_go) in ways {
         let mut session = session(setups).await;
         for request in [lease(1), lease(2), holds] {
             session.call(request).await?;
         }
+
         let asked = [waiting(&session.sides[0], &waits), waiting(&session.sides[1], &waits)];
         let key = crate::blocked::place(&waits).expect("it may wait").1;
         await_key(&session.sides, &key).await?;
         session.call(lets_go).await?;
+
         let [theirs, ours] = asked;
         let answers = [theirs.await, ours.await].map(|answer| answer.expect("a call does not panic"));
         let [theirs, ours] = answers;
@@ -109,6 +113,7 @@ pub async fn downgrade(setups: &[Setup; 2]) -> Result<(), String> {
     // must finish before that, which it may not on a busy machine.
     let too_late =
         r#"etcd:    Err(Refused { code: InvalidArgument, text: "etcdserver: invalid downgrade target"#;
+
     for _ in 0..4 {
         match downgrade_once(setups).await {
             Err(difference) if difference.contains(too_late) => {}
@@ -160,6 +165,7 @@ pub async fn sorted_stream(setups: &[Setup; 2]) -> Result<(), String> {
         let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
         session.call(Request::Put(put)).await?;
     }
+
     for (sort_target, limit) in [(2, 0), (3, 25), (4, 0), (4, 3)] {
         let key = "k".into();
         let range_end = "l".into();
@@ -180,6 +186,7 @@ pub async fn hash(setups: &[Setup; 2]) -> Result<(), String> {
     let mut session = session(setups).await;
     let put = |key: &'static str| pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
     let op = |request| pb::RequestOp { request: Some(request) };
+
     // etcd treats this range as empty when it looks for puts that overlap deletes, and as one without an end
     // when it deletes.
     let every_key = || pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
@@ -187,6 +194,7 @@ pub async fn hash(setups: &[Setup; 2]) -> Result<(), String> {
         for key in ["a", "b", "c"] {
             session.call(Request::Put(put(key))).await?;
         }
+
         let revision = session.world.revision;
         session.call(Request::Compact(pb::CompactionRequest { revision, physical: true })).await?;
         let puts = again.iter().map(|key| op(pb::request_op::Request::RequestPut(put(key))));
@@ -211,6 +219,7 @@ pub async fn quota(setups: &[Setup; 2]) -> Result<(), String> {
         let mut side = Side::start(&setup).await;
         texts.push(walk_of_quota(&mut side).await?);
     }
+
     if texts[0] == texts[1] {
         Ok(())
     } else {
@@ -230,6 +239,7 @@ async fn walk_of_quota(side: &mut Side) -> Result<Vec<String>, String> {
         range_end: Bytes::from_static(b"big0"),
         prev_kv: false,
     };
+
     let alarm = |action| Request::Alarm(pb::AlarmRequest { action, member_id: SELF, alarm: 1 });
     let steps = [
         alarm(0),
@@ -240,6 +250,7 @@ async fn walk_of_quota(side: &mut Side) -> Result<Vec<String>, String> {
         Request::Range(range),
         Request::DeleteRange(delete),
     ];
+
     for step in steps {
         texts.push(code_of(step.rpc(), &side.call(&Call::from(step)).await));
     }

@@ -99,6 +99,7 @@ impl Session {
                 self.fragments().await?;
                 self.twice_at_the_floor().await?;
             }
+
             if self.rng.percent(13) {
                 self.watch_step(&thin).await?;
             } else {
@@ -128,10 +129,12 @@ impl Session {
         if thin.is_empty() || self.rng.percent(unsteered) {
             return first;
         }
+
         let (rpc, option) = self.rng.pick(thin).clone();
         if rpc == "Watch" {
             return first;
         }
+
         // It is not possible to predict which request is refused with which text.
         let candidates = if option.starts_with("error=") { 1 } else { CANDIDATES };
         for _ in 0..candidates {
@@ -153,6 +156,7 @@ impl Session {
         if thin.is_empty() || self.rng.percent(30) {
             return first;
         }
+
         let option = *self.rng.pick(&thin);
         for _ in 0..CANDIDATES {
             let candidate = generate::act(&self.world, &mut self.rng, &living, pair);
@@ -180,6 +184,7 @@ impl Session {
         if !self.is_compared(&call.request) {
             return Ok(Err(Refused::new(Code::Cancelled, "not asked")));
         }
+
         if matches!(&call.request, Request::Compact(_)) {
             // The servers read an event's previous value when they send it. So a stream that cannot prove
             // that all its events were sent must not race with a compaction.
@@ -187,6 +192,7 @@ impl Session {
             let revision = self.world.revision;
             self.streams.retain(|pair| !pair.waits(revision));
         }
+
         self.counts.requests += 1;
         let [theirs, ours] = self.ask(&call).await?;
         self.note(&call, &theirs);
@@ -194,6 +200,7 @@ impl Session {
         if self.last.len() > LAST_MAX {
             self.last.pop_front();
         }
+
         self.judge(&call, theirs.clone(), ours.clone())?;
         self.learn(&call, &theirs, &ours).await?;
         self.end_short_lease(&call, &theirs).await?;
@@ -221,6 +228,7 @@ impl Session {
                 let [first, second] = &mut self.sides;
                 tokio::join!(first.call(call), second.call(call)).into()
             };
+
             // etcd learns the version of its cluster some time after its start.
             let early = answers[0].as_ref().is_err_and(|refused| refused.text == NO_VERSION);
             if !early || Instant::now() > deadline {
@@ -228,6 +236,7 @@ impl Session {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
+
         match &answers[0] {
             Err(refused) if refused.code == Code::Unavailable => {
                 Err(describe(format!("the oracle is gone: {}", refused.text)))
@@ -254,16 +263,19 @@ impl Session {
         {
             b.id = a.id;
         }
+
         allow::loosen(&call.request, &mut theirs, &mut ours);
         if theirs == ours {
             return Ok(());
         }
+
         for (index, known) in allow::known().enumerate() {
             if (known.explains)(&self.world, call, &theirs, &ours) {
                 self.counts.known[index] += 1;
                 return Ok(());
             }
         }
+
         let world = &self.world;
         Err(format!(
             "{}\n  request: {}\n  etcd:    {}\n  bramble: {}\n  (revision {}, floor {}, leases {:?}, {:?})",

@@ -62,6 +62,7 @@ impl Session {
         let revision = self.world.revision;
         let describe = |what: String| format!("Watch {act:?}\n  {what}\n  (revision {revision})");
         let before: Vec<i64> = self.streams[index].watchers.keys().copied().collect();
+
         // Compares the events before a watcher ends, and before the stream can no longer prove that all its
         // events were sent.
         let ends = match act {
@@ -71,19 +72,23 @@ impl Session {
             }
             Act::Progress | Act::Nothing => false,
         };
+
         if ends {
             self.compare_stream(index).await?;
         }
+
         self.streams[index].act(act, revision).await.map_err(describe)?;
         let pair = &mut self.streams[index];
         let new = pair.watchers.keys().copied().find(|id| !before.contains(id));
         let mut compacted = false;
+
         if let (Act::Create(create), Some(id)) = (act, new) {
             compacted = create.start_revision > 0 && create.start_revision < self.world.floor;
             if compacted {
                 pair.await_compacted(id).await.map_err(describe)?;
             }
         }
+
         self.note_act(index, act, new.is_some(), compacted, &before);
         if self.streams[index].spent {
             let closed = self.close(index).await;
@@ -125,6 +130,7 @@ impl Session {
         let both = [inner(Op::RequestPut(put)), inner(Op::RequestDeleteRange(delete))];
         let success = both.map(|txn| pb::RequestOp { request: Some(Op::RequestTxn(txn)) }).to_vec();
         self.call(Request::Txn(pb::TxnRequest { success, ..Default::default() })).await?;
+
         let revision = self.world.revision;
         self.call(Request::Compact(pb::CompactionRequest { revision, physical: true })).await?;
         self.streams.push(StreamPair::open(&self.sides, Caller::default()));
@@ -145,6 +151,7 @@ impl Session {
             // Compares large events one by one, since the servers would combine several of them differently.
             self.compare_streams().await?;
         }
+
         self.streams.push(StreamPair::open(&self.sides, Caller::default()));
         let index = self.streams.len() - 1;
         for fragment in [true, false] {
@@ -158,6 +165,7 @@ impl Session {
             self.watch_act(index, &act).await?;
             self.compare_stream(index).await?;
         }
+
         self.close(index).await?;
         let clean = pb::DeleteRangeRequest {
             key: Bytes::from_static(b"B"),
@@ -172,6 +180,7 @@ fn note_events(grid: &mut Grid, seen: &Seen) {
     if seen.fragmented {
         grid.hit("Watch", &["in pieces".to_string()], "delivered");
     }
+
     for response in &seen.responses {
         for event in &response.events {
             let kind = if event.r#type == 0 { "put" } else { "delete" };

@@ -78,6 +78,7 @@ impl WatchFeed {
                     return false;
                 }
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() || tokio::time::timeout(left, news).await.is_err() {
                 return false;

@@ -115,6 +115,7 @@ impl StreamPair {
         for feed in &self.feeds {
             feed.send(union.clone()).await;
         }
+
         match act {
             Act::Create(create) => self.await_created(create).await,
             Act::Cancel(id) if self.watchers.contains_key(id) => self.await_canceled(*id).await,
@@ -126,12 +127,15 @@ impl StreamPair {
         if self.can_mark(revision) {
             return self.barrier(revision).await;
         }
+
         for feed in &self.feeds {
             feed.send(Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))).await;
         }
+
         if self.spent {
             return Ok(());
         }
+
         for feed in &self.feeds {
             let from = feed.len();
             if feed.wait(from, Duration::from_millis(25), |new| new.iter().any(is_mark)).await {
@@ -150,6 +154,7 @@ impl StreamPair {
                 return Err(format!("{who} does not answer the create: {:?}", feed.ended()));
             }
         }
+
         let answers = self.feeds[0].since(0);
         let answer = answers.iter().filter(|one| one.created).nth(wanted - 1).expect("it was waited for");
         if !answer.canceled {
@@ -209,6 +214,7 @@ impl StreamPair {
             if exact && theirs.by_watcher != ours.by_watcher && theirs.event_bytes() >= LARGE_BYTES {
                 (theirs, ours) = windows(false);
             }
+
             let erased = !exact && self.can_mark(revision) && erased_only(world.floor, &theirs, &ours);
             if theirs.by_watcher == ours.by_watcher || erased {
                 self.compared = lengths;
@@ -217,6 +223,7 @@ impl StreamPair {
                 let responses = theirs.by_watcher.into_values().flatten().collect();
                 return Ok(Seen { responses, fragmented: theirs.fragmented, erased });
             }
+
             if std::time::Instant::now() >= deadline || !shorter(&theirs, &ours) {
                 return Err(first_difference(&theirs, &ours));
             }
@@ -247,10 +254,12 @@ fn window(feed: &WatchFeed, from: usize, to: usize, side: &Side, exact: bool) ->
     responses.truncate(to - from);
     let mut fragmented = false;
     let mut promise = Ok(());
+
     for mut response in responses {
         if is_mark(&response) {
             continue;
         }
+
         mask(&mut response, side);
         let newest =
             response.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
@@ -258,6 +267,7 @@ fn window(feed: &WatchFeed, from: usize, to: usize, side: &Side, exact: bool) ->
         if newest > header {
             promise = Err(format!("events newer than the header: {newest} > {header}"));
         }
+
         let list = by_watcher.entry(response.watch_id).or_default();
         let joins = list.last().is_some_and(|last| last.fragment || (!exact && both_events(last, &response)));
         fragmented |= response.fragment;
@@ -266,6 +276,7 @@ fn window(feed: &WatchFeed, from: usize, to: usize, side: &Side, exact: bool) ->
             _ => list.push(response),
         }
     }
+
     if !exact {
         let with_events = by_watcher.values_mut().flatten().filter(|one| !one.events.is_empty());
         with_events.filter_map(|one| one.header.as_mut()).for_each(|header| header.revision = 0);

@@ -169,6 +169,7 @@ impl World {
                 _ => self.floor - 1,
             };
         }
+
         match rng.below(10) {
             0..=5 => 0,
             6 => self.revision,

@@ -48,10 +48,12 @@ async fn two_nodes_live_in_one_process() {
     let two = start(two_dir.path(), "two").await;
     assert_ne!(one.client_addrs(), two.client_addrs());
     assert_ne!(one.ids().instance, two.ids().instance);
+
     let one_wire = wire(&one).await;
     let two_wire = wire(&two).await;
     // Each node can be reached in the process and over gRPC.
     one.client().put(&Caller::default(), put("k", "one")).await.expect("answered");
+
     let put_two = pb::PutRequest { key: "k".into(), value: "two".into(), ..Default::default() };
     two_wire.kv().put(put_two).await.expect("answered");
     assert_eq!(over_the_wire(&one_wire).await, [("k".to_string(), "one".to_string())]);
@@ -59,11 +61,13 @@ async fn two_nodes_live_in_one_process() {
     let answer =
         two.client().range(&Caller::default(), read, Consistency::Linearizable).await.expect("answered");
     assert_eq!(answer.body.kvs[0].value, "two");
+
     // One node stops, and the other goes on.
     one.shutdown().await;
     two.client().put(&Caller::default(), put("l", "still here")).await.expect("answered");
     let expected = [("k", "two"), ("l", "still here")].map(|(k, v)| (k.to_string(), v.to_string()));
     assert_eq!(over_the_wire(&two_wire).await, expected);
+
     // The first node starts again while the other runs.
     let one = start(one_dir.path(), "one").await;
     assert_eq!(over_the_wire(&wire(&one).await).await, [("k".to_string(), "one".to_string())]);
@@ -88,6 +92,7 @@ async fn open_watches_do_not_hold_up_a_shutdown() {
     let node = start(dir.path(), "n").await;
     let wire = wire(&node).await;
     let mut streams = Vec::new();
+
     for _ in 0..20 {
         let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
         let request =
@@ -99,6 +104,7 @@ async fn open_watches_do_not_hold_up_a_shutdown() {
         assert!(responses.message().await.expect("a response").expect("created").created);
         streams.push((asking, responses));
     }
+
     let begun = Instant::now();
     node.shutdown().await;
     assert!(begun.elapsed() < promised(Duration::from_secs(5)), "{:?}", begun.elapsed());

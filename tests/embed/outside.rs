@@ -45,6 +45,7 @@ impl OutsideProgram {
         program.write("Cargo.toml", &format!("{package}\n[workspace]\n\n{dependencies}"));
         fs::create_dir(program.0.path().join("src")).expect("a directory");
         program.write("src/main.rs", main);
+
         // With this workspace's versions, a new release of another crate cannot change the result.
         program.write("Cargo.lock", include_str!("../../Cargo.lock"));
         program
@@ -111,6 +112,7 @@ fn a_program_with_the_released_patch_lines_runs_without_libclang() {
     if tools::git().is_none() || !tools::workspace().join(".git").exists() {
         return tools::skip("the source tree is not a git repository", "use `git clone`");
     }
+
     let source = format!("{{ git = \"file://{}\" }}", tools::workspace().display());
     let dependencies = format!(
         "[dependencies]\nbramble-store = {source}\n[patch.crates-io]\nbindgen = {source}\nbase2histogram = {source}\n"

@@ -40,6 +40,7 @@ impl Certs {
         let mut params = CertificateParams::new(Vec::new()).expect("an authority has no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "bramble tests");
+
         let authority = write(dir, "ca.pem", &params.self_signed(&key).expect("an authority").pem());
         let issuer = Issuer::new(params, key);
         let serves = ExtendedKeyUsagePurpose::ServerAuth;
@@ -47,6 +48,7 @@ impl Certs {
         // etcd's gateway is a client of etcd and uses the server's certificate for that.
         let (server_cert, server_key) = leaf(dir, "server", vec![serves.clone(), asks.clone()], &issuer);
         leaf(dir, EXPIRED, vec![serves, asks.clone()], &issuer);
+
         let (client_cert, client_key) = leaf(dir, "client", vec![asks.clone()], &issuer);
         for name in names.iter().chain(&[NAMELESS]) {
             leaf(dir, name, vec![asks.clone()], &issuer);
@@ -104,6 +106,7 @@ fn leaf(
     if name == EXPIRED {
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     }
+
     params.extended_key_usages = purposes;
     let signed = params.signed_by(&key, issuer).expect("a certificate");
     let cert = write(dir, &format!("{name}.pem"), &signed.pem());

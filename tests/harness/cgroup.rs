@@ -49,15 +49,18 @@ impl Cgroup {
         } else {
             (Path::new(MOUNT).join(controller), Version::One, files.0)
         };
+
         if two {
             // The controller may be on already. If it is off, setting the limit fails below.
             std::fs::write(parent.join("cgroup.subtree_control"), format!("+{controller}")).ok();
         }
+
         let folder = parent.join(name);
         let why = |what: &Path, error: io::Error| {
             io::Error::new(error.kind(), format!("cannot create {}: {error}", what.display()))
         };
         std::fs::create_dir(&folder).map_err(|error| why(&folder, error))?;
+
         let cgroup = Cgroup { folder, version };
         let limit = cgroup.folder.join(limit);
         std::fs::write(&limit, most.to_string()).map_err(|error| why(&limit, error))?;

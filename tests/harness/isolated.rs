@@ -9,6 +9,7 @@ pub fn isolated(test: impl AsyncFnOnce() + Send + 'static) {
     if !tools::require_namespaces() {
         return;
     }
+
     // Threads and processes inherit the namespace, so everything starts in this thread.
     let thread = std::thread::spawn(move || {
         // A bridge without a port has no carrier.
@@ -17,6 +18,7 @@ pub fn isolated(test: impl AsyncFnOnce() + Send + 'static) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         runtime.expect("a runtime").block_on(test());
     });
+
     if let Err(panic) = thread.join() {
         std::panic::resume_unwind(panic);
     }

@@ -32,6 +32,7 @@ impl Kine {
             "--compact-min-retain",
             "0",
         ]);
+
         command.arg("--endpoint").arg(format!("sqlite://{}?{OPTIONS}", database.display()));
         command.stdin(Stdio::null()).stdout(output.try_clone().expect("a second handle")).stderr(output);
         let mut kine = Kine { child: command.spawn().expect("kine runs"), log: log.to_owned() };

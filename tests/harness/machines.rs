@@ -32,6 +32,7 @@ impl Machines {
         if !tools::require_namespaces() {
             return None;
         }
+
         let machines = Machines {
             running: (0..count).map(|_| None).collect(),
             lines: vec![String::new(); count],
@@ -41,6 +42,7 @@ impl Machines {
             folder: tempfile::tempdir().expect("a temporary directory"),
             networks: Networks::create(count),
         };
+
         for at in 0..count {
             fs::create_dir_all(machines.home(at).join("lib")).expect("a directory");
         }

@@ -33,6 +33,7 @@ pub async fn fill(wire: &Wire, keys: usize) -> i64 {
         lease: LEASE,
         ..Default::default()
     };
+
     let mut revision = 0;
     for first in (0..keys).step_by(KEYS_AT_ONCE) {
         let numbers = first..keys.min(first + KEYS_AT_ONCE);
@@ -113,6 +114,7 @@ pub async fn expect_deletes(
                 (1, key(number), revision, value(number))
             );
         }
+
         if !response.fragment {
             assert!(numbers.is_empty(), "the response lacks the keys {numbers:?}");
             return messages;

@@ -52,6 +52,7 @@ impl NameServer {
                 });
             }
         });
+
         let files = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(files.path().join("resolv.conf"), format!("nameserver {ADDRESS}\n")).expect("a file");
         NameServer { zone, files }
@@ -103,6 +104,7 @@ impl Zone {
             labels.push(String::from_utf8_lossy(&query[at + 1..end]));
             at = end;
         }
+
         let kind = query[at + 2];
         let known = self.names.get(&labels.join("."));
         let record = |address: &IpAddr| match (address, kind) {
@@ -110,6 +112,7 @@ impl Zone {
             (IpAddr::V6(address), IPV6) => Some(address.octets().to_vec()),
             _ => None,
         };
+
         let mut records: Vec<Vec<u8>> = known.into_iter().flatten().filter_map(record).collect();
         let services = self.services.get(&labels.join("."));
         records.extend(services.filter(|_| kind == SRV).into_iter().flatten().cloned());

@@ -40,11 +40,13 @@ impl Networks {
             switch: name("switch"),
             members: (0..members).map(|at| name(&at.to_string())).collect(),
         };
+
         ip(&["netns", "add", &networks.switch]);
         networks.in_switch(&["link", "set", "lo", "up"]);
         networks.in_switch(&["link", "add", "switch", "address", &card(TEST), "type", "bridge"]);
         networks.in_switch(&["link", "set", "switch", "up"]);
         networks.in_switch(&["addr", "add", &format!("{}/24", networks.host(TEST)), "dev", "switch"]);
+
         for (at, member) in networks.members.iter().enumerate() {
             let port = format!("port{at}");
             ip(&["netns", "add", member]);

@@ -217,6 +217,7 @@ impl Setup {
         } else {
             &[]
         };
+
         let mut command = self.command();
         command
             .args(["--name", "n1", "--data-dir"])
@@ -226,6 +227,7 @@ impl Setup {
             .args(peers)
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)));
+
         let daemon = Daemon::spawn(&mut command, &log);
         let started = Instant::now();
         Server {
@@ -322,11 +324,13 @@ impl Server {
             if is_ready && TcpStream::connect_timeout(&self.address(), Duration::from_secs(1)).is_ok() {
                 return;
             }
+
             let gone = !self.alive();
             if gone || Instant::now() >= deadline {
                 let what = if gone { "ended" } else { "is not ready" };
                 panic!("{:?} {what}; its log:\n{}", self.kind, self.log());
             }
+
             // Each look reads the whole log, so a slow start gets fewer of them.
             let pause = self.started.elapsed() / 50;
             std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(20)));

@@ -8,6 +8,7 @@ pub fn in_the_manual(name: &str, sample: &str) {
     let (path, page) = page_with(&begin);
     let (head, rest) = page.split_once(&begin).expect("it has the mark");
     let (there, tail) = rest.split_once(&end).expect("the end mark");
+
     if std::env::var_os("UPDATE_README").is_some() {
         std::fs::write(path, format!("{head}{begin}{sample}{end}{tail}")).expect("written");
     } else {

@@ -63,6 +63,7 @@ fn build() -> PathBuf {
         "--example",
         "embedded",
     ]);
+
     let status = outside_of_tests(&mut cargo).current_dir(workspace()).status().expect("cargo runs");
     assert!(status.success(), "the server under test does not build");
     let target = profile_folder().parent().expect("a profile lies in the target directory").to_owned();
@@ -359,6 +360,7 @@ pub fn require_namespaces() -> bool {
         missing("ip", "sudo apt install iproute2");
         return false;
     }
+
     // Root in a container usually lacks this right. `ip netns add` also mounts.
     let probe = Command::new("unshare").args(["--net", "--mount", "true"]).output();
     let is_permitted = probe.is_ok_and(|output| output.status.success());

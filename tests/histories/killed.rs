@@ -73,26 +73,31 @@ pub async fn record_history<S>(
     let members = urls.len();
     let run = Arc::new(Run::new(urls, up));
     run.write(|history| history.led.push(0));
+
     let mut terms = JoinSet::new();
     for member in 0..members {
         let run = run.clone();
         terms.spawn(async move { run.follow_terms(member).await });
     }
+
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let run = run.clone();
         clients.spawn(async move { run.client(client, seed).await });
     }
+
     let mut watches = JoinSet::new();
     for index in 0..WATCHES {
         let run = run.clone();
         watches.spawn(async move { follow(&run, index, seed).await });
     }
+
     let _servers = disturb(&run, &tell).await;
     run.ending.store(true, Ordering::Relaxed);
     while let Some(client) = clients.join_next().await {
         client.expect("a client does not panic");
     }
+
     finish(&run).await;
     let drained = async { while watches.join_next().await.is_some_and(|watch| watch.is_ok()) {} };
     tokio::time::timeout(DRAINED_WITHIN, drained).await.expect("all watches are sent everything in time");
@@ -137,9 +142,11 @@ async fn kill(
         let pause =
             if rng.percent(10) { LEASES_END } else { Duration::from_millis(200 + rng.next_u64() % 1300) };
         tokio::time::sleep(pause).await;
+
         let setup = setup.clone();
         let ports = server.ports;
         let down = tell.clone();
+
         // The kill interrupts the clients' requests; clients that find the server gone wait until it is back.
         let restarted = tokio::task::spawn_blocking(move || {
             server.kill();
@@ -179,6 +186,7 @@ async fn leave(run: &Run, wire: &Wire) {
             run.ask(wire, CLIENTS, Request::Op(Op::Put(Put { key, value, lease, prev_kv: false }))).await;
         }
     }
+
     let began = Instant::now();
     loop {
         let range = Range { keys: Span::From("z".into()), revision: 0, limit: 0, serializable: false };
@@ -207,10 +215,12 @@ pub fn check_history(history: &History, kills: u64, but: Option<Property>) {
             );
         }
     };
+
     let began = Instant::now();
     let (log, violations) = replay::check(history);
     timed("replay", &|| violations.clone());
     println!("replay itself: {:?}", began.elapsed());
+
     let ends = |change: &&replay::Change| matches!(change.cause, replay::Cause::LeaseEnd { .. });
     let lost = |change: &&replay::Change| change.cause == replay::Cause::Unknown;
     println!(
@@ -223,6 +233,7 @@ pub fn check_history(history: &History, kills: u64, but: Option<Property>) {
         watch::events(history),
         history.watches.len(),
     );
+
     timed("search over the whole store", &|| search::whole(history, search::STATES_MAX));
     timed("search key by key", &|| search_key::by_key(history, search::STATES_MAX));
     timed("watches", &|| {

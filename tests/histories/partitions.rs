@@ -32,6 +32,7 @@ fn histories_with_network_partitions_are_linearizable() {
     if !tools::require_namespaces() {
         return;
     }
+
     let setup = Setup::bramble();
     let seed = Rng::first_seed();
     // Threads inherit the network namespace, so everything starts in this one.
@@ -65,6 +66,7 @@ async fn disturb(mut cluster: Cluster, run: &Run, seed: u64) -> Cluster {
         cluster.networks().heal();
         round.is_whole(what).await;
     }
+
     let leads = cluster.leader().await;
     cluster.server(leads).pause();
     round.goes_on("the leader is paused", (leads + 1) % 3).await;
@@ -87,6 +89,7 @@ fn histories_of_two_members_and_a_witness_are_linearizable() {
     if !tools::require_namespaces() {
         return;
     }
+
     let is_all = std::env::var("BRAMBLE_PARTITIONS").is_ok_and(|which| which == "all");
     let partitions: Vec<u32> =
         (1..64).filter(|bits| is_all || bits >> 3 == bits & 7 || *bits == DEAF_LEADER).collect();
@@ -122,6 +125,7 @@ async fn split(cluster: Cluster, run: &Run, partitions: &[u32]) -> Cluster {
         if (bits | bits >> 3) & 7 != 7 {
             round.one_goes_on(&what).await;
         }
+
         cluster.networks().heal();
         round.is_whole(&what).await;
         let url = round.urls[0].clone();

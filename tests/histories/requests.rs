@@ -155,6 +155,7 @@ impl RequestGenerator {
             4 => Target::Lease(field(|kv| kv.lease)),
             _ => Target::Value(now.as_ref().map_or_else(Bytes::new, |kv| kv.value.clone())),
         };
+
         let relations =
             [Relation::Equal, Relation::Equal, Relation::NotEqual, Relation::Greater, Relation::Less];
         Compare { key, target, relation: *self.rng.pick(&relations) }

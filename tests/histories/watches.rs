@@ -34,6 +34,7 @@ pub async fn follow(run: &Run, index: u32, seed: u64) {
             // Some start again at older events.
             start = (start - rng.between(0, 100)).max(1);
         }
+
         run.watched(watch);
         if over {
             return;
@@ -49,6 +50,7 @@ fn watch(index: u32, start: i64, run: &Run) -> Watch {
         3 => Span::Between(key("k2"), key("k7")),
         _ => Span::From(key("k5")),
     };
+
     Watch {
         client: 100 + index,
         began: run.now(),
@@ -69,6 +71,7 @@ async fn stretch(run: &Run, watch: &mut Watch, rng: &mut Rng) -> bool {
     let requests = tokio_stream::once(create).chain(tokio_stream::wrappers::ReceiverStream::new(requests));
     let wire = run.connect();
     watch.began = run.now();
+
     let Ok(stream) = wire.watch().watch(requests).await else {
         tokio::time::sleep(Duration::from_millis(10)).await;
         return false;
@@ -77,6 +80,7 @@ async fn stretch(run: &Run, watch: &mut Watch, rng: &mut Rng) -> bool {
     let life = Duration::from_millis(300 + rng.next_u64() % 3000);
     let broken = tokio::time::sleep(life);
     tokio::pin!(broken);
+
     let mut tick = tokio::time::interval(MARK_EVERY);
     loop {
         tokio::select! {

@@ -17,6 +17,7 @@ async fn more_streams_than_the_flag_allows_are_refused() {
     for n in 0..=STREAMS {
         raw.begin(2 * n + 1, WATCH).await.expect("sent");
     }
+
     let refused = loop {
         let frame = raw.next().await.expect("the connection continues");
         assert_ne!(frame.kind, GOAWAY, "one stream is refused, not all");
@@ -24,11 +25,13 @@ async fn more_streams_than_the_flag_allows_are_refused() {
             break frame;
         }
     };
+
     assert_eq!((refused.stream, refused.payload), (2 * STREAMS + 1, REFUSED_STREAM.to_be_bytes().to_vec()));
     // A stream that ends makes room for another one.
     raw.send(RST_STREAM, 0, 1, &[0, 0, 0, 8]).await.expect("sent");
     let put = b"\x0a\x01k";
     raw.ask(2 * STREAMS + 3, "/etcdserverpb.KV/Put", put).await.expect("sent");
+
     loop {
         let frame = raw.next().await.expect("the connection continues");
         assert_ne!(frame.kind, RST_STREAM, "there is space");
@@ -77,6 +80,7 @@ async fn a_client_that_does_not_answer_pings_is_disconnected() {
     let begun = Instant::now();
     let mut raw = Raw::connect(1, server.address(), &[]).await.expect("a connection");
     raw.begin(1, WATCH).await.expect("sent");
+
     let mut pinged = false;
     while let Some(frame) = raw.next().await {
         pinged |= frame.kind == PING && frame.flags & ACK == 0;

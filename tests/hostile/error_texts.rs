@@ -63,9 +63,11 @@ async fn one(send: h2::client::SendRequest<Bytes>, case: &Case) -> Result<Ended,
     if !case.headers.iter().any(|(name, _)| *name == "content-type") {
         request = request.header("content-type", "application/grpc");
     }
+
     for (name, value) in &case.headers {
         request = request.header(*name, *value);
     }
+
     let (response, mut body) = send.send_request(request.body(()).expect("a request"), false)?;
     body.send_data(Bytes::from(case.body.clone()), true)?;
     let response = response.await?;
@@ -111,11 +113,13 @@ fn cases() -> Vec<Case> {
         body,
         same,
     };
+
     let good = || message(0, &get());
     let mut torn = packed(&get());
     torn.truncate(torn.len() - 6);
     let bomb = packed(&vec![0; 64 << 20]);
     assert!(bomb.len() < 100_000, "a bomb is small: {}", bomb.len());
+
     let mut cases = vec![
         case("a good call", &[], good(), Same::Words),
         case("packed", &gzip, message(1, &packed(&get())), Same::Words),
@@ -141,10 +145,12 @@ fn cases() -> Vec<Case> {
         case("json", &[("content-type", "application/grpc+json")], good(), Same::Code),
         case("proto", &[("content-type", "application/grpc+proto")], good(), Same::Words),
     ];
+
     for timeout in ["", "1", "1s", "1x", "999999999S", "+1S", "-1S", "S1", "1.5S"] {
         cases.push(case("a bad time", &[("grpc-timeout", timeout)], good(), Same::Words));
         cases.last_mut().expect("just pushed").headers = vec![("grpc-timeout", timeout)];
     }
+
     for path in ["/etcdserverpb.KV/None", "/none.None/None", "/", "/etcdserverpb.KV"] {
         let good = case("an unknown path", &[], good(), Same::Code);
         cases.push(Case { path, ..good });
@@ -158,6 +164,7 @@ async fn both_servers_report_invalid_calls_alike() {
     let etcd = etcd.start();
     let bramble = Setup::bramble().start();
     let mut differ = Vec::new();
+
     for case in cases() {
         let expected = make(etcd.address(), &case).await;
         let found = make(bramble.address(), &case).await;
@@ -167,6 +174,7 @@ async fn both_servers_report_invalid_calls_alike() {
             (Ended::Answered(_, a, _), Ended::Answered(_, b, _), Same::Refused) => a != "0" && b != "0",
             (expected, found, _) => expected == found,
         };
+
         if !same {
             differ.push(format!("{} {:?}: etcd {expected:?}, Bramble {found:?}", case.name, case.headers));
         }

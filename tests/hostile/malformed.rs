@@ -26,6 +26,7 @@ fn broken() -> Vec<(&'static str, Vec<u8>, u32)> {
     let range = call("/etcdserverpb.KV/Range");
     let open = frame(HEADERS, END_HEADERS, 1, &range);
     let begun = frame(HEADERS, 0, 1, &range);
+
     // Since the client accepts no response, the server reads none of the stream's later requests, and the
     // stream gets no new window.
     let unread = [
@@ -33,6 +34,7 @@ fn broken() -> Vec<(&'static str, Vec<u8>, u32)> {
         frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.Lease/LeaseKeepAlive")),
     ]
     .concat();
+
     let filler = frame(CONTINUATION, 0, 1, &block(&[("x", &"y".repeat(16_000))]));
     vec![
         ("data of no stream", frame(DATA, 0, 0, b"x"), PROTOCOL_ERROR),
@@ -89,6 +91,7 @@ fn frames_that_no_library_sends_end_the_connection_and_nothing_else() {
             assert_eq!(ended.map(|(code, _)| code), Some(code), "{name}");
         }
     });
+
     test.attack("broken frames", 24, async |target| all(target, break_off).await);
     test.attack("garbage", 24, async |target| all(target, garbage).await);
     test.attack("floods, answers read", 24, async |target| all(target, flood_and_read).await);
@@ -110,6 +113,7 @@ where
             }
         })
     });
+
     for attacker in attackers.collect::<Vec<_>>() {
         attacker.await.expect("no attacker panics");
     }
@@ -122,12 +126,14 @@ async fn break_off(target: Target, mut rng: Rng) -> io::Result<()> {
     if rng.percent(30) {
         bytes.truncate(rng.below(bytes.len()));
     }
+
     if rng.percent(50) {
         let at = rng.below(bytes.len().min(100));
         if let Some(byte) = bytes.get_mut(at) {
             *byte = rng.next_u64() as u8;
         }
     }
+
     let mut raw = Raw::connect(2, target.server, &[]).await?;
     raw.stream.write_all(&bytes).await?;
     raw.stream.shutdown().await

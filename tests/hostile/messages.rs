@@ -91,6 +91,7 @@ async fn again(target: Target, call: Call) {
             }
         })
     });
+
     for attacker in attackers.collect::<Vec<_>>() {
         attacker.await.expect("no attacker panics");
     }
@@ -104,6 +105,7 @@ async fn answered(target: Target, call: &Call) {
             return;
         }
     }
+
     let mut refused = 0;
     while refused < CALLS {
         let Some(frame) = raw.next().await else { return };
@@ -145,6 +147,7 @@ async fn deep_json(target: Target) {
         let skipped = body.ends_with("}}") && body.contains("unknown");
         assert!(answer.starts_with(if skipped { "HTTP/1.1 200 " } else { "HTTP/1.1 400 " }), "{answer}");
     }
+
     while !target.over() {
         for body in &bodies {
             post(target.server, "/v3/kv/txn", body).await.ok();

@@ -71,10 +71,12 @@ async fn work(server: SocketAddr, enough: &AtomicBool) -> Times {
     let mut times = Times::default();
     let mut wire = Wire::connect(&url).await;
     let mut due = Instant::now();
+
     for turn in 0.. {
         if enough.load(Ordering::Relaxed) {
             break;
         }
+
         due += EVERY;
         tokio::time::sleep_until(due.into()).await;
         let one = async {
@@ -83,6 +85,7 @@ async fn work(server: SocketAddr, enough: &AtomicBool) -> Times {
             }
             ask(&wire, turn).await
         };
+
         match timeout(WITHIN, one).await {
             Ok(Ok(())) => {}
             Ok(Err(status)) => times.failed.push(status.to_string()),
@@ -101,6 +104,7 @@ async fn ask(wire: &Wire, turn: usize) -> Result<(), tonic::Status> {
         let put = pb::PutRequest { key: key.into(), value: value.to_string().into(), ..Default::default() };
         return wire.kv().put(put).await.map(|_| ());
     }
+
     let get = pb::RangeRequest { key: key.into(), ..Default::default() };
     let found = wire.kv().range(get).await?.into_inner();
     let found = found.kvs.first().map(|kv| kv.value.to_vec()).unwrap_or_default();

@@ -116,6 +116,7 @@ async fn requests_behind_a_stream_that_stands(target: Target) -> Vec<Raw> {
     let big = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(big)) };
     let data = frame(DATA, 0, 1, &message(0, &big.encode_to_vec())).repeat(1000);
     let mut open = Vec::new();
+
     for _ in 0..100 {
         let Ok(mut raw) = Raw::connect(2, target.server, &[(INITIAL_WINDOW_SIZE, 0)]).await else { continue };
         raw.begin(1, WATCH).await.ok();
@@ -137,6 +138,7 @@ fn a_client_that_cancels_its_requests_makes_little_work() {
         raw.stream.write_all(&asked_and_taken_back(1, 2000)).await.ok();
         raw.goaway().await
     });
+
     assert_eq!(ended.map(|(code, _)| code), Some(ENHANCE_YOUR_CALM));
     test.attack("rapid resets", 32, async |target| resets(target, 2000).await);
     test.attack("resets a few at a time", 64, async |target| resets(target, 30).await);
@@ -168,6 +170,7 @@ async fn resets(target: Target, at_once: u32) {
             }
         })
     });
+
     for attacker in attackers.collect::<Vec<_>>() {
         attacker.await.expect("no attacker panics");
     }

@@ -43,6 +43,7 @@ async fn hold(target: Target, how: fn(usize) -> (u8, &'static [u8])) -> Vec<TcpS
             open.push(stream);
         }
     }
+
     while !target.over() {
         for stream in &mut open {
             stream.try_write(b"a").ok();
@@ -70,6 +71,7 @@ async fn calls_that_never_end(target: Target) -> Vec<Raw> {
             let whole = [frame(HEADERS, END_HEADERS, stream, &call(path)), half].concat();
             raw.stream.write_all(&whole).await.ok();
         }
+
         open.push(raw);
         // This limits the rate, since the test is about the number of connections.
         tokio::time::sleep(Duration::from_millis(5)).await;

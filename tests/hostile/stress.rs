@@ -82,6 +82,7 @@ impl StressTest {
         let setup = Setup::bramble().in_memory().arg(format!("--profile={name}"));
         let server = setup.clone().start();
         let twin = times::are_judged().then(|| setup.start());
+
         // These clients run with low priority, so that the servers and the well-behaved clients go first.
         let attackers = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -113,6 +114,7 @@ impl StressTest {
             let grown = peak.saturating_sub(before);
             let quiet_p99 = self.twin.is_some().then(|| quiet.p99());
             let of_twin = quiet_p99.map(|p99| format!(", quiet {p99:.1?} of {}", quiet.count()));
+
             println!(
                 "{name}: p99 {p99:.1?} of {}{}; {} MiB and {} more at the peak, {own} % of the processors, {elsewhere} % busy with something else",
                 times.count(),
@@ -120,16 +122,19 @@ impl StressTest {
                 before / MIB,
                 grown / MIB
             );
+
             assert_eq!(
                 [times.failed, quiet.failed].concat(),
                 Vec::<String>::new(),
                 "{name}: other clients are served"
             );
             assert!(self.server.alive(), "{name}: the process runs");
+
             let most = resident_max(self.profile) as u64;
             assert!(peak <= most, "{name}: {peak} bytes are resident, {most} are the budget");
             assert!(grown <= grows_max * MIB, "{name}: {grown} bytes more, {grows_max} MiB are allowed");
             self.all_given_back(name);
+
             let Some(quiet_p99) = quiet_p99 else { return };
             if p99 <= quiet_p99.max(QUIET_P99_MIN) * SLOWER_MAX {
                 return;

@@ -166,6 +166,7 @@ fn a_thousand_watchers_that_stand_still_cost_little_whatever_happens() {
             stream
         };
         let held = stand_still(target).await;
+
         // One watcher reads continuously, and the other only after all changes.
         let mut awake = watch().await;
         let mut late = watch().await;

@@ -37,6 +37,7 @@ async fn users_keep_passwords_and_permissions() {
     ] {
         done(&mut etcdctl(&bramble, &command.split(' ').collect::<Vec<_>>()));
     }
+
     assert_alice(&bramble);
     let save = |server: &Server, file: &Path| {
         let refused = etcdctl(server, &["--user", "alice:wonderland", "snapshot", "save"]).arg(file).output();
@@ -45,10 +46,12 @@ async fn users_keep_passwords_and_permissions() {
     };
     let file = scratch.path().join("ours.db");
     save(&bramble, &file);
+
     let etcd = restored(&tools, &scratch, &file);
     assert_alice(&etcd);
     let file = scratch.path().join("theirs.db");
     save(&etcd, &file);
+
     let dir = scratch.path().join("bramble");
     tools.import(&file, &dir, &[]);
     assert_alice(&Setup::bramble().data_dir(&dir).start());

@@ -77,6 +77,7 @@ pub async fn until_it_ends(wire: &Wire, rng: &mut Rng, leases: Leases) {
             }
             _ => wire.kv().put(put(rng, leases)).await.err(),
         };
+
         if gone.is_some_and(|status| {
             matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unknown | tonic::Code::Cancelled)
         }) {

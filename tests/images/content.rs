@@ -37,6 +37,7 @@ impl Content {
         let compacted = hash(wire, 0).await.compact_revision;
         let floor = compacted.max(1);
         let mut past = BTreeMap::new();
+
         for look in 0..=LOOKS {
             let at = floor + (revision - floor) * look / LOOKS;
             // For the compacted revision itself, etcd returns the hash that it took at the compaction, until
@@ -44,6 +45,7 @@ impl Content {
             let hash = if at > compacted { hash(wire, at).await.hash } else { 0 };
             past.insert(at, (hash, all(wire, at).await.kvs));
         }
+
         Content {
             revision,
             compacted,
@@ -64,11 +66,13 @@ impl Content {
             older.leases.retain(|id, _| *id >= 0 || expected.leases.contains_key(id));
             return older.assert_same(expected, what);
         }
+
         let numbers =
             |content: &Content| (content.revision, content.compacted, content.keys.len(), content.auth);
         assert_eq!(numbers(self), numbers(expected), "{what}: revision, compacted, keys, auth");
         assert_eq!(self.leases, expected.leases, "{what}: leases");
         assert_eq!((&self.users, &self.roles), (&expected.users, &expected.roles), "{what}: users and roles");
+
         let hashes =
             |content: &Content| content.past.iter().map(|(at, (hash, _))| (*at, *hash)).collect::<Vec<_>>();
         assert_eq!(hashes(self), hashes(expected), "{what}: HashKV by revision");
@@ -96,6 +100,7 @@ pub async fn assert_compacted(wire: &Wire, revision: i64, floor: i64) {
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::iter([request]).chain(tokio_stream::pending());
     let mut answers = wire.watch().watch(requests).await.expect("a stream").into_inner();
+
     loop {
         let answer = answers.next().await.expect("it continues").expect("an answer");
         if answer.canceled {

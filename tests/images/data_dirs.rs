@@ -46,6 +46,7 @@ async fn an_imported_directory_equals_what_etcd_shows() {
     let seed = Rng::first_seed();
     let stores = Rng::number("BRAMBLE_IMAGES").unwrap_or(STORES);
     let mut replayed = 0;
+
     for store in seed..seed + stores {
         for program in &programs {
             println!("BRAMBLE_SEED={store} BRAMBLE_IMAGES=1 BRAMBLE_ETCDS={}", program.display());
@@ -66,6 +67,7 @@ async fn comes_back(program: &Path, mut rng: Rng) -> u64 {
     let changes = rng.between(20, 150) as usize;
     changes::changes(&wire, &mut rng, leases(program), changes).await;
     end(&mut etcd, &wire, &mut rng, leases(program)).await;
+
     if rng.percent(30) {
         // Starts etcd again on its directory, so that its log continues behind the replayed entries.
         etcd = started(program, &dir, interval);
@@ -94,12 +96,14 @@ async fn end(etcd: &mut Server, wire: &Wire, rng: &mut Rng, leases: changes::Lea
             )
         })
         .collect();
+
     tokio::time::sleep(Duration::from_millis(rng.between(0, 700) as u64)).await;
     if clean {
         etcd.terminate(Duration::from_secs(30)).expect("it stops");
     } else {
         etcd.kill()
     }
+
     for writer in writers {
         writer.await.expect("it ends with the server");
     }
@@ -212,6 +216,7 @@ fn users_come_back(program: &Path, replayed: u64) {
         }
         done(&mut command);
     }
+
     let denied = etcdctl(&etcd, &["--user", "alice:wonderland", "put", "tea/pot", "cold"]).output();
     assert!(!denied.expect("it runs").status.success());
     etcd.kill();
@@ -219,6 +224,7 @@ fn users_come_back(program: &Path, replayed: u64) {
     let report = done(import(&dir, &new, &["-o", "json"]).env_remove("ETCD_DATA_DIR"));
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).expect("JSON");
     assert!(report["replayed"].as_u64() > Some(replayed) && report["auth_enabled"] == true, "{report}");
+
     let etcd = started(program, &dir, "100ms");
     let bramble = Setup::bramble().data_dir(&new).start();
     for words in [
@@ -255,6 +261,7 @@ async fn a_directory_without_its_log_is_refused() {
     let mut etcd = started(&program, &dir, "100ms");
     let wire = Wire::connect(&etcd.url).await;
     changes::changes(&wire, &mut Rng::from_seed(1), changes::ANY, 50).await;
+
     let revision = Content::of(&wire).await.revision;
     etcd.terminate(Duration::from_secs(30)).expect("it stops");
     let report = |text: &str| {
@@ -262,18 +269,21 @@ async fn a_directory_without_its_log_is_refused() {
         let message = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && message.contains(text), "{message} instead of {text}");
     };
+
     let log =
         std::fs::read_dir(dir.join("member/wal")).expect("a log").map(|file| file.expect("a name").path());
     let log: Vec<PathBuf> = log.filter(|path| path.extension().is_some_and(|end| end == "wal")).collect();
     let whole = std::fs::read(&log[0]).expect("readable");
     std::fs::write(&log[0], &whole[..4096]).expect("written");
     report("but the log ends at entry");
+
     let mut flipped = whole.clone();
     flipped[2000] ^= 1;
     std::fs::write(&log[0], &flipped).expect("written");
     report("is damaged at byte");
     std::fs::remove_file(&log[0]).expect("removed");
     report("there is no etcd WAL in");
+
     // After a clean stop, the database is complete without the log.
     let alone = scratch.path().join("alone");
     let arguments = ["--skip-hash-check", "--keep-revisions", "-o", "json"];

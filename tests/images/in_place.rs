@@ -136,6 +136,7 @@ async fn each_restored_member_folder_replaces_the_store_once() {
     let mut server = bramble(&dir).start();
     put(&server, "saved");
     tools.save(&mut Rng::from_seed(1), &server, &file);
+
     let bumped = ["--bump-revision=1000", "--mark-compacted"];
     for (round, arguments) in [&[][..], &[], &bumped].into_iter().enumerate() {
         put(&server, "later");
@@ -147,6 +148,7 @@ async fn each_restored_member_folder_replaces_the_store_once() {
         assert_eq!((get(&server).as_str(), (content.revision, content.compacted)), ("saved", revisions));
         assert_eq!(get(&bramble(&dir.join(format!("aside-{}", round + 1))).start()), "later");
     }
+
     put(&server, "kept");
     drop(server);
     done(Command::new("cp").arg("-a").arg(&dir).arg(&copy));
@@ -189,12 +191,14 @@ async fn a_majority_of_killed_members_keeps_every_acknowledged_write() {
     let urls = cluster.all_endpoints();
     let their_ids = ids(&urls[leader]).await;
     cluster.kill(behind);
+
     let wire = Wire::connect(&urls[leader]).await;
     let writers: Vec<_> =
         (0..4).map(|prefix| tokio::spawn(write_until_it_ends(wire.clone(), prefix))).collect();
     while count(&urls[leader], 0).await < 20 {}
     cluster.kill(follower);
     cluster.kill(leader);
+
     let mut written = Vec::new();
     for writer in writers {
         written.push(writer.await.expect("it ends with the server"));
@@ -207,6 +211,7 @@ async fn a_majority_of_killed_members_keeps_every_acknowledged_write() {
     cluster.server(behind).kill();
     cluster.restart(behind);
     assert_logs(cluster.server(behind), WAITS);
+
     for at in [follower, leader] {
         cluster.restart(at);
         cluster.wait_all();
@@ -232,6 +237,7 @@ async fn assert_survives_a_loss(cluster: &mut Cluster, lost: usize) {
         assert!(begun.elapsed() < PATIENCE, "a member gets no vote");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     // The change of voters must be committed, too.
     let put = PutRequest { key: "after".into(), ..PutRequest::default() };
     wire.kv().put(put.clone()).await.expect("written");
@@ -261,6 +267,7 @@ async fn elected_and_lost(etcd: &Setup) -> (Cluster, [usize; 3]) {
     cluster.set_setup(&Setup::bramble());
     cluster.start_with_command(elected, &[]);
     assert_refuses(cluster.server(voter), "/dev/null/backups");
+
     cluster.kill(voter);
     let wire = Wire::connect(&cluster.all_endpoints()[elected]).await;
     for _ in 0..20 {
@@ -268,6 +275,7 @@ async fn elected_and_lost(etcd: &Setup) -> (Cluster, [usize; 3]) {
         assert!(alone.is_err(), "a write on one disk of three");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     cluster.kill(elected);
     cluster.start_with_command(voter, &[]);
     assert_logs(cluster.server(voter), "waiting for the member that this member voted for");
@@ -284,6 +292,7 @@ async fn a_majority_repeats_the_election_and_keeps_the_first_winner_out() {
             .args(["set-aside", "--restore-etcd", "--data-dir"])
             .arg(cluster.dir(voter)),
     );
+
     cluster.restart(voter);
     cluster.restart(third);
     cluster.wait_all();
@@ -303,6 +312,7 @@ async fn the_elected_member_neither_serves_alone_nor_replaces_later_writes_of_et
     for value in ["back", "on", "etcd"] {
         put(cluster.server(voter), value);
     }
+
     cluster.server(voter).terminate(PATIENCE).expect("it stops");
     cluster.kill(voter);
     cluster.kill(third);
@@ -322,6 +332,7 @@ async fn members_restored_from_one_snapshot_begin_together() {
         put(cluster.server(0), value);
         tools.save(&mut Rng::from_seed(1), cluster.server(0), file);
     }
+
     let urls = cluster.peer_urls();
     let all: Vec<_> = urls.iter().enumerate().map(|(at, url)| format!("n{}={url}", at + 1)).collect();
     let restore = |cluster: &Cluster, at: usize, file: &Path| {
@@ -330,15 +341,18 @@ async fn members_restored_from_one_snapshot_begin_together() {
         let flags = ["--name", &name, "--initial-cluster", &all, "--initial-advertise-peer-urls", &urls[at]];
         restore_into(file, &cluster.dir(at), &flags);
     };
+
     for (at, file) in [&file, &file, &other].into_iter().enumerate() {
         cluster.kill(at);
         restore(&cluster, at, file);
     }
+
     cluster.restart(0);
     cluster.restart(2);
     assert_logs(cluster.server(2), "restored from a different snapshot");
     cluster.restart(1);
     assert_refuses(cluster.server(2), "was bootstrapped without the etcd data");
+
     cluster.kill(2);
     restore(&cluster, 2, &file);
     cluster.restart(2);
@@ -376,10 +390,12 @@ async fn one_of_several_members_continues_alone_only_when_forced() {
     cluster.set_setup(&Setup::bramble());
     cluster.start_with_command(0, &[]);
     assert_logs(cluster.server(0), WAITS);
+
     cluster.kill(0);
     cluster.force_new(0);
     cluster.wait_all();
     assert_eq!(get(cluster.server(0)), "etcd");
+
     put(cluster.server(0), "alone");
     cluster.kill(0);
     cluster.restart(0);

@@ -42,11 +42,13 @@ fn interrupt(command: &mut Command, place: &Path, signal: Signal) {
             assert!(Instant::now() < deadline, "{command:?} does nothing");
             std::thread::sleep(Duration::from_millis(1));
         }
+
         let pid = Pid::from_raw(child.id() as i32).expect("a process");
         // The process may have ended by itself.
         let _ = kill_process(pid, signal);
         let output = child.wait_with_output().expect("it ends");
         let message = String::from_utf8_lossy(&output.stderr);
+
         if output.status.code() == Some(INTERRUPTED) {
             // Slow work reports its progress before.
             assert!(message.lines().any(|line| line.starts_with("Error: interrupted: ")), "{message}");
@@ -65,6 +67,7 @@ async fn interrupted_work_leaves_nothing_behind() {
     let server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
     changes::records(&wire, &mut Rng::from_seed(9), 100_000).await;
+
     let image = scratch.path().join("big.image");
     let snapshot = scratch.path().join("big.db");
     let bramblectl = || Command::new(tools::bramblectl());
@@ -73,10 +76,12 @@ async fn interrupted_work_leaves_nothing_behind() {
         command.args(["--endpoints", &server.url, "snapshot", "save"]);
         command
     };
+
     done(save().arg(&image));
     done(save().args(["--format", "etcd"]).arg(&snapshot));
     let place = scratch.path().join("place");
     std::fs::create_dir(&place).expect("made");
+
     let data = place.join("data");
     let import = |source: &Path| {
         let mut command = bramblectl();
@@ -88,12 +93,14 @@ async fn interrupted_work_leaves_nothing_behind() {
         command.args(["snapshot", "restore"]).arg(&image).arg("--data-dir").arg(&data);
         command
     };
+
     interrupt(&mut restore(), &place, Signal::INT);
     interrupt(&mut import(&snapshot), &place, Signal::TERM);
     interrupt(&mut import(Path::new(&server.url)), &place, Signal::INT);
     let mut verify = bramblectl();
     verify.args(["snapshot", "verify", "--level", "restore"]).arg(&image).arg("--scratch-dir").arg(&place);
     interrupt(&mut verify, &place, Signal::TERM);
+
     let mut export = bramblectl();
     export.arg("export").arg(&image).args(["--format", "etcd", "--scratch-dir"]).arg(&place);
     interrupt(export.arg("--to").arg(place.join("out.db")), &place, Signal::INT);

@@ -77,6 +77,7 @@ async fn change(wire: &Wire, key: &str, seen: i64, change: Request) -> Option<i6
         target_union: Some(TargetUnion::ModRevision(seen)),
         ..Compare::default()
     };
+
     let request = TxnRequest {
         compare: vec![compare],
         success: vec![RequestOp { request: Some(change) }],
@@ -113,6 +114,7 @@ async fn changes(wire: &Wire, rng: &mut Rng, count: usize) {
             seen[n] = kv.mod_revision;
         }
     }
+
     for _ in 0..count {
         let n = rng.below(60);
         if seen[n] != 0 && rng.percent(25) {
@@ -142,6 +144,7 @@ async fn compare(server: &Server, expected: &[KeyValue], what: &str) -> i64 {
     let (revision, found) = keys(&wire, 0).await;
     assert!(expected.len() > 20, "{what}: {} keys prove little", expected.len());
     assert!(known(&found) == known(expected), "{what}: {} keys, expected {}", found.len(), expected.len());
+
     for kv in found.iter().filter(|kv| kv.lease != 0) {
         let request = LeaseTimeToLiveRequest { id: kv.lease, keys: true };
         let lease = wire.lease().lease_time_to_live(request).await.expect("a lease").into_inner();
@@ -174,16 +177,19 @@ async fn all_that_kine_has_arrives_however_it_is_read() {
     let mut rng = Rng::from_seed(Rng::first_seed());
     let folder = place.path("db");
     std::fs::create_dir(&folder).expect("a directory");
+
     let database = folder.join("state.db");
     let kine = place.start(&database);
     let wire = place.wire().await;
     changes(&wire, &mut rng, 300).await;
+
     let (revision, _) = keys(&wire, 0).await;
     wire.kv()
         .compact(CompactionRequest { revision: revision - 100, physical: false })
         .await
         .expect("compacted");
     changes(&wire, &mut rng, 100).await;
+
     // More events than one lease takes.
     for n in 0..1_100 {
         put(&wire, &format!("/registry/events/{n}"), 0, b"an event".to_vec(), 7_200).await;
@@ -236,6 +242,7 @@ async fn history(place: &Place, database: &Path, server: &Server) {
     let ours = Wire::connect(&server.url).await;
     let (newest, _) = keys(&theirs, 0).await;
     let mut looks = 0;
+
     for revision in (newest - 1_250..newest).step_by(50) {
         let (_, expected) = keys(&theirs, revision).await;
         let (_, found) = keys(&ours, revision).await;
@@ -252,6 +259,7 @@ async fn kine_goes_on_with_an_export() {
     let bramble = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&bramble.url).await;
     changes(&wire, &mut rng, 400).await;
+
     // kine has one key in each revision, Bramble may have several.
     let twins = ["/twins/a", "/twins/b"].map(|key| PutRequest {
         key: key.into(),
@@ -260,6 +268,7 @@ async fn kine_goes_on_with_an_export() {
     });
     let success = twins.map(|put| RequestOp { request: Some(Request::RequestPut(put)) }).into();
     wire.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("written");
+
     let compaction = PutRequest { key: "compact_rev_key".into(), value: "7".into(), ..PutRequest::default() };
     wire.kv().put(compaction).await.expect("written");
     let (revision, mut expected) = keys(&wire, 0).await;

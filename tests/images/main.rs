@@ -128,17 +128,20 @@ async fn snapshots_go_round_every_version_of_etcd() {
     let bramble = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&bramble.url).await;
     changes::records(&wire, &mut rng, 100).await;
+
     let ours = Content::of(&wire).await;
     let file = scratch.path().join("ours.db");
     let mut save = std::process::Command::new(bramble_tests::tools::bramblectl());
     tools::done(save.args(["--endpoints", &bramble.url, "snapshot", "save", "--format=etcd"]).arg(&file));
     new.status(&file, &ours);
+
     let pairs = [(&old, &v3_4), (&old, &v3_5), (&old, &v3_6), (&old, &v3_7), (&new, &v3_6), (&new, &v3_7)];
     for (number, (tools, program)) in pairs.into_iter().enumerate() {
         let [dir, saved, back] =
             ["etcd", "saved", "back"].map(|name| scratch.path().join(format!("{name}{number}")));
         let ports = (bramble_tests::process::free_port(), bramble_tests::process::free_port());
         tools.restore(&file, &dir, ports.1);
+
         let etcd = Setup::etcd_at(program).data_dir(&dir).start_on(ports);
         tools.save(&mut rng, &etcd, &saved);
         tools.import(&saved, &back, &["--keep-revisions"]);
@@ -159,6 +162,7 @@ async fn an_empty_store_goes_round() {
     let empty = Content::of(&Wire::connect(&bramble.url).await).await;
     let file = scratch.path().join("empty.db");
     tools.save(&mut Rng::from_seed(1), &bramble, &file);
+
     let etcd = restored(&tools, &scratch, &file);
     Content::of(&Wire::connect(&etcd.url).await).await.assert_same(&empty, "etcd without a key");
     let dir = scratch.path().join("bramble");

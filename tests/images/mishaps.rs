@@ -138,10 +138,12 @@ fn a_copied_directory_and_its_original_keep_their_own_backups() {
     site.save(&site.member("a").start(), "both", "--keep 1");
     site.run("cp -a a b").expect("copied");
     site.save(&site.member("a").start(), "a1", "--keep 1");
+
     // The copy overtakes the original, and is restarted between its backups.
     for key in ["b1", "b2", "b3"] {
         site.save(&site.member("b").start(), key, "--keep 1");
     }
+
     let saved = site.save(&site.member("a").start(), "a2", "--keep 1");
     site.run("bramblectl snapshot prune $URL --keep 1 --grace 0s").expect("pruned");
     assert_eq!(site.count(), 2);
@@ -165,6 +167,7 @@ fn images_of_two_members_with_the_same_ids_keep_their_own_backups() {
         );
         site.run(&line).expect("saved");
     }
+
     assert_eq!((site.run("ls there | wc -l").as_deref(), site.count()), (Ok("1\n"), 2));
     let error = site.keys("$URL").expect_err("two histories");
     let mut keys: Vec<_> = offered(&error).iter().map(|url| site.keys(url).expect("whole")).collect();
@@ -218,6 +221,7 @@ fn a_member_that_has_moved_to_another_machine_continues_its_backups() {
     let [old_ports, ports] = [(); 2].map(|()| (free_port(), free_port()));
     let old = listening("a", old_ports).start_on(old_ports);
     site.save(&old, "a", "");
+
     let ctl = format!("bramblectl --endpoints={}", old.url);
     let added =
         site.run(&format!("{ctl} member add n2 --peer-urls=http://127.0.0.1:{}", ports.1)).expect("added");
@@ -301,12 +305,14 @@ fn the_next_save_repairs_what_the_last_release_has_left() {
     says(site.run("bramblectl backup check $URL --key-optional").expect_err("empty"), "is damaged");
     site.run(": >$(echo there/*)/01900000000-3.json").expect("written");
     says(site.keys(&format!("$URL {identity}")).expect_err("empty"), "is empty");
+
     let ctl = format!("bramblectl --endpoints={}", server.url);
     says(site.run(&format!("{ctl} snapshot save $URL {encrypted} --keep 5")).expect("saved"), "were damaged");
     assert_eq!(
         (site.run("find there -empty -type f ! -path '*/marks/*'").as_deref(), site.count()),
         (Ok(""), 2)
     );
+
     site.run("rm $(grep -l '\"format\":2' there/*/*.json)").expect("removed");
     assert_eq!(
         site.keys(&format!("$URL {identity}")).as_deref(),
@@ -356,6 +362,7 @@ fn every_command_takes_every_source() {
             "revision 2, 1 keys",
         ),
     ];
+
     for source in ["image", "snapshot", "db", "gzipped", "xzipped", "archive", "folder", "-", "there", "$URL"]
     {
         for (command, expected) in commands {
@@ -367,6 +374,7 @@ fn every_command_takes_every_source() {
             says(site.run(&line).expect(&line), expected);
         }
     }
+
     says(
         site.run("gzip </dev/zero | head -c 99999 | bramblectl keys -").expect_err("no backup"),
         "does not contain",
@@ -392,6 +400,7 @@ fn a_damaged_piece_costs_only_its_own_keys() {
         site.run(&format!("head -c {bytes} /dev/urandom | bramblectl --endpoints={} put {key}", server.url))
             .expect("written")
     };
+
     let spoil = |rank: u32| {
         site.run(&format!(
             "echo rot | dd of=$(ls -S there/*/pieces/* | sed -n {rank}p) bs=1 seek=500 conv=notrunc"

@@ -105,6 +105,7 @@ async fn a_namespace_selects_its_own_keys_and_no_lookalikes() {
         "services/endpoints/app/s",
         "services/specs/app/s",
     ];
+
     let lookalikes = [
         "namespaces/app2",
         "namespaces/specs",
@@ -119,15 +120,18 @@ async fn a_namespace_selects_its_own_keys_and_no_lookalikes() {
         "services/specs/app2/app",
         "/other/pods/app/p",
     ];
+
     for key in own.iter().chain(&lookalikes) {
         registry.put(key, object(key, &[])).await;
     }
+
     registry.text("snapshot save image", 0);
     let lines = |keys: &[&str]| keys.iter().map(|key| full(key) + "\n").collect::<String>();
     assert_eq!(registry.text("keys image --namespace app", 0), lines(&own));
     assert_eq!(registry.text("keys image --namespace specs", 0), lines(&["namespaces/specs"]));
     assert_eq!(registry.text("keys image --namespace app --prefix /registry/serv", 0), lines(&own[4..]));
     assert_eq!(registry.text("export image --namespace app", 0).lines().count(), own.len());
+
     registry.says(
         "export image --namespace app --format etcd --to db",
         1,
@@ -164,11 +168,13 @@ async fn a_namespace_is_written_first_and_owners_before_their_dependents() {
         value["data"] = "x".repeat(900_000).into();
         registry.put(key, value).await;
     }
+
     let recreated_by_controllers = ["serviceaccounts/app/default", "configmaps/app/kube-root-ca.crt"];
     let accounts = (0..150).map(|n| format!("serviceaccounts/app/a{n}"));
     for key in accounts.chain(recreated_by_controllers.map(String::from)) {
         registry.put(&key, object(&key, &[])).await;
     }
+
     registry.put("secrets/app/one", object("one", &["other"])).await;
     registry.put("secrets/app/other", object("other", &["one"])).await;
     registry.save_and_lose().await;
@@ -195,6 +201,7 @@ async fn objects_that_cannot_live_in_the_cluster_are_skipped_and_reported() {
     let crd = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
     let versions = |name: &str| json!({ "spec": { "versions": [{ "name": name }] } });
     let headless = json!({ "spec": { "clusterIP": "None", "ports": [{ "nodePort": 0 }] } });
+
     for (key, value) in [
         (crd, versions("v1")),
         ("events/app/e", object("e", &[])),
@@ -212,6 +219,7 @@ async fn objects_that_cannot_live_in_the_cluster_are_skipped_and_reported() {
     ] {
         registry.put(key, value).await;
     }
+
     registry.put_bytes("secrets/app/s", b"k8s:enc:kms:v2:vault:\xff:\0".to_vec()).await;
     let deep = [&b"\xd9\xd9\xf7"[..], &[0x81; 100_000]].concat();
     let endless = b"\xd9\xd9\xf7\x9b\xff\xff\xff\xff\xff\xff\xff\xff".to_vec();
@@ -230,6 +238,7 @@ async fn objects_that_cannot_live_in_the_cluster_are_skipped_and_reported() {
         "replicasets/app/old owner_missing",
         "example.com/widgets/app/w crd_missing",
     ];
+
     assert_eq!(skipped(&report), expected);
     assert_eq!([&report["written"], &report["events"], &report["unreadable"]], [7, 1, 3], "{report}");
     assert_eq!(report["encrypted"], json!({ "kms:v2:vault": 1 }));
@@ -265,6 +274,7 @@ async fn a_recreated_namespace_needs_a_choice_and_keeps_what_is_in_use() {
             registry.save_and_lose().await;
         }
     }
+
     let volume = json!({ "metadata": { "uid": "disk" }, "spec": { "claimRef": { "uid": "claim new" } } });
     registry.put("persistentvolumes/disk", volume).await;
     registry.put("jobs/app/new", object("job", &[])).await;

@@ -77,12 +77,14 @@ fn an_interrupted_import_starts_again() {
     let file = snapshot(temp.path());
     let dir = temp.path().join("data");
     done(&mut import(&file, &dir, &[]));
+
     // This is the state before the last step of an import.
     std::fs::write(dir.join("IMPORT"), "").expect("written");
     let mut server = Setup::bramble().data_dir(&dir).spawn();
     let ended = server.wait_exit(std::time::Duration::from_secs(20)).expect("it ends");
     assert!(!ended.success());
     assert!(server.log().contains("was interrupted: run the same `bramblectl import`"), "{}", server.log());
+
     done(&mut import(&file, &dir, &["--keep-revisions"]));
     let embedded = Embedded::open(&dir, EmbeddedOptions::default()).expect("it is whole");
     assert_eq!(embedded.revision(), 201);

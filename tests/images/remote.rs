@@ -53,6 +53,7 @@ impl Remote {
         command.stdin(Stdio::null()).stdout(file.try_clone().expect("open")).stderr(file);
         let process = self.process.insert(command.spawn().expect("it runs"));
         let begun = Instant::now();
+
         while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
             if let Ok(Some(_)) = process.try_wait() {
                 return Err(fs::read_to_string(&log).unwrap_or_default());
@@ -70,6 +71,7 @@ impl Remote {
         let mut remote = Remote::at(url(port));
         let root = remote.dir.path().join("root");
         fs::create_dir_all(root.join("bucket")).expect("made");
+
         let mut command = Command::new(program);
         command.args(["serve", kind, "--config", "/dev/null", "--addr", &format!("127.0.0.1:{port}")]);
         if let Err(said) = remote.serve(command.args(arguments).arg(&root), port) {
@@ -111,13 +113,16 @@ impl Remote {
         for name in ["host", "user"] {
             done(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &path(name)]));
         }
+
         let arguments = ["--key", &path("host"), "--authorized-keys", &path("user.pub")];
         let mut remote =
             Remote::start("sftp", &arguments, |port| format!("sftp://pi@127.0.0.1:{port}/backups"))?;
+
         // The user's own settings of ssh stay as they are.
         let known = fs::read_to_string(path("host.pub")).expect("made");
         let port = remote.url.split([':', '/']).rev().nth(1).expect("a port").to_owned();
         fs::write(path("known_hosts"), format!("[127.0.0.1]:{port} {known}")).expect("written");
+
         let settings = format!("UserKnownHostsFile {}\nIdentityFile {}\n", path("known_hosts"), path("user"));
         fs::write(path("config"), settings).expect("written");
         remote.replace_ssh(&format!("exec /usr/bin/ssh -F {} \"$@\"", path("config")));
@@ -200,12 +205,14 @@ pub async fn goes_there_and_back(remote: &Remote) {
         dir
     };
     let revision = first.revision.to_string();
+
     for (dir, content) in
         [(restore("newest", &[]), &second), (restore("older", &["--revision", &revision]), &first)]
     {
         let copy = Setup::bramble().data_dir(&dir).arg("--bcrypt-cost=4").start();
         Content::of(&Wire::connect(&copy.url).await).await.assert_same(content, "restored from a URL");
     }
+
     let left: Vec<_> =
         fs::read_dir(scratch.path()).expect("there").map(|entry| entry.expect("one").file_name()).collect();
     assert_eq!(left.len(), 2, "nothing else is left: {left:?}");
@@ -222,6 +229,7 @@ async fn backups_go_to_s3_and_back() {
     };
     let denied = saved(&remote.url, "AWS_SECRET_ACCESS_KEY", "wrong");
     assert!(denied.contains("access is denied") && denied.contains("AWS_SECRET_ACCESS_KEY"), "{denied}");
+
     let elsewhere = remote.url.replace("bucket", "other");
     let missing = saved(&elsewhere, "AWS_REGION", "eu-central-1");
     assert!(missing.contains("no such bucket"), "{missing}");
@@ -251,6 +259,7 @@ async fn a_killed_save_leaves_nothing_that_looks_whole() {
     let server = Setup::bramble().in_memory().arg("--bcrypt-cost=4").start();
     let wire = Wire::connect(&server.url).await;
     let save = || remote.bramblectl(&["--endpoints", &server.url, "snapshot", "save", &remote.url]);
+
     for _ in 0..12 {
         changes::changes(&wire, &mut rng, changes::ANY, 40).await;
         let mut save = save().stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
@@ -258,6 +267,7 @@ async fn a_killed_save_leaves_nothing_that_looks_whole() {
         let _ = save.kill();
         save.wait().expect("it ended");
     }
+
     done(&mut save());
     let listed = remote.json(&["snapshot", "list", &remote.url]);
     for backup in listed["backups"].as_array().expect("a list") {

@@ -18,6 +18,7 @@ fn a_self_signed_certificate_can_be_trusted() {
     let certificate = path("nas.crt");
     let key = path("nas.key");
     let unrelated = Certs::make(dir.path()).authority;
+
     for names in [&["-addext", "subjectAltName=DNS:localhost"][..], &[]] {
         let mut make = Command::new(&openssl);
         make.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]).args(names);
@@ -72,10 +73,12 @@ fn mock(answer: fn(&str) -> (u16, &'static str)) -> (String, mpsc::Receiver<Stri
             let mut stream = BufReader::new(stream.expect("accepted"));
             let mut head = String::new();
             while stream.read_line(&mut head).is_ok_and(|length| length > 2) {}
+
             // A client that fails abandons its other connections.
             if !head.ends_with("\r\n\r\n") {
                 continue;
             }
+
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let _ = stream.read_exact(&mut vec![0; length.unwrap_or(0)]);
             let (status, body) = answer(&head);
@@ -107,6 +110,7 @@ async fn s3_requests_keep_the_host_and_the_prefix_and_carry_checksums() {
             (404, "")
         }
     });
+
     let remote = named_like_its_host(proxy);
     let (server, _) = filled_member().await;
     remote.assert_refused(&mut remote.save(&server), &["too large", "client_max_body_size"]);
@@ -143,6 +147,7 @@ fn a_missing_google_bucket_is_named() {
     let mut remote = Remote::at(format!("gs://missing/pi?endpoint={server}"));
     let key = remote.dir.path().join("key.json");
     let subject = remote.dir.path().join("subject");
+
     let account = serde_json::json!({
         "type": "external_account",
         "audience": "made-up",
@@ -150,6 +155,7 @@ fn a_missing_google_bucket_is_named() {
         "token_url": format!("{server}/token"),
         "credential_source": { "file": subject, "format": { "type": "text" } },
     });
+
     fs::write(&key, account.to_string()).and_then(|()| fs::write(&subject, "made-up")).expect("written");
     // With the mock as the proxy for TLS, no request can leave this machine.
     remote.env = vec![("GOOGLE_APPLICATION_CREDENTIALS", key.display().to_string()), ("HTTPS_PROXY", server)];

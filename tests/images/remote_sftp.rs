@@ -65,6 +65,7 @@ fn ssh_and_its_children_end_with_a_killed_bramblectl() {
             std::thread::sleep(Duration::from_millis(20));
         }
     };
+
     let pids = remote.dir.path().join("pids");
     let mut list = remote.list().stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
     wait_until("ssh does not start", &|| pids.exists());

@@ -29,6 +29,7 @@ impl Minio {
         let url = format!("s3://bucket/a%20b+c/pi?endpoint=http://127.0.0.1:{port}&region=home-1");
         let mut remote = Remote::at(url);
         remote.env = vec![("AWS_ACCESS_KEY_ID", "admin".into()), ("AWS_SECRET_ACCESS_KEY", SECRET.into())];
+
         let mut command = Command::new(server);
         command
             .args(["server", "--address", &format!("127.0.0.1:{port}")])
@@ -38,6 +39,7 @@ impl Minio {
             ("MINIO_ROOT_PASSWORD", SECRET),
             ("MINIO_SITE_REGION", "home-1"),
         ]);
+
         command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off"), ("MINIO_CALLHOME_ENABLE", "off")]);
         remote.serve(command.env("HOME", remote.dir.path()), port).expect("MinIO starts");
         let minio = Minio { remote, client, port };
@@ -62,6 +64,7 @@ async fn backups_go_to_minio_with_object_lock_and_back() {
     remote.assert_refused(&mut list("bucket", "other"), &["no such bucket"]);
     remote.assert_refused(&mut list("home-1", "away-2"), &["region=home-1"]);
     remote.assert_refused(remote.list().env("AWS_SECRET_ACCESS_KEY", "wrong"), &["access is denied"]);
+
     if let Some(library) = tools::faketime() {
         remote.assert_refused(
             remote.list().env("LD_PRELOAD", library).env("FAKETIME", "-2h"),

@@ -45,6 +45,7 @@ fn the_flags_of_etcdutl_are_accepted() {
     snapshot(dir);
     let members = "--name m1 --initial-cluster m1=http://127.0.0.1:2380 --initial-cluster-token t \
                    --initial-advertise-peer-urls http://127.0.0.1:2380 --initial-memory-map-size=1024";
+
     for (line, made, revision) in [
         ("snapshot restore snapshot.db", "default.etcd", 1_000_000_201),
         (&format!("snapshot restore snapshot.db {members}"), "m1.etcd", 1_000_000_201),
@@ -56,6 +57,7 @@ fn the_flags_of_etcdutl_are_accepted() {
         done(&mut bramblectl(dir, line));
         assert_eq!(revision_of(&dir.join(made)), revision, "{line}");
     }
+
     let warned = done(&mut bramblectl(dir, "snapshot restore snapshot.db --data-dir e --wal-dir wal")).stderr;
     assert!(String::from_utf8_lossy(&warned).contains("--wal-dir wal is not used"));
     let line = "snapshot restore snapshot.db --data-dir f --keep-revisions --mark-compacted";
@@ -75,6 +77,7 @@ fn the_status_of_a_snapshot_is_that_of_etcdutl() {
     for line in ["put a 1", "put a 2", "put b 1", "put c 1", "del b", "snapshot save s.db"] {
         done(etcdctl(&etcd, &line.split(' ').collect::<Vec<_>>()).current_dir(dir));
     }
+
     let whole = std::fs::read(dir.join("s.db")).expect("saved");
     std::fs::write(dir.join("db"), &whole[..whole.len() - 32]).expect("written");
     for (file, has_sha256) in [("s.db", true), ("db", false)] {
@@ -86,12 +89,14 @@ fn the_status_of_a_snapshot_is_that_of_etcdutl() {
         }
         assert_eq!((&ours["totalKey"], &ours["sha256_checked"]), (&2.into(), &has_sha256.into()));
     }
+
     assert!(printed(&mut bramblectl(dir, "snapshot status s.db")).contains("revision 6, 2 keys"));
     let table = printed(&mut bramblectl(dir, "--write-out=table snapshot status s.db"));
     assert!(
         table.contains("| REVISION | TOTAL KEYS |") && table.contains("|        6 |          2 |"),
         "{table}"
     );
+
     for bytes in [whole.len() - 1, whole.len() - 32 - 4096] {
         std::fs::write(dir.join("cut"), &whole[..bytes]).expect("written");
         assert_eq!(bramblectl(dir, "snapshot status cut").output().expect("it runs").status.code(), Some(1));
@@ -118,16 +123,19 @@ fn zipped_snapshots_are_read() {
     let good = zipped(&[&whole]);
     std::fs::write(&archive, &good).expect("written");
     assert_eq!(json(&mut bramblectl(dir, "snapshot status s.zip -w json"))["totalKey"], 200);
+
     for (verb, made) in [("import", "a"), ("snapshot restore", "b")] {
         done(&mut bramblectl(dir, &format!("{verb} s.zip --data-dir {made}")));
         assert_eq!(revision_of(&dir.join(made)), 1_000_000_201);
     }
+
     let flipped = |bytes: &[u8]| {
         let mut bytes = bytes.to_vec();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         bytes
     };
+
     for (bad, said) in [
         (good[..good.len() / 2].to_vec(), "cannot unpack"),
         (flipped(&good), "cannot unpack"),
@@ -149,17 +157,20 @@ fn restores_need_neither_hard_links_nor_an_exchange() {
     let temp = tempfile::tempdir().expect("a temporary directory");
     let dir = temp.path();
     snapshot(dir);
+
     let limited = |line: &str| {
         let faults = "-f -qq -o /dev/null -e trace=?link,linkat,renameat2 -e inject=?link,linkat:error=EPERM \
                       -e inject=renameat2:error=EINVAL";
         done(command(&strace, dir, faults).arg(tools::bramblectl()).args(line.split(' ')));
     };
     limited("import snapshot.db --data-dir data --keep-revisions");
+
     let left = names(&dir.join("data/engine"));
     assert!(!left.iter().any(|name| name.starts_with("sorted")), "the tables were copied: {left:?}");
     let mut server = Setup::bramble().data_dir(&dir.join("data")).start();
     done(&mut bramblectl(dir, &format!("--endpoints {} snapshot save s.image", server.url)));
     server.kill();
+
     // Where case is ignored, this name is taken by the folder `repair.new`.
     std::fs::create_dir(dir.join("data/REPAIR.new")).expect("made");
     limited("snapshot restore s.image --data-dir data");

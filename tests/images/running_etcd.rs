@@ -26,6 +26,7 @@ async fn an_etcd_that_runs_is_imported() {
     let etcd = setup.in_memory().start();
     let wire = Wire::connect(&etcd.url).await;
     changes::changes(&wire, &mut Rng::from_seed(Rng::first_seed()), changes::ANY, 150).await;
+
     let theirs = Content::of(&wire).await;
     let url = PathBuf::from(&etcd.url);
     let url = url.as_path();
@@ -35,9 +36,11 @@ async fn an_etcd_that_runs_is_imported() {
     // The command reports progress only if it takes long.
     assert!(report.stderr.is_empty() || begun.elapsed() >= Duration::from_secs(5), "{report:?}");
     assert_eq!(names(scratch.path()), ["kept"], "the snapshot is gone");
+
     let bramble = Setup::bramble().data_dir(&kept).start();
     let wire = Wire::connect(&bramble.url).await;
     Content::of(&wire).await.assert_same(&theirs, "Bramble, imported from an etcd that runs");
+
     // Bramble can be the source too.
     let again = scratch.path().join("again");
     done(&mut import(Path::new(&bramble.url), &again, &["--keep-revisions"]));

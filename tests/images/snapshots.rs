@@ -105,9 +105,11 @@ async fn twice(file: &Path, dir: &Path, saved: &Content, rng: &mut Rng) -> i64 {
     let found = Content::of(&wire).await;
     assert_eq!(found.keys.len(), saved.keys.len());
     assert!(found.keys.iter().zip(&saved.keys).all(|(one, other)| one == other), "the same records");
+
     content::assert_compacted(&wire, saved.revision, found.revision).await;
     changes::changes(&wire, rng, changes::ANY, 50).await;
     let newest = Content::of(&wire).await.revision;
+
     // Sometimes kills the server, so that the newest writes are only in the log.
     if rng.percent(50) {
         server.kill();
@@ -125,6 +127,7 @@ async fn a_snapshot_is_consistent_during_writes() {
     for n in 0..3_000 {
         put(&wire, n % 100, n).await;
     }
+
     let writer = tokio::spawn(async move {
         let mut n = 3_000;
         loop {
@@ -132,6 +135,7 @@ async fn a_snapshot_is_consistent_during_writes() {
             n += 1;
         }
     });
+
     for round in 0..5 {
         let file = scratch.path().join(format!("{round}.image"));
         let url = server.url.clone();
@@ -139,11 +143,13 @@ async fn a_snapshot_is_consistent_during_writes() {
         let path = file.clone();
         let mut command = save(&server, &path);
         tokio::task::spawn_blocking(move || done(&mut command)).await.expect("saved");
+
         let after = revision(&url).await;
         let message = done(bramblectl(&["snapshot", "status", "-o", "json"]).arg(&file)).stdout;
         let message: serde_json::Value = serde_json::from_slice(&message).expect("JSON");
         let at = message["revision"].as_i64().expect("a revision");
         assert!((before..=after).contains(&at), "{before} {at} {after}");
+
         done(bramblectl(&["snapshot", "verify", "--level", "restore"]).arg(&file));
         // Every put is one revision, so the revision determines the state.
         let values = done(bramblectl(&["export"]).arg(&file)).stdout;
@@ -176,6 +182,7 @@ async fn an_incomplete_snapshot_never_looks_complete() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
+
     // Data that do not compress, and that are larger than all buffers on the way.
     let mut rng = Rng::from_seed(3);
     for n in 0..40 {
@@ -183,24 +190,29 @@ async fn an_incomplete_snapshot_never_looks_complete() {
         let request = PutRequest { key: format!("{n}").into(), value: value.into(), ..PutRequest::default() };
         wire.kv().put(request).await.expect("written");
     }
+
     let file = scratch.path().join("big.image");
     std::fs::write(&file, "yesterday's").expect("written");
+
     // Interrupts the command while it writes.
     let mut saving = save(&server, &file).stderr(Stdio::piped()).spawn().expect("it runs");
     if is_writing(&mut saving, &file) {
         interrupt(saving.id());
     }
+
     let ended = saving.wait().expect("it ends");
     assert!(ended.code() == Some(5) || ended.success(), "{ended:?}");
     if !ended.success() {
         assert_eq!(std::fs::read(&file).expect("there"), b"yesterday's");
     }
+
     assert_eq!(names(scratch.path()), ["big.image"], "nothing is left beside");
     // Stops the member meanwhile.
     std::fs::write(&file, "yesterday's").expect("written");
     let mut saving = save(&server, &file).stderr(Stdio::piped()).spawn().expect("it runs");
     is_writing(&mut saving, &file);
     server.kill();
+
     let output = saving.wait_with_output().expect("it ends");
     if !output.status.success() {
         assert_eq!(std::fs::read(&file).expect("there"), b"yesterday's");
@@ -208,11 +220,13 @@ async fn an_incomplete_snapshot_never_looks_complete() {
         let mut lines = message.lines().skip_while(|line| line.starts_with("saving "));
         assert!(lines.next().is_some_and(|line| line.starts_with("Error: http://127.0.0.1:")), "{message}");
     }
+
     assert_eq!(names(scratch.path()), ["big.image"], "nothing is left beside");
     let (_, message) = refused(&mut save(&server, &scratch.path().join("no/where.image")));
     assert!(message.contains("create the directory first"), "{message}");
     let (_, message) = refused(&mut save(&server, scratch.path()));
     assert!(message.contains("cannot write"), "{message}");
+
     let output = save(&server, &file).output().expect("it runs");
     let message = String::from_utf8(output.stderr).expect("text");
     assert!(!output.status.success() && message.contains("is the server running there?"), "{message}");
@@ -225,6 +239,7 @@ async fn two_saves_to_one_file_leave_a_complete_snapshot() {
     let server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
     changes::records(&wire, &mut Rng::from_seed(5), 20_000).await;
+
     let file = scratch.path().join("one.image");
     for _ in 0..3 {
         let saves = [(), ()].map(|()| save(&server, &file).stdout(Stdio::null()).spawn().expect("it runs"));
@@ -272,14 +287,17 @@ fn bad_files_and_full_directories_are_refused() {
         let (code, message) = refused(&mut restore(&file, &dir, &[]));
         assert!(code == 1 && message.contains(wanted), "{message}");
     }
+
     let (_, message) = refused(&mut restore(&scratch.path().join("missing"), &dir, &[]));
     assert!(message.contains("cannot open"), "{message}");
     assert!(!dir.exists(), "nothing was made");
     std::fs::create_dir(&dir).expect("made");
     std::fs::write(dir.join("member"), "mine").expect("written");
+
     let (_, message) = refused(&mut restore(&whole(scratch.path()), &dir, &["--if-empty"]));
     assert!(message.contains("contains etcd's data"), "{message}");
     std::fs::remove_file(dir.join("member")).expect("removed");
+
     // Files that do not belong to the store stay where they are, also when another snapshot replaces the
     // store.
     std::fs::write(dir.join("config"), "mine").expect("written");
@@ -288,6 +306,7 @@ fn bad_files_and_full_directories_are_refused() {
         assert_eq!(std::fs::read_to_string(dir.join("config")).expect("it is there"), "mine");
         assert!(old.is_none_or(|old| dir.join(old).join("FORMAT").exists()), "{old:?}");
     }
+
     // A symbolic link to a store remains one.
     let real = scratch.path().join("real");
     let link = scratch.path().join("link");
@@ -305,6 +324,7 @@ fn whole(dir: &Path) -> std::path::PathBuf {
     use bramble_store::snapshot::image::{ImageExport, Label};
     let file = dir.join("whole.image");
     let source = dir.join("source");
+
     if !file.exists() {
         let store = Embedded::open(&source, EmbeddedOptions::default()).expect("a new directory");
         let mut out = std::fs::File::create(&file).expect("made");
@@ -328,6 +348,7 @@ async fn a_snapshot_needs_the_role_root() {
         .user_grant_role(AuthUserGrantRoleRequest { user: root(), role: root() })
         .await
         .expect("granted");
+
     wire.auth().auth_enable(AuthEnableRequest {}).await.expect("on");
     let (_, message) = refused(&mut save(&server, &scratch.path().join("no.image")));
     assert!(message.contains("role root"), "{message}");
@@ -345,11 +366,13 @@ async fn a_prefix_comes_back_into_a_cluster_that_runs() {
         let value = value.to_owned().into();
         wire.kv().put(PutRequest { key, value, lease, ..PutRequest::default() }).await.expect("written");
     };
+
     wire.lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
     for n in 0..700 {
         put(format!("lamp/{n:03}"), "on", 0).await;
         put(format!("door/{n:03}"), "shut", 0).await;
     }
+
     put("lamp/guest".into(), "on", 7).await;
     let file = scratch.path().join("house.image");
     done(&mut save(&server, &file));
@@ -358,9 +381,11 @@ async fn a_prefix_comes_back_into_a_cluster_that_runs() {
             DeleteRangeRequest { key: format!("lamp/{n:03}").into(), ..DeleteRangeRequest::default() };
         wire.kv().delete_range(request).await.expect("deleted");
     }
+
     for n in 250..260 {
         put(format!("lamp/{n:03}"), "off", 0).await;
     }
+
     put("lamp/new".into(), "on", 0).await;
     put("door/000".into(), "open", 0).await;
     let before = everything(&wire).await;
@@ -381,6 +406,7 @@ async fn a_prefix_comes_back_into_a_cluster_that_runs() {
         (&440.into(), &1.into(), &1.into()),
         "{plan}"
     );
+
     let (code, why) = refused(&mut restore(&[]));
     assert!(code == 1 && why.contains("--only-missing") && why.contains("--overwrite"), "{why}");
     assert_eq!(everything(&wire).await, before, "nothing was written");

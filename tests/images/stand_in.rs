@@ -77,6 +77,7 @@ fn the_members_are_those_that_the_restore_was_told() {
     let dir = scratch.path();
     let mut cluster = Cluster::start(&Setup::bramble(), 3);
     save(dir, cluster.server(0));
+
     let urls = cluster.peer_urls();
     let all: Vec<_> = urls.iter().enumerate().map(|(at, url)| format!("n{at}={url}")).collect();
     let line = format!(
@@ -84,11 +85,13 @@ fn the_members_are_those_that_the_restore_was_told() {
         all.join(",")
     );
     assert_eq!(tool(dir, &line).output().expect("it runs").status.code(), Some(2), "--name is missing");
+
     for (at, url) in urls.iter().enumerate() {
         cluster.kill(at);
         done(&mut tool(dir, &format!("{line} --name n{at} --initial-advertise-peer-urls {url}")));
         fs::rename(dir.join(format!("n{at}.etcd/member")), cluster.dir(at).join("member")).expect("moved");
     }
+
     // The flags of kubeadm's first node name no other member.
     cluster.start_with_command(0, &[]);
     assert_logs(cluster.server(0), WAITS);

@@ -56,6 +56,7 @@ impl Tools {
             printed["revision"].as_i64().is_some_and(|revision| revision <= content.revision),
             "{printed}"
         );
+
         // The size of the database, without the hash at the end of the file.
         let bytes = std::fs::metadata(file).expect("it was saved").len();
         assert_eq!(printed["totalSize"].as_u64().map(|bytes| bytes + 32), Some(bytes), "{printed}");

@@ -47,6 +47,7 @@ impl CountedServer {
             valgrind.display(),
             tools::bramble().display()
         );
+
         fs::write(&script, text).expect("written");
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("set");
         let setup = Setup::bramble_at(&script).in_memory().arg("--media=ssd");
@@ -69,6 +70,7 @@ impl CountedServer {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             assert!(self.dumps < 300, "the server does not come to rest");
         }
+
         let mut least = u64::MAX;
         for round in 0..ROUNDS {
             for number in round * times..(round + 1) * times {
@@ -92,6 +94,7 @@ async fn call<A: Message + Default>(
     let mut ready = connection.clone().ready().await.expect("it is open");
     let (response, mut body) = ready.send_request(request, false).expect("sent");
     body.send_data(frame.into(), true).expect("sent");
+
     let mut body = response.await.expect("a response").into_body();
     let mut answer = Vec::new();
     while let Some(data) = body.data().await {
@@ -122,12 +125,14 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
         let range = RangeRequest { key: key(number), range_end, limit, ..RangeRequest::default() };
         assert_eq!(call::<RangeResponse>(&connection, "Range", range).await.kvs.len() as i64, limit);
     };
+
     let puts = counted.count(KEYS / ROUNDS, &put).await;
     // Otherwise a timer would decide whether the keys are read from memory or from tables.
     wire.maintenance().defragment(DefragmentRequest {}).await.expect("flushed");
     let gets = counted.count(KEYS / ROUNDS, async |number| read(number, "".into(), 1).await).await;
     let pages = counted.count(10, async |_| read(0, key(KEYS), 500).await).await;
     let mut watchers = Vec::new();
+
     for _ in 0..100 {
         let create =
             WatchCreateRequest { key: key(0), range_end: key(KEYS), ..WatchCreateRequest::default() };
@@ -138,6 +143,7 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
         watcher.message().await.expect("it is created");
         watchers.push(watcher);
     }
+
     let event = async |number| {
         put(number).await;
         for watcher in &mut watchers {
@@ -180,6 +186,7 @@ async fn frequent_requests_take_no_more_instructions_than_before() {
                 slower.retain(|other| *other != request);
             }
         }
+
         if !is_recorded {
             let remedy = "copy the lines that the test prints with --nocapture to tests/instructions/counts";
             tools::skip(&format!("no instruction counts are recorded for {build}"), remedy);

@@ -55,6 +55,7 @@ impl ControlPlane {
             "clusters": [{ "name": "x", "cluster": { "server": url, "insecure-skip-tls-verify": true } }],
             "users": [{ "name": "x", "user": { "token": TOKEN } }],
         });
+
         fs::write(dir.path().join("config"), config.to_string()).expect("written");
         fs::write(dir.path().join("tokens"), format!("{TOKEN},admin,admin,system:masters\n"))
             .expect("written");
@@ -67,6 +68,7 @@ impl ControlPlane {
              --service-cluster-ip-range=10.96.0.0/16 --token-auth-file=tokens --service-account-issuer=test \
              --service-account-key-file={certificate} --service-account-signing-key-file={key} {more}"
         );
+
         plane.run("kube-apiserver", &flags);
         plane.until("the API server is ready", |plane| plane.call("/readyz", &[]));
         plane
@@ -111,6 +113,7 @@ impl ControlPlane {
                     );
                 }
             }
+
             match found {
                 Some(found) => return found,
                 None => std::thread::sleep(Duration::from_millis(500)),
@@ -164,6 +167,7 @@ fn rolls_out_while_leaders_die(members: usize) {
     let mut rng = Rng::from_seed(Rng::first_seed());
     plane.deploy(3);
     plane.rolled_out(3);
+
     for pods in (4..).take(Rng::number("BRAMBLE_KILLS").unwrap_or(1) as usize) {
         let leader = runtime.block_on(cluster.leader());
         plane.deploy(pods);
@@ -197,6 +201,7 @@ fn a_control_plane_on_two_members_and_a_witness_loses_no_write() {
     let urls = cluster.all_endpoints();
     let witness = Witness::start();
     witness.add_to(&urls[0]);
+
     let mut plane = ControlPlane::start(&program, &urls.join(","), "");
     plane.until("the namespace exists", |plane| plane.call("/api/v1/namespaces/default", &[]));
     let mut acknowledged = Vec::new();
@@ -216,11 +221,13 @@ fn a_control_plane_on_two_members_and_a_witness_loses_no_write() {
             );
             acknowledged.push((path, map["metadata"]["uid"].clone()));
         }
+
         plane.rolled_out(pods);
         cluster.restart(dies);
         cluster.wait_all();
         until_protected(&urls[dies]);
     }
+
     for (path, uid) in &acknowledged {
         assert_eq!(plane.until(path, |plane| plane.call(path, &[]))["metadata"]["uid"], *uid, "{path}");
     }

@@ -15,6 +15,7 @@ fn an_api_server_works_on_when_leaders_die() {
     let asking = tokio::runtime::Runtime::new().expect("a runtime");
     let endpoints = cluster.all_endpoints().join(",");
     let mut killed = 0;
+
     attend(test(&program, "TestMove", &endpoints), || {
         let leads = asking.block_on(cluster.leader());
         cluster.kill(leads);

@@ -26,6 +26,7 @@ fn an_api_server_moves_from_etcd_to_it_and_back() {
     let command = as_client(test(&program, "TestMove", &server.url), &certs);
     let mut server = Some(server);
     let mut moves = Vec::new();
+
     attend(command, || {
         let from = server.take().expect("one serves");
         let to = match from.kind {
@@ -49,6 +50,7 @@ fn an_api_server_moves_from_kine_to_it_and_back() {
     let started = |database: &Path| Kine::start(&kine, database, &address, &path("kine.log"));
     let mut command = test(&program, "TestMove", &format!("http://{address}"));
     command.envs(["BRAMBLE_CA", "BRAMBLE_CERT", "BRAMBLE_KEY"].map(|name| (name, "")));
+
     let mut of_k3s = Some(started(&path("state.db")));
     let mut bramble = None::<Server>;
     let mut moves = 0;
@@ -110,6 +112,7 @@ fn to_etcd(mut bramble: Server, dir: &Path, certs: &Certs) -> Server {
     save.arg("--cert").arg(&certs.client_cert).arg("--key").arg(&certs.client_key);
     done(save.args(["snapshot", "save", "--format", "etcd"]).arg(&file));
     bramble.terminate(STOPS_WITHIN).expect("Bramble stops");
+
     let peer = format!("http://127.0.0.1:{}", bramble.ports.1);
     let mut restore = Command::new(tools::etcdutl().expect("it was there"));
     restore.args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(&data);

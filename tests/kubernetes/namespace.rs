@@ -88,6 +88,7 @@ fn bind_volume(plane: &mut ControlPlane, name: &str, policy: &str) {
         "metadata": { "annotations": { "pv.kubernetes.io/provisioned-by": "example.com" } },
         "spec": { "accessModes": modes, "capacity": size, "csi": csi, "persistentVolumeReclaimPolicy": policy },
     });
+
     create(plane, &format!("/api/v1/persistentvolumes/{name}"), "v1", "PersistentVolume", volume);
     let claim =
         json!({ "spec": { "accessModes": modes, "resources": { "requests": size }, "volumeName": name } });
@@ -105,6 +106,7 @@ fn fill(plane: &mut ControlPlane) {
     service(plane, SERVICE, "10.96.0.10", 30010);
     service(plane, "/api/v1/namespaces/app/services/ip", "10.96.0.11", 30011);
     service(plane, "/api/v1/namespaces/app/services/port", "10.96.0.12", 30012);
+
     let spec = json!({ "spec": { "weight": 1.5, "offset": -300, "on": true, "text": "x".repeat(300) } });
     let widget = create(plane, WIDGET, "example.com/v1", "Widget", spec);
     let owner = json!({ "apiVersion": "example.com/v1", "kind": "Widget", "name": "blue", "uid": widget["metadata"]["uid"] });
@@ -114,14 +116,17 @@ fn fill(plane: &mut ControlPlane) {
         create(plane, path, version, kind, json!({ "metadata": { "finalizers": ["example.com/wait"] } }));
         delete(plane, path);
     }
+
     for (name, policy) in [("doomed", "Delete"), ("gone", "Retain"), ("kept", "Retain")] {
         bind_volume(plane, name, policy);
     }
+
     let binding = json!({
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view" },
         "subjects": [{ "kind": "ServiceAccount", "namespace": "app", "name": "default" }],
     });
     create(plane, BINDING, "rbac.authorization.k8s.io/v1", "ClusterRoleBinding", binding);
+
     let webhooks = json!({ "webhooks": [{
         "name": "shop.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": { "service": { "namespace": "app", "name": "shop" } },
@@ -138,6 +143,7 @@ fn finish_deletion(plane: &mut ControlPlane) {
         let arguments = ["-X", "PATCH", "-H", "Content-Type: application/merge-patch+json", "-d", patch];
         plane.until("the finalizer is removed", |plane| plane.call(path, &arguments));
     }
+
     let gadgets = format!("{CRDS}/gadgets.example.com");
     for path in [NAMESPACE, BINDING, &gadgets, "/api/v1/persistentvolumes/gone"] {
         if path != NAMESPACE {
@@ -149,6 +155,7 @@ fn finish_deletion(plane: &mut ControlPlane) {
             (found["items"] == json!([])).then_some(())
         });
     }
+
     phase(plane, "/api/v1/persistentvolumes/kept", "Released");
     service(plane, "/api/v1/namespaces/default/services/a", "10.96.0.11", 30021);
     service(plane, "/api/v1/namespaces/default/services/b", "10.96.0.22", 30012);
@@ -172,6 +179,7 @@ fn a_deleted_namespace_is_restored_and_its_deployment_runs_again() {
         "apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration",
         "resources": [{ "resources": ["secrets"], "providers": [provider] }],
     });
+
     std::fs::write(&encryption, config.to_string()).expect("written");
     let server = Setup::bramble().arg("--watch-progress-notify-interval=5s").start();
     let flags = format!(
@@ -205,6 +213,7 @@ fn a_deleted_namespace_is_restored_and_its_deployment_runs_again() {
     let mut skipped = pairs(&report["skipped"], "key", "reason");
     // The EndpointSlices of the skipped Services have generated names.
     skipped.retain(|(key, reason)| !(key.contains("/endpointslices/") && *reason == "owner_missing"));
+
     assert_eq!(
         skipped,
         [
@@ -215,6 +224,7 @@ fn a_deleted_namespace_is_restored_and_its_deployment_runs_again() {
             ("/k8s.io/one/services/specs/app/port", "address_taken"),
         ]
     );
+
     let volumes = [("doomed", "deleting"), ("gone", "missing"), ("kept", "available")];
     assert_eq!(pairs(&report["volumes"], "volume", "state"), volumes);
     let cluster_wide = json!([

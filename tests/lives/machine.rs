@@ -137,6 +137,7 @@ impl Machine {
             keys_only: true,
             ..pb::RangeRequest::default()
         };
+
         let mut kv = wire.kv();
         let rows = tokio::time::timeout(ANSWER, kv.range(range)).await.ok().and_then(Result::ok);
         let keys = rows.map(|rows| {

@@ -64,6 +64,7 @@ impl World {
             if !self.machines[at].on || self.old_copy == Some(at) {
                 continue;
             }
+
             let client = self.machines[at].client.clone();
             let acked = self.acked.clone();
             let begun = acked.lock().expect("no panic").len();
@@ -102,6 +103,7 @@ impl World {
             machine.start(None);
             return machine.member.then_some(words);
         }
+
         let known: Vec<_> = self.acked.lock().expect("no panic").keys().cloned().collect();
         let machine = &self.machines[at];
         let Some(printed) = machine.status().await else {
@@ -111,6 +113,7 @@ impl World {
             let leads = *self.leaders.entry(printed.term).or_insert(at);
             assert_eq!(leads, at, "two machines lead in term {}", printed.term);
         }
+
         let Some(keys) = printed.keys else { return machine.member.then(|| machine.last_error()) };
         let lost = known.iter().filter(|key| !keys.contains_key(*key)).count();
         assert_eq!(lost, 0, "{} serves, and lacks so many of {} writes", machine.name, known.len());
@@ -134,11 +137,13 @@ impl World {
                     missing.extend(self.missing(at).await);
                 }
             }
+
             let passed = begun.elapsed();
             let serves = self.serves();
             if !serves && passed > 2 * CALM {
                 return "no majority";
             }
+
             if serves && missing.is_empty() && passed > CALM {
                 for machine in self.machines.iter_mut().filter(|machine| machine.member && machine.on) {
                     machine.votes = true;
@@ -147,6 +152,7 @@ impl World {
                 self.old_copy = None;
                 return "well";
             }
+
             let writes = self.acked.lock().expect("no panic").len() > before;
             let late = serves && (passed > ALL || !writes && passed > WRITES);
             assert!(!late, "after {passed:?}, writes {writes}: {}", missing.join("; "));
@@ -223,10 +229,12 @@ impl World {
         if members().count() == 0 {
             return (*rng.pick(&["begin1", "begin123"])).to_owned();
         }
+
         let count = |is: fn(&Machine) -> bool| members().filter(|(_, machine)| is(machine)).count();
         let votes = count(|machine| machine.votes);
         let whole = count(|machine| machine.whole);
         let mut may = Vec::new();
+
         for (at, machine) in members() {
             may.extend(["kill", "copy"].map(|verb| (verb, at)));
             may.extend(if machine.on { vec![("down", at)] } else { vec![("up", at); 3] });
@@ -241,6 +249,7 @@ impl World {
                 may.extend(machine.copy().exists().then_some(("back", at)));
             }
         }
+
         if self.serves() {
             for (at, _) in all().filter(|(_, machine)| !machine.member) {
                 may.extend(["add", "join"].map(|verb| (verb, at)));
@@ -338,6 +347,7 @@ impl World {
         } else {
             self.machines[one].name.push('x');
         }
+
         let machine = &mut self.machines[one];
         let new = named(&[machine])[1].clone();
         let service = machine.service.iter().map(|word| word.replace(&old, &new)).collect();
@@ -357,12 +367,14 @@ impl World {
         if verb == "over" {
             self.ctl(&["put", "after", "the snapshot"]).await;
         }
+
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.stop(Signal::KILL);
             if ["half", "restore"].contains(&verb) || at != these[0] {
                 machine.wipe();
             }
         }
+
         for at in if ["restore", "over"].contains(&verb) { these } else { &these[..1] } {
             let words: &[&str] =
                 if of_image { &["snapshot", "restore", &image] } else { &["recover", "--single", "--yes"] };
@@ -381,10 +393,12 @@ impl World {
             self.ctl(&["put", "before", image]).await;
             self.ctl(&["snapshot", "save", image]).await;
         }
+
         self.machines.iter_mut().for_each(|machine| machine.stop(Signal::KILL));
         for (at, image) in these.iter().zip(&images) {
             self.on_disk(*at, &["snapshot", "restore", image]);
         }
+
         self.begin(these, None);
         let begun = Instant::now();
         let refuses =
@@ -393,6 +407,7 @@ impl World {
             assert!(begun.elapsed() < WRITES, "nobody refuses");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+
         for at in these {
             assert!(self.machines[*at].status().await.is_none(), "machine {at} serves");
             self.machines[*at].stop(Signal::KILL);

@@ -55,6 +55,7 @@ fn all_nine_cards_are_known_wherever_the_file_lies_and_whatever_was_before() {
             longest = longest.max(disk.now() - begun);
             assert_eq!(judge(&measured, hint), on_board, "{name}, seed {SEED}: {measured:?}");
             assert_eq!(judge(&measured, None), unknown, "{name} by times alone, seed {SEED}: {measured:?}");
+
             let written = disk.written_bytes() - before;
             assert!(written > 0 && written <= probe::WRITTEN_BYTES_MAX, "{written} bytes");
             assert!(!disk.exists(&data().join(probe::FILE)).expect("asked"), "{name}: the file is left");

@@ -106,6 +106,7 @@ async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_s
     let ring = LogOptions { segment_bytes: 1 << 20, ring_segments: 2, ..LogOptions::default() };
     let node = start(builder(dir.path(), &kernel, Config::default()).log(ring.clone())).await;
     assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
+
     let data = dir.path().join("data");
     let deadline = Instant::now() + PROBED_WITHIN;
     let found = loop {
@@ -115,6 +116,7 @@ async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_s
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
+
     assert!(found.device == "1b534d45" && matches!(found.media, Media::SdA1 | Media::SdBasic), "{found:?}");
     assert!(found.measured.page_scattered > Duration::ZERO, "{found:?}");
     assert!(!data.join("MEDIA.probe").exists());
@@ -209,12 +211,14 @@ async fn flush_s(media: Media) -> f64 {
     let config = Config { media: Some(media), ..Config::default() };
     let node = start(builder(dir.path(), &kernel, config)).await;
     let mut random = Rng::new(super::SEED);
+
     for number in 0..12 {
         let value: Vec<u8> = (0..125_000).flat_map(|_| random.number().to_le_bytes()).collect();
         let put =
             PutRequest { key: format!("k{number}").into(), value: value.into(), ..PutRequest::default() };
         node.client().put(&Caller::default(), put).await.expect("it is put");
     }
+
     // Defragmentation begins with a flush.
     node.client().defragment(&Caller::default()).await.expect("flushed");
     let took = metric(&node, "bramble_flush_duration_seconds_sum{cause=\"engine\"}");
@@ -248,11 +252,13 @@ fn device_warnings_follow_the_kernels_information() {
         ("sys/block/mmcblk0/mmcblk0p2/partition", "2"),
         ("sys/block/mmcblk0/mmcblk0p2/start", "2048"),
     ];
+
     files.into_iter().for_each(|(file, text)| show(root.path(), file, text));
     link(root.path(), "sys/block/mmcblk0/mmcblk0p2");
     let mounted =
         format!("27 1 {} / /data rw,noatime - ext4 /dev/mmcblk0p2 rw,barrier=0", number(root.path()));
     show(root.path(), "proc/self/mountinfo", &mounted);
+
     let warning = || {
         let kernel = Kernel::at(root.path());
         let device = kernel.device(root.path());
@@ -265,6 +271,7 @@ fn device_warnings_follow_the_kernels_information() {
         both[0].contains("/data (ext4)") && both[0].contains("mount -o remount,barrier=1 /data"),
         "{both:?}"
     );
+
     assert!(both[1].contains("mmcblk0p2 begins at byte 1048576"), "{both:?}");
     show(root.path(), "sys/block/mmcblk0/mmcblk0p2/start", "8192");
     show(root.path(), "sys/block/mmcblk0/queue/write_cache", "write through");
@@ -288,6 +295,7 @@ fn writes_of_other_programs_are_calculated_from_the_kernels_count() {
         let counts = Counts { device: device.written_bytes().expect("counted"), own };
         others.look(Duration::from_secs(60 * minute), counts)
     };
+
     assert_eq!(minute(1, 0, 0), None);
     assert_eq!(minute(2, 4_000, 1_000_000), None, "a million of our own, and the journal's for it");
     let warning = minute(3, 44_000, 1_480_000).expect("20 million of others");

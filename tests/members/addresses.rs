@@ -28,6 +28,7 @@ async fn moves(these: &[usize]) -> Cluster {
         cluster.kill(*at);
         cluster.change_peer_url(*at);
     }
+
     these.iter().for_each(|at| cluster.restart(*at));
     let expected: BTreeSet<String> = cluster.peer_urls().into_iter().collect();
     for url in &urls {
@@ -56,12 +57,14 @@ async fn a_moved_member_on_an_empty_disk_rejoins_although_it_started_alone() {
     (0..3).for_each(|at| cluster.kill(at));
     cluster.wipe(2);
     cluster.restart(2);
+
     let identity = cluster.dir(2).join("IDENTITY");
     eventually("it has derived its ids", async || identity.exists().then_some(())).await;
     (0..2).for_each(|at| cluster.restart(at));
     let member = cluster.server(2);
     assert!(member.wait_exit(Duration::from_secs(60)).is_some(), "it runs on: {}", member.log());
     assert!(member.log().contains("Restart the member"), "{}", member.log());
+
     cluster.restart(2);
     let url = &cluster.all_endpoints()[2];
     serves(url).await;
@@ -75,12 +78,14 @@ async fn a_clone_does_not_displace_its_running_original() {
     let urls = cluster.all_endpoints();
     let at = (cluster.leader().await + 1) % 3;
     serves(&urls[at]).await;
+
     let folder = tempfile::tempdir().expect("a directory");
     let expected = recorded(&urls[at]).await;
     cluster.server(at).pause();
     let copied = Command::new("cp").arg("-a").arg(cluster.dir(at)).arg(folder.path().join("clone")).status();
     cluster.server(at).resume();
     assert!(copied.expect("cp runs").success());
+
     let peer_url = format!("http://127.0.0.1:{}", free_port());
     let mut clone = Setup::bramble()
         .data_dir(&folder.path().join("clone"))
@@ -88,6 +93,7 @@ async fn a_clone_does_not_displace_its_running_original() {
         .arg(format!("--listen-peer-urls={peer_url}"))
         .arg(format!("--initial-advertise-peer-urls={peer_url}"))
         .spawn();
+
     assert!(clone.wait_exit(Duration::from_secs(60)).is_some(), "the clone runs on: {}", clone.log());
     assert!(clone.log().contains("another machine runs as this member"), "{}", clone.log());
     serves(&urls[at]).await;
@@ -121,6 +127,7 @@ async fn change_to_https(tls_flags: &[String]) {
             .arg(format!("--listen-peer-urls={}", url(scheme, at)))
             .arg(format!("--initial-advertise-peer-urls={}", url(scheme, at)))
     };
+
     let mut members: Vec<Server> = (0..3).map(|at| setup("http", at).spawn()).collect();
     for (at, member) in members.iter().enumerate() {
         eventually("it is ready", async || member.log().contains("ready to serve").then_some(())).await;
@@ -128,6 +135,7 @@ async fn change_to_https(tls_flags: &[String]) {
         let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![url("https", at)] };
         Wire::connect(&member.url).await.cluster().member_update(update).await.expect("the update is made");
     }
+
     let expected = Some((0..3).map(|at| url("https", at)).collect());
     for at in 0..3 {
         for member in &members {

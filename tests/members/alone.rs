@@ -15,11 +15,13 @@ async fn a_lone_member_gets_its_first_peer_address_and_invites() {
     let mut alone = setup.clone().start();
     Wire::connect(&alone.url).await.kv().put(put("k", "v")).await.expect("a write");
     alone.kill();
+
     let place = |port: u16| {
         let url = format!("http://127.0.0.1:{port}");
         [format!("--listen-peer-urls={url}"), format!("--initial-advertise-peer-urls={url}")]
     };
     let first = place(free_port()).into_iter().fold(setup, Setup::arg).start();
+
     let line = eventually("it knows where others reach it", async || {
         let line = invited(&first.url);
         let all =
@@ -28,6 +30,7 @@ async fn a_lone_member_gets_its_first_peer_address_and_invites() {
         known.contains(&line[1]).then_some(line)
     })
     .await;
+
     let joins = place(free_port()).into_iter().fold(Setup::bramble().begin_with(&line), Setup::arg).spawn();
     eventually("the new one has everything", async || here(&joins.url, "k").await).await;
     eventually("it votes", async || status(&joins.url).await.filter(|status| !status.is_learner)).await;
@@ -58,6 +61,7 @@ async fn a_cluster_that_cannot_form_says_who_is_missing() {
         .arg(format!("--initial-advertise-peer-urls={}", places[0]))
         .arg(everyone)
         .spawn();
+
     for (name, place) in [("n2", &places[1]), ("n3", &places[2])] {
         let line = eventually("the log says who is missing", async || {
             let log = first.log();

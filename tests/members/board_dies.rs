@@ -67,6 +67,7 @@ fn an_old_image_and_a_snapshot_of_a_card_are_put_back() {
             } else {
                 cluster.restart(2);
             }
+
             cluster.serves(&[2]);
             cluster.wipe(2);
             fs::rename(&copy, &dir).expect("put back");

@@ -27,6 +27,7 @@ async fn nothing_acknowledged_is_lost_when_the_power_goes() {
     let Some(mut cluster_on_cards) = CardCluster::build() else { return };
     let urls = cluster_on_cards.cluster.all_endpoints();
     let mut acknowledged = BTreeMap::new();
+
     for round in 0..cuts.unwrap_or(CUTS_USUAL) {
         let end = Arc::new(AtomicBool::new(false));
         // Each round uses new keys, since the writes that a failure interrupts may or may not have happened.
@@ -39,6 +40,7 @@ async fn nothing_acknowledged_is_lost_when_the_power_goes() {
             1 => cluster_on_cards.cut_all(false).await,
             _ => cluster_on_cards.cut_all(true).await,
         }
+
         end.store(true, Ordering::Relaxed);
         for writer in writers {
             acknowledged.extend(writer.await.expect("no panic"));
@@ -46,6 +48,7 @@ async fn nothing_acknowledged_is_lost_when_the_power_goes() {
         agree(&urls).await;
         has_all(&urls[round % 3], &acknowledged).await;
     }
+
     let dirty: u64 = cluster_on_cards.cards.iter().map(|card| card.counts().dirty_cuts).sum();
     println!(
         "{} keys were acknowledged; {dirty} cuts found something that was not flushed",
@@ -61,6 +64,7 @@ async fn the_others_go_on_while_a_card_stands_still() {
     let urls = cluster_on_cards.cluster.all_endpoints();
     let leads = cluster_on_cards.cluster.leader().await;
     let before = status(&urls[leads]).await.expect("it answers").leader;
+
     for (whose, at) in [((leads + 1) % 3, leads), (leads, (leads + 2) % 3)] {
         let begun = Instant::now();
         let end = cluster_on_cards.cards[whose].stall(Duration::from_secs(15));
@@ -68,11 +72,13 @@ async fn the_others_go_on_while_a_card_stands_still() {
         let key = format!("while {whose} waits");
         eventually("a write while a card stalls", async || wire.kv().put(put(&key, "done")).await.ok()).await;
         assert!(Instant::now() < end, "a write finished before the card worked again");
+
         println!(
             "{} card stalls: written after {:?}",
             ["a follower's", "the leader's"][usize::from(whose == leads)],
             begun.elapsed()
         );
+
         if whose == leads {
             eventually("another leader", async || {
                 status(&urls[at]).await.filter(|now| now.leader != 0 && now.leader != before)
@@ -94,6 +100,7 @@ async fn the_doctor_names_a_slow_card() {
     let leads = cluster_on_cards.cluster.leader().await;
     let slow = (leads + 1) % 3;
     let wire = Wire::connect_later(&urls[leads]);
+
     let lag = eventually("a lag with its cause", async || {
         cluster_on_cards.cards[slow].stall(Duration::from_secs(15));
         for number in 0..20 {
@@ -206,6 +213,7 @@ impl CardCluster {
                 self.pause(400).await;
             }
         }
+
         (0..3).for_each(|at| self.cluster.kill(at));
         for at in 0..3 {
             self.power_on(at);

@@ -40,6 +40,7 @@ async fn one_member_becomes_three() {
     for number in 0..100 {
         wire.kv().put(put(&format!("k{number}"), "v")).await.expect("a write");
     }
+
     let (seat, peer_url) = cluster.add_member_slot();
     let learner = add(&first, &peer_url, true).await;
     assert!(learner.is_learner && learner.name.is_empty(), "{learner:?}");
@@ -47,11 +48,13 @@ async fn one_member_becomes_three() {
         .put(put("before it starts", "1"))
         .await
         .expect("a member that has not started yet delays no other");
+
     cluster.join(seat);
     let second = cluster.all_endpoints()[seat].clone();
     eventually("the learner has everything", async || here(&second, "before it starts").await).await;
     let refused = Wire::connect(&second).await.kv().put(put("k", "v")).await.expect_err("it has no vote");
     assert_eq!(refused.message(), "etcdserver: rpc not supported for learner");
+
     eventually("it is promoted", async || {
         wire.cluster().member_promote(pb::MemberPromoteRequest { id: learner.id }).await.ok()
     })
@@ -67,12 +70,14 @@ async fn one_member_becomes_three() {
     assert!(!voter.is_learner, "{voter:?}");
     cluster.join(seat);
     cluster.wait_all();
+
     let members = eventually("all are started", async || {
         let members = list(&first).await;
         members.iter().all(|member| !member.name.is_empty()).then_some(members)
     })
     .await;
     assert_eq!(members.len(), 3);
+
     agree(&cluster.all_endpoints()).await;
     // With three voters, one may fail.
     eventually("the third one votes", async || {
@@ -94,6 +99,7 @@ async fn a_removed_member_ends_with_a_reason() {
     let left =
         Wire::connect(&urls[0]).await.cluster().member_remove(remove).await.expect("it goes").into_inner();
     assert_eq!(left.members.len(), 2);
+
     let server = cluster.server(2);
     let ended = server.wait_exit(Duration::from_secs(60)).expect("it ends by itself");
     assert!(
@@ -101,6 +107,7 @@ async fn a_removed_member_ends_with_a_reason() {
         "{}",
         server.log()
     );
+
     Wire::connect(&urls[0]).await.kv().put(put("k", "v")).await.expect("two go on");
     let again = Wire::connect(&urls[0]).await.cluster().member_remove(remove).await.expect_err("it is gone");
     assert_eq!(again.message(), "etcdserver: member not found");
@@ -118,17 +125,20 @@ async fn a_member_leaves() {
             Command::new(tools::bramblectl()).args(["--endpoints", endpoints, "member", "leave"]).output();
         run.expect("it runs")
     };
+
     let which = leave(&urls.join(","));
     assert!(
         !which.status.success()
             && String::from_utf8_lossy(&which.stderr).contains("member leave needs exactly one endpoint")
     );
+
     let reason = eventually("it leaves", async || {
         let left = leave(&urls[leads]);
         left.status.success().then(|| String::from_utf8_lossy(&left.stdout).into_owned())
     })
     .await;
     assert!(reason.contains("removed from cluster"), "{reason}");
+
     let other = (leads + 1) % 3;
     assert_eq!(list(&urls[other]).await.len(), 2);
     Wire::connect(&urls[other]).await.kv().put(put("k", "v")).await.expect("two go on at once");
@@ -147,13 +157,16 @@ async fn two_without_their_data_do_not_begin_anew() {
         list(&urls[0]).await.iter().all(|member| !member.name.is_empty()).then_some(())
     })
     .await;
+
     for lost in [1, 2] {
         cluster.kill(lost);
         cluster.wipe(lost);
     }
+
     for lost in [1, 2] {
         cluster.restart(lost);
     }
+
     for lost in [1, 2] {
         let server = cluster.server(lost);
         eventually("the message names the reason", async || {
@@ -161,6 +174,7 @@ async fn two_without_their_data_do_not_begin_anew() {
         })
         .await;
     }
+
     tokio::time::sleep(Duration::from_secs(3)).await;
     for url in &urls {
         assert!(status(url).await.is_none_or(|status| status.leader == 0), "there must be no leader");
@@ -178,6 +192,7 @@ async fn a_member_is_followed_to_another_place() {
     let moves = (leads + 1) % 3;
     let id = status(&urls[moves]).await.and_then(|status| status.header).expect("a status").member_id;
     cluster.kill(moves);
+
     let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![cluster.change_peer_url(moves)] };
     let wire = Wire::connect(&urls[leads]).await;
     wire.cluster().member_update(update).await.expect("the others know its address");
@@ -198,6 +213,7 @@ async fn a_member_without_its_data_is_rebuilt() {
         list(&urls[0]).await.iter().all(|member| !member.name.is_empty()).then_some(())
     })
     .await;
+
     cluster.kill(1);
     cluster.wipe(1);
     cluster.restart(1);
@@ -218,6 +234,7 @@ async fn a_member_that_stops_while_it_is_rebuilt_is_rebuilt() {
     let urls = cluster.all_endpoints();
     Wire::connect(&urls[0]).await.kv().put(put("k", "v")).await.expect("a write");
     agree(&urls).await;
+
     for round in 0..6 {
         let at = (cluster.leader().await + 1) % 3;
         cluster.kill(at);
@@ -227,10 +244,12 @@ async fn a_member_that_stops_while_it_is_rebuilt_is_rebuilt() {
         if round % 2 == 0 {
             cluster.server(at).terminate(Duration::from_secs(20)).expect("it stops");
         }
+
         cluster.kill(at);
         cluster.restart(at);
         votes(&urls, at).await;
         println!("round {round}: n{} votes again", at + 1);
+
         let id = status(&urls[at]).await.and_then(|status| status.header).expect("a status").member_id;
         eventually("it leads", async || {
             let leads = cluster.leader().await;
@@ -267,6 +286,7 @@ async fn a_member_that_stands_by_votes_when_one_is_missing() {
     let (seat, peer_url) = cluster.add_member_slot();
     let added = add(&first, &peer_url, false).await;
     assert!(added.is_learner, "three vote already: {added:?}");
+
     cluster.join(seat);
     let new = cluster.all_endpoints()[seat].clone();
     eventually("it has caught up", async || status(&new).await.filter(|status| status.leader != 0)).await;
@@ -275,6 +295,7 @@ async fn a_member_that_stands_by_votes_when_one_is_missing() {
         list(&first).await.iter().any(|member| member.id == added.id && member.is_learner),
         "it stands by"
     );
+
     let gone = list(&first).await.into_iter().find(|member| member.name == "n3").expect("the third one");
     let wire = Wire::connect(&first).await;
     eventually("one less", async || {
@@ -308,8 +329,10 @@ async fn a_survivor_is_recovered() {
         assert_eq!(output.status.success(), done, "{typed:?}: {output:?}");
         assert_eq!(cluster.dir(0).join("damaged-1").exists(), done, "{typed:?}");
     }
+
     cluster.restart(0);
     goes_on(&mut cluster).await;
+
     // A member that was left behind ends for good, as a removed one does.
     cluster.restart(1);
     let server = cluster.server(1);
@@ -324,14 +347,17 @@ async fn the_incarnation_stays_when_the_founder_is_removed() {
     let url = cluster.all_endpoints()[0].clone();
     Wire::connect(&url).await.kv().put(put("k", "v")).await.expect("a write");
     cluster.kill(0);
+
     let first = incarnation(&cluster, 0);
     assert_ne!(first.id, 0);
     cluster.restart(0);
     cluster.wait_all();
+
     let id = list(&url).await[0].id;
     let (seat, peer_url) = cluster.add_member_slot();
     add(&url, &peer_url, false).await;
     cluster.join(seat);
+
     let urls = cluster.all_endpoints();
     let wire = Wire::connect_later(&urls[seat]);
     eventually("it votes", async || wire.kv().put(put("k", "v")).await.ok()).await;
@@ -341,6 +367,7 @@ async fn the_incarnation_stays_when_the_founder_is_removed() {
         (left.into_inner().members.len() == 1).then_some(())
     })
     .await;
+
     eventually("it goes on alone", async || wire.kv().put(put("k", "v")).await.ok()).await;
     cluster.kill(seat);
     assert_eq!(incarnation(&cluster, seat), first);
@@ -377,10 +404,12 @@ async fn goes_on(cluster: &mut Cluster) {
     assert_eq!(here(&urls[0], "k").await.as_deref(), Some(&b"v"[..]));
     Wire::connect(&urls[0]).await.kv().put(put("k", "alone")).await.expect("it needs no other member");
     assert_eq!(list(&urls[0]).await.len(), 1);
+
     cluster.kill(0);
     cluster.restart(0);
     cluster.wait_all();
     assert_eq!(here(&urls[0], "k").await.as_deref(), Some(&b"alone"[..]), "it stays alone without the flag");
+
     let (seat, peer_url) = cluster.add_member_slot();
     add(&urls[0], &peer_url, false).await;
     cluster.join_single(seat);
@@ -401,11 +430,13 @@ async fn the_leadership_is_handed_over_when_asked_and_before_a_stop() {
         })
         .await
     };
+
     let mut ids = Vec::new();
     for url in &urls {
         let header = status(url).await.and_then(|status| status.header);
         ids.push(header.expect("a status").member_id);
     }
+
     let old = leader().await;
     let at = ids.iter().position(|id| *id == old).expect("one of them");
     let next = (at + 1) % 3;
@@ -413,14 +444,17 @@ async fn the_leadership_is_handed_over_when_asked_and_before_a_stop() {
     let to_next = pb::MoveLeaderRequest { target_id: ids[next] };
     let refused = Wire::connect(&urls[other]).await.maintenance().move_leader(to_next).await;
     assert_eq!(refused.expect_err("it does not lead").message(), "etcdserver: not leader");
+
     Wire::connect(&urls[at]).await.maintenance().move_leader(to_next).await.expect("another one leads");
     // Its followers may learn of a new leader a moment before it reports that itself.
     eventually("the next leader reports itself", async || {
         status(&urls[next]).await.filter(|status| status.leader == ids[next])
     })
     .await;
+
     // It hands over only to a member that it has heard from, as it has after a write.
     Wire::connect(&urls[next]).await.kv().put(put("k", "v")).await.expect("a write");
+
     // A leader that stops hands over first, so there is no need to wait for an election.
     cluster.server(next).terminate(Duration::from_secs(20)).expect("it stops");
     leads_because(&mut cluster, next, "transferred leadership: it is shutting down").await;

@@ -39,6 +39,7 @@ async fn all_members_are_checked_through_one() {
     let cluster = Cluster::start(&setup, 3);
     let leads = cluster.leader().await;
     let asked = cluster.all_endpoints()[leads].clone();
+
     // Members measure the round trips soon after they have started.
     let facts = eventually("each member knows the way to each other", async || {
         let facts = doctor(&asked);
@@ -50,13 +51,16 @@ async fn all_members_are_checked_through_one() {
         ["n1 at ", "n2 at ", "n3 at "].iter().all(|name| trips(name).is_some()).then_some(facts.clone())
     })
     .await;
+
     let leader = value(&facts, "the cluster", "leader", "ok").expect("a leader");
     assert!(leader.starts_with(&format!("n{} in term ", leads + 1)), "{leader}");
     let quorum = value(&facts, "the cluster", "quorum", "ok").expect("a quorum");
     assert!(quorum.contains("3 of 3") && quorum.contains("tolerates 1 failure"), "{quorum}");
+
     for (name, state) in [("version", "ok"), ("alarms", "ok"), ("backups", "ok")] {
         assert!(value(&facts, "the cluster", name, state).is_some(), "{name}: {facts:#?}");
     }
+
     assert!(value(&facts, "n1 at ", "card", "ok").is_some(), "{facts:#?}");
     let beside = value(&facts, "n1 at ", "backup device", "look").expect("both are on one disk");
     assert!(beside.contains("would destroy both"), "{beside}");

@@ -15,6 +15,7 @@ async fn any_member_takes_any_request() {
     for url in cluster.all_endpoints() {
         members.push(Wire::connect(&url).await);
     }
+
     let mut watches = Vec::new();
     for member in &members {
         let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
@@ -24,6 +25,7 @@ async fn any_member_takes_any_request() {
         stream.message().await.expect("an answer").expect("created");
         watches.push(stream);
     }
+
     for (at, member) in members.iter().enumerate() {
         let value = at.to_string();
         member.kv().put(put("k", &value)).await.expect("a write");
@@ -32,11 +34,13 @@ async fn any_member_takes_any_request() {
             let found = reader.kv().range(range).await.expect("a read").into_inner();
             assert_eq!(found.kvs[0].value, value.as_bytes(), "a linearizable read sees it everywhere");
         }
+
         for watch in &mut watches {
             let response = watch.message().await.expect("it continues").expect("an event");
             assert_eq!(response.events[0].kv.as_ref().expect("a key").value, value.as_bytes());
         }
     }
+
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
     members[0].lease().lease_grant(grant).await.expect("a lease");
     for member in &members {
@@ -83,6 +87,7 @@ async fn members_require_tls_and_refuse_strangers() {
             .await
             .expect("a write through any member");
     }
+
     let plain = std::process::Command::new("curl")
         .args(["--silent", "--insecure", "--max-time", "5", "--http2", &cluster.peer_urls()[0]])
         .output();

@@ -23,6 +23,7 @@ pub async fn write(urls: Vec<String>, writer: usize, end: Arc<AtomicBool>) -> BT
         if end.load(Ordering::Relaxed) {
             break;
         }
+
         let key = format!("w{writer}/{}", number % 50);
         let value = number.to_string();
         let mut kv = members[number % members.len()].kv();
@@ -32,6 +33,7 @@ pub async fn write(urls: Vec<String>, writer: usize, end: Arc<AtomicBool>) -> BT
             // No member takes writes, and they need the processor to start.
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+
         match asked {
             Ok(Ok(_)) => acknowledged.insert(key, value),
             // The write may still have happened, so this key proves nothing.
@@ -62,6 +64,7 @@ async fn no_acknowledged_write_is_lost_with_a_leader() {
     let writers: Vec<_> =
         (0..4).map(|writer| tokio::spawn(write(urls.clone(), writer, end.clone()))).collect();
     let mut times = Vec::new();
+
     for round in 0..kills {
         let leads = cluster.leader().await;
         cluster.kill(leads);
@@ -75,11 +78,13 @@ async fn no_acknowledged_write_is_lost_with_a_leader() {
         cluster.wait_all();
         assert_eq!(here(&urls[(leads + 1) % 3], &key).await.as_deref(), Some(&b"done"[..]));
     }
+
     end.store(true, Ordering::Relaxed);
     let mut acknowledged = BTreeMap::new();
     for writer in writers {
         acknowledged.extend(writer.await.expect("no panic"));
     }
+
     let revision = agree(&urls).await;
     has_all(&urls[0], &acknowledged).await;
     times.sort();
@@ -96,6 +101,7 @@ async fn a_rebuilt_member_gets_the_vote_of_one_that_was_away() {
     let urls = cluster.all_endpoints();
     Wire::connect(&urls[0]).await.kv().put(put("k", "v")).await.expect("a write");
     agree(&urls).await;
+
     let leads = cluster.leader().await;
     let [long_away, away, witness, rebuilt] = [1, 2, 3, 4].map(|after| (leads + after) % 5);
     cluster.kill(long_away);
@@ -105,12 +111,14 @@ async fn a_rebuilt_member_gets_the_vote_of_one_that_was_away() {
     eventually("it has everything again", async || here(&urls[rebuilt], "k").await).await;
     votes_again(&mut cluster, &[leads, away, witness]).await;
     cluster.kill(away);
+
     let last = put("last", "of three");
     eventually("a write", async || Wire::connect_later(&urls[leads]).kv().put(last.clone()).await.ok()).await;
     cluster.kill(leads);
     cluster.kill(witness);
     cluster.restart(long_away);
     cluster.restart(away);
+
     let wire = Wire::connect_later(&urls[away]);
     eventually("three of five go on", async || wire.kv().put(put("k", "w")).await.ok()).await;
     assert_eq!(here(&urls[away], "last").await.as_deref(), Some(&b"of three"[..]));
@@ -124,6 +132,7 @@ async fn without_a_majority_nothing_is_acknowledged_and_reads_go_on() {
     agree(&urls).await;
     cluster.kill(1);
     cluster.kill(2);
+
     let alone = Wire::connect(&urls[0]).await;
     let refused = alone.kv().put(put("k", "2")).await.expect_err("one of three acknowledges nothing");
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
@@ -132,6 +141,7 @@ async fn without_a_majority_nothing_is_acknowledged_and_reads_go_on() {
         Some(&b"1"[..]),
         "a serializable read needs no other member"
     );
+
     cluster.restart(1);
     cluster.wait_all();
     eventually("writes come back with the majority", async || alone.kv().put(put("k", "3")).await.ok()).await;

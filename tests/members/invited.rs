@@ -42,16 +42,19 @@ async fn joins_with_one_line(mut cluster: Cluster) {
     let line = invited(&first);
     let (seat, _) = cluster.add_member_slot();
     cluster.start_with_command(seat, &line);
+
     let new = cluster.all_endpoints()[seat].clone();
     eventually("the new one has everything", async || here(&new, "k").await).await;
     eventually("it votes", async || {
         status(&new).await.filter(|status| !status.is_learner && status.leader != 0)
     })
     .await;
+
     // The same command also starts the member later.
     cluster.kill(seat);
     cluster.start_with_command(seat, &line);
     eventually("it is back", async || here(&new, "k").await).await;
+
     // It admits no other member.
     let (other, _) = cluster.add_member_slot();
     cluster.start_with_command(other, &line);
@@ -76,6 +79,7 @@ async fn five_machines_join_at_once() {
         let (seat, _) = cluster.add_member_slot();
         cluster.start_with_command(seat, line);
     }
+
     for url in &cluster.all_endpoints()[1..] {
         eventually("it has everything and votes", async || {
             let votes = status(url).await.is_some_and(|status| !status.is_learner && status.leader != 0);
@@ -116,6 +120,7 @@ async fn a_forgotten_invitation_is_refused_with_what_to_do() {
     cluster.restart(0);
     cluster.wait_all();
     cluster.start_with_command(seat, &line);
+
     let said = ended(&mut cluster, seat);
     assert!(said.contains("create a new one with `bramblectl member invite`"), "{said}");
     cluster.start_with_command(seat, &invited(&first));
@@ -160,6 +165,7 @@ async fn members_with_an_authority_refuse_all_others() {
     let file = |name: &str| dir.path().join(name);
     let authority = Some(file("authority.pem"));
     let own = SelfSigned { hosts: vec!["localhost".into()], years: 1, authority: authority.clone() };
+
     let server = ClientTls {
         cert_file: file("cert.pem"),
         key_file: file("key.pem"),
@@ -168,6 +174,7 @@ async fn members_with_an_authority_refuse_all_others() {
         self_signed: Some(own),
         ..ClientTls::default()
     };
+
     let client = (server.cert_file.clone(), server.key_file.clone());
     let tls = PeerTls::open(&PeerFiles { server, client, allowed_names: Vec::new() }).expect("certificates");
     let second = Duration::from_secs(1);
@@ -178,6 +185,7 @@ async fn members_with_an_authority_refuse_all_others() {
         let ask = Some(Ask::ReadIndex(words::ReadIndex {}));
         net.ask(&to, Question { greeting: Some(Greeting::default()), ask }, 10 * second).await
     };
+
     let stranger = ask(token.pin, 1).await.expect("an answer").say;
     let Some(Say::Declined(declined)) = stranger else { panic!("{stranger:?}") };
     assert!(declined.text.contains("no certificate of this cluster"), "{declined:?}");

@@ -107,6 +107,7 @@ async fn the_released_version_reaches_the_same_state() {
     let versions = [Setup::bramble_at(&released), Setup::bramble().arg("--memory-max=80MiB")];
     let mut cluster = Cluster::start(&versions[0], 3);
     let urls = cluster.all_endpoints();
+
     for round in 0..3 {
         for at in 0..3 {
             cluster.server(at).terminate(Duration::from_secs(60)).expect("it stops");
@@ -114,17 +115,21 @@ async fn the_released_version_reaches_the_same_state() {
             cluster.set_setup(&versions[(at + round) % 2]);
             cluster.restart(at);
         }
+
         cluster.wait_all();
         let wire = Wire::connect(&urls[cluster.leader().await]).await;
         let filled = fill(&wire, 5_000).await;
+
         // The result shows below, even after a timeout.
         let _ = remove(&wire, round == 1).await;
         until_gone(&wire, 5_000).await;
         assert_eq!(agree(&urls).await, filled + 1);
+
         for url in &urls {
             let wire = Wire::connect(url).await;
             assert_eq!((count(&wire, filled).await, count(&wire, 0).await), (5_000, 0));
         }
+
         // Only once: the released version takes minutes to compact keys that were created again.
         if round == 0 {
             let compaction = pb::CompactionRequest { revision: filled + 1, physical: true };

@@ -27,6 +27,7 @@ fn one_address_serves_clients_with_and_without_tls() {
         .arg("--auto-tls")
         .arg("--host-whitelist=127.0.0.1")
         .start_on((port, free_port()));
+
     for url in tcp.map(|url| url + "/version") {
         for answer in [curl(&[&url]), curl(&["--unix-socket", &socket, &url])] {
             assert!(answer.contains("etcdserver"), "{url}: {answer}");

@@ -67,6 +67,7 @@ async fn votes_again(cluster: &mut Cluster, members: &[usize]) {
         "has caught up and votes from now on",
         "a change of voters that another leader had begun is done",
     ];
+
     eventually("it votes again", async || {
         members
             .iter()

@@ -67,6 +67,7 @@ fn boards_join_by_name_and_restart_when_the_inviter_has_none() {
         boards.restart(at);
         boards.serves(&[at]);
     }
+
     boards.is_listed(boards.networks.host(1));
     boards.kill(1);
     boards.set_hosts("10.77.0.3 third\n");

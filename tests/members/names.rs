@@ -42,6 +42,7 @@ async fn an_ambiguous_name_removes_nobody() {
     let (seat, _) = cluster.add_member_slot();
     cluster.give_name_of(seat, 0);
     cluster.start_with_command(seat, &invited(&first));
+
     let has_both = || members().matches(&format!(", {name}, ")).count() == 2;
     eventually("both have the name", async || has_both().then_some(())).await;
     let (code, text) = ctl(&first, &format!("member remove {name}"));

@@ -19,6 +19,7 @@ async fn a_member_gets_again_what_its_disk_has_forgotten() {
     let copy = cluster.dir(follower).with_extension("copy");
     cluster.server(follower).pause();
     assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+
     cluster.server(follower).resume();
     // Without the third member, the leader counts on this one's acknowledgement.
     cluster.kill(third);

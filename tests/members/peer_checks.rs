@@ -29,10 +29,12 @@ impl Site {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
         let authority = params.self_signed(&key).expect("an authority").pem();
         let urls = [(); 3].map(|()| format!("https://127.0.0.1:{}", free_port()));
         let site = Site { dir, issuer: Issuer::new(params, key), urls };
         site.write("ca.pem", &authority);
+
         for (at, name) in NAMES.into_iter().enumerate() {
             let key = KeyPair::generate().expect("a key");
             let mut params = CertificateParams::new(["127.0.0.1".into(), name.into()]).expect("names");
@@ -61,6 +63,7 @@ impl Site {
             reason_code: None,
             invalidity_date: None,
         };
+
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
             next_update: date_time_ymd(2090, 1, 1),
@@ -112,6 +115,7 @@ async fn third_is_excluded([first, second, third]: &[Server; 3], check: &str) {
     sleep(Duration::from_secs(3)).await;
     assert!(holds(&first.data_dir, SECRET), "the search finds the value where it is");
     assert!(!holds(&third.data_dir, SECRET), "the third member has the value");
+
     let (flag, _) = check.split_once('=').expect("a flag with a value");
     let names_flag = |line: &str| line.contains("was refused") && line.contains(flag);
     eventually("a log line with the flag", async || {

@@ -33,6 +33,7 @@ async fn a_leader_that_nobody_can_dial_hands_over() {
     if !tools::require_namespaces() {
         return;
     }
+
     let mut cluster = Cluster::start_in_networks(&Setup::bramble(), 3);
     let walled = cluster.leader().await;
     let urls = cluster.all_endpoints();
@@ -40,6 +41,7 @@ async fn a_leader_that_nobody_can_dial_hands_over() {
     for at in [1, 2].map(|step| (walled + step) % 3) {
         serves(&urls[at]).await;
     }
+
     let reason = eventually("the member behind the firewall says why it has no leader", async || {
         reasons(cluster.server(walled), "still no leader").pop()
     })
@@ -67,6 +69,7 @@ async fn two_founders_serve_although_the_third_is_behind_a_firewall() {
     if !tools::require_namespaces() {
         return;
     }
+
     let mut cluster = Cluster::start_in_networks(&Setup::bramble(), 3);
     (0..3).for_each(|at| cluster.kill(at));
     (0..3).for_each(|at| cluster.wipe(at));
@@ -87,6 +90,7 @@ async fn every_request_is_served_with_a_round_trip_of_600_ms() {
         let advertised = slow_link::port_before(listens, Duration::from_millis(600)).await;
         places.push((format!("n{number}"), listens, format!("http://127.0.0.1:{advertised}")));
     }
+
     let all: Vec<_> = places.iter().map(|(name, _, url)| format!("{name}={url}")).collect();
     let start = |(name, listens, url): &(String, u16, String)| {
         let setup = Setup::bramble()
@@ -97,10 +101,12 @@ async fn every_request_is_served_with_a_round_trip_of_600_ms() {
             .arg(format!("--initial-advertise-peer-urls={url}"))
             .spawn()
     };
+
     let members: Vec<Server> = places.iter().map(start).collect();
     for member in &members {
         eventually("it is ready", async || member.log().contains("ready to serve").then_some(())).await;
     }
+
     let requests = members.iter().map(async |member| {
         let mut kv = Wire::connect(&member.url).await.kv();
         for round in 0..2 {
@@ -119,6 +125,7 @@ async fn a_member_that_was_added_as_a_voter_serves_once_it_says_so() {
     let added = pb::MemberAddRequest { peer_ur_ls: vec![url], is_learner: false };
     Wire::connect(&cluster.all_endpoints()[0]).await.cluster().member_add(added).await.expect("it is added");
     cluster.join(at);
+
     let url = cluster.all_endpoints()[at].clone();
     let mut kv = Wire::connect_later(&url).kv();
     let begun = std::time::Instant::now();

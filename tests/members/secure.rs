@@ -19,10 +19,12 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
         // A busy machine is slow.
         assert_eq!(warnings.find(|line| !line.contains("slow") && !line.contains("took")), None, "{log}");
     }
+
     let printed = cluster.ctl(1, "cert issue kube-apiserver").expect("issued");
     let all = "https://10.77.0.1:2379,https://10.77.0.2:2379,https://10.77.0.3:2379";
     assert!(printed.contains(&format!("--etcd-servers=https://127.0.0.1:2379,{all} ")), "{printed}");
     assert!(printed.contains(&format!("--datastore-endpoint=https://127.0.0.1:2379,{all} ")), "{printed}");
+
     let key = fs::metadata(cluster.home(1).join("client.key")).expect("a key");
     assert_eq!(key.mode() & 0o777, 0o600);
     let flags = printed.lines().find(|line| line.starts_with("  --endpoints=")).expect("flags");
@@ -31,6 +33,7 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
     assert!(cluster.ctl(1, "cert issue other").expect_err("files exist").contains("already exists"));
     assert!(cluster.ctl(1, "cert issue ../x --dir x").expect_err("a bad name").contains("not a valid name"));
     assert!(!cluster.home(1).join("x/client.key").exists());
+
     for (stranger, cause) in [
         ("--endpoints=http://10.77.0.1:2379", "expects TLS"),
         ("--endpoints=10.77.0.1:2379 --cacert=ca.crt", "requires a client certificate"),
@@ -87,6 +90,7 @@ fn a_revocation_closes_connections_and_reaches_members_that_were_down() {
             at + 1
         )
     };
+
     let seen = cluster.home(0).join("seen");
     let mut watch = cluster.command(0, &tools::bramblectl(), &format!("{} watch w", client(".", 1)));
     let mut watch = watch
@@ -169,11 +173,13 @@ fn certificates_work_in_1970_and_are_renewed_when_the_clock_moves() {
         "FAKETIME_NO_CACHE=1".into(),
         "FAKETIME_DONT_FAKE_MONOTONIC=1".into(),
     ];
+
     cluster.found("init");
     cluster.ctl(0, "cert issue a").expect("issued");
     assert!(
         cluster.ctl(0, "cert issue b --dir b --ttl 1d").expect_err("no date").contains("clock is not set")
     );
+
     let get = "--cacert=ca.crt --cert=client.crt --key=client.key get k";
     cluster.ctl(0, get).expect("valid in 1970");
     for (time, made) in [("@2030-01-01 00:00:00", 2), ("@2032-01-01 00:00:00", 3)] {
@@ -193,18 +199,21 @@ fn init_keeps_flags_and_single_members_data_and_refuses_other_clusters() {
     cluster
         .start(0, "init --name=first --data-dir=default.bramble --listen-client-urls=https://0.0.0.0:2479");
     until("the token", || cluster.log(0).contains("bramble join"));
+
     let join = cluster.printed_join(0);
     cluster.start(
         1,
         "--listen-peer-urls=https://10.77.0.2:2380 --initial-advertise-peer-urls=https://10.77.0.2:2380",
     );
     until("another cluster", || cluster.ctl(1, "put other data").is_ok());
+
     for (line, refusal) in
         [("init", "was not created with `bramble init`"), (&join, "the data of another cluster")]
     {
         cluster.start(1, line);
         until(refusal, || cluster.log(1).contains(refusal));
     }
+
     cluster.start(0, "");
     cluster.serves(&[0]);
     let list = cluster.ctl(0, "member list").expect("a list");
@@ -219,11 +228,14 @@ fn root_sets_up_the_service_and_other_users_are_told_to_use_sudo() {
     chown(&dir, Some(1234), Some(1234)).expect("this is root");
     cluster.found("init");
     until("the advice", || cluster.log(0).contains("systemctl enable --now bramble"));
+
     let roots = cluster.run(0, "find".as_ref(), "/var/lib/bramble -not -user 1234");
     assert_eq!(roots, Ok(String::new()));
+
     // As the unit starts it.
     cluster.start(0, "--name=machine-id --data-dir=/var/lib/bramble");
     cluster.serves(&[0]);
+
     // The build's folder may be closed to other users.
     fs::copy(tools::bramblectl(), cluster.home(0).join("lib/bramblectl")).expect("copied");
     let refused = cluster.run(
@@ -265,6 +277,7 @@ fn no_start_falls_back_to_plaintext() {
         until(line, || cluster.has_ended(0));
         assert!(cluster.log(0).contains("requires TLS"), "{}", cluster.log(0));
     }
+
     cluster.environment = vec!["ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2479".into()];
     cluster.found("init");
     cluster.environment.clear();
@@ -273,6 +286,7 @@ fn no_start_falls_back_to_plaintext() {
         cluster.printed_join(0).contains("--token b1.tls."),
         "a truncated token must not lose the marker"
     );
+
     cluster.ctl(0, "cert issue a").expect("issued");
     let get = "--endpoints=10.77.0.1:2479 --cacert=ca.crt --cert=client.crt --key=client.key get k";
     cluster.start(0, "");

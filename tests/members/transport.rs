@@ -90,6 +90,7 @@ fn callers_share_an_attempt_that_recovers_soon_after_a_blackhole() {
             assert!(matches!(&trouble, Trouble::Unreachable(why) if why.contains("connect")), "{trouble}");
             assert!(sockets(SYN_SENT) <= 4);
         }
+
         configure("ip addr add 10.77.0.50/32 dev lo");
         let took = until_answered(&net, &to).await;
         assert!(took < 2 * SECOND, "{took:?}");
@@ -107,10 +108,12 @@ fn a_connection_survives_a_full_link_and_not_a_dead_one() {
         let questions = stream::iter([question(ID, 1 << 20)]).chain(stream::pending());
         let mut answers = net.talk(&to, questions.boxed()).await.expect("a stream");
         answers.next().await.expect("an answer").expect("four seconds of sending are no silence");
+
         // Lets the round trip time settle.
         for _ in 0..40 {
             until_answered(&net, &to).await;
         }
+
         configure("tc qdisc replace dev lo root pfifo limit 0");
         let ended = timeout(3 * SECOND, answers.next()).await.expect("the silence is noticed");
         assert!(matches!(ended, Some(Err(Trouble::Unanswered(_)))), "{ended:?}");
@@ -129,12 +132,14 @@ fn questions_for_the_wrong_member_reconnect_slowly_and_do_not_disturb_the_right_
             .talk(&right, stream::repeat(question(ID, 0)).take(1).chain(stream::pending()).boxed())
             .await
             .expect("a stream");
+
         answers.next().await.expect("an answer").expect("no error");
         for _ in 0..4 {
             let answer = net.ask(&wrong, question(2, 0), 5 * SECOND).await.expect("an answer");
             assert!(matches!(answer.say, Some(Say::Declined(_))));
             net.ask(&right, question(ID, 0), 5 * SECOND).await.expect("an answer");
         }
+
         assert!(sockets(ESTABLISHED) + sockets(TIME_WAIT) > 1, "it connects again");
         assert!(begun.elapsed() > SECOND, "with pauses");
         assert!(answers.next().now_or_never().is_none(), "the stream to the right member is still open");
@@ -150,6 +155,7 @@ fn strangers_cannot_use_up_connections_or_displace_members() {
         let questions = stream::iter([question(ID, 0)]).chain(stream::pending());
         let mut answers = early.talk(&to, questions.boxed()).await.expect("a stream");
         answers.next().await.expect("an answer").expect("no error");
+
         let mut strangers = Vec::new();
         for _ in 0..400 {
             let mut stranger = TcpStream::connect("127.0.0.1:2380").await.expect("a connection");
@@ -160,6 +166,7 @@ fn strangers_cannot_use_up_connections_or_displace_members() {
                 sleep(HEARTBEAT / 2).await;
             }
         }
+
         until_answered(&net(Vec::new()), &to).await;
         assert!(sockets(ESTABLISHED) <= 260, "{} connections", sockets(ESTABLISHED));
         assert!(answers.next().now_or_never().is_none(), "the member's stream is still open");

@@ -146,10 +146,12 @@ fn a_rotation_locks_out_a_removed_card() {
             && !finished.contains("app:"),
         "{finished}"
     );
+
     for member in 0..2 {
         ctl_as(&cluster, "app", member, "put w late").expect("the new CA");
         assert_eq!(ports_open_to_card(&cluster, member), [0; 0]);
     }
+
     assert!(cluster.ctl(1, "cert list").expect("a list").contains("revoked  forgotten"));
     cluster.ctl(0, "cert renew --dir forgotten").expect("renewed");
     ctl_as(&cluster, "forgotten", 1, "get k").expect("back");

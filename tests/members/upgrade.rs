@@ -40,12 +40,15 @@ async fn members_are_upgraded_while_clients_write() {
     for (setup, wipes) in [(&newer, false), (&older, false), (&newer, true)] {
         restart(&mut cluster, first, setup, wipes).await;
     }
+
     // The older version would hand over the leadership during the change that gives the vote back.
     votes_again(&mut cluster, &[leads, second]).await;
     restart(&mut cluster, second, &newer, false).await;
+
     // An older member must accept a snapshot from a newer one too.
     let id = status(&urls[second]).await.and_then(|status| status.header).expect("a status").member_id;
     let to_newer = pb::MoveLeaderRequest { target_id: id };
+
     // On a busy machine, there may have been an election meanwhile.
     eventually("a newer one leads", async || {
         let now = cluster.leader().await;
@@ -54,6 +57,7 @@ async fn members_are_upgraded_while_clients_write() {
     .await;
     restart(&mut cluster, leads, &older, true).await;
     assert!(!speak(&mut cluster, STATE_VERSION), "one of them does not understand it");
+
     restart(&mut cluster, leads, &newer, false).await;
     eventually("they speak the newest version", async || speak(&mut cluster, STATE_VERSION).then_some(()))
         .await;
@@ -90,6 +94,7 @@ async fn upgrade_and_go_back(release: Release) {
     let urls = cluster.all_endpoints();
     let end = Arc::new(AtomicBool::new(false));
     lease_with_key(&urls[0]).await;
+
     let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
     for setup in [&newer, &released] {
         for at in 0..3 {
@@ -99,6 +104,7 @@ async fn upgrade_and_go_back(release: Release) {
             }
         }
     }
+
     end.store(true, Ordering::Relaxed);
     let acknowledged = writer.await.expect("no panic");
     agree(&urls).await;
@@ -126,6 +132,7 @@ fn a_cluster_from_init_with_a_witness_is_upgraded() {
         cluster.start(at, "");
         cluster.serves(&[0, 1]);
     };
+
     cluster.server = tools::bramble();
     restart(&mut cluster, 0, "old-member");
     until("the mixed versions are reported", || {
@@ -167,6 +174,7 @@ async fn an_earlier_version_takes_over_after_a_downgrade() {
     cluster.kill(at);
     cluster.set_setup(&older);
     cluster.restart(at);
+
     let ended = cluster.server(at).wait_exit(Duration::from_secs(20));
     assert!(ended.is_some_and(|status| !status.success()), "it reads what the others have written");
     cluster.kill(at);
@@ -176,6 +184,7 @@ async fn an_earlier_version_takes_over_after_a_downgrade() {
         [leads, other].iter().any(|at| cluster.server(*at).log().contains("the older Bramble")).then_some(())
     })
     .await;
+
     assert!(!cluster.server(at).log().contains("ready to serve"), "it belongs to them");
     cluster.kill(at);
     cluster.set_setup(&newer);

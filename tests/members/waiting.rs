@@ -23,8 +23,10 @@ async fn a_member_without_its_certificate_refuses_requests_with_what_to_do() {
         eventually("it votes", async || status(&new).await.filter(|it| !it.is_learner && it.leader != 0))
             .await;
     }
+
     cluster.kill(2);
     cluster.wipe(2);
+
     // A machine without data listens this long for members that know it.
     let alone = format!("--initial-cluster=n3={}", cluster.peer_urls()[2]);
     cluster.set_setup(&Setup::bramble().arg("--election-timeout=4000").arg(alone));

@@ -62,11 +62,13 @@ async fn either_member_can_fail_and_no_write_is_lost() {
     assert_eq!(bramblectl(&urls[0], "member list").map(|list| list.lines().count()), Ok(2));
     let end = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
+
     for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(2) as usize {
         let role = ["leader", "follower"][round % 2];
         let dies = (cluster.leader().await + round) % 2;
         let stays = &urls[1 - dies];
         cluster.kill(dies);
+
         let took = writes(stays, &format!("alone{round}")).await;
         println!("the {role} is killed: writes resume after {took:?}");
         assert!(took < promised(Duration::from_secs(5)), "{took:?}");
@@ -79,11 +81,13 @@ async fn either_member_can_fail_and_no_write_is_lost() {
                 Some(()).filter(|()| page(stays, "/metrics").contains(finding)).ok_or_else(String::new)
             });
         }
+
         cluster.restart(dies);
         cluster.wait_all();
         until_protected(stays);
         assert!(has(&urls[dies], &format!("alone{round}")));
     }
+
     end.store(true, Relaxed);
     let acknowledged = writer.await.expect("no panic");
     assert!(!acknowledged.is_empty());
@@ -105,6 +109,7 @@ async fn a_member_waits_for_the_one_that_wrote_alone_until_it_is_recovered() {
             until_status_says(&urls[1], "n2 must wait for n1")
                 .contains("loses the writes that n1 acknowledged")
         );
+
         assert!(bramblectl(&urls[1], "put k v --command-timeout=2s").is_err());
         if is_lost {
             cluster.kill(1);
@@ -134,6 +139,7 @@ async fn a_forced_cluster_and_a_restore_delete_the_record() {
         });
         cluster.kill(0);
         cluster.kill(1);
+
         if is_restore {
             let restore = format!("snapshot restore {} --data-dir {}", image.display(), dir.display());
             bramblectl(&urls[1], &restore).expect("restored");
@@ -170,12 +176,14 @@ async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
     for key in ["After#It", "later", "last"] {
         writes(&urls[1], key).await;
     }
+
     retry("it has recorded the witness", || {
         let noted = fs::read_to_string(dir.join("PEERS")).unwrap_or_default();
         if noted.contains("witness") { Ok(()) } else { Err(noted) }
     });
     cluster.kill(1);
     cluster.kill(0);
+
     let on_a_copy = |name: &str, damaged: Option<&str>, command: &[&str]| {
         let copy = dir.with_file_name(name);
         assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
@@ -183,12 +191,14 @@ async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
         if name == "early" {
             fs::remove_file(copy.join("PEERS")).expect("removed");
         }
+
         let run = Command::new(tools::bramblectl()).args(command).arg("--data-dir").arg(&copy).output();
         let run = run.expect("bramblectl runs");
         let told = String::from_utf8_lossy(&run.stderr).into_owned();
         assert!(run.status.success(), "{told}");
         (told, witness.run(&["list"]).lines().count() - 1)
     };
+
     assert_eq!(on_a_copy("drill", None, &["recover", "--single", "--yes", "--keep-witness"]).1, 1);
     let (told, records) = on_a_copy("early", Some("Before#It"), &["repair", "--accept-loss"]);
     let id = &witness.run(&["list"]).lines().nth(1).expect("a record")[..16].to_owned();
@@ -206,6 +216,7 @@ async fn a_witness_that_was_lost_or_rolled_back_votes_only_after_both_members_ad
     fs::hard_link(&record, &snapshot).expect("a link");
     cluster.kill(1);
     writes(&urls[0], "alone").await;
+
     let generation = |text: &str| text.split("\"generation\":").nth(1)?.split(',').next().map(str::to_owned);
     retry("n1 has saved the generation", || {
         let newest = generation(&fs::read_to_string(&record).expect("a record")).expect("a generation");
@@ -290,6 +301,7 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
             other => Err(format!("{:?}", other.expect_err("it is refused"))),
         });
     };
+
     refuses(&add, "does not support a witness: it is etcd, or an earlier version");
     cluster.set_setup(&Setup::bramble());
     let restart = async |cluster: &mut Cluster, at: usize| {
@@ -297,6 +309,7 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
         cluster.restart(at);
         cluster.wait_all();
     };
+
     restart(&mut cluster, 0).await;
     refuses(&add, "n2 runs a version of Bramble that does not support a witness");
     restart(&mut cluster, 1).await;
@@ -305,6 +318,7 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
     refuses("witness remove", "has no witness");
     retry("the same token still works", || bramblectl(&urls[0], &add));
     assert_eq!(witness.run(&["list"]).lines().count(), 2, "a failed attempt has left a record");
+
     for at in [0, 1] {
         until_protected(&urls[at]);
         assert!(cluster.server(at).terminate(Duration::from_secs(60)).is_some());
@@ -328,6 +342,7 @@ fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
             let mut from_far = far.try_clone().expect("a socket");
             let mut to_near = near.try_clone().expect("a socket");
             std::thread::spawn(move || std::io::copy(&mut from_far, &mut to_near));
+
             let recorded = recorded.clone();
             let mut buffer = [0; 4096];
             std::thread::spawn(move || {
@@ -352,11 +367,13 @@ async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() 
     let add = witness.invite().replace(&witness.address.to_string(), &address.to_string());
     retry("the witness is added", || bramblectl(url, &add));
     until_protected(url);
+
     let floor = || fs::read_to_string(record(&witness)).expect("a record");
     retry("its floor covers the membership", || {
         Some(()).filter(|()| !floor().contains(r#""generation":0"#)).ok_or_else(floor)
     });
     tokio::time::sleep(Duration::from_secs(2)).await;
+
     let on_disk = || {
         let io = fs::read_to_string(format!("/proc/{}/io", witness.pid())).unwrap_or_default();
         let written = io.lines().find(|line| line.starts_with("write_bytes")).map(str::to_owned);
@@ -366,6 +383,7 @@ async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() 
         });
         (written, files.collect::<Vec<_>>())
     };
+
     let before = on_disk();
     let sent_before = sent.lock().expect("no panic").len();
     let begun = Instant::now();
@@ -377,10 +395,12 @@ async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() 
         puts += 1;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     let sent = sent.lock().expect("no panic")[sent_before..].to_vec();
     let seconds = begun.elapsed().as_secs() as usize;
     println!("{seconds} s, {puts} puts of {} bytes: {} bytes sent to the witness", value.len(), sent.len());
     assert_eq!(on_disk(), before);
+
     // Each member reads the record every three seconds, with a request of less than 200 bytes.
     assert!((1..2 * 200 * (seconds / 3 + 2)).contains(&sent.len()) && sent.len() < puts * value.len() / 4);
     assert!(!sent.windows(6).any(|bytes| bytes == b"secret"));

@@ -22,6 +22,7 @@ async fn a_member_that_dies_is_missed_until_it_is_back() {
     until("it is connected", || active() == Some(1.0));
     cluster.kill(lost);
     until("the metric says that it is gone", || active() == Some(0.0));
+
     let before = failures().expect("messages that did not arrive");
     until("what the alert of lost members asks for grows", || failures() > Some(before));
     let place = cluster.peer_urls()[lost].clone();
@@ -29,6 +30,7 @@ async fn a_member_that_dies_is_missed_until_it_is_back() {
         let line = log.lines().find(|line| line.contains("a member is missing")).map(str::to_owned);
         line.inspect(|line| assert!(line.contains(&id) && line.contains(&place), "{line}"))
     };
+
     until("the log says so", || missing(cluster.server(leads).log()).is_some());
     cluster.restart(lost);
     until("it is back", || active() == Some(1.0));

@@ -24,6 +24,7 @@ async fn every_metric_of_etcd_exists_alike() {
     let bramble = Setup::bramble().arg("--metrics=extensive").start();
     some_of_everything(&etcd).await;
     some_of_everything(&bramble).await;
+
     let [etcd, bramble] = [&etcd, &bramble].map(|server| Scraped::of(server.address()));
     let mut compared = 0;
     for (name, theirs) in &etcd.families {
@@ -36,6 +37,7 @@ async fn every_metric_of_etcd_exists_alike() {
         assert_eq!(ours.bounds(), theirs.bounds(), "{name}");
         compared += 1;
     }
+
     println!("{compared} families of etcd were compared");
     assert!(compared > 60, "only {compared}");
     methods_are_the_same(&etcd, &bramble);
@@ -57,6 +59,7 @@ async fn some_of_everything(server: &Server) {
     wire.kv().put(put).await.expect("answered");
     let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
     wire.kv().range(range).await.expect("answered");
+
     let delete = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
     wire.kv().delete_range(delete).await.expect("answered");
     wire.kv().txn(pb::TxnRequest::default()).await.expect("answered");
@@ -64,6 +67,7 @@ async fn some_of_everything(server: &Server) {
     wire.kv().compact(compact).await.expect("answered");
     wire.lease().lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 60 }).await.expect("answered");
     wire.lease().lease_revoke(pb::LeaseRevokeRequest { id: 1 }).await.expect("answered");
+
     let raise = pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 };
     wire.maintenance().alarm(raise).await.expect("answered");
     http_get::page(server.address(), "/readyz");

@@ -2,7 +2,7 @@
 //! every alert and every query of the dashboard. Three alerts are triggered through the members;
 //! `alerts.test.yml` tests when each alert fires and when not.
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -110,6 +110,7 @@ fn promtool(arguments: &[&str], stdin: &str) -> Option<(bool, String)> {
         .stderr(Stdio::piped())
         .spawn()
         .expect("promtool runs");
+
     child.stdin.take().expect("a pipe").write_all(stdin.as_bytes()).expect("it reads");
     let output = child.wait_with_output().expect("it ends");
     let printed = [output.stdout, output.stderr].concat();
@@ -121,6 +122,7 @@ fn promtool_has_nothing_against_our_text_and_our_rules() {
     if tools::promtool().is_none() {
         return;
     }
+
     let server = Setup::bramble().start();
     let text = http_get::page(server.address(), "/metrics");
     let (_, printed) = promtool(&["check", "metrics"], &text).expect("it is there");
@@ -128,6 +130,7 @@ fn promtool_has_nothing_against_our_text_and_our_rules() {
         let about = complaint.split_whitespace().next().unwrap_or_default();
         assert!(ETCDS_NAMES.contains(&about), "{complaint}");
     }
+
     let (_, broken) = promtool(&["check", "metrics"], "a 1\na 2\n").expect("it is there");
     assert!(!broken.is_empty(), "it can complain");
     let rules = observability().join("alerts.yml");
@@ -159,6 +162,7 @@ impl Prometheus {
         let impatient: Vec<&str> =
             rules.lines().filter(|line| !line.trim_start().starts_with("for: ")).collect();
         std::fs::write(dir.path().join("alerts.yml"), impatient.join("\n")).expect("written");
+
         let targets: Vec<String> = targets.iter().map(|server| format!("'{}'", server.address())).collect();
         let config = format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [alerts.yml]\n\
@@ -166,6 +170,7 @@ impl Prometheus {
             targets.join(", ")
         );
         std::fs::write(dir.path().join("prometheus.yml"), config).expect("written");
+
         let port = free_port();
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
         let child = Command::new(program)
@@ -239,6 +244,7 @@ fn dashboard() -> Vec<(String, String)> {
         let targets = panel["targets"].as_array().expect("queries").iter();
         targets.map(move |target| (title.to_owned(), target["expr"].as_str().expect("a query").to_owned()))
     });
+
     let filled = |query: String| {
         query.replace("$__rate_interval", "1m").replace("$job", "bramble").replace("$instance", ".*")
     };
@@ -265,20 +271,24 @@ async fn a_real_prometheus_evaluates_every_alert_and_every_panel() {
     let second = Setup::bramble().start();
     let Some(prometheus) = Prometheus::start(&[&first, &second]) else { return };
     prometheus.until("both members are scraped", |p| p.try_finds("up == 1") == Ok(2));
+
     let wire = Wire::connect(&second.url).await;
     // A rate needs one scrape before the work and one after.
     work(&wire).await;
     prometheus.until("what fails rings", |p| p.firing().contains("BrambleFailedRequests"));
+
     // A scrape that takes over a second counts as a member that is down, until the next one.
     prometheus.until("no member is down", |p| !p.firing().contains("BrambleMembersDown"));
     every_alert_evaluates(&prometheus);
     every_panel_evaluates(&prometheus);
     first.kill();
     prometheus.until("a dead member rings", |p| p.firing().contains("BrambleMembersDown"));
+
     // No other alert may fire. These may: one of two members is no quorum, failed requests count for five
     // minutes, and a second of growth is extrapolated to four hours.
     let ringing = prometheus.firing();
     let known = ["BrambleFailedRequests", "BrambleMembersDown", "BrambleQuorumLost", "BrambleGrowsFast"];
+
     // Without their waiting times, these fire after one slow request or flush, or if other programs write much.
     let of_the_machine = ["BrambleSlowRequests", "BrambleSlowLog", "BrambleSlowEngine", "BrambleCardWear"];
     let may_ring = |name: &str| known.contains(&name) || of_the_machine.contains(&name);
@@ -296,6 +306,7 @@ async fn a_quota_that_is_used_up_rings_until_there_is_space() {
     prometheus.until("the used quota rings", rings);
     prometheus.until("the refused puts ring", |p| p.firing().contains("BrambleFailedRequests"));
     filler.abort();
+
     let all = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     let deleted = wire.kv().delete_range(all).await.expect("answered").into_inner();
     let revision = deleted.header.expect("a header").revision;
@@ -322,12 +333,14 @@ fn every_alert_evaluates(prometheus: &Prometheus) {
         .until("every rule was evaluated", |p| p.rules().iter().all(|[_, _, health, _]| health != "unknown"));
     let rules = prometheus.rules();
     assert_eq!(rules.len(), ALERTS);
+
     for [name, query, health, _] in &rules {
         assert_eq!(health, "ok", "{name}: {query}");
         let listed =
             MUST_FIND.iter().any(|(known, _)| known == name) || MAY_FIND_NOTHING.contains(&name.as_str());
         assert!(listed, "{name} is in no list of this test");
     }
+
     for (name, part) in MUST_FIND {
         let of_rule = rules.iter().any(|[known, query, ..]| known == name && query.contains(part));
         assert!(of_rule, "{part} is no part of {name}: {rules:#?}");
@@ -362,6 +375,7 @@ fn every_alert_rings_after_its_time_and_not_before() {
     let alerts = severities(&rules, "alert: ");
     assert_eq!(rules.matches("- alert: ").count(), ALERTS);
     assert_eq!(alerts, severities(&tests, "alertname: "), "rules, and those that ring in their tests");
+
     for (name, _) in alerts {
         assert!(tests.contains(&format!("alertname: {name}}}")), "{name} is never quiet in its tests");
     }

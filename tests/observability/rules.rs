@@ -81,6 +81,7 @@ async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
     let backups = format!("--backup-dir={}", dir.path().display());
     let remote = format!("--backup-to=file://{}/there", dir.path().display());
     let schedule = "--backup-schedule=@hourly";
+
     let world = World::start(&[
         &quota,
         "--metrics=extensive",
@@ -90,6 +91,7 @@ async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
         "--backup-check-every=7d",
     ])
     .await;
+
     let mut scrapes = vec![world.scrape()];
     work(&world, &mut scrapes).await;
     for (name, moves) in BY_ETCDS.iter().chain(BY_OURS) {
@@ -111,14 +113,17 @@ async fn work(world: &World, scrapes: &mut Vec<Scraped>) {
     for n in 0..60 {
         world.put("k", noise(200_000, n)).await;
     }
+
     let slow = |now: &Scraped| now.value("etcd_debugging_mvcc_slow_watcher_total", &[]) > 0.0;
     scrapes.push(world.until("the watcher is behind", slow).await);
     drop((ask, answers));
     let refused = world.wire.kv().put(pb::PutRequest::default()).await.expect_err("no key");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+
     let before = world.scrape();
     let pending = |now: &Scraped| now.value("etcd_server_proposals_pending", &[]) > 0.0;
     let failed = |now: &Scraped| now.value("etcd_server_proposals_failed_total", &[]);
+
     // The server may have answered all requests at the moment when their clients give up.
     for _ in 0..20 {
         let putters = world.putters(64);

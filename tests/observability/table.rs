@@ -124,6 +124,7 @@ async fn every_metric_has_etcds_type_labels_and_buckets() {
     let put = bramble_proto::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
     wire.kv().put(put).await.expect("answered");
     http_get::page(server.address(), "/readyz");
+
     let scraped = Scraped::of(server.address());
     let family = |name: &str| {
         let family = scraped.families.get(name).unwrap_or_else(|| panic!("{name} is missing"));
@@ -133,6 +134,7 @@ async fn every_metric_has_etcds_type_labels_and_buckets() {
     for (name, kind, labels) in SIMPLE {
         assert_eq!((family(name).kind.as_str(), family(name).labels()), (*kind, words(labels)), "{name}");
     }
+
     for (name, labels, (first, factor, count)) in HISTOGRAMS {
         let family = family(name);
         assert_eq!((family.kind.as_str(), family.labels()), ("histogram", words(labels)), "{name}");
@@ -142,10 +144,12 @@ async fn every_metric_has_etcds_type_labels_and_buckets() {
         }
         assert_eq!(family.bounds().len(), *count as usize + 1, "{name}");
     }
+
     let handling = family("grpc_server_handling_seconds");
     let bounds = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, f64::INFINITY];
     assert_eq!((handling.kind.as_str(), handling.bounds()), ("histogram", bounds.to_vec()));
     assert_eq!(handling.labels(), words("grpc_method grpc_service grpc_type"));
+
     for name in OF_PEERS {
         assert!(!scraped.families.contains_key(*name), "{name} without a peer");
     }
@@ -170,6 +174,7 @@ fn every_method_is_there_from_the_start(scraped: &Scraped) {
         {
             scraped.value(name, &labels);
         }
+
         assert_eq!(scraped.value("grpc_server_handling_seconds_count", &labels), 0.0);
         for code in
             ["OK", "Canceled", "Unknown", "DeadlineExceeded", "ResourceExhausted", "Unavailable", "DataLoss"]

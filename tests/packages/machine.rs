@@ -40,6 +40,7 @@ impl Machine {
         let mount = mounts.into_iter().find(|mount| mount.join("cgroup.procs").exists()).expect("cgroups");
         let cgroup = mount.join(format!("bramble-packages-{}-{number}", std::process::id()));
         std::fs::create_dir(&cgroup).expect("root may make a cgroup");
+
         let scratch = tempfile::tempdir().expect("a folder");
         let mut start = Command::new(workspace().join("tests/packages/start"));
         start.args([root, scratch.path(), packages, &cgroup]).arg(user).args(program);
@@ -47,6 +48,7 @@ impl Machine {
         let mut line = String::new();
         let output = start.stdout.take().expect("it was asked for");
         BufReader::new(output).read_line(&mut line).expect("its output is text");
+
         let first = line.trim().parse().ok().and_then(Pid::from_raw).expect("it prints the process id");
         let machine = Machine { start, first, cgroup, _scratch: scratch };
         // Before that, a command would run on the machine of the test.

@@ -42,6 +42,7 @@ fn pack(debian: &Path, name: &str) -> PathBuf {
         let stripped = programs.join(program.file_name().expect("a program has a name"));
         succeeds(Command::new("strip").arg("-o").args([&stripped, &program]));
     }
+
     let script = tools::workspace().join(".ci/pack");
     let mut pack = Command::new(script);
     pack.arg(processor()).args([programs.as_path(), debian, &folder]).env("BRAMBLE_QUICK", "1");
@@ -132,11 +133,13 @@ fn an_upgrade_keeps_what_the_earlier_server_has_stored() {
     if !debian.ends_with("debian-trixie") {
         return tools::skip("the earlier server needs a newer C library", "unset BRAMBLE_DEBIAN");
     }
+
     let new = packages.join(package(packages, &format!("_{}.deb", processor())).expect("a package"));
     let both = tempfile::tempdir().expect("a folder");
     let repack = r#"cp "$0" new.deb && dpkg-deb --raw-extract new.deb old && strip -o old/usr/bin/bramble "$1" &&
         sed -i 's/^Version: .*/Version: 0.0.1/' old/DEBIAN/control && dpkg-deb -Znone --build old old.deb"#;
     succeeds(Command::new("sh").args(["-c", repack]).args([new, older]).current_dir(both.path()));
+
     let machine = Machine::boot(&debian, both.path());
     machine.sh("dpkg --install /packages/old.deb && systemctl enable --now bramble");
     machine.sh("bramblectl put lamp on && bramblectl put lamp off");
@@ -158,6 +161,7 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
         fs::create_dir_all(into).expect("a folder");
         succeeds(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(into));
     };
+
     unpacked(&packages.join(image), &parts);
     let read = |path: &str| -> Value {
         serde_json::from_slice(&fs::read(parts.join(path)).expect("a part of the image")).expect("JSON")
@@ -170,6 +174,7 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
         assert!(digest.as_bytes().ends_with(&sum[..64]), "{path} has another sum");
         path
     };
+
     let manifest = read(&blob(&read("index.json")["manifests"][0]));
     let config = &read(&blob(&manifest["config"]))["config"];
     unpacked(&parts.join(blob(&manifest["layers"][0])), &root);
@@ -177,6 +182,7 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
         let words = value.as_array().expect("a list").iter();
         words.map(|word| word.as_str().expect("a word").to_owned()).collect()
     };
+
     let healthy = |machine: &Machine, flags: &[&str]| {
         let check = words(&config["Healthcheck"]["Test"]);
         let check: Vec<&str> = check[1..].iter().map(String::as_str).chain(flags.iter().copied()).collect();
@@ -212,6 +218,7 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
         "--listen-metrics-urls=http://127.0.0.1:2381",
         "--watch-progress-notify-interval=5s",
     ];
+
     let flags = [
         "--endpoints=https://127.0.0.1:2379",
         "--cacert=/packages/ca.pem",
@@ -220,6 +227,7 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
     ];
     let machine = Machine::start(&root, folder.path(), "0:0", &kubeadm);
     healthy(&machine, &flags);
+
     let save = [&["/usr/local/bin/etcdctl"][..], &flags, &["snapshot", "save", "/tmp/saved.db"]].concat();
     let restore =
         ["/usr/local/bin/etcdutl", "snapshot", "restore", "/tmp/saved.db", "--data-dir=/tmp/restored"];
@@ -235,6 +243,7 @@ fn the_same_programs_give_the_same_packages() {
     if std::env::var_os("BRAMBLE_PACKAGES").is_some() {
         return tools::skip("the packages were built by .ci/package", "unset BRAMBLE_PACKAGES");
     }
+
     let again = pack(&debian, "packages-again");
     let files = ["deb", "tar.gz", "oci.tar"].map(|end| format!("_{}.{end}", processor()));
     for name in files.map(|end| package(packages, &end).expect("a package")) {
@@ -252,6 +261,7 @@ fn the_package_for_arm64_runs() {
     fs::copy(package, folder.path().join("arm64.deb")).expect("a copy");
     fs::copy("/usr/bin/qemu-aarch64-static", folder.path().join("qemu"))
         .expect("Debian: apt install qemu-user-static");
+
     let machine = Machine::boot(&debian, folder.path());
     machine.sh("dpkg --install /packages/arm64.deb");
     machine.sh("/packages/qemu /usr/bin/bramble --data-dir=/tmp/data >/tmp/log 2>&1 &");

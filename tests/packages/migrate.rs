@@ -32,6 +32,7 @@ impl Node {
             .sh(&format!("mkdir -p /etc/rancher/k3s /faulty; echo '{config}' >/etc/rancher/k3s/config.yaml"));
         machine.sh("ln -s /packages/faulty-systemctl /faulty/systemctl; touch /no-api; echo 1 >/uid");
         machine.sh(&format!("/packages/prepare {way}"));
+
         let distribution = way.trim_end_matches("-etcd");
         let mut node = Node { machine, distribution, written: Vec::new(), _files: files };
         node.check_and_write();
@@ -111,6 +112,7 @@ impl Node {
                 self.check_and_write();
             }
         }
+
         self.migrate(flags);
         self.check_and_write();
         assert_ne!(self.is_on_bramble(), was_on_bramble);
@@ -197,17 +199,20 @@ fn microk8s_moves_and_returns_with_writes_and_deletions() {
         code == Some(1) && output.contains("Error: `snap start microk8s.daemon-kubelite` failed"),
         "{output}"
     );
+
     assert_eq!(node.state(), before);
     node.check_and_write();
     node.migrate("");
     node.check_and_write();
     assert!(node.is_on_bramble());
+
     let deleted = node.written.remove(0);
     node.ctl(&format!("del {deleted}"));
     node.ctl("put /test/001 changed");
     node.migrate("--back");
     node.check_and_write();
     assert_eq!(node.ctl("get /test/001 --print-value-only"), "changed");
+
     let without_folders = |state: String| -> Vec<String> {
         state
             .lines()

@@ -88,6 +88,7 @@ impl Way {
         let machine = Machine::boot(debian, files);
         machine.add_address(ADDRESS);
         machine.sh(&format!("/packages/prepare {}", self.name));
+
         // Returns the names of the earlier notes, and stores another one.
         let note = |name: &str| {
             machine.until("kubectl get --raw /readyz");
@@ -96,6 +97,7 @@ impl Way {
             machine.until(&format!("kubectl get configmap {name} || kubectl create configmap {name}"));
             earlier
         };
+
         assert_eq!(note("before"), "");
         machine.sh(&self.script(self.there));
         assert_eq!(note("between"), "before");
@@ -103,6 +105,7 @@ impl Way {
             Words("test ! -e /run/bramble || export ETCDCTL_ENDPOINTS=unix:///run/bramble/bramble.sock"),
             Words("bramblectl get --prefix --keys-only /registry/configmaps/default/"),
         ]);
+
         assert!(machine.sh(&stored).ends_with("/between"));
         machine.sh("pidof bramble && ! pidof etcd kine");
         machine.sh(&self.script(self.back));
@@ -122,6 +125,7 @@ pub fn files(packages: &Path) -> Option<TempDir> {
         (tools::kine()?, "kine"),
         (etcd, "etcd"),
     ];
+
     let folder = tempfile::tempdir().expect("a folder");
     let put = |from: &Path, name: &Path| {
         let to = folder.path().join(name);

@@ -39,6 +39,7 @@ fn planted_bugs_are_found() {
     if !tools::require_release_check() {
         return;
     }
+
     let Some(git) = tools::git() else { return };
     let chosen = chosen(Patch::all());
     let mut missed = Vec::new();
@@ -60,11 +61,13 @@ fn chosen(all: Vec<Patch>) -> Vec<Patch> {
     if asked == "all" {
         return all;
     }
+
     if let Ok(number) = asked.parse::<usize>() {
         let mut rng = Rng::from_seed(Rng::first_seed());
         let mut sure: Vec<_> = all.into_iter().filter(|patch| !patch.needs_random_clusters()).collect();
         return (0..number.min(sure.len())).map(|_| sure.swap_remove(rng.below(sure.len()))).collect();
     }
+
     let names: Vec<_> = asked.split(',').filter(|name| !name.is_empty()).collect();
     for name in &names {
         assert!(all.iter().any(|patch| patch.name == *name), "there is no tests/planted/{name}.patch");

@@ -41,6 +41,7 @@ impl Patch {
             let of = format!("{of}: ");
             head.lines().filter_map(|line| Some(line.strip_prefix(&of)?.trim().to_owned())).collect()
         };
+
         let one = |of: &str| match lines(of).as_slice() {
             [line] => line.clone(),
             found => panic!("{name}: one line \"{of}: \" is wanted, there are {}", found.len()),
@@ -50,6 +51,7 @@ impl Patch {
                 pair.split_once('=').unwrap_or_else(|| panic!("{name}: KEY=VALUE, not {pair}"));
             (key.to_owned(), value.to_owned())
         });
+
         Patch {
             bug: one("Bug"),
             test: one("Test").split_whitespace().map(str::to_owned).collect(),

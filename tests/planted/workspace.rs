@@ -54,6 +54,7 @@ impl Workspace {
             for name in [".fingerprint", "build"] {
                 copy(&["-a"], &compiled.join(name), &profile);
             }
+
             // cargo never changes compiled libraries but replaces them, so hard links are enough.
             copy(&["-al"], &compiled.join("deps"), &profile);
             fs::rename(&draft, &target).expect("the whole copy becomes the target folder");
@@ -82,15 +83,18 @@ impl Workspace {
         let (cargo, run) = patch.test.split_at(split);
         let mut build = self.cargo(BUILD_WITHIN, cargo);
         build.arg("--no-run");
+
         let (built, printed) = finish(build)?;
         if built != Some(0) {
             return Err(format!("it does not build:\n{printed}"));
         }
+
         let built = begun.elapsed();
         let mut test = self.cargo(FIND_WITHIN, cargo);
         test.args(run).envs(patch.env.iter().cloned());
         let (ended, printed) = finish(test)?;
         let ran = begun.elapsed() - built;
+
         match ended {
             None | Some(TIME_IS_UP) => {
                 Err(format!("the test does not end within {FIND_WITHIN:?}:\n{printed}"))
@@ -111,6 +115,7 @@ impl Workspace {
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
             .env_remove("BRAMBLE_BIN");
+
         command.args(["test", "--release", "--workspace", "--locked", "--offline"]);
         for (name, level) in OPTIMIZATION {
             let package = format!("profile.release.package.bramble-{name}");
@@ -131,10 +136,12 @@ fn mirror(from: &Path, to: &Path) {
         }
         return;
     }
+
     if !to.is_dir() {
         remove(to);
         fs::create_dir(to).expect("a folder for the copy");
     }
+
     let names =
         |folder| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("a name").file_name());
     names(to).filter(|name| !from.join(name).exists()).for_each(|name| remove(&to.join(name)));
@@ -149,11 +156,13 @@ fn a_mirror_keeps_only_equal_files() {
     for name in ["src/same", "src/changed", "src/gone"] {
         fs::write(from.join(name), "old").expect("written");
     }
+
     mirror(&from, &to);
     let long_ago = std::time::UNIX_EPOCH;
     for name in ["src/same", "src/changed"] {
         fs::File::open(to.join(name)).and_then(|file| file.set_modified(long_ago)).expect("a timestamp");
     }
+
     fs::write(from.join("src/changed"), "new").expect("written");
     remove(&from.join("src/gone"));
     mirror(&from, &to);

@@ -82,6 +82,7 @@ async fn a_cut_leaves_whole_backups() {
     for key in 0..40 {
         assert!(put(&wire, key).await, "it is written");
     }
+
     until("the first backup", &first, || made(&first));
     first.terminate(Duration::from_secs(10)).expect("it stops");
     let mut before = whole(&folder);
@@ -92,6 +93,7 @@ async fn a_cut_leaves_whole_backups() {
         let mut member = server(&card, 2 * cut).expect("as before").start();
         let wire = Wire::connect(&member.url).await;
         card.cut_at(rng.below(CALLS) as u64, *rng.pick(&CUTS), rng.next_u64());
+
         // Gives the next backup new data.
         put(&wire, 100 + cut).await;
         until("a cut, or a backup", &member, || !card.powered() || made(&member));
@@ -99,6 +101,7 @@ async fn a_cut_leaves_whole_backups() {
         if card.powered() {
             card.cut(*rng.pick(&CUTS), rng.next_u64()).expect("the image can be written");
         }
+
         card.power_on().unwrap_or_else(|error| panic!("after cut {cut}: {error}"));
         let after = whole(&folder);
         let parts = std::fs::read_dir(&folder).expect("the folder is there").count() - after.len();
@@ -107,6 +110,7 @@ async fn a_cut_leaves_whole_backups() {
         assert!(after.len() >= before.len().min(KEPT), "cut {cut}: of {before:?} there are {after:?}");
         before = after;
     }
+
     println!("{cuts} cuts: {begun} backups were left half-made, {new} were made");
     let last = server(&card, 2 * cuts + 2).expect("as before").start();
     until("the last backup", &last, || made(&last));

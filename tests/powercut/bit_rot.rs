@@ -41,6 +41,7 @@ async fn flipped_bits_are_refused_by_name_or_harmless() {
     fill(&mut lab).await;
     let flips = choose(&lab.data(), &mut lab.rng);
     lab.card.unplug().expect("the card is not in use");
+
     let sound = std::fs::read(lab.card.image()).expect("the image");
     let promised = lab.load.copy();
     let mut outcomes: BTreeMap<(String, Outcome), u64> = BTreeMap::new();
@@ -54,6 +55,7 @@ async fn flipped_bits_are_refused_by_name_or_harmless() {
         *outcomes.entry((kind(&flip.file), outcome)).or_default() += 1;
         lab.card.unplug().expect("the card is not in use");
     }
+
     for ((kind, outcome), count) in &outcomes {
         println!("{kind:>12} {count:>3} {outcome:?}");
     }
@@ -80,6 +82,7 @@ async fn after(lab: &mut Lab, flip: &Flip) -> Outcome {
         let named = log.contains(&name) || (name == "CURRENT" && log.contains("MANIFEST-"));
         assert!(named, "{place} is damaged, and the server does not name it:\n{log}");
     };
+
     let mut server = match lab.start() {
         Ok(server) => server,
         Err(log) => {
@@ -87,6 +90,7 @@ async fn after(lab: &mut Lab, flip: &Flip) -> Outcome {
             return Outcome::Refused;
         }
     };
+
     match lab.load.check(&server.url).await {
         Ok(findings) => {
             assert_eq!(findings, Findings::default(), "{place} is damaged, and the server returns it");
@@ -117,6 +121,7 @@ fn choose(data: &Path, rng: &mut Rng) -> Vec<Flip> {
     for file in files(data) {
         kinds.entry(kind(&file)).or_default().push(file);
     }
+
     println!("kinds of files: {:?}", kinds.keys());
     let mut flips = Vec::new();
     for files in kinds.values() {
@@ -164,6 +169,7 @@ fn extents(file: &Path) -> Vec<(u64, u64, u64)> {
     let output = Command::new("filefrag").args(["-s", "-v", &format!("-b{PAGE}")]).arg(file).output();
     let output = output.expect("filefrag comes with ext4's tools");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
+
     // The format is "   0:        0..     255:      34816..     35071:    256:             last,eof".
     let extent = |line: &str| {
         let numbers: Vec<u64> = line.split([':', '.', ' ']).filter_map(|word| word.parse().ok()).collect();

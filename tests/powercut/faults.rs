@@ -53,6 +53,7 @@ async fn strike(lab: &mut Lab, fault: Fault) -> Server {
         for _ in 0..3 {
             lab.load.write_once(&server.url).await.expect("the disk is well");
         }
+
         sync(lab);
         lab.card.fail(Some(fault));
         let begun = Instant::now();
@@ -67,6 +68,7 @@ async fn strike(lab: &mut Lab, fault: Fault) -> Server {
             );
             return server;
         }
+
         // The fault hit a write of the kernel, or the server continues after a failed write of the log; the
         // same test shows which.
         answer.expect("the server lives, so it must have written");
@@ -105,12 +107,14 @@ async fn a_disk_that_goes_at_call_n_ends_the_server() {
         let after = lab.rng.below(400) as u64;
         let (mut server, findings) = lab.start_and_check().await.unwrap_or_else(|wrong| panic!("{wrong}"));
         assert_eq!(findings, Findings::default());
+
         let tasks = lab.load.begin(&server.url).await;
         let before = lab.card.counts().faults;
         lab.card.fail(Some(Fault { call, after, errno: Errno::Eio, for_ever: true }));
         let struck = struck(&lab, before).await;
         let ended = server.wait_exit(fail_stop().saturating_sub(struck.elapsed()));
         assert!(ended.is_some(), "it lives on without a disk:\n{}", server.log());
+
         println!("{call:?} fails from the {after}th on: the end came after {:?}", struck.elapsed());
         // The log names its segment; the engine names its file, or itself.
         let part = if server.log().contains("this member: engine: ") {
@@ -118,6 +122,7 @@ async fn a_disk_that_goes_at_call_n_ends_the_server() {
         } else {
             "data/log/"
         };
+
         log_names(&server, &["fatal error, stopping this member", part]);
         lab.load.end(tasks).await;
         drop(server);
@@ -143,9 +148,11 @@ async fn a_file_system_that_turns_read_only_ends_the_server() {
     let mut lab = Lab::new(card, 2);
     let (mut server, _) = lab.start_and_check().await.unwrap_or_else(|wrong| panic!("{wrong}"));
     lab.load.write_once(&server.url).await.expect("the disk is well");
+
     // A new server fills its log with zeros, and the fault must not hit one of those writes.
     server.pause();
     sync(&lab);
+
     // The file system also writes by itself, so the fault may hit something other than the journal.
     let strikes = |number| {
         lab.card.fail(Some(Fault { call: Call::Write, after: 0, errno: Errno::Eio, for_ever: false }));
@@ -153,11 +160,13 @@ async fn a_file_system_that_turns_read_only_ends_the_server() {
         std::fs::File::create(path).and_then(|file| file.sync_all()).is_err()
     };
     assert!((0..20).any(strikes), "its journal can be written");
+
     server.resume();
     let begun = Instant::now();
     lab.load.write_once(&server.url).await.expect_err("nothing can be written");
     let ended = server.wait_exit(fail_stop().saturating_sub(begun.elapsed()));
     assert!(ended.is_some(), "it lives on on a read-only disk:\n{}", server.log());
+
     log_names(&server, &["fatal error, stopping this member", "data/log/", "Read-only file system"]);
     drop(server);
     clean_again(&mut lab).await;

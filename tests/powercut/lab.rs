@@ -87,6 +87,7 @@ impl fmt::Display for Tally {
             "{} acknowledged writes; a server without its disk lived {:?} at most",
             self.acknowledged, self.slowest_end
         )?;
+
         writeln!(f, "{dirty} cuts found unflushed data: {sectors} sectors, of which {kept} were kept")?;
         writeln!(
             f,
@@ -94,13 +95,16 @@ impl fmt::Display for Tally {
             self.written_bytes >> 20,
             self.card_bytes_max >> 20
         )?;
+
         for (options, cards) in &self.mounts {
             writeln!(f, "mount options '{options}': {cards} cards")?;
         }
+
         write!(f, "{:>9}", "")?;
         for cut in CUTS {
             write!(f, "{:>8}", format!("{cut:?}"))?;
         }
+
         for state in SERVER_STATES {
             write!(f, "\n{:>9}", format!("{state:?}"))?;
             for cut in CUTS {
@@ -218,6 +222,7 @@ impl Lab {
         if matches!(state, ServerState::Alive | ServerState::AtOnce) {
             self.cut_at_a_call(cut).await;
         }
+
         self.strike(server, state, cut);
         self.tally.acknowledged += self.load.end(tasks).await;
         self.count(state, cut.0);

@@ -40,20 +40,23 @@ async fn a_cut_leaves_all_keys_or_none() {
         assert!(cuts < 20 || unfinished > 0, "no cut has hit the middle of the delete");
         let wire = Wire::connect(&server.url).await;
         let filled = fill(&wire, KEYS).await;
+
         // This also flushes, so that the next flush is one inside the delete.
         wire.kv()
             .compact(pb::CompactionRequest { revision: filled, physical: true })
             .await
             .expect("compacted");
         card.cut_at(rng.below(3 * FLUSH_CALLS) as u64, *rng.pick(&CUTS), rng.next_u64());
+
         let removed = tokio::time::timeout(Duration::from_secs(60), remove(&wire, cuts % 2 == 1)).await;
         server.kill();
         if card.powered() {
             card.cut(*rng.pick(&CUTS), rng.next_u64()).expect("the image can be written");
         }
+
         card.power_on().expect("the file system recovers");
-        cuts = cuts + 1;
-        unfinished = unfinished + u64::from(is_unfinished(&card));
+        cuts += 1;
+        unfinished += u64::from(is_unfinished(&card));
 
         server = start(&card);
         let wire = Wire::connect(&server.url).await;

@@ -115,16 +115,19 @@ impl Ledger {
         if shown.head < self.checked {
             findings.wrong.push(format!("revision {} after {} was seen", shown.head, self.checked));
         }
+
         for revision in self.checked + 1..=shown.head {
             if let Err(wrong) = self.replay(revision, shown.history.get(&revision)) {
                 findings.wrong.push(wrong);
                 break;
             }
         }
+
         findings.wrong.extend(difference(&self.keys, &shown.keys));
         for left in self.asked.iter_mut().flat_map(|asked| asked.drain(..)) {
             findings.lost += u64::from(left.revision.is_some());
         }
+
         self.checked = shown.head;
         self.acknowledged = 0;
         findings
@@ -142,6 +145,7 @@ impl Ledger {
         if let Some(promised) = asked.revision.filter(|promised| *promised != revision) {
             return Err(format!("what was promised at revision {promised} is at {revision}: {done:?}"));
         }
+
         for (key, effect) in asked.effects {
             self.apply(revision, key, effect);
         }
@@ -271,6 +275,7 @@ mod tests {
                 shown.keys.insert("w0/a".to_owned(), kept("2", 2, 4, 3));
             }),
         ];
+
         for (what, plant) in plants {
             let mut shown = shown();
             plant(&mut shown);

@@ -183,6 +183,7 @@ async fn compact(promises: &Shared, wire: &Wire, rng: &mut Rng) -> Result<(), to
     if from > to {
         return Ok(());
     }
+
     let revision = rng.between(from, to);
     wire.kv().compact(pb::CompactionRequest { revision, physical: rng.percent(50) }).await?;
     lock(promises).compacted = revision;
@@ -220,6 +221,7 @@ impl Writer {
         if let Ask::Revoke(id) = ask {
             self.note_open(id);
         }
+
         let revision = self.send(&ask).await?;
         let mut promises = lock(&self.promises);
         promises.ledger.acknowledge(self.number, revision);
@@ -227,6 +229,7 @@ impl Writer {
             promises.leases.open.remove(&id);
             promises.leases.revoked.insert(id);
         }
+
         for (key, effect) in effects {
             match effect {
                 Some((_, lease)) => self.keys.insert(key, lease),
@@ -285,6 +288,7 @@ impl Writer {
         } else {
             self.rng.between(0, 3_000)
         };
+
         let mut value = format!("{number} ").into_bytes();
         value.extend(bramble_bench::value(number as u64, len as usize));
         value.into()
@@ -349,6 +353,7 @@ impl Writer {
                 return self.put(0);
             }
         }
+
         let gone = self.keys.keys().find(|name| !effects.contains_key(*name)).cloned();
         if let Some(name) = gone.filter(|_| self.rng.percent(50)) {
             let delete = pb::DeleteRangeRequest { key: name.clone().into(), ..Default::default() };
@@ -367,6 +372,7 @@ impl Writer {
             promises.leases.open.insert(id);
             id
         };
+
         self.wire.lease().lease_grant(pb::LeaseGrantRequest { ttl: LEASE_TTL, id }).await?;
         let leases = &mut lock(&self.promises).leases;
         leases.open.remove(&id);

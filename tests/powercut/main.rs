@@ -56,21 +56,25 @@ async fn nothing_acknowledged_is_lost(options: CardOptions, mounts: &[&str], usu
             lab.new_card(mounts[(lab.tally.cards as usize) % mounts.len()]);
             println!("{name}: {} cuts, {} acknowledged writes", lab.tally.cuts, lab.tally.acknowledged);
         }
+
         // This includes the very first start.
         while lab.rng.percent(30) {
             lab.cut_while_starting();
         }
+
         match lab.start_and_check().await {
             Ok((server, findings)) if findings == Findings::default() => lab.cut_under_load(server).await,
             Ok((_, findings)) => violated(&lab, &format!("{findings:?}")),
             Err(wrong) => violated(&lab, &wrong),
         }
     }
+
     match lab.start_and_check().await {
         Ok((_, findings)) if findings == Findings::default() => println!("{name}: {}", lab.tally),
         Ok((_, findings)) => violated(&lab, &format!("{findings:?}")),
         Err(wrong) => violated(&lab, &wrong),
     }
+
     assert!(lab.tally.acknowledged > lab.tally.cuts, "hardly anything was written: {}", lab.tally);
     // About half of them find some; a short run may have fewer by chance.
     assert!(lab.tally.dirty_cuts() * 6 + 10 > lab.tally.cuts, "cuts find nothing unflushed: {}", lab.tally);
@@ -102,6 +106,7 @@ async fn a_card_that_lies_is_caught() {
         lab.card.cut(Cut::Drop, 1).expect("the image can be written");
         server.kill();
         assert!(lab.load.end(tasks).await > 0, "nothing was acknowledged");
+
         lab.card.lie(false);
         lab.card.power_on().expect("what was flushed before is whole");
         let (_, findings) = lab.start_and_check().await.expect("what was flushed before is whole");

@@ -32,6 +32,7 @@ pub async fn read(wire: &Wire, since: i64) -> Result<ServerData, String> {
     if answer.count != answer.kvs.len() as i64 {
         return Err(format!("{} keys are counted and {} shown", answer.count, answer.kvs.len()));
     }
+
     let keys = answer.kvs.into_iter().map(|kv| {
         let create_revision = kv.create_revision;
         let mod_revision = kv.mod_revision;
@@ -44,6 +45,7 @@ pub async fn read(wire: &Wire, since: i64) -> Result<ServerData, String> {
         };
         (name(&kv.key), kept)
     });
+
     let keys = keys.collect();
     let history = tokio::time::timeout(READ_WITHIN, history(wire, since, head)).await;
     let history = history.map_err(|_| format!("history from {since} to {head} is not shown in time"))??;
@@ -56,6 +58,7 @@ async fn history(wire: &Wire, since: i64, head: i64) -> Result<BTreeMap<i64, Eff
     if since >= head {
         return Ok(history);
     }
+
     let create = pb::WatchCreateRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -66,6 +69,7 @@ async fn history(wire: &Wire, since: i64, head: i64) -> Result<BTreeMap<i64, Eff
     // The request stream must stay open as long as responses are needed.
     let requests = tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
     let mut answers = wire.watch().watch(requests).await.map_err(failed("a watch"))?.into_inner();
+
     while !history.contains_key(&head) {
         let answer = answers.message().await.map_err(failed("a watch"))?.ok_or("a watch ended")?;
         if answer.canceled {

@@ -62,6 +62,7 @@ impl Bench {
             let noise: String = (0..40).map(|_| format!("{:016x}", rng.next_u64())).collect();
             store.put(format!("key/{key}"), format!("{number} {noise}")).expect("the disk works");
         }
+
         let mut image = std::fs::File::create(self.image(number)).expect("made");
         ImageExport::of(store.view(), Label::default()).write_to(&mut image).expect("readable");
         let mut snapshot = std::fs::File::create(self.snapshot(number)).expect("made");
@@ -96,6 +97,7 @@ impl Bench {
         if !dir.exists() {
             return State::Nothing;
         }
+
         let copied = Command::new("cp").args(["-a", "--sparse=always"]).arg(dir).arg(&copy).status();
         assert!(copied.is_ok_and(|status| status.success()), "cp is a part of coreutils");
         let found = match Embedded::open(&copy, EmbeddedOptions::default()) {
@@ -126,10 +128,12 @@ impl Bench {
             self.rng.below(calls as usize) as u64
         };
         self.card.cut_at(after, *self.rng.pick(&CUTS), self.rng.next_u64());
+
         let output = command.output().expect("it runs");
         if self.card.powered() {
             self.card.cut(*self.rng.pick(&CUTS), self.rng.next_u64()).expect("the image can be written");
         }
+
         self.card.power_on().unwrap_or_else(|error| panic!("after call {after}: {error}"));
         assert!(output.status.success() || one_error(&output), "{output:?}");
         output.status.success()
@@ -171,6 +175,7 @@ fn state_of(store: &Embedded) -> State {
         assert!((1..KEYS).all(|key| value(key).is_none()), "a mixture");
         return State::Nothing;
     };
+
     let found: u64 = number(&first).expect("a number");
     let same = |key: u64| value(key).is_some_and(|value| number(&value) == Some(found));
     assert!((0..KEYS).all(same), "a mixture");
@@ -202,6 +207,7 @@ fn a_cut_restore_leaves_the_old_store_or_the_new_one() {
     done(&mut bench.restore(0));
     let calls = bench.calls(&mut bench.restore(0));
     bench.take_kept();
+
     let cuts = cuts_wanted(40);
     let mut replaced = 0;
     for cut in 1..=cuts {
@@ -211,12 +217,14 @@ fn a_cut_restore_leaves_the_old_store_or_the_new_one() {
             // Opening the store marks it as used.
             drop(Embedded::open(bench.data(), EmbeddedOptions::default()).expect("it is whole"));
         }
+
         let said_done = bench.cut_during(&mut bench.restore(cut % 2), calls);
         let found = bench.state(&bench.data());
         assert!(found == new || (found == old && !said_done), "cut {cut}: {found:?}, done: {said_done}");
         replaced += u64::from(found == new);
         done(&mut bench.restore(cut % 2));
         assert_eq!(bench.state(&bench.data()), new, "cut {cut}");
+
         let kept = bench.take_kept();
         let wanted = if found == new { vec![old, new] } else { vec![old] };
         assert_eq!(kept, wanted, "cut {cut}: what was replaced is kept");
@@ -230,6 +238,7 @@ fn an_interrupted_import_starts_again() {
     let calls = bench.calls(&mut bench.import(0));
     let cuts = cuts_wanted(20);
     let mut parts = 0;
+
     for cut in 1..=cuts {
         bench.remove(&bench.data());
         let said_done = bench.cut_during(&mut bench.import(cut % 2), calls);
@@ -253,6 +262,7 @@ fn a_cut_start_on_etcds_files_keeps_both_states() {
     let data = bench.data();
     let mut restore = Command::new(etcdutl);
     done(restore.args(["snapshot", "restore"]).arg(bench.snapshot(1)).arg("--data-dir").arg(&restored));
+
     let prepare = |bench: &Bench| {
         done(&mut bench.restore(0));
         // etcd's files are only read, and its preallocated log would fill the card.
@@ -260,23 +270,28 @@ fn a_cut_start_on_etcds_files_keeps_both_states() {
         std::fs::File::open(&data).and_then(|dir| dir.sync_all()).expect("synced");
         bench.card.counts().writes + bench.card.counts().flushes
     };
+
     let server = || Setup::bramble().data_dir(&data).arg("--media=ssd");
     let before = prepare(&bench);
     drop(server().start());
     let calls = bench.card.counts().writes + bench.card.counts().flushes - before;
+
     for cut in 1..=cuts_wanted(12) {
         bench.remove(&data);
         prepare(&bench);
         let after = bench.rng.below(calls as usize) as u64;
         bench.card.cut_at(after, *bench.rng.pick(&CUTS), bench.rng.next_u64());
+
         let mut starting = server().spawn();
         while bench.card.powered() && starting.alive() && !starting.log().contains("ready to serve") {
             std::thread::sleep(Duration::from_millis(5));
         }
+
         drop(starting);
         if bench.card.powered() {
             bench.card.cut(*bench.rng.pick(&CUTS), bench.rng.next_u64()).expect("the image can be written");
         }
+
         bench.card.power_on().unwrap_or_else(|error| panic!("after call {after}: {error}"));
         let what = format!("cut {cut}, after call {after} of {calls}");
         let mut again = server().start();
@@ -285,6 +300,7 @@ fn a_cut_start_on_etcds_files_keeps_both_states() {
             done(get.args(["--endpoints", &again.url, "get", "--prefix", "key/", "--print-value-only"]));
         let is_new = |line: &&[u8]| line.starts_with(b"1 ");
         assert!(values.stdout.split(|byte| *byte == b'\n').filter(is_new).count() as u64 >= KEYS, "{what}");
+
         again.terminate(Duration::from_secs(30)).expect("it stops");
         assert_eq!(bench.state(&data.join("aside-1")), State::Whole(0), "{what}");
         assert!(!data.join("aside-2").exists(), "{what}");
@@ -302,10 +318,12 @@ fn an_interrupted_save_leaves_the_old_or_the_new_snapshot() {
         command.args(["--endpoints", &member.url, "snapshot", "save"]).arg(&file);
         command
     };
+
     let yesterday = std::fs::read(bench.image(0)).expect("made");
     let calls = bench.calls(&mut save());
     let cuts = cuts_wanted(20);
     let mut new = 0;
+
     for cut in 1..=cuts {
         std::fs::copy(bench.image(0), &file).expect("copied");
         std::fs::File::open(&file).and_then(|file| file.sync_all()).expect("synced");
@@ -328,16 +346,19 @@ fn a_card_that_fails_or_is_full_keeps_its_store() {
     done(&mut bench.restore(0));
     let calls = bench.calls(&mut bench.restore(0));
     bench.take_kept();
+
     for round in 0..12 {
         let call = if round % 2 == 0 { Call::Write } else { Call::Flush };
         let errno = if round % 4 < 2 { Errno::Eio } else { Errno::Enospc };
         let after = bench.rng.below(calls as usize / 2) as u64;
         bench.card.fail(Some(Fault { call, after, errno, for_ever: round % 3 == 0 }));
+
         let output = bench.restore(1).output().expect("it runs");
         bench.card.fail(None);
         bench.card.unplug().and_then(|()| bench.card.plug_in()).expect("the file system is whole");
         let found = bench.state(&bench.data());
         assert!(output.status.success() || one_error(&output), "{output:?}");
+
         // Once the new store is committed, either store may be there after a failure, and the message says so.
         let folder = "cannot finish installing the new store";
         let is_right = match found {
@@ -347,6 +368,7 @@ fn a_card_that_fails_or_is_full_keeps_its_store() {
             }
             _ => false,
         };
+
         assert!(is_right, "round {round}: {found:?}, {output:?}");
         done(&mut bench.restore(0));
         assert_eq!(bench.state(&bench.data()), State::Whole(0));
@@ -360,10 +382,12 @@ fn full(bench: &Bench) {
     let mut written = std::fs::File::create(&filler).expect("made");
     let error = std::io::copy(&mut std::io::repeat(7), &mut written).expect_err("it is full");
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+
     drop(written);
     let output = bench.restore(1).output().expect("it runs");
     let message = String::from_utf8_lossy(&output.stderr).to_lowercase();
     assert!(one_error(&output) && message.contains("no space left"), "{output:?}");
+
     std::fs::remove_file(filler).expect("removed");
     // ext4 frees the space with the next journal entry.
     std::fs::File::open(bench.card.files()).and_then(|dir| dir.sync_all()).expect("synced");

@@ -69,6 +69,7 @@ async fn a_stalled_card_delays_writes_and_fails_no_health_check() {
     let address = server.address();
     let wire = Wire::connect(&server.url).await;
     let before = leaders(address);
+
     for stall in STALLS {
         let deadline = Instant::now() + SEEN_WITHIN;
         let mut seen = false;
@@ -77,6 +78,7 @@ async fn a_stalled_card_delays_writes_and_fails_no_health_check() {
             for _ in 0..3 {
                 lab.load.write_once(&server.url).await.expect("the disk is well");
             }
+
             let end = lab.card.stall(stall);
             let write = async {
                 let within = stall + times::promised(GOES_ON_WITHIN);
@@ -84,12 +86,14 @@ async fn a_stalled_card_delays_writes_and_fails_no_health_check() {
                 write.await.expect("the card works again").expect("a stall is no failure");
                 Instant::now()
             };
+
             let (answered, asked) = tokio::join!(write, all_is_well(address, &wire, stall, end));
             assert!(answered >= end, "acknowledged {:?} before the card had answered", end - answered);
             println!("{stall:?}: {asked} rounds, the write was answered {:?} after its end", answered - end);
             seen = asked > 0;
         }
     }
+
     assert_eq!(leaders(address), before, "a stall is no reason for an election");
     assert!(!server.log().contains("health check failed"), "{}", server.log());
     server.kill();

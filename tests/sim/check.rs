@@ -45,12 +45,15 @@ pub fn check(
         let late = LATE.late + recorded.leaderless_s * SECOND;
         violations.extend(lease::check(&history, &log, Bounds { late }));
     }
+
     if let Some(first) = violations.first() {
         return Err(format!("{:?}, one of {}: {}", first.property, violations.len(), first.text));
     }
+
     for call in &recorded.calls {
         for_want_of_room(call, short, &led)?;
     }
+
     let leases = Leases::new(&recorded.calls, lives);
     leases.check(&log)?;
     Ok(findings(&history, &log, &leases))

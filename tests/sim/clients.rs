@@ -110,6 +110,7 @@ impl SimClient {
         let length =
             if self.rng.chance(self.large_percent) { self.rng.below(12_000) } else { self.rng.below(60) };
         let mut letters = ((self.number as u64 + 1) << 32) | self.written;
+
         // Random letters, which the log cannot compress: it has to fill up.
         let letter = |_| {
             letters ^= letters << 13;
@@ -199,6 +200,7 @@ pub async fn ask(shared: &Shared, number: usize, client: &Client, op: Op, patien
             Outcome::Open
         }
     };
+
     invariants.note(format_args!("client {number} gets {}", Brief(&outcome)));
     if let Outcome::Answered(reply, revision) = &outcome {
         if *revision > invariants.revision() {
@@ -207,6 +209,7 @@ pub async fn ask(shared: &Shared, number: usize, client: &Client, op: Op, patien
                 invariants.revision()
             ));
         }
+
         // A member answers these from its own state, which may be an older one.
         let local =
             matches!(op, Op::Range(_, Consistency::Serializable) | Op::KeepAlive(_) | Op::TimeToLive(_));
@@ -214,10 +217,12 @@ pub async fn ask(shared: &Shared, number: usize, client: &Client, op: Op, patien
             invariants
                 .violated(format_args!("{op:?} was answered at {revision}, and {known} was known before"));
         }
+
         if matches!(reply, Reply::Put(_) | Reply::Delete(_) | Reply::Txn(_) | Reply::Granted(_)) {
             registry.acknowledged(invariants, *revision);
         }
     }
+
     count(invariants, &op, &outcome);
     recorder.end(call, outcome.clone(), invariants.moment());
     outcome
@@ -228,6 +233,7 @@ async fn carry_out(client: &Client, op: &Op) -> Result<(Reply, i64), Error> {
     fn with<T, R>(reply: impl FnOnce(T) -> R) -> impl FnOnce(Answer<T>) -> (R, i64) {
         move |answer| (reply(answer.body), answer.header.revision)
     }
+
     match op.clone() {
         Op::Put(request) => client.put(&anyone, request).await.map(with(Reply::Put)),
         Op::Delete(request) => client.delete(&anyone, request).await.map(with(Reply::Delete)),
@@ -266,6 +272,7 @@ impl<T: fmt::Debug> fmt::Display for Brief<T> {
                 if self.0.len() > 300 { Err(fmt::Error) } else { Ok(()) }
             }
         }
+
         let mut start = Start(String::new());
         // The only possible error is that the limit was reached.
         let _ = fmt::write(&mut start, format_args!("{:?}", self.0));
@@ -285,6 +292,7 @@ fn count(invariants: &Invariants, op: &Op, outcome: &Outcome) {
         }
         _ => {}
     }
+
     match (op, outcome) {
         (Op::Compact { physical, .. }, Outcome::Answered(..)) => {
             invariants.hit(if *physical { "physical compaction" } else { "compaction" });

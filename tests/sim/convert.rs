@@ -30,11 +30,13 @@ pub fn history(recorded: &record::History, truth: &Truth, led: Vec<Time>) -> Res
                 Outcome::Answered(Answer { revision: *revision, body: body(reply, *revision)? })
             }
         };
+
         let client = call.client;
         let began = call.began;
         let ended = call.ended;
         history.calls.push(Call { client, began, ended, request, outcome });
     }
+
     // First, since the checkers believe the first watch.
     history.watches.push(truth_watch(truth, recorded.known));
     history.watches.extend(recorded.watches.iter().cloned());
@@ -55,6 +57,7 @@ fn truth_watch(truth: &Truth, known: i64) -> Watch {
             what: What::Events { events, more: false },
         });
     }
+
     messages.push(Message { at: last + 1, revision: known.max(truth.revision()), what: What::Progress });
     let keys = Span::all();
     let start = 1;
@@ -133,6 +136,7 @@ fn compare(compare: &store::Compare) -> Compare {
         store::CompareTarget::Value(given) => Target::Value(given.clone()),
         store::CompareTarget::Lease(given) => Target::Lease(given.0),
     };
+
     let relation = match compare.result {
         store::CompareResult::Equal => Relation::Equal,
         store::CompareResult::Greater => Relation::Greater,
@@ -164,6 +168,7 @@ fn body(reply: &Reply, revision: i64) -> Result<Body, String> {
         Reply::Granted(ttl_s) => Body::Granted(*ttl_s),
         Reply::KeptAlive(ttl_s) => Body::KeptAlive(*ttl_s),
     };
+
     // Ranges before the first change of a transaction carry the revision before it, those after it the new
     // one.
     let changes = inner.iter().position(|(_, changed)| *changed).unwrap_or(0);

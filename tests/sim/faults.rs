@@ -87,6 +87,7 @@ impl FaultPlan {
         let wrong_clock = on();
         let lulls = on();
         let full = on();
+
         FaultPlan {
             faults: 5 + rng.below(20),
             cuts,

@@ -48,6 +48,7 @@ pub async fn heal(world: &mut World, life: Life, mut clients: JoinSet<()>, watch
             world.shared.invariants.violated(format_args!("a client panicked: {panicked}"));
         }
     }
+
     counts_rightly(world, &life).await;
     seals(world, &life).await;
     life
@@ -108,6 +109,7 @@ async fn leases_end(world: &World, life: &Life) {
     let ttl = Duration::from_secs(2);
     answered(world, life, Op::Grant { id, ttl_s: 2 }).await;
     answered(world, life, put("leased".into(), id)).await;
+
     let gone = || {
         invariants.with_truth(|truth| {
             let changes = truth.moments.values().rev().flat_map(|moment| &moment.changes);
@@ -127,12 +129,14 @@ async fn counts_rightly(world: &World, life: &Life) {
     let nothing = || KINDS.iter().all(|kind| node.usage(*kind).used == 0);
     until(invariants, "clients' memory is freed", Duration::from_secs(5), nothing).await;
     sleep(Duration::from_secs(10)).await;
+
     let Reply::Range(all) =
         answered(world, life, Op::Range(RangeRequest::new(everything()), Default::default())).await
     else {
         return;
     };
     let metrics = node.metrics_text();
+
     let right = [
         ("etcd_debugging_mvcc_keys_total", all.count),
         ("etcd_debugging_mvcc_current_revision", invariants.revision()),
@@ -142,12 +146,14 @@ async fn counts_rightly(world: &World, life: &Life) {
         ("etcd_server_proposals_pending", 0),
         ("bramble_proposals_in_flight_bytes", 0),
     ];
+
     for (name, value) in right {
         let gauge = gauge(&metrics, name);
         if gauge != Some(value) {
             invariants.violated(format_args!("{name} is {gauge:?}, and should be {value}"));
         }
     }
+
     if gauge(&metrics, "bramble_flushes_total{cause=\"engine\"}") > Some(0) {
         invariants.hit("engine flushed");
     }
@@ -179,6 +185,7 @@ async fn seals(world: &World, life: &Life) {
     if counts().syncs == before.syncs {
         world.shared.invariants.violated(format_args!("an idle log is not sealed after {IDLE:?}"));
     }
+
     world.shared.invariants.hit("log sealed when idle");
     let sealed = counts();
     for _ in 0..LEFT_ALONE.as_secs() / LOOKED_AT_EVERY.as_secs() {
@@ -186,6 +193,7 @@ async fn seals(world: &World, life: &Life) {
         answered(world, life, Op::Range(RangeRequest::new(everything()), Default::default())).await;
         let _ = life.node.metrics_text();
     }
+
     if counts() != sealed {
         let now = counts();
         world.shared.invariants.violated(format_args!("an idle member writes: {sealed:?}, then {now:?}"));

@@ -230,6 +230,7 @@ impl Invariants {
         } else {
             seen.short_of_space.insert(who)
         };
+
         let enough = seen.short_of_space.is_empty();
         match seen.short.last_mut().filter(|(_, ended)| *ended == NEVER) {
             Some(short) if enough => short.1 = at,
@@ -362,11 +363,13 @@ impl Seen {
                 new => Err(format!("member {who}: {new} rows came without an entry")),
             };
         }
+
         running.revision = self.truth.look(&view, running.revision, when)?;
         self.note(now, format_args!("applied at {who} {applied:?}, {}", running.revision), verbose);
         let revision = view.get(Family::Idx, b"mrevision").map_err(|fatal| fatal.to_string())?;
         let applied_at = numbers(applied.as_ref());
         let revision = numbers(revision.as_ref());
+
         if let [term, index] = applied_at[..] {
             let position = (term, revision.first().copied().unwrap_or(0));
             let first = *self.positions.entry(index).or_insert(position);

@@ -71,6 +71,7 @@ impl<'a> Leases<'a> {
                 self.may_have_ended(LeaseId(lease), change.seen)?;
             }
         }
+
         for call in self.calls {
             let gone = missing(call);
             let ended: Vec<_> = gone.iter().map(|id| self.may_have_ended(*id, call.ended)).collect();
@@ -87,6 +88,7 @@ impl<'a> Leases<'a> {
         if !lease.granted || lease.revoke.is_some_and(|began| began <= at) {
             return Ok(());
         }
+
         let before = lease.renewals.iter().filter(|(_, ended)| *ended <= at);
         let renewed = before.map(|(began, _)| *began).max().unwrap_or(0);
         // It ended in any run since the last renewal that was long enough.

@@ -79,6 +79,7 @@ impl Machine {
             keep_free_bytes: KEPT_FREE_BYTES,
             ..LogOptions::default()
         };
+
         let watch = rng.chance(50).then(|| HubOptions {
             stream_bytes_max: 1 << (10 + rng.below(6)),
             stream_bytes_min: 1 << 10,
@@ -89,6 +90,7 @@ impl Machine {
         let disk = SimDisk::new(seed);
         let engine = Mem::new();
         let latency = Arc::new(Mutex::new(latency));
+
         Machine {
             disk,
             engine,
@@ -110,6 +112,7 @@ impl Machine {
         let (log, recovered) = open_log(survivor, &self.log).ok()?;
         let last = recovered.last.map_or(0, |last| last.index);
         let usage = log.usage();
+
         Some(Recovery {
             replayed: last.saturating_sub(applied.map_or(0, |applied| applied.index)),
             torn: recovered.torn_frames > 0,
@@ -125,6 +128,7 @@ impl Machine {
         if !self.left_behind {
             self.invariants.started(self.number(), self.engine.clone());
         }
+
         let medium = self.medium();
         let threads = SimThreads { handle: Handle::current(), invariants: self.invariants.clone() };
         let mut config = Config {
@@ -132,9 +136,11 @@ impl Machine {
             auto_compaction: Some(AutoCompaction::Revision(0)),
             ..Config::default()
         };
+
         if let Some(setup) = &self.setup {
             setup.configure(&mut config);
         }
+
         let mut builder = Builder::default()
             .config(config)
             .data_dir(DATA)
@@ -145,6 +151,7 @@ impl Machine {
             .calendar(Arc::new(SimCalendar(self.invariants.clone())))
             .entropy(Arc::new(SimEntropy::new(self.rng.number())))
             .threads(Arc::new(threads));
+
         // A small history and short queues make watchers fall behind often, and rarely for long.
         if let Some(options) = self.watch {
             builder = builder.watch(options);
@@ -186,6 +193,7 @@ impl Machine {
         load(&image, &self.engine, Given::default()).expect("an empty engine");
         let (mut writer, _) = store::open(self.engine.clone()).expect("a state");
         writer.prepare_flush().and_then(|_| writer.flusher().flush()).expect("an engine in memory");
+
         let _dir =
             DataDir::open(Arc::new(self.disk.clone()), Path::new(DATA), Ids::UNCLAIMED).expect("a new disk");
         let (mut log, _) = open_log(self.disk.clone(), &self.log).expect("a new disk");
@@ -247,6 +255,7 @@ impl Machine {
             (true, false) => drop(self.disk.power_on()),
             (false, _) => self.disk.kill(),
         }
+
         self.unplug();
         life.node.shutdown().await;
         self.invariants.stopped(self.number());

@@ -114,15 +114,18 @@ fn main() {
     if let Some(which) = which(WORLD) {
         return live(which, env::var_os(TRACE).is_some());
     }
+
     // Understands the arguments that `cargo test` passes to a test binary.
     let words: Vec<_> = env::args().skip(1).collect();
     if words.iter().any(|word| word == "--list") {
         return println!("sim: test");
     }
+
     let names: Vec<_> = words.iter().filter(|word| !word.starts_with('-')).collect();
     if !names.is_empty() && !names.iter().any(|name| "sim".contains(name.as_str())) {
         return;
     }
+
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
@@ -141,6 +144,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         let levels = Targets::new().with_default(Level::DEBUG).with_target("openraft", raft);
         layer.with_filter(levels)
     });
+
     tracing_subscriber::registry().with(full_log::layer()).with(printing).init();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");

@@ -44,6 +44,7 @@ impl Medium {
         let time = if latency.rng.chance(5) { latency.rng.below(most + 1) } else { quick };
         let stall = latency.stall.take();
         drop(latency);
+
         if let Some(stall) = stall {
             self.invariants.hit("disk stalled");
             pass(stall);

@@ -53,6 +53,7 @@ pub fn many(asked: [Option<u64>; 6]) {
         (Kind::Witness, witnessed, coverage::WITH_WITNESS),
         (Kind::Hour, hours, coverage::IN_STALLS),
     ];
+
     for (kind, seeds, required) in kinds {
         if seeds > 0 {
             some(kind, seeds, required);
@@ -74,6 +75,7 @@ fn some(kind: Kind, seeds: u64, required: &[&str]) {
     let mut reached = BTreeMap::new();
     let mut sums = BTreeMap::new();
     let mut never = Vec::new();
+
     for batch in 1..=LENGTH_MAX {
         worlds += next.len();
         for (which, report) in live_all(next) {
@@ -82,12 +84,14 @@ fn some(kind: Kind, seeds: u64, required: &[&str]) {
             add(&mut reached, &report.reached);
             add(&mut sums, &report.numbers);
         }
+
         never = required.iter().filter(|what| !reached.contains_key(**what)).collect();
         if never.is_empty() {
             break;
         }
         next = fresh(batch).collect();
     }
+
     println!(
         "{worlds} worlds of the kind {kind:?}, {} seeds, in {:?}: {sums:?}",
         hashes.len(),
@@ -126,6 +130,7 @@ fn live_all(seeds: Vec<WorldId>) -> Vec<(WorldId, WorldReport)> {
         }
         outputs
     };
+
     let outputs: Vec<_> = thread::scope(|scope| {
         let processors = thread::available_parallelism().map_or(1, usize::from);
         let threads: Vec<_> = (0..processors).map(|_| scope.spawn(live_some)).collect();
@@ -142,6 +147,7 @@ fn read_report(seed: WorldId, output: &Output) -> WorldReport {
         "{text}\nseed {seed} fails ({}); BRAMBLE_SIM_SEED={seed} shows its whole trace",
         output.status
     );
+
     let mut report = WorldReport { reached: BTreeMap::new(), numbers: BTreeMap::new(), hash: String::new() };
     for line in text.lines() {
         let words: Vec<_> = line.splitn(3, ' ').collect();

@@ -107,10 +107,12 @@ async fn drive(actor: Arc<Actor>, invariants: Arc<Invariants>) {
         if let Some(pause) = invariants.preemption() {
             sleep(pause).await;
         }
+
         let held = *HELD.lock().expect("one thread runs at a time");
         if let Some((_, until)) = held.filter(|(name, _)| *name == actor.name) {
             tokio::time::sleep_until(until).await;
         }
+
         invariants.turn_begins(actor.name, woken);
         let word = actor.turn(woken);
         invariants.turn_ended(actor.name);

@@ -47,10 +47,12 @@ impl Truth {
                 self.is_known(main, &change)?;
                 continue;
             }
+
             let newest = self.revision();
             if main > newest + 1 {
                 return Err(format!("revision {main} follows {newest}"));
             }
+
             let moment = self.moments.entry(main).or_insert(Moment { changes: Vec::new(), at: now });
             if change.sub != moment.changes.len() as i64 {
                 return Err(format!("change {} of revision {main} is missing", moment.changes.len()));
@@ -74,9 +76,11 @@ impl Truth {
         for (main, change) in rows_from(view, 0)? {
             there.entry(main).or_default().push(change);
         }
+
         for (main, changes) in &there {
             changes.iter().try_for_each(|change| self.is_known(*main, change))?;
         }
+
         let mut kept = self.moments.range(floor + 1..);
         let lost = kept.find(|(main, moment)| {
             there.get(main).is_none_or(|changes| changes.len() != moment.changes.len())
@@ -94,6 +98,7 @@ pub fn rows_from(view: &MemView, main: i64) -> Result<Vec<(i64, Change)>, String
     let mut rows = Vec::new();
     let fatal = |fatal: bramble_store::error::Fatal| fatal.to_string();
     cursor.seek(&main.to_be_bytes()).map_err(fatal)?;
+
     while let Some((row, value)) = cursor.row() {
         let main = number(row, 0)?;
         let sub = number(row, 8)?;

@@ -85,11 +85,13 @@ impl Watcher {
             prev_kv: self.rng.chance(50),
             ..WatchCreate::new(self.range.clone())
         };
+
         self.state = SyncState::Starting;
         let asked_at = self.shared.invariants.revision();
         if self.next > 0 && self.next <= asked_at {
             self.shared.invariants.hit("watcher began in the past");
         }
+
         let watch = Watch {
             client: self.number as u32,
             began: self.shared.invariants.moment(),
@@ -101,9 +103,11 @@ impl Watcher {
             fragment: create.fragment,
             messages: Vec::new(),
         };
+
         if stream.create(create).await.is_err() {
             return End::Stream;
         }
+
         let place = {
             let mut history = self.shared.recorder.history();
             history.watches.push(watch);
@@ -121,6 +125,7 @@ impl Watcher {
             if self.rng.chance(10) && stream.progress().await.is_err() {
                 return End::Stream;
             }
+
             let response = match timeout(Duration::from_millis(500), stream.next()).await {
                 Ok(Some(Ok(response))) => response,
                 Ok(_) => return End::Stream,
@@ -130,6 +135,7 @@ impl Watcher {
             if let Some(end) = self.take(response, place) {
                 return end;
             }
+
             bored_after = bored_after.saturating_sub(1);
             if bored_after == 0 && self.number > 0 {
                 return End::Bored;
@@ -149,21 +155,25 @@ impl Watcher {
         let revision = response.header.revision;
         let events = response.events.len();
         invariants.note(format_args!("watcher {number} gets {events} events at {revision}"));
+
         let there = invariants.revision();
         let newest = response.events.last().map_or(0, |event| event.kv.mod_revision).max(revision);
         if newest > there {
             invariants.violated(format_args!("watcher {number} gets {newest}, and there is {there}"));
         }
+
         let mut history = recorder.history();
         history.known = history.known.max(newest);
         let floor = history.floor;
         history.watches[place].messages.extend(convert::messages(invariants.moment(), &response));
+
         if response.created && !response.canceled {
             if self.next == 0 {
                 self.next = revision + 1;
             }
             return None;
         }
+
         if response.canceled {
             let at = response.compact_revision;
             let next = self.next;
@@ -174,10 +184,12 @@ impl Watcher {
             self.next = at;
             return Some(End::Cancelled);
         }
+
         if response.events.is_empty() {
             invariants.hit("progress notification");
             self.next = self.next.max(revision + 1);
         }
+
         if let Some(last) = response.events.last() {
             self.next = last.kv.mod_revision + 1;
             // A response from the history has the newest revision in its header, one with new events has

@@ -104,10 +104,12 @@ impl Registry {
         if !self.acknowledged.fetch_add(1, Ordering::SeqCst).is_multiple_of(LOOK_UP_ONE_IN) {
             return;
         }
+
         let quorum = self.quorum.load(Ordering::SeqCst);
         if quorum == 0 || self.open.lock().expect("one thread runs at a time").is_empty() {
             return;
         }
+
         let media = self.media.lock().expect("one thread runs at a time").clone();
         let there: Vec<_> = media
             .values()
@@ -141,6 +143,7 @@ pub async fn live(seed: u64, verbose: bool) {
     let plan = FaultPlan::draw(&mut rng);
     invariants.note(format_args!("plan {plan:?}"));
     shared.registry.quorum.store(1, Ordering::SeqCst);
+
     let machines = vec![Machine::new(seed, invariants.clone(), None)];
     let mut world = World { shared, machines, rng, plan };
     let slow_watchers = world.plan.slow_watchers;
@@ -162,6 +165,7 @@ pub fn spawn_clients(shared: &Shared, rng: &mut Rng, seed: u64, slow_watchers: b
     for number in 0..3 + rng.below(3) as usize {
         clients.spawn(SimClient::new(shared.clone(), number, seed, habits).live());
     }
+
     let watchers = 2 + rng.below(2) as usize;
     for number in 0..watchers {
         let slow = slow_watchers && number == 0;
@@ -261,6 +265,7 @@ impl World {
             if !may_die {
                 self.shared.invariants.violated(format_args!("the member ended without a fault: {why}"));
             }
+
             let powered = self.machines[0].disk.powered();
             let what =
                 if powered { "failed write or sync ended the member" } else { "power cut at a disk call" };
@@ -268,6 +273,7 @@ impl World {
             // It is unknown what a failed write left behind: treat it like a power failure.
             life = self.die(life, true).await;
         }
+
         if may_die {
             // Cancels planned faults that have not happened.
             self.machines[0].disk.cut_at_call(None);
@@ -291,6 +297,7 @@ impl World {
             if self.plan.cuts && self.rng.chance(20) {
                 machine.disk.cut_at_call(Some(machine.disk.calls() + 1 + self.rng.below(40)));
             }
+
             let planned = Instant::now();
             let started = machine.start().await;
             let failed = match started {
@@ -300,11 +307,13 @@ impl World {
                 },
                 Err(error) => error.to_string(),
             };
+
             let machine = &mut self.machines[0];
             self.shared.invariants.note(format_args!("no start, {:?} after: {failed}", planned.elapsed()));
             if machine.disk.powered() {
                 self.shared.invariants.violated(format_args!("the member does not start: {failed}"));
             }
+
             self.shared.invariants.hit("power cut during a start");
             self.shared.invariants.stopped(0);
             machine.disk.power_on();
@@ -317,6 +326,7 @@ impl World {
         let machine = &mut self.machines[0];
         let powered = machine.disk.powered();
         machine.disk.cut_at_call(None);
+
         match ready {
             Ok(()) if powered => {}
             Err(why) if powered => {
@@ -331,9 +341,11 @@ impl World {
                 return Err("it had no power when it was ready".into());
             }
         }
+
         if self.shared.invariants.is_short() {
             self.shared.invariants.hit("started without space");
         }
+
         self.shared.invariants.leader_elected();
         self.shared.invariants.compare(0, self.shared.recorder.history().floor);
         let log = machine.log_options();

@@ -24,6 +24,7 @@ fn the_tests_enable_no_more_features_than_a_plain_build() {
         twice.is_empty(),
         "the tests compile these again; add their features to tests/features: {twice:#?}"
     );
+
     // Without that crate, the comparison finds something.
     let alone = crates(&["--edges=no-dev", "--package=bramble-server"]);
     assert!(!alone.is_subset(&tested));

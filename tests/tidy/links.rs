@@ -22,6 +22,7 @@ fn trouble(source: &Source, link: &str) -> Option<&'static str> {
     if !path.is_empty() && !target.exists() {
         return Some("there is no such file");
     }
+
     let heading = heading?;
     let text = match path {
         "" => source.text.clone(),

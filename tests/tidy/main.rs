@@ -84,12 +84,14 @@ fn type_names(sources: &[Source]) -> Vec<String> {
         let is_product = of_product.iter().any(|folder| source.path.starts_with(folder));
         source.is_rust() && is_product && !source.is_generated()
     };
+
     let mut places: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for source in sources.iter().filter(product) {
         for name in source.defined_types() {
             places.entry(name).or_default().push(&source.path);
         }
     }
+
     let many = places.into_iter().filter(|(_, places)| places.len() > SAME_TYPE_NAME_MAX);
     many.map(|(name, places)| format!("{name} is the name of {} types: {}", places.len(), places.join(", ")))
         .collect()
@@ -183,6 +185,7 @@ fn planted_breaches_are_seen() {
         ("server/README.md", "# Here\n\nsee [that](#there)"),
         ("store/Cargo.toml", "[dependencies]\ntokio = \"1\""),
     ];
+
     for (path, text) in planted {
         let source = Source { path: path.to_string(), text: text.to_string() };
         assert!(!breaches_in(&[source]).is_empty(), "not seen: {text:?} in {path}");

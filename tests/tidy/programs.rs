@@ -29,6 +29,7 @@ fn every_test_file_belongs_to_a_test_program() {
             }
         }
     }
+
     let manifest = read("tests/Cargo.toml");
     for file in sources.iter().filter_map(|source| source.path.strip_prefix("tests/")) {
         let is_root = file.split_once('/').is_some_and(|(_, rest)| rest == "main.rs");

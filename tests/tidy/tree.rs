@@ -33,6 +33,7 @@ fn walk(dir: &Path, found: &mut Vec<Source>) {
         if ignored(&name) {
             continue;
         }
+
         if path.is_dir() {
             walk(&path, found);
         } else if KINDS.contains(&path.extension().map_or("", |kind| kind.to_str().unwrap_or("?"))) {
@@ -143,6 +144,7 @@ impl Source {
                 is_old |= line.starts_with("#[deprecated");
                 return None;
             }
+
             let earlier_name = std::mem::take(&mut is_old);
             let words = line.strip_prefix("pub").map_or(line, |rest| match rest.strip_prefix('(') {
                 Some(rest) => rest.split_once(')').map_or(rest, |(_, rest)| rest),
@@ -177,6 +179,7 @@ fn first_segments(text: &str) -> Vec<&str> {
     if !text.starts_with('{') {
         return first_word(text).into_iter().collect();
     }
+
     let mut segments = Vec::new();
     let mut depth = 0;
     for (at, mark) in text.match_indices(['{', '}', ',']) {

@@ -183,6 +183,7 @@ async fn parse_and_run() -> ExitCode {
         let format = matches.get_one("output").copied().unwrap_or(Format::Simple);
         return output_of(format).map_or_else(|code| code, |output| finish(result, output, format));
     }
+
     match CommandLine::from_arg_matches(&matches) {
         Ok(mut line) => {
             if connects(&line.command)
@@ -197,6 +198,7 @@ async fn parse_and_run() -> ExitCode {
                     return ExitCode::FAILURE;
                 }
             }
+
             // An explicit --data-dir selects the machine check, even if the environment sets endpoints.
             let names_directory = matches
                 .subcommand_matches("doctor")
@@ -206,6 +208,7 @@ async fn parse_and_run() -> ExitCode {
                 Some(ValueSource::EnvVariable) => !names_directory,
                 _ => false,
             };
+
             if let Command::Doctor(doctor) = &mut line.command {
                 doctor.is_machine_only = names_directory;
             }

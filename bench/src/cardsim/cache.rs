@@ -115,6 +115,7 @@ impl Cache {
         let write = self.oldest;
         self.oldest += 1;
         self.bytes -= extent.sectors as usize * SECTOR_BYTES;
+
         let take = |number| {
             let states = self.sectors.get_mut(&number)?;
             states.front().filter(|state| state.write == write)?;
@@ -139,6 +140,7 @@ impl Cache {
         self.oldest += self.writes.len() as u64;
         self.writes.clear();
         self.bytes = 0;
+
         let mut survivors = Vec::new();
         for piece in sectors.chunk_by(|(one, _), (next, _)| one / grain.sectors() == next / grain.sectors()) {
             let last = last_write(piece, cut, &torn, rng);

@@ -169,11 +169,13 @@ impl Card {
         for folder in ["fuse", "files"] {
             std::fs::create_dir(dir.path().join(folder)).map_err(doing(folder))?;
         }
+
         let timing = SharedTiming::default();
         let session = device::mount(medium.clone(), timing.clone(), &dir.path().join("fuse"));
         let session = Some(session.map_err(doing("FUSE"))?);
         let mut card = Card { medium, timing, options, session, loop_device: None, mounted: false, dir };
         card.format()?;
+
         // Starts the timing only now, so that formatting is fast and not counted.
         card.medium.lock().write_through(card.has_no_cache());
         *card.timing.lock() = card.options.preset.map(|preset| Timing::new(Model::new(preset)));
@@ -318,6 +320,7 @@ impl Card {
         let device = run("losetup", arguments.into_iter().chain([file.as_os_str()]))?;
         let name = device.trim_start_matches("/dev/").to_owned();
         self.loop_device = Some(device);
+
         // The kernel sends no flushes to a device without a write cache. It keeps this setting for the next user of the
         // loop device, so set it every time.
         let cache = if self.has_no_cache() { "write through" } else { "write back" };

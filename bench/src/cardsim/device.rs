@@ -58,6 +58,7 @@ impl Device {
         let (uid, gid) = owner();
         let blocks = size / 512;
         let blksize = 4096;
+
         FileAttr {
             ino,
             size,

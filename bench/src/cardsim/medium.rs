@@ -186,6 +186,7 @@ impl Medium {
         if !whole || offset + bytes.len() as u64 > self.bytes {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         self.counts.writes += 1;
         self.counts.written_bytes += bytes.len() as u64;
         self.cache.write(offset / SECTOR_BYTES as u64, sectors);
@@ -193,6 +194,7 @@ impl Medium {
             let all = self.cache.take_all();
             return self.settle(all);
         }
+
         while self.cache.bytes() > CACHE_BYTES_MAX {
             let oldest = self.cache.take_oldest();
             self.settle(oldest)?;
@@ -260,6 +262,7 @@ impl Medium {
                 }
             }
         }
+
         if !self.powered {
             return Err(Errno::Eio.into());
         }
@@ -273,6 +276,7 @@ impl Medium {
             fault.after -= 1;
             return None;
         }
+
         let Fault { errno, for_ever, .. } = *fault;
         if !for_ever {
             self.fault = None;
@@ -351,6 +355,7 @@ mod tests {
         assert_eq!(after(Cut::Keep, 1), newest);
         let mut reached = std::collections::BTreeSet::new();
         let mut torn = 0;
+
         for seed in 0..300 {
             let subset = after(Cut::Subset, seed);
             assert!(subset.iter().zip(newest).all(|(is, newest)| *is == newest || *is == 1), "{subset:?}");
@@ -363,11 +368,13 @@ mod tests {
                     _ => &[1],
                 }
             };
+
             assert!(old.iter().enumerate().all(|(sector, is)| had(sector).contains(is)), "{old:?}");
             let prefix = after(Cut::Prefix, seed);
             // If a sector of a write is there, all earlier writes are there.
             assert!(!prefix[2..10].contains(&3) || prefix[..2].iter().all(|is| *is != 1), "{prefix:?}");
             assert!(!prefix[..2].contains(&4) || prefix[2..10].iter().all(|is| *is == 3), "{prefix:?}");
+
             let tear = after(Cut::Tear, seed);
             assert!(tear[..2] == newest[..2] || tear[2..10] == newest[2..10], "one write: {tear:?}");
             torn += usize::from(tear != newest);
@@ -408,6 +415,7 @@ mod tests {
                 for fill in 1..4 {
                     write(&mut medium, 0, 16, fill);
                 }
+
                 medium.cut(cut, seed).expect("cut");
                 medium.power_on();
                 let sectors = sectors(&mut medium);
@@ -453,11 +461,13 @@ mod tests {
         medium.fail(Some(fault));
         write(&mut medium, 0, 1, 1);
         medium.flush().expect("only writes fail");
+
         let failed = medium.write(0, &[2; 512]).expect_err("the second write");
         assert_eq!(failed.raw_os_error(), Some(28));
         write(&mut medium, 0, 1, 3);
         medium.fail(Some(Fault { call: Call::Flush, after: 0, errno: Errno::Eio, for_ever: true }));
         assert!(medium.flush().is_err() && medium.flush().is_err());
+
         medium.flip(0, 1).expect("flipped");
         medium.cut(Cut::Drop, 1).expect("cut");
         medium.power_on();

@@ -76,6 +76,7 @@ pub async fn fill(channels: &[Channel], data: &Data, seed: u64) -> Result<(), St
             Ok::<_, Status>(())
         });
     }
+
     while let Some(done) = loaders.join_next().await {
         done.map_err(|panicked| Status::internal(panicked.to_string()))??;
     }
@@ -96,6 +97,7 @@ pub async fn create(
     let next = Arc::new(AtomicU64::new(0));
     let keys = data.keys;
     let mut loaders = JoinSet::new();
+
     for loader in 0..clients {
         let channels = dealt(channels, loader, clients);
         let next = next.clone();
@@ -111,6 +113,7 @@ pub async fn create(
             Ok::<_, Status>(())
         });
     }
+
     while let Some(done) = loaders.join_next().await {
         done.map_err(|panicked| Status::internal(panicked.to_string()))??;
     }
@@ -134,6 +137,7 @@ pub async fn run(channels: &[Channel], plan: &Plan) -> Result<Summary, Status> {
     for watcher in established {
         watchers.spawn(watcher.follow(times, stopped.clone(), acknowledged.clone()));
     }
+
     let mut clients = JoinSet::new();
     for number in 0..plan.clients {
         let channels = match plan.work {
@@ -144,6 +148,7 @@ pub async fn run(channels: &[Channel], plan: &Plan) -> Result<Summary, Status> {
         let client = Client::new(channels, plan.data.clone(), seed, acknowledged.clone());
         clients.spawn(work_through(client, plan.work, times, every * number / plan.clients));
     }
+
     let asked = gather(clients).await?;
     // Collects the events that are still under way. The watchers do not count events after the end.
     drop(stop);
@@ -197,6 +202,7 @@ async fn work_through(mut client: Client, work: Work, times: Course, offset: Dur
                 Err(status) => tally.failed(status.code()),
             }
         }
+
         if times.every.is_zero() {
             // Does not sleep until now: that would take until the next timer tick, up to a millisecond.
             due = answered;

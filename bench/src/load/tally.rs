@@ -180,6 +180,7 @@ mod tests {
         other.answered(Duration::from_secs(2), 10);
         other.failed(Code::Unavailable);
         one.add(&other);
+
         let summary = Summary::of(&one, &Tally::default(), Duration::from_secs(10));
         assert_eq!((summary.requests.count, summary.requests.per_s), (100, 10.0));
         assert_eq!(summary.requests.bytes_per_s, 100.0);

@@ -85,6 +85,7 @@ impl Watcher {
                 () = self.receive(times, &mut tally) => {}
             }
         }
+
         let Some(resource) = self.resource else { return tally };
         let expected = acknowledged.lock()[resource];
         while tally.is_well() && self.received.writes.count < expected.count {
@@ -99,6 +100,7 @@ impl Watcher {
                 break;
             }
         }
+
         if !self.received.matches(expected) {
             tally.failed(Code::DataLoss);
         }
@@ -166,6 +168,7 @@ mod tests {
             }
             received.matches(expected)
         };
+
         assert!(matches(&[5, 6, 8], "old"));
         assert!(!matches(&[5, 6, 8], ""));
         for wrong in [&[5, 8][..], &[5, 6, 6, 8], &[6, 5, 8], &[5, 7, 8]] {

@@ -113,6 +113,7 @@ impl Client {
             Work::Kubernetes => kubernetes::connection(kubernetes::resource(key), self.turn, connections),
             _ => self.turn % connections,
         };
+
         match work {
             Work::Put | Work::Watch { .. } => self.put(key).await,
             Work::Get => self.get(key, false).await,
@@ -164,6 +165,7 @@ impl Client {
         let get = || RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let mut revision =
             self.kv().range(get()).await?.get_ref().kvs.first().map_or(0, |kv| kv.mod_revision);
+
         loop {
             let failure = vec![RequestOp { request: Some(Op::RequestRange(get())) }];
             let txn = TxnRequest { failure, ..self.put_if(number, key.clone(), revision) };

@@ -49,6 +49,7 @@ fn generate() -> Result<[(&'static str, String); 3], rcgen::Error> {
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.distinguished_name.push(DnType::CommonName, "benchmark CA");
+
     let authority_pem = authority.self_signed(&authority_key)?.pem();
     let mut leaf = CertificateParams::new(["127.0.0.1".to_owned()])?;
     leaf.distinguished_name.push(DnType::CommonName, "benchmark");

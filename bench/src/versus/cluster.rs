@@ -137,6 +137,7 @@ impl Cluster {
         let other = self.connect((leads + 1) % SIZE).await?;
         let begun = Instant::now();
         self.members[leads].kill()?;
+
         let put = pb::PutRequest { key: "after".into(), value: "the leader".into(), ..Default::default() };
         while KvClient::new(other.clone()).put(put.clone()).await.is_err() {
             if begun.elapsed() > PATIENCE {
@@ -147,6 +148,7 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+
         let took = begun.elapsed();
         self.members[leads] = self.spawn(leads)?;
         self.members[leads].ready().await?;

@@ -108,6 +108,7 @@ impl Outcome {
             Some(Spread { median, least, most }) if least == most => format!("{median:.2}"),
             Some(Spread { median, least, most }) => format!("{median:.2} ({least:.2}–{most:.2})"),
         };
+
         let rivals = self.rivals();
         let bound = self.bound();
         let verdict = self.verdict();
@@ -146,6 +147,7 @@ mod tests {
                 .into_iter()
                 .for_each(|p50| report.add(LONE_PUT.name, rival, Figures::from([("p50 µs", p50)])));
         }
+
         report.add(PUTS.name, Rival::Bramble, Figures::from([("per s", 9.0)]));
         report.add(GETS.name, Rival::Bramble, Figures::from([("per s", 9.0)]));
         report.add(GETS.name, Rival::Etcd, Figures::from([("per s", 3.0)]));

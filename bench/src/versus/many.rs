@@ -53,6 +53,7 @@ impl ManyKeys {
         for _ in 0..CONNECTIONS {
             channels.push(server.connect().await?);
         }
+
         let begun = Instant::now();
         let keys = load::create(&channels, &data(self.keys, VALUE_BYTES), self.clients, self.within)
             .await
@@ -61,11 +62,13 @@ impl ManyKeys {
         let loaded = server.process_usage()?;
         drop(channels);
         at_rest(&io_counts, self.quiet, QUIET_WITHIN).await?;
+
         let settled = Sample::look(&server, io_counts()?, 0.0)?;
         let without_logs = file_bytes(folder, &LOGS)?;
         let server = server.restart(programs).await?;
         let first = server.process_usage()?;
         tokio::time::sleep(self.quiet).await;
+
         let mut figures = Figures::from([
             ("keys", keys as f64),
             ("load s", load_s),
@@ -74,6 +77,7 @@ impl ManyKeys {
             ("device B/put", (settled.asked - before.asked).bytes as f64 / keys as f64),
             ("restart ms", server.started_in.as_secs_f64() * 1e3),
         ]);
+
         figures.extend(memory_figures!(before.usage, ", empty"));
         figures.extend(memory_figures!(loaded, ", after the load"));
         figures.extend(memory_figures!(settled.usage, ", after the load, quiet"));

@@ -40,6 +40,7 @@ impl Report {
                 plots.push(Plot { file: format!("{file}.svg"), svg: plot::bars(&title, &groups)?, title });
             }
         }
+
         for scene in &self.scenes {
             let lines: Vec<Line> = scene.lines();
             if lines.iter().any(|line| !line.points.is_empty()) {
@@ -94,6 +95,7 @@ mod tests {
                 Measured { figures, curve: vec![(0.5, 1), (1.0, 3)] },
             );
         }
+
         report.add("idle", Rival::Bramble, Figures::from([("RSS MB", 20.0)]));
         let plots = report.plots("emulation").expect("plots");
         let files: Vec<_> = plots.iter().map(|plot| plot.file.as_str()).collect();

@@ -139,6 +139,7 @@ impl Report {
             let names: Vec<String> = rivals.keys().map(Column::to_string).chain(ratios).collect();
             let _ = writeln!(text, "### {scene}\n\n| {what} | {} |", names.join(" | "));
             let _ = writeln!(text, "|---|{}", "---|".repeat(names.len()));
+
             for name in figure_names(rivals) {
                 let spreads = rivals.values().map(|runs| Spread::of(runs, name).map(Spread::text));
                 let ratios = pairs.iter().map(|(ours, theirs)| {
@@ -148,6 +149,7 @@ impl Report {
                     spreads.chain(ratios).map(|cell| cell.unwrap_or("–".to_owned())).collect();
                 let _ = writeln!(text, "| {name} | {} |", cells.join(" | "));
             }
+
             for note in notes {
                 let _ = writeln!(text, "\n{note}");
             }
@@ -231,10 +233,12 @@ mod tests {
                 report.add("scene", rival, Figures::from([("per s", value)]));
             }
         }
+
         let text = report.markdown("board");
         assert!(text.contains("| board | Bramble | etcd | Bramble ÷ etcd |"), "{text}");
         assert!(text.contains("| per s | 20 (10–30) | 80 | 0.25 |"), "{text}");
         assert_eq!(report.json()["scene"]["Bramble"][1]["per s"], 10.0);
+
         let even = [1.0, 2.0, 4.0, 9.0].map(|value| Figures::from([("x", value)]));
         assert_eq!(Spread::of(&even, "x").map(|spread| spread.median), Some(3.0));
         assert_eq!(Spread::of(&even, "y"), None);
@@ -249,6 +253,7 @@ mod tests {
             Column { rival: Rival::Bramble, variant: "2".into() },
             Figures::from([("per s", 15.0)]),
         );
+
         report.note("scene", Rival::Kine, "no leases");
         let text = report.markdown("");
         assert!(

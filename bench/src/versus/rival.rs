@@ -72,6 +72,7 @@ fn member_flags(programs: &Programs, data: &Path, own: &Seat, all: &[Seat]) -> V
         format!("--initial-cluster={}", peers.join(",")),
         "--log-level=error".to_owned(),
     ];
+
     if let Some(tls) = &programs.tls {
         for side in ["", "peer-"] {
             flags.extend([

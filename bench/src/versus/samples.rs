@@ -86,6 +86,7 @@ impl Samples {
         let memory = self.points(|sample| mb(sample.usage.resident_bytes));
         let files = self.points(|sample| mb(sample.file_bytes));
         let most = |points: &[(f64, f64)]| points.iter().map(|point| point.1).fold(0.0, f64::max);
+
         let mut figures = Figures::from([
             ("RSS MB, most", most(&memory)),
             ("RSS MB, growth in the last half", growth_in_last_half(&memory)),
@@ -94,6 +95,7 @@ impl Samples {
             ("files MB, most", most(&files)),
             ("files MB, growth in the last half", growth_in_last_half(&files)),
         ]);
+
         figures.extend(memory_figures!(first.usage, ", start"));
         figures.extend(memory_figures!(last.usage, ", end"));
         figures
@@ -153,6 +155,7 @@ mod tests {
             std::os::unix::fs::FileExt::write_all_at(&file, &vec![7; bytes], 1 << 20).expect("written");
             file.sync_all().expect("synced");
         };
+
         file("engine/a", 40_960);
         file("log/b", 8192);
         let all = file_bytes(dir.path(), &[]);

@@ -92,6 +92,7 @@ impl Scene {
                 channels.push(server.connect().await?);
             }
         }
+
         if self.fill {
             load::fill(&channels, &self.data, 1).await.map_err(message)?;
         }
@@ -118,6 +119,7 @@ impl Scene {
             warm_up: Duration::ZERO,
             seed,
         };
+
         let servers = servers.as_ref();
         // Each client adds its number to the seed, so close seeds would repeat the values of the warm-up.
         load::run(channels, &plan(self.warm_up, 1 << 16)).await.map_err(message)?;
@@ -127,6 +129,7 @@ impl Scene {
         if !summary.failed.is_empty() || summary.requests.count == 0 {
             return Err(format!("{} on {}: {summary}", self.name, servers[0].rival.name()));
         }
+
         let mut figures = after.since(&before, summary.requests.count as f64);
         figures.extend([
             ("per s", summary.requests.per_s),
@@ -135,6 +138,7 @@ impl Scene {
             ("p99.9 µs", summary.requests.quantiles_us[3] as f64),
             ("max µs", summary.requests.max_us as f64),
         ]);
+
         if let Some(events) = &summary.events {
             figures.extend([("events/s", events.per_s), ("event p99 µs", events.quantiles_us[2] as f64)]);
         }
@@ -184,6 +188,7 @@ fn seen(servers: &[Running], device: Option<&Device>) -> Result<Seen, String> {
     let generator_cpu_s = process_usage(std::process::id()).map_err(message)?.cpu_s;
     let asked = device.map(Device::io_counts).transpose().map_err(message)?;
     let mut own = None;
+
     if let [server] = servers
         && server.has_own_counters()
     {
@@ -206,6 +211,7 @@ impl Seen {
         if let (Some(now), Some(then)) = (self.asked, before.asked) {
             figures.extend((now - then).figures(operations));
         }
+
         if let (Some((sums, ring_bytes)), Some((earlier, _))) = (self.own, before.own) {
             figures.extend(OWN.iter().zip(sums.iter().zip(earlier)).map(|((name, ..), (now, then))| {
                 let of = if name.ends_with("/op") { operations } else { 1.0 };

@@ -63,6 +63,7 @@ fn cpu_s(id: u32) -> io::Result<f64> {
     if error != 0 {
         return Err(io::Error::from_raw_os_error(error));
     }
+
     // SAFETY: the call writes only to `time`.
     if unsafe { libc::clock_gettime(clock, &raw mut time) } != 0 {
         return Err(io::Error::last_os_error());

@@ -18,6 +18,7 @@ fn main() -> io::Result<()> {
         save("rpc", &name, &input.byte(method as u8).byte(0).part(message).bytes)?;
         save("connection", &format!("h2-{name}"), &http2(path, message))?;
     }
+
     together(&calls)?;
     http1()?;
     gateway()?;
@@ -44,6 +45,7 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
         success: vec![op(Op::RequestPut(put.clone())), op(Op::RequestRange(range.clone()))],
         failure: vec![op(Op::RequestDeleteRange(delete.clone()))],
     };
+
     let nested = pb::TxnRequest { success: vec![op(Op::RequestTxn(txn.clone()))], ..Default::default() };
     let create =
         pb::WatchCreateRequest { key: "k".into(), start_revision: 1, prev_kv: true, ..Default::default() };
@@ -52,6 +54,7 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
     let permission = authpb::Permission { perm_type: 2, key: "a".into(), range_end: "z".into() };
     let grant = pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(permission) };
     let campaign = election::CampaignRequest { name: "e".into(), lease: 7, value: "v".into() };
+
     vec![
         ("/etcdserverpb.KV/Put", put.encode_to_vec()),
         ("/etcdserverpb.KV/Range", range.encode_to_vec()),
@@ -112,6 +115,7 @@ fn http2(path: &str, message: &[u8]) -> Vec<u8> {
         ("content-type", "application/grpc"),
         ("te", "trailers"),
     ];
+
     // Literals that are not indexed, in plain letters (RFC 7541, 6.2.2).
     for (name, value) in fields {
         block.extend([0, name.len() as u8]);
@@ -119,6 +123,7 @@ fn http2(path: &str, message: &[u8]) -> Vec<u8> {
         block.push(value.len() as u8);
         block.extend(value.as_bytes());
     }
+
     let body = [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
     let parts = [
         vec![255],
@@ -140,6 +145,7 @@ fn http1() -> io::Result<()> {
                    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
     let chunked = "POST /v3/watch HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n\
                    1f\r\n{\"create_request\":{\"key\":\"aw==\"}}\r\n0\r\n\r\n";
+
     for (name, text) in [
         ("health", get("/health")),
         ("metrics", get("/metrics")),

@@ -42,6 +42,7 @@ fn request(path: &str, flags: u8, message: &[u8]) -> Request<Full<Bytes>> {
         body.put_u32(message.len() as u32);
         body.put_slice(message);
     }
+
     let mut request = Request::post(path).header("content-type", "application/grpc");
     if flags & 1 != 0 {
         request = request.header("grpc-encoding", "gzip");

@@ -31,6 +31,7 @@ fn open() -> [Tokens; 2] {
     // Drawn anew, so that no kept input can hold a signature.
     let secret = RandomState::new().hash_one("secret").to_string();
     std::fs::write(&key, secret).expect("a writable folder");
+
     let jwt = TokenKind::Jwt(JwtSettings {
         method: SignMethod::HS256,
         public_key_file: None,

@@ -29,6 +29,7 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport) -> Vec<Finding>
     let targets =
         targets.into_iter().filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?)));
     let mut found: Vec<_> = targets.flatten().collect();
+
     if backups.is_beside_data && backups.url.is_none() {
         let text = format!(
             "The backups of {name} are on the same device as its data: a device failure would destroy both"
@@ -55,6 +56,7 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget) -> Vec<Find
         ),
         (None, None) => Finding::ok(check, format!("none in {place} yet")),
     };
+
     let warnings = target.warnings.iter().map(|warning| {
         let advice = "See \"Off the board\" in the manual's page on backups.";
         Finding::new(Severity::Warning, check, format!("Backups of {name} in {place}: {warning}"), advice)

@@ -38,6 +38,7 @@ pub(crate) fn issued(network: &Network<'_>) -> Vec<Finding> {
             advice,
         )
     };
+
     seen.issued_until_s
         .iter()
         .filter(|(_, until_s)| until_s.abs_diff(clock_s) < RENEWAL_S)
@@ -51,6 +52,7 @@ pub fn certificate(name: &str, certificate: &CertificateFacts, clock_s: u64) -> 
     let renew =
         "Renew it, unless that machine's clock is wrong. The member reloads certificates without a restart.";
     let set_clock = "Set the clock: `timedatectl set-ntp true` on that machine. No restart is needed.";
+
     if clock_s < *not_before_s && !is_clock_set(clock_s) {
         let text = format!(
             "The clock of {name} shows {}, so certificates are not yet valid there and TLS connections fail",

@@ -20,6 +20,7 @@ pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     if found.is_empty() {
         found.push(Finding::ok("alarms", "none"));
     }
+
     let witness = WitnessViews::of(network);
     found.extend(leader(network));
     found.extend(WitnessViews::voting(network).map_or_else(|| quorum(network), |witness| witness.quorum()));
@@ -59,6 +60,7 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
         let since_s = elections().filter_map(|known| known.leaderless_s).min();
         return vec![Finding::new(Severity::Outage, "leader", text, advice).since(since_s)];
     };
+
     let term = elections().map(|known| known.term).max().unwrap_or(0);
     let unserved = facts.voters().filter(|voter| network.is_running(voter) && !network.serves(voter));
     let unserved = unserved.map(|voter| {
@@ -71,10 +73,12 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
                 leader.name
             ),
         };
+
         let advice = format!("Give clients the endpoints of all members. The log of {name} has details.");
         let since_s = report.and_then(|report| report.election.as_ref()?.leaderless_s);
         Finding::new(Severity::Outage, "leader", text, advice).about(voter.id).since(since_s)
     });
+
     let unserved: Vec<_> = unserved.collect();
     if unserved.is_empty() {
         vec![Finding::ok("leader", format!("{} in term {term}", leader.name))]
@@ -88,12 +92,14 @@ fn quorum(network: &Network<'_>) -> Option<Finding> {
     let voters = Some(facts.voters().count()).filter(|voters| *voters > 0)?;
     let up = facts.voters().filter(|voter| network.is_running(voter)).count();
     let majority = network.majority();
+
     if network.leader.is_none() {
         let text = format!("No quorum: {up} of {voters} voters can be reached, and {majority} are needed");
         let advice = "Bring the other voters back. They may still be running on the other side of a network partition, so \
              check each machine before you follow \"When a board dies\" in the manual.";
         return (up < majority).then(|| Finding::new(Severity::Outage, "quorum", text, advice));
     }
+
     let tolerated = network.tolerated_failures()?;
     let serving = facts.voters().filter(|voter| network.serves(voter)).count();
     let value = format!("{serving} of {voters} voters serve; the cluster {}", tolerance(tolerated));
@@ -159,6 +165,7 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
         if lag <= LAG_ENTRIES && !(is_stalled && lag > 0) || member.seat == Seat::Joining {
             return None;
         }
+
         let text = format!("{name} is {lag} entries behind");
         let found = if is_stalled || storage::is_slow(&report.resources.device) {
             let text = format!("{text}: its {} is slow", device(&report.resources.device.media));
@@ -180,6 +187,7 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
         };
         Some(found.about(member.id))
     });
+
     let joining = network
         .facts
         .members
@@ -191,6 +199,7 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
         Finding::new(Severity::Warning, "lag", text, "It will be promoted to voter automatically.")
             .about(member.id)
     });
+
     let found: Vec<_> = lagging.chain(joining).collect();
     if found.is_empty() && reports(network.facts).count() > 1 {
         vec![Finding::ok("lag", "none")]

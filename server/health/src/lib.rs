@@ -141,6 +141,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(reachability::check(&network));
     findings.extend(cluster::check(&network));
     findings.extend(certificates::issued(&network));
+
     for member in &facts.members {
         let Some(report) = &member.report else { continue };
         let seen = observations.get(&member.id).cloned().unwrap_or_default();
@@ -156,9 +157,11 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
         ];
         findings.extend(own.into_iter().flatten().map(|found| found.in_section_of(member.id)));
     }
+
     for found in findings.iter_mut().filter(|found| found.severity > Severity::Ok) {
         found.since_s = found.since_s.or(facts.ongoing_s.get(&found.key()).copied());
     }
+
     let members = facts.members.iter().map(|member| (member.id, status(&network, member, &findings)));
     Assessment {
         members: members.collect(),
@@ -179,6 +182,7 @@ fn status(network: &Network<'_>, member: &MemberFacts, findings: &[Finding]) -> 
         Some(Severity::Warning | Severity::Fault) => MemberState::Warning,
         Some(Severity::Ok) | None => MemberState::Healthy,
     };
+
     let role = match member.seat {
         _ if network.leader.is_some_and(|leader| leader.id == member.id) => MemberRole::Leader,
         Seat::Voter => MemberRole::Follower,
@@ -186,6 +190,7 @@ fn status(network: &Network<'_>, member: &MemberFacts, findings: &[Finding]) -> 
         Seat::Learner => MemberRole::Learner,
     };
     let blocked = |other: &MemberFacts| Some((other.id, network.failure(member, other)?.reason));
+
     MemberStatus {
         role,
         state,

@@ -41,6 +41,7 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
             "Raise --memory-max, or look for clients with many watches.",
         )
     });
+
     let descriptors = resources.descriptors.share().map(|share| {
         Finding::graded(
             Severity::of(share, [0.8, 0.95]),
@@ -50,6 +51,7 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
             "Raise LimitNOFILE= in its unit, or look for clients that leak connections.",
         )
     });
+
     let processor = timer_delay(report).map(|severity| {
         let value = format!("timers were up to {} late in the last minute", latency(report.timer_delay_s));
         Finding::graded(severity, "processor", value, format!("The CPU of {name} is overloaded"), OVERLOADED)
@@ -65,12 +67,14 @@ fn clock(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Option<F
         let text = format!("The clock of {} is not set: it shows {}", member.name, year(report.clock_s?));
         return Some(Finding::new(Severity::Fault, "clock", text, advice));
     }
+
     // Use the median as the reference, so that all members agree on whose clock is wrong.
     let is_set =
         |other: &&MemberFacts| other.report.as_ref().and_then(|it| it.clock_s).is_some_and(is_clock_set);
     let mut offsets: Vec<_> =
         facts.members.iter().filter(is_set).filter_map(|other| other.clock_offset_s).collect();
     offsets.sort_unstable();
+
     let offset_s = member.clock_offset_s? - offsets.get(offsets.len() / 2)?;
     let severity = Severity::of(offset_s.abs() as f64, CLOCK_OFFSET_S);
     if severity == Severity::Ok {
@@ -79,6 +83,7 @@ fn clock(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Option<F
             if offsets.len() > 1 { "in sync with the other members" } else { "is set" },
         ));
     }
+
     let direction = if offset_s < 0 { "behind" } else { "ahead of" };
     let text = format!(
         "The clock of {} is {} {direction} the other members",

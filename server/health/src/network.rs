@@ -33,6 +33,7 @@ impl<'a> Network<'a> {
             Some((known.term, facts.member(known.leader?)?))
         });
         let network = Network { facts, observations, leader: None };
+
         // Followers briefly keep reporting a leader that has stopped or stepped down. A client that cannot query the
         // leader has to rely on their reports.
         let leader = claims.max_by_key(|(term, _)| *term).filter(|(term, leader)| {
@@ -114,6 +115,7 @@ impl<'a> Network<'a> {
         if let Some(witness) = WitnessViews::voting(self) {
             return Some(witness.tolerated_failures());
         }
+
         let replicates =
             |voter: &MemberFacts| voter.report.as_ref().is_none_or(|report| report.read_error.is_none());
         let up: Vec<_> =
@@ -124,6 +126,7 @@ impl<'a> Network<'a> {
         if up.len() > VOTERS_SEARCHED_MAX {
             return Some(up.len().saturating_sub(self.majority()));
         }
+
         let bits = |set: u32| (0..up.len()).filter(move |at| set >> at & 1 == 1);
         let linked_with = |voter| {
             let linked = up.iter().enumerate().filter(|(_, other)| self.are_linked(voter, other));

@@ -11,6 +11,7 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         (count > 0)
             .then(|| Finding::graded(severity, check, format!("{count} in the last 10 min"), problem, advice))
     };
+
     let events = [
         repeated(
             "unclean restarts",
@@ -26,6 +27,7 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         ),
         seen.undervoltages.map(|count| undervoltage(name, count)),
     ];
+
     events
         .into_iter()
         .flatten()

@@ -71,6 +71,7 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
             "Start it. If it was added by mistake, remove it; `bramblectl member list` shows its id.";
         return Finding::new(Severity::Warning, "missing", text, advice);
     }
+
     if network.facts.observer.is_none() {
         let advice = "It may still be running: these members do not report peer connectivity. Check it on its own machine.";
         return match &member.error {
@@ -88,6 +89,7 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
             }
         };
     }
+
     let failures = failures_to(network, member);
     let since_s = failures.iter().map(|(_, failure)| failure.for_s as u64).max();
     let reason =
@@ -101,9 +103,11 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
          moved to another address, start it with the new --initial-advertise-peer-urls."
     }
     .to_owned();
+
     if network.leader.is_some() && since_s >= Some(REMOVAL_AFTER_S) {
         advice += &format!(" If it will not return, run `bramblectl member remove {:x}`.", member.id);
     }
+
     let severity = if is_needed { Severity::Outage } else { Severity::Fault };
     // A member that has lost its data presents a certificate from a newly generated CA.
     let text = if cause(network, member) == LinkCause::UnknownAuthority {
@@ -145,6 +149,7 @@ fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
         "{sources} cannot connect to {name} ({}), which is running: {reason}",
         member.peer_urls.join(",")
     );
+
     let advice = if cause(network, member) != LinkCause::Other {
         "Check the peer certificates and the clocks of these members.".to_owned()
     } else {
@@ -182,6 +187,7 @@ pub(crate) fn round_trips(facts: &Facts, member: &MemberFacts, report: &MemberRe
          --election-timeout={:.0} on all members.",
         (slowest_s * 5.0).ceil() * 1000.0
     );
+
     let severity = Severity::of(slowest_s / report.election_timeout_s, ROUND_TRIP_SHARES);
     let problem = format!("{} has a slow link, with high round-trip latency", member.name);
     vec![Finding::graded(severity, "round trips", each.join(", "), problem, &advice)]
@@ -206,6 +212,7 @@ pub fn why_no_leader(facts: &Facts) -> Option<String> {
         };
         Some(format!("{} ({}): {why}", other.name, other.peer_urls.join(",")))
     };
+
     if let Some(leader) = own.report.as_ref()?.election.as_ref()?.leader {
         let leader = facts.member(leader).filter(|leader| network.failure(own, leader).is_some())?;
         return Some(format!(
@@ -213,6 +220,7 @@ pub fn why_no_leader(facts: &Facts) -> Option<String> {
             cause(leader)?
         ));
     }
+
     let causes: Vec<_> = facts.voters().filter_map(cause).chain(witness::obstacle(own)).collect();
     Some(match own.seat {
         _ if !causes.is_empty() => causes.join("; "),

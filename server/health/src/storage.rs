@@ -81,6 +81,7 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
     } else {
         SLOW_DEVICE.to_owned()
     };
+
     let mut found = Vec::new();
     if let Some(kernel_name) = &own.name {
         let profile = if own.media.is_empty() { "default" } else { &own.media };
@@ -90,6 +91,7 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
         let text = format!("{subject} is slow: one write has taken {} so far", latency(report.log_wait_s));
         found.push(Finding::new(Severity::Outage, "log", text, &slow_advice));
     }
+
     found.push(match slowness(own) {
         Some((severity, value)) => {
             Finding::graded(severity, "flush time", value, format!("{subject} is slow"), &slow_advice)
@@ -100,11 +102,13 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
             "`bramblectl doctor` on that machine measures it.",
         ),
     });
+
     found.extend(own.settings.iter().filter_map(|setting| device_setting(name, setting)));
     // The NOSPACE alarm already reports this.
     if !facts.alarms.iter().any(|alarm| alarm.member == member.id && !alarm.is_corrupt) {
         found.extend(space(name, &report.resources));
     }
+
     found.extend(other_writers(&subject, own));
     found.extend(life(&subject, own));
     found
@@ -140,6 +144,7 @@ fn space(name: &str, resources: &Resources) -> impl Iterator<Item = Finding> {
             "Delete keys and compact, or raise --quota-backend-bytes, before puts are refused.",
         )
     });
+
     let free = resources.free_bytes.map(|free| {
         Finding::graded(
             if free < FREE_BYTES_MIN { Severity::Warning } else { Severity::Ok },
@@ -170,6 +175,7 @@ fn life(subject: &str, facts: &DeviceFacts) -> Option<Finding> {
     if let Some(tenths) = facts.emmc_tenths {
         return Some(emmc_life(subject, tenths));
     }
+
     let days = facts.life_left_days?;
     let severity = match days {
         0 => Severity::Fault,

@@ -145,6 +145,7 @@ fn each_fault_is_named_first_and_nothing_destructive_is_advised() {
         let worst = problems.first().unwrap_or_else(|| panic!("no problem for {cause}"));
         assert!(worst.text.contains(cause) && worst.severity == *severity, "{cause}: {problems:#?}");
         assert_eq!(assessment.tolerated_failures, *tolerated, "{cause}");
+
         for Finding { advice, .. } in problems {
             assert!(
                 !advice.is_empty() && !advice.contains("recover") && !advice.contains("member remove"),
@@ -165,6 +166,7 @@ fn healthy_clusters_have_no_problem() {
         );
         assert!(assessment.members.values().all(|member| member.state == MemberState::Healthy));
     }
+
     // A member of an earlier version answers, and reports nothing.
     let mut mixed = healthy(3);
     *report(&mut mixed, 2) = MemberReport::default();
@@ -224,6 +226,7 @@ fn a_member_without_a_leader_names_each_voter_with_its_own_cause() {
     stop(&mut facts, 2);
     link(&mut facts, 1, 3).connects_back = Some(false);
     link(&mut facts, 1, 4).vote_refusal = Some("it has a longer log".into());
+
     let why = why_no_leader(&facts).expect("no leader");
     let causes: Vec<_> = why.split("; ").collect();
     assert_eq!(causes[0], "n2 (http://n2): cannot be reached: connection refused");
@@ -324,6 +327,7 @@ fn a_witness_tolerates_a_failure_only_while_either_member_could_use_it() {
             None,
         ),
     ];
+
     for (fault, severity, text, tolerated) in cases {
         let mut facts = witnessed();
         fault(&mut facts);
@@ -335,12 +339,14 @@ fn a_witness_tolerates_a_failure_only_while_either_member_could_use_it() {
             .take(if severity == Severity::Warning { 2 } else { 1 })
             .find(says)
             .map(|found| found.severity);
+
         assert_eq!(
             (found, assessment.tolerated_failures),
             (Some(severity), tolerated),
             "{text}: {assessment:#?}"
         );
     }
+
     let mut facts = witnessed();
     alone(&mut facts);
     assert_eq!(
@@ -363,6 +369,7 @@ fn observations_are_findings() {
         (|seen| seen.issued_until_s = [("k3s".into(), NOW_S + 31 * DAY_S)].into(), &[]),
         (|seen| seen.issued_until_s = [("k3s".into(), NOW_S + 29 * DAY_S)].into(), &["issued certificate"]),
     ];
+
     for (observe, expected) in rows {
         let mut cluster = ClusterReport::from(healthy(3));
         observe(cluster.observations.entry(1).or_default());

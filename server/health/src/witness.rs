@@ -64,6 +64,7 @@ impl<'a> WitnessViews<'a> {
             self.serving(),
             tolerance(tolerated)
         );
+
         let advice = "Do not restart a working member until this check passes again.";
         Some(if tolerated == 0 {
             Finding::new(Severity::Warning, "quorum", value, advice)
@@ -124,6 +125,7 @@ impl<'a> WitnessViews<'a> {
             );
             return Some(Finding::new(Severity::Warning, "copies", text, advice));
         }
+
         let other =
             &facts.voters().find(|voter| voter.id != leader.id).filter(|_| self.newest.is_alone)?.name;
         let mut advice = format!(
@@ -146,11 +148,13 @@ impl<'a> WitnessViews<'a> {
             );
             return Finding::ok("witness", value);
         }
+
         let failing: Vec<_> = self
             .views
             .iter()
             .filter_map(|(member, view)| Some((&member.name, view.is_lost, view.failure.as_ref()?)))
             .collect();
+
         let Some((_, is_lost, failure)) = failing.iter().max_by_key(|(_, is_lost, _)| *is_lost) else {
             let why = match self.obstacle() {
                 None => return Finding::ok("witness", address),
@@ -165,11 +169,13 @@ impl<'a> WitnessViews<'a> {
                 "Fix that disk. Until then, the loss of one member can stop writes.",
             );
         };
+
         let next = if self.newest.is_alone {
             ""
         } else {
             "Until this is fixed, the loss of one member can stop writes. "
         };
+
         let found = if *is_lost {
             let text = format!("The witness at {address} does not vote: {}", failure.reason);
             Finding::new(Severity::Fault, "witness", text, format!("{next}{ADD_AGAIN}"))

@@ -131,6 +131,7 @@ mod tests {
             ("fd00::5", 64, "fd00::1:2", true),
             ("fd00::5", 64, "fd00:0:0:1::5", false),
         ];
+
         for (own, prefix, other, expected) in cases {
             let own = InterfaceAddress { ip: own.parse().expect("an address"), prefix };
             assert_eq!(own.is_neighbour(other.parse().expect("an address")), expected, "{own:?} {other}");

@@ -39,6 +39,7 @@ fn limit_of(mount: &Path, line: &str) -> Option<u64> {
     let controllers = fields.next()?;
     let path = fields.next()?.trim_start_matches('/');
     let version_1 = controllers.split(',').any(|controller| controller == "memory");
+
     match controllers {
         "" => folders(mount, path).into_iter().filter_map(|folder| max(&folder)).min(),
         _ if version_1 => {

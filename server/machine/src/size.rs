@@ -22,12 +22,14 @@ pub fn parse(text: &str) -> Option<u64> {
         "ti" => 1 << 40,
         _ => return None,
     };
+
     let number = number.trim();
     let number = number.strip_prefix('+').unwrap_or(number);
     let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
     if !whole.bytes().chain(decimals.bytes()).all(|byte| byte.is_ascii_digit()) {
         return None;
     }
+
     // Use integer arithmetic, because an `f64` would turn `8.2MB` into 8,199,999 bytes.
     let decimals = &decimals[..decimals.len().min(DECIMALS_MAX)];
     let scaled: u128 = format!("{whole}{decimals}").parse().ok()?;
@@ -53,6 +55,7 @@ mod tests {
             ("1.9999999999999999999999999999999999999999999B", 1),
             ("18446744073709551615", u64::MAX),
         ];
+
         for (text, bytes) in sizes {
             assert_eq!(parse(text), Some(bytes), "{text}");
         }

@@ -227,6 +227,7 @@ mod tests {
             fs::write(dir.path().join(name), text).expect("a file");
             dir.path().join(name)
         };
+
         let clock = Throttling {
             firmware: Some(Firmware::File(file("get_throttled", "50000\n"))),
             voltage: vec![file("in0_lcrit_alarm", "0\n")],
@@ -234,12 +235,14 @@ mod tests {
             counts: vec![file("count0", "3\n"), file("count1", "4\n")],
             temperatures: vec![file("zone0", "41000\n"), file("zone1", "62500\n")],
         };
+
         let parts = clock.describe();
         assert!(parts.ends_with("get_throttled 0x50000, cooling 0, throttled 7 times"), "{parts}");
         assert_eq!(clock.vitals().celsius, Some(62.5));
         let before = clock.look();
         file("get_throttled", "50004\n");
         file("count1", "5\n");
+
         let what = ["the processors were throttled", "a processor throttled itself due to heat"];
         assert_eq!(before.held_back(&clock.look()), what);
         file("in0_lcrit_alarm", "1\n");
@@ -250,11 +253,14 @@ mod tests {
     fn only_what_is_new_or_goes_on_held_the_clock_back() {
         let look = |firmware| Reading { firmware, ..Reading::default() };
         assert!(look(0).held_back(&look(0)).is_empty());
+
         // The bits were set before.
         assert!(look(0x50000).held_back(&look(0x50000)).is_empty());
+
         // The bits were set between the two readings.
         assert_eq!(look(0).held_back(&look(0x10000)), ["the voltage was too low"]);
         assert_eq!(look(0x10000).held_back(&look(0x50000)), ["the processors were throttled"]);
+
         // The state was there before, and still is.
         assert_eq!(look(0x20002).held_back(&look(0x20002)), ["the clock was capped"]);
         let hot = Reading { cooling: 1, counts: 3, ..Reading::default() };

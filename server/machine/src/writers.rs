@@ -21,6 +21,7 @@ impl Writers {
             if ours.contains(&id) {
                 continue;
             }
+
             let file = |name| fs::read(format!("/proc/{id}/{name}"));
             match (file("cmdline"), file("io")) {
                 (Ok(line), _) if line.is_empty() => {}
@@ -47,6 +48,7 @@ impl Writers {
             let before = self.written.get(id).filter(|(was, _)| was == name).map_or(0, |(_, bytes)| *bytes);
             *grown.entry(name).or_default() += now.saturating_sub(before);
         }
+
         let mut grown: Vec<(String, u64)> = grown
             .into_iter()
             .filter(|(_, bytes)| *bytes > 0)

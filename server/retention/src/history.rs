@@ -111,6 +111,7 @@ impl FromStr for History {
             let (timeline, last) = text.split_once(':')?;
             Some((name(timeline)?, last.parse().ok()?))
         };
+
         let mut parts = text.split(',');
         let timeline = parts.next().and_then(name).ok_or(HistoryError)?;
         Ok(History { timeline, earlier: parts.map(entry).collect::<Option<_>>().ok_or(HistoryError)? })
@@ -131,6 +132,7 @@ mod tests {
         assert!(copy.includes(second, 20) && !copy.includes(second, 21));
         assert!(original.includes(second, 21) && !original.includes(copy.timeline(), 20));
         assert_eq!(copy.to_string().parse(), Ok(copy));
+
         for wrong in ["", "a,b", "a,b:", "a,:1", "a b"] {
             assert_eq!(wrong.parse::<History>(), Err(HistoryError), "{wrong:?}");
         }

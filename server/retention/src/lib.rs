@@ -67,6 +67,7 @@ impl FromStr for Retention {
         if !text.contains('=') {
             return Ok(Retention { newest: count(text)?, periods: BackupPeriods::default() });
         }
+
         let mut newest = 1;
         let mut periods = Vec::new();
         for rule in text.split(',').filter(|rule| !rule.trim().is_empty()) {
@@ -118,6 +119,7 @@ impl Period {
             let at = i64::try_from(at_s).ok().and_then(|at_s| Timestamp::from_second(at_s).ok());
             at.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::UTC).date()
         };
+
         match self {
             Period::Hour => at_s / HOUR_S,
             Period::Day => at_s / DAY_S,
@@ -184,9 +186,11 @@ mod tests {
         let rules = retention("Daily=7, weekly = 4,monthly=6,");
         assert_eq!((rules.newest, rules.periods.to_string().as_str()), (1, "daily=7,weekly=4,monthly=6"));
         assert_eq!(retention("last=3,yearly=2").newest, 3);
+
         for text in ["7", "last=3,yearly=2,daily=1"] {
             assert_eq!(retention(text).to_string(), text);
         }
+
         for wrong in
             ["", "0", "-1", "many", "daily", "daily=", "daily=0", "dayly=7", "daily=7;weekly=4", "5,daily=7"]
         {
@@ -203,11 +207,14 @@ mod tests {
             let kept = rules.kept(&made);
             kept.into_iter().map(|index| (NOON_S - made[index]) / (DAY_S / 2)).collect::<Vec<_>>()
         };
+
         assert_eq!(kept("3"), [0, 1, 2]);
         // The newest of a day that is over was made at noon.
         assert_eq!(kept("daily=3"), [0, 2, 4]);
+
         // Sunday the 20th and Sunday the 13th.
         assert_eq!(kept("weekly=3"), [0, 6, 20]);
+
         // The 30th of November and the 31st of October.
         assert_eq!(kept("monthly=3"), [0, 46, 106]);
         assert_eq!(kept("last=2,daily=2,weekly=2"), [0, 1, 2, 6]);

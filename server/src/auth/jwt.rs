@@ -89,6 +89,7 @@ impl Jwt {
         {
             return None;
         }
+
         let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
         let is_valid = claims.are_valid_at(unix_time().as_secs());
         is_valid.then_some(Claim { user: claims.username, revision: claims.revision as u64 })

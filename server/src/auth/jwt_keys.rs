@@ -66,6 +66,7 @@ pub fn read(settings: &JwtSettings) -> Result<(Option<EncodingKey>, DecodingKey)
         }
         return Ok((Some(EncodingKey::from_secret(&secret)), DecodingKey::from_secret(&secret)));
     }
+
     let signing = private.map(|path| signing_key(settings.method, path)).transpose()?;
     let public = settings.public_key_file.as_deref();
     let public = public.map(|path| checking_key(settings.method, path)).transpose()?;

@@ -103,6 +103,7 @@ pub fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], signed: &
         let key = key.try_get_as_bytes();
         key.is_ok_and(|key| UnparsedPublicKey::new(algorithm, key).verify(message, signed).is_ok())
     };
+
     match algorithm {
         Algorithm::HS256 => hmac_holds(hmac::HMAC_SHA256),
         Algorithm::HS384 => hmac_holds(hmac::HMAC_SHA384),

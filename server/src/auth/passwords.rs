@@ -82,10 +82,12 @@ mod tests {
         let hash = passwords.hash("hunter2".into()).await.expect("a hash");
         assert!(hash.starts_with("$2a$04$") && hash.len() == 60, "{hash}");
         assert_ne!(passwords.hash("hunter2".into()).await.expect("a hash"), hash, "salted");
+
         let matches = |password: &str, hash: &str| passwords.matches(password.into(), hash.into());
         assert_eq!(matches("hunter2", &hash).await, Ok(true));
         assert_eq!(matches("hunter3", &hash).await, Ok(false));
         assert_eq!(matches("", &hash).await, Ok(false));
+
         let empty = passwords.hash(String::new()).await.expect("a hash");
         assert_eq!(matches("", &empty).await, Ok(true), "an empty password is one");
         for none in ["", "$2a$04$short", "plain text"] {
@@ -120,6 +122,7 @@ mod tests {
         let (release, gate) = mpsc::channel::<()>();
         let gate = Arc::new(Mutex::new(gate));
         let mut tasks = Vec::new();
+
         for _ in 0..LOGINS {
             let passwords = passwords.clone();
             let begun = begun.clone();
@@ -132,6 +135,7 @@ mod tests {
                 passwords.run(work).await
             }));
         }
+
         tokio::task::spawn_blocking(move || {
             let patience = std::time::Duration::from_secs(20);
             for done in 0..LOGINS {
@@ -147,6 +151,7 @@ mod tests {
         })
         .await
         .expect("no panic");
+
         for task in tasks {
             assert_eq!(task.await.expect("no panic"), Ok(()));
         }

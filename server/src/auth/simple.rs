@@ -94,6 +94,7 @@ fn forget_unused(held: &mut HashMap<Box<str>, StoredToken>, tokens_max: usize) {
     if held.len() < tokens_max {
         return;
     }
+
     let excess = held.len() - (tokens_max - tokens_max.div_ceil(8));
     let mut uses: Vec<u64> = held.values().map(|one| one.used_ms.load(Ordering::Relaxed)).collect();
     let (_, &mut last_ms, _) = uses.select_nth_unstable(excess - 1);
@@ -176,6 +177,7 @@ mod tests {
             hand.turn(TTL - Duration::from_secs(1));
             assert_eq!(tokens.user("aaaa.7").as_deref(), Some("ann"), "used in time, again and again");
         }
+
         assert_eq!(tokens.user("bbbb.8"), None, "not used for too long");
         hand.turn(TTL);
         assert_eq!(tokens.user("aaaa.7").as_deref(), Some("ann"), "to the last millisecond");
@@ -191,6 +193,7 @@ mod tests {
         for index in 0..1000 {
             tokens.assign(&format!("a.{index}"), "ann");
         }
+
         hand.turn(TTL / 2);
         tokens.assign("b.1", "bob");
         assert_eq!(held(&tokens), 1001, "all live");
@@ -224,6 +227,7 @@ mod tests {
             tokens.assign(&format!("a.{index}"), "ann");
             hand.turn(Duration::from_millis(10));
         }
+
         assert!(tokens.user("a.0").is_some(), "the oldest is in use");
         hand.turn(Duration::from_millis(10));
         tokens.assign("new.1", "bob");
@@ -231,6 +235,7 @@ mod tests {
         assert!(tokens.user("a.0").is_some() && tokens.user("new.1").is_some());
         assert!((1..=8).all(|index| tokens.user(&format!("a.{index}")).is_none()), "the longest unused");
         assert!((9..64).all(|index| tokens.user(&format!("a.{index}")).is_some()));
+
         for index in 0..1000 {
             tokens.assign(&format!("b.{index}"), "bob");
             assert!(held(&tokens) <= 64);

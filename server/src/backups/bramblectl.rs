@@ -66,6 +66,7 @@ impl Bramblectl {
         };
         let mut command = Command::new(program());
         command.args(arguments).args(["-o", "json"]);
+
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let (line_sender, last_stderr_line) = oneshot::channel();
         let mut running = Bramblectl { process: started.map_err(failed)?, last_stderr_line };
@@ -85,10 +86,12 @@ impl Bramblectl {
                 None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
+
         if let Some(output) = self.process.stdout.take().filter(|_| status.success()) {
             let line = BufReader::new(output).lines().next().and_then(Result::ok).unwrap_or_default();
             return Ok(serde_json::from_str(&line).map_err(BramblectlError::Output)?);
         }
+
         let line = tokio::time::timeout(STDERR_TIMEOUT, &mut self.last_stderr_line).await;
         let error =
             line.ok().and_then(Result::ok).and_then(|line| Some(line.strip_prefix("Error: ")?.to_owned()));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,6 +136,7 @@ impl BackupChecks {
             "1 if the latest check of --backup-check-every failed, otherwise 0.",
             |result| result.outcome.is_err().into(),
         );
+
         gauge(
             "bramble_backup_check_timestamp_seconds",
             "Unix time at which the latest check finished; 0 if none has run.",
@@ -167,6 +168,7 @@ impl BackupChecks {
         if self.environment.disk.free_bytes(&scratch).is_ok_and(|free| free < needed) {
             return Err(BackupError::NoScratchSpace { dir: self.dir.clone(), needed_mib: needed >> 20 });
         }
+
         let mut arguments =
             ["backup", "check", "--key-optional", "--scratch-dir"].map(OsString::from).to_vec();
         arguments.extend([scratch.into(), backup]);
@@ -189,6 +191,7 @@ impl BackupChecks {
         if now_s < CLOCK_IS_SET_FROM_S || last.is_some_and(|last| !last.is_stale(now_s, self.every)) {
             return;
         }
+
         let data_bytes = replica.db_bytes();
         let checked =
             async { self.run_blocking(move |this| this.start(backup, data_bytes)).await??.result().await };
@@ -203,6 +206,7 @@ impl BackupChecks {
                 Err(error.to_string())
             }
         };
+
         self.results
             .lock()
             .insert(place, Some(CheckResult { at_s: self.environment.calendar.now_s(), outcome }));

@@ -84,6 +84,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), FolderError> {
     if fs::symlink_metadata(dir).is_ok() {
         return Err(FolderError::NoFolder { dir: dir.to_owned() });
     }
+
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     if parent.is_dir() {
@@ -110,6 +111,7 @@ impl BackupDir {
         if let Err(error) = directory.mount.check().and_then(|()| directory.remove_partial()) {
             tracing::warn!(%error, "the backup directory is unusable; backups will fail until this is fixed");
         }
+
         if directory.is_beside_data() {
             tracing::warn!(
                 dir = %directory.dir.display(),
@@ -247,6 +249,7 @@ impl BackupDir {
         };
         let mut newest_first: Vec<Name> = self.names()?.into_iter().filter(is_older).collect();
         newest_first.sort_by_key(|name| std::cmp::Reverse((name.revision, name.made_at_s)));
+
         let all: Vec<Name> = std::iter::once(*made).chain(newest_first).collect();
         let kept = self.retention.kept_across_losses(&all, |name| name.revision, |name| name.made_at_s);
         // The new backup is always kept, regardless of its timestamp. The oldest backup is removed first.
@@ -327,6 +330,7 @@ impl PartialBackup {
         if (image.ended().content, image.ended().totals) != made {
             return Err(FolderError::Differs { path: self.path.clone() }.into());
         }
+
         match walk(&image, &mut pause) {
             Ok(()) => Ok(()),
             Err(WalkError::Cancelled(error)) => Err(error),

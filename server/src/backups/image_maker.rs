@@ -69,6 +69,7 @@ impl ImageMaker {
                     (image, step)
                 })
                 .await?;
+
             image = returned;
             let bytes = match step.map_err(|error| self.export_failed(error))? {
                 Step::End => return Ok(((image.content(), image.totals()), sink)),
@@ -76,6 +77,7 @@ impl ImageMaker {
                 Step::Bytes(bytes) => bytes,
             };
             let made = bytes.len();
+
             if let Some(mut open) = sink.take() {
                 let taken = files.work(move || open.accept(&bytes).map(|wants_more| (open, wants_more)));
                 let (open, wants_more) = taken.await??;

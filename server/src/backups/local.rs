@@ -70,11 +70,13 @@ impl Backups {
         let retention = Retention { newest: settings.keep, periods };
         let directory = BackupDir::open(&settings.dir, retention, ids, incarnation, data_dir, MIN_FREE_BYTES);
         let status = BackupStatus::new(settings.clone(), calendar.now_s());
+
         // An unreadable directory counts as empty: the error may be resolved before the first backup is due.
         let newest = directory.newest().unwrap_or_default();
         if let Some((name, bytes)) = newest {
             status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
         }
+
         let newest_s = newest.map(|(name, _)| name.made_at_s);
         let directory = Arc::new(directory);
         let files = BlockingPool::new(threads, 1)?;
@@ -142,6 +144,7 @@ pub(crate) async fn run(
             Err(BackupError::Stopped) => return,
             Err(error) => BackupOutcome::Failed(error.to_string()),
         };
+
         let ended_s = writer.backups.calendar.now_s();
         match outcome {
             BackupOutcome::Failed(_) => timetable.failed(ended_s),
@@ -190,6 +193,7 @@ impl LocalWriter {
             self.verified = Some((name, position));
             return Ok(BackupOutcome::Unchanged(made_at_s));
         }
+
         let name = Name { cluster, incarnation, revision: view.revision(), made_at_s };
         let directory = self.backups.directory.clone();
         let has_peers = replica.raft.members().peers.len() > 1;
@@ -200,6 +204,7 @@ impl LocalWriter {
             }
             Ok::<_, super::FolderError>(part)
         };
+
         let part = self.backups.files.work(create).await??;
         let image = self.images.image(view, made_at_s);
         let (made, part) = self.images.make(image, &self.backups.files, Some(part)).await?;
@@ -220,6 +225,7 @@ impl LocalWriter {
         if self.verified == Some((name, position)) {
             return Ok(Some(name));
         }
+
         // Equal headers do not imply equal states: lease changes do not advance the revision, and the data may have
         // been restored from a backup.
         let image = self.images.image(view.clone(), 0);
@@ -242,6 +248,7 @@ impl LocalWriter {
             started_at = Instant::now();
             if stop.is_cancelled() { Err(BackupError::Stopped) } else { Ok(()) }
         };
+
         let renamed = self.backups.files.work(move || {
             part.verify(made, pause)?;
             part.finish(&name).map_err(BackupError::from)

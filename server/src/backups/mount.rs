@@ -58,13 +58,16 @@ impl Mount {
                 None => FolderError::Gone { dir },
             });
         }
+
         if self.beside_data {
             return Ok(());
         }
+
         let expected = self.expected();
         if self.is_on_data_device() || !is_below(&dir, expected.as_deref()) {
             return Err(FolderError::Elsewhere { dir });
         }
+
         if let Some(point) = mount_point(&dir).filter(|point| expected.is_none() && point.parent().is_some())
         {
             let recorded = format!("{}{}{}\n", self.recorded(), self.line_prefix(), point.display());

@@ -34,6 +34,7 @@ impl Name {
             [cluster, incarnation, revision, stamp] => (cluster, incarnation, revision, stamp),
             _ => return None,
         };
+
         let at = DateTime::strptime(STAMP, stamp).ok()?.to_zoned(TimeZone::UTC).ok()?;
         let name = Name {
             cluster: u64::from_str_radix(cluster, 16).ok()?,
@@ -105,6 +106,7 @@ mod tests {
             "backup-before-upgrade.image",
             "",
         ];
+
         for other in others {
             assert_eq!(Name::parse(other), None, "{other}");
         }

@@ -95,6 +95,7 @@ impl RemoteBackups {
             files: BlockingPool::new(&*threads, 1)?,
             threads,
         };
+
         for warning in backups.setting_warnings() {
             tracing::warn!(url = backups.settings.place(), "{warning}");
         }
@@ -148,6 +149,7 @@ impl RemoteBackups {
                 "current_at": date_time(*current_at_s),
             })
         });
+
         let found = state.last.iter().flat_map(|(sent, _)| sent.warnings.clone());
         json!({
             "url": self.settings.place(),
@@ -174,6 +176,7 @@ impl RemoteBackups {
             "1 if the latest backup to --backup-to failed, otherwise 0.",
             f64::from(u8::from(state.results.error().is_some())),
         );
+
         scrape.gauge(
             "bramble_remote_backup_prune_failing",
             "1 if old backups at --backup-to could not be removed after the newest backup, otherwise 0.",
@@ -184,6 +187,7 @@ impl RemoteBackups {
             "Longest time between two backups to --backup-to.",
             self.period_s as f64,
         );
+
         scrape.family(
             Kind::Counter,
             "bramble_remote_backups_total",
@@ -203,20 +207,24 @@ impl RemoteBackups {
             if !unchanged {
                 tracing::info!(url, revision = sent.revision, bytes = sent.bytes_sent, "a backup was sent");
             }
+
             let known = state.last.as_ref().map_or(&[][..], |(last, _)| &last.warnings);
             for warning in sent.warnings.iter().filter(|warning| !known.contains(warning)) {
                 tracing::warn!(url, "{warning}");
             }
+
             if sent.current {
                 if let Some(error) = sent.prune_error.as_ref().filter(|_| state.prune_error.is_none()) {
                     tracing::warn!(url, %error, "the backup was sent, but old backups were not removed");
                 }
                 state.prune_error.clone_from(&sent.prune_error);
             }
+
             let current_at_s = if sent.current { now_s } else { sent.made_at_s };
             state.last = Some((sent, current_at_s));
             if unchanged { Attempt::Unchanged } else { Attempt::Made }
         });
+
         match state.results.record(result.unwrap_or_else(|error| Attempt::Failed(error.to_string()))) {
             ResultChange::NewError(error) => {
                 tracing::warn!(url, %error, "remote backup failed; retrying with backoff");
@@ -245,6 +253,7 @@ pub(crate) async fn run(
     // is skipped if a backup from the last period exists.
     let mut timetable = Timetable::new(schedule.clone(), None);
     let mut is_first = true;
+
     loop {
         let now_s = tokio::select! {
             biased;
@@ -258,11 +267,13 @@ pub(crate) async fn run(
                 continue;
             }
         };
+
         let period_s = if is_first { schedule.period_s(now_s) } else { 0 };
         let sent = uploader.send_in_turn(now_s.saturating_sub(period_s)).await;
         if matches!(sent, Err(BackupError::Stopped)) {
             return;
         }
+
         is_first = false;
         let ended_s = backups.calendar.now_s();
         match sent {
@@ -311,11 +322,13 @@ impl Uploader {
                 sleep(POLL_INTERVAL).await;
                 waited += POLL_INTERVAL;
             }
+
             if replica.raft.incarnation().id == 0 {
                 // The remote directory name includes the incarnation, which a new cluster chooses just after its first
                 // election.
                 sleep(POLL_INTERVAL).await;
             }
+
             match self.send(unless_since_s, !replica.leads() && yields < YIELDS_MAX).await? {
                 Some(sent) => return Ok(sent),
                 None => yields += 1,
@@ -345,6 +358,7 @@ impl Uploader {
         arguments.extend(may_yield.then(|| "--unless-busy".to_owned()));
         arguments.extend(settings.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
         arguments.extend(settings.bytes_per_s.map(|rate| format!("--rate={rate}")));
+
         let image = maker.image(view, backups.calendar.now_s());
         let shared = backups.clone();
         let started = backups.files.work(move || {

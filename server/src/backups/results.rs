@@ -40,6 +40,7 @@ impl BackupResults {
             Attempt::Failed(error) => (2, Some(error)),
         };
         self.counts[which] += 1;
+
         let before = std::mem::replace(&mut self.error, error);
         match &self.error {
             Some(error) if before.as_ref() != Some(error) => ResultChange::NewError(error.clone()),

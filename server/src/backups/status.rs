@@ -90,6 +90,7 @@ impl BackupStatus {
             }
             BackupOutcome::Failed(error) => Attempt::Failed(error),
         };
+
         match state.results.record(result) {
             ResultChange::NewError(error) => {
                 tracing::warn!(%error, "backup failed; retrying with backoff");
@@ -120,6 +121,7 @@ impl BackupStatus {
                 "duration_seconds": last.took.map(|took| took.as_secs_f64()),
             })
         });
+
         let next_at = match state.due {
             Some(Due::At(at_s)) => Some(date_time(at_s)),
             Some(Due::ClockNotSet | Due::Now) | None => None,
@@ -163,11 +165,13 @@ impl BackupStatus {
             "Longest time between two runs of --backup-schedule.",
             self.period_s as f64,
         );
+
         scrape.gauge(
             "bramble_backup_failing",
             "1 if the latest scheduled backup failed, otherwise 0.",
             if state.results.error().is_some() { 1.0 } else { 0.0 },
         );
+
         scrape.family(
             Kind::Counter,
             "bramble_backups_total",
@@ -175,6 +179,7 @@ impl BackupStatus {
             &["outcome"],
             state.results.samples(),
         );
+
         let Some(last) = &state.last else { return };
         scrape.gauge(
             "bramble_backup_last_success_revision",
@@ -182,6 +187,7 @@ impl BackupStatus {
             last.name.revision as f64,
         );
         scrape.gauge("bramble_backup_last_bytes", "Size of the newest scheduled backup.", last.bytes as f64);
+
         if let Some(took) = last.took {
             scrape.gauge(
                 "bramble_backup_last_duration_seconds",

@@ -53,6 +53,7 @@ impl Timelines {
         if let Some(replaced) = replaced {
             own = own.continuing(&replaced, revision, 1);
         }
+
         // If the file is missing, earlier backups are treated as a different history and are never pruned.
         let noted = note::read(disk, &self.data_dir, note::HISTORY).ok().flatten().unwrap_or_default();
         let (history, body) = own.noted(revision, &noted);

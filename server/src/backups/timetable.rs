@@ -48,12 +48,14 @@ impl Timetable {
         if now_s < CLOCK_IS_SET_FROM_S {
             return Due::ClockNotSet;
         }
+
         // The very first backup is due immediately, because a machine that runs only a few hours a day may never be on
         // at the scheduled time.
         let Some(last_attempt_s) = self.last_attempt_s else { return Due::Now };
         // A small clock correction must not trigger the same scheduled backup twice.
         let since_s = if now_s + CLOCK_ADJUSTMENT_MAX_S < last_attempt_s { now_s } else { last_attempt_s };
         self.last_attempt_s = Some(since_s);
+
         let retry_at = self.retry_after_s.map(|pause_s| since_s + pause_s);
         match self.schedule.next_after(since_s).into_iter().chain(retry_at).min() {
             Some(at) if at <= now_s => Due::Now,

@@ -64,6 +64,7 @@ impl Client {
         if earlier.is_some_and(|earlier| earlier.value != value) {
             self.proclaim(caller, &leader, value).await?;
         }
+
         queue.turn_of(created).await?;
         let mine = self.range(caller, mine, Consistency::Linearizable).await?;
         waiting.over();
@@ -164,6 +165,7 @@ impl LeaderReader {
                     return Ok(answer);
                 }
             }
+
             let moved = match &mut self.follows {
                 None => self.look().await,
                 Some(Follows::Anybody(stream) | Follows::Leader(stream)) => match stream.next().await {
@@ -194,6 +196,7 @@ impl LeaderReader {
         let caller = self.caller.for_a_step();
         let found = self.client.range(&caller, queue.oldest(), Consistency::Linearizable).await?;
         self.looked = Some(caller);
+
         let Answer { header, body } = found;
         match body.kvs.into_iter().next() {
             None => {
@@ -221,6 +224,7 @@ impl LeaderReader {
             self.follows = None;
             return Ok(());
         }
+
         if matches!(self.follows, Some(Follows::Anybody(_))) {
             let first = events.into_iter().find(|event| event.kind == EventKind::Put);
             if let Some(first) = first {
@@ -231,6 +235,7 @@ impl LeaderReader {
             }
             return Ok(());
         }
+
         for event in events {
             match event.kind {
                 EventKind::Put => self.unread.push_back(Answer { header, body: event.kv }),

@@ -79,6 +79,7 @@ impl Client {
                     None => change.await,
                     Some(deadline) => timeout_at(deadline, change).await.ok().flatten(),
                 };
+
                 match changed {
                     None => return,
                     // A new term without a leader does not extend the deadline.
@@ -140,6 +141,7 @@ impl Client {
             }
             Consistency::Serializable => {}
         }
+
         let seen = self.replica().access.look(caller).await?;
         self.replica().access.permit(&seen, needs).await?;
         Ok(seen)

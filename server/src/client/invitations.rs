@@ -45,6 +45,7 @@ impl Client {
         if config.cluster.listen.is_empty() {
             return Err(MembersError::Deaf.into());
         }
+
         let ttl = if ttl.is_zero() { USUAL } else { ttl.min(LONGEST) };
         let tls = config.cluster.tls.as_ref();
         let own =

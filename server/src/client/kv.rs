@@ -74,6 +74,7 @@ impl Client {
                 Larger::Refused => range_unless_larger(view, &request, room, bytes_max),
             })
         };
+
         let body = self.replica().reads.read(&permit, view, size, larger, read).await?;
         asked.answered();
         self.replica().metrics.reads.ops.range();
@@ -157,6 +158,7 @@ impl Client {
             self.replica().access.still_holds(caller, &user)?;
             return Ok(self.answer(body.revision, body));
         }
+
         match self.replica().propose(caller, Action::Txn(request)).await? {
             Reply::Txn(body) => Ok(self.answer(body.revision, body)),
             other => Err(self.mismatch(&other)),

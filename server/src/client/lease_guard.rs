@@ -59,6 +59,7 @@ impl Handle {
                 return Err(Refusal::LeaseNotFound.into());
             }
         }
+
         let (deadline, deadline_seen) = watch::channel(sent + ttl);
         let (revoked, guard_gone) = oneshot::channel();
         // Spawn on the member's own runtime, so that neither renewal nor revocation depends on the host program's
@@ -168,6 +169,7 @@ impl Renewer {
                 () = self.renew(deadline) => false,
                 () = self.client.services.guards.closing.cancelled() => false,
             };
+
             // Revoke the lease even if it was lost. A new leader extends every lease, which would otherwise preserve
             // the keys of a holder that has given up.
             if !is_revoked && timeout(self.ttl, self.revoke()).await.is_err() {
@@ -177,6 +179,7 @@ impl Renewer {
                 );
             }
         };
+
         tokio::select! {
             () = self.client.stopped() => {}
             () = renew_then_revoke => {}
@@ -195,6 +198,7 @@ impl Renewer {
             if sent >= until {
                 return;
             }
+
             // A request to a dead leader never completes, so limit each attempt to leave time for a retry.
             match timeout_at(until.min(sent + interval), self.client.lease_keep_alive(&caller, self.id)).await
             {

@@ -32,6 +32,7 @@ impl Client {
         if ttl_s > TTL_MAX_S {
             return Err(Invalid::TtlTooLarge { ttl_s }.into());
         }
+
         let ttl_s = ttl_s.max(ttl_min_s(self.replica().timing.election));
         loop {
             let chosen = if id == LeaseId::NONE { self.random_lease_id() } else { id };
@@ -124,6 +125,7 @@ impl Client {
                 TimeLeft::NoLeader => self.services.leases.changed().await,
             }
         };
+
         let UserView { view, user } = self.replica().access.permitted(caller, &[]).await?;
         let read = move |view: &View, room: AnswerBudget<'_>| {
             let keys = if keys { read_keys(view, &user, id, room)? } else { Some(Vec::new()) };
@@ -136,6 +138,7 @@ impl Client {
             };
             Ok(Some((view.revision(), body)))
         };
+
         let permit = self.replica().permit(caller, Kind::Requests).await?;
         let size = if keys { Size::Large } else { Size::Small };
         let (revision, body) = self.replica().reads.read(&permit, view, size, Larger::Alone, read).await?;

@@ -148,6 +148,7 @@ impl LockGuard {
                 }
             }
         };
+
         let entry = tokio::select! {
             biased;
             () = lease.lost() => None,
@@ -205,6 +206,7 @@ impl LockGuard {
         let caller = keeper();
         let queue = LockQueue::of(client, &caller, &self.name);
         let own = RangeRequest::new(KeyRange::single(self.entry.key.clone()));
+
         loop {
             // This member has applied the creation of the key, so a serializable read cannot miss it.
             let found = client.range(&caller, own.clone(), Consistency::Serializable).await?;
@@ -237,6 +239,7 @@ async fn wait_in_queue(queue: &LockQueue<'_>, put: &PutRequest) -> Result<Option
         Err(Error::Refused(Refusal::LeaseNotFound)) => return Ok(None),
         other => other?,
     };
+
     let created = first_record(&tried.body, 0).map_or(tried.header.revision, |own| own.create_revision);
     queue.turn_of(created).await?;
     let found = client.range(caller, own, Consistency::Linearizable).await?.body.kvs;

@@ -40,9 +40,11 @@ impl Client {
             // The key already exists: the lock was requested with this lease before.
             first_record(&tried.body, 0).map_or(0, |mine| mine.create_revision)
         };
+
         if first_record(&tried.body, 1).is_none_or(|oldest| oldest.create_revision == created) {
             return Ok(Answer { header: tried.header, body: key });
         }
+
         let waiting = EntryGuard::at(&queue, QueueEntry { key: key.clone(), created });
         queue.turn_of(created).await?;
         let mine = self.range(caller, mine, Consistency::Linearizable).await?;

@@ -129,6 +129,7 @@ impl Client {
         if self.replica().raft.witness().is_some() {
             return Err(MembersError::HasWitness.into());
         }
+
         match view.downgrade() {
             Some(_) => Err(Refusal::DowngradeInProgress.into()),
             None => Ok((view, format!("{}.{}.0", wanted.0, wanted.1))),

@@ -151,6 +151,7 @@ impl Client {
         if !self.replica().raft.members().is_voter(target) {
             return Err(NotNow::BadTransferee.into());
         }
+
         if target == self.replica().ids.member {
             Ok(())
         } else {

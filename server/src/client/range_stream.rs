@@ -142,6 +142,7 @@ impl RangeStream {
         if self.read_at > self.current {
             return Err(Refusal::Future { wanted: self.read_at, current: self.current }.into());
         }
+
         match self.detail {
             Detail::CountOnly => {
                 let count = self.count(self.client.replica().view()?, rest).await?;
@@ -160,6 +161,7 @@ impl RangeStream {
             keys_max,
             bytes_max: 2 * self.chunk_bytes,
         };
+
         self.taken = None;
         let mut taken = self.permit.borrow_answer(self.reading_bytes()).await;
         // Acquire the view after the wait for memory, because that wait has no deadline and a view pins its data on
@@ -170,11 +172,13 @@ impl RangeStream {
         let read = self.client.replica().reads.run_for(&self.permit, read).await?;
         let (view, page) = read.map_err(|error| self.client.replica().read_error(error))?;
         self.client.replica().metrics.reads.ops.range();
+
         let Page { kvs, more, bytes } = page;
         taken.shrink(COPIES * bytes);
         self.taken = Some(taken);
         self.sent += kvs.len() as i64;
         self.left -= kvs.len() as u64;
+
         let behind = match kvs.last() {
             Some(last) if more => rest.rest_behind(&last.key),
             Some(_) | None => return Ok(self.last(kvs, false, self.sent)),
@@ -183,6 +187,7 @@ impl RangeStream {
             let count = self.sent + self.count(view, behind).await?;
             return Ok(self.last(kvs, true, count));
         }
+
         self.rest = Some(behind);
         self.chunk_keys = next_keys(self.chunk_keys, bytes, self.chunk_bytes);
         Ok(RangeChunk { kvs, end: None })

@@ -36,10 +36,12 @@ fn export_metrics(services: &Services, scrape: &mut Scrape) {
     services.replica.export_metrics(scrape);
     export_queues(services, scrape);
     export_budget(services, scrape);
+
     // A stopping member can no longer read its state, but its counters are still reported.
     if let Ok(view) = services.replica.view() {
         export_state(services, &view, &standing, scrape);
     }
+
     export_engine(services, scrape);
     services.wear().export_metrics(scrape);
     if let Some(backups) = &services.backups {
@@ -66,6 +68,7 @@ fn export_identity(services: &Services, scrape: &mut Scrape) {
         "server_version",
         version::ETCD_SERVER,
     );
+
     info("etcd_cluster_version", "Version of the cluster: major and minor.", "cluster_version", cluster);
     info("etcd_server_go_version", "Go version of etcd; Bramble reports none.", "server_go_version", "none");
     info("bramble_info", "Version of Bramble.", "version", version::BRAMBLE);
@@ -76,6 +79,7 @@ fn export_identity(services: &Services, scrape: &mut Scrape) {
         &["kind", "source"],
         [([services.media.kind.word(), services.media.source.word()], 1.0)],
     );
+
     scrape.family(
         Kind::Gauge,
         "bramble_log_partition_info",
@@ -93,6 +97,7 @@ fn export_standing(services: &Services, standing: &Standing, scrape: &mut Scrape
         claim(standing.leader.is_some()),
     );
     scrape.gauge("etcd_server_is_leader", "1 if this member is the leader, otherwise 0.", claim(leads));
+
     let applied = services.replica.position.borrow().map_or(0, |id| id.index);
     // Raft's metrics may lag slightly behind the state.
     let committed = standing.committed.map_or(0, |id| id.index).max(applied);
@@ -117,6 +122,7 @@ fn export_log(services: &Services, scrape: &mut Scrape) {
         "Bytes of the Raft log that must be kept until the storage engine has flushed their entries.",
         counts.usage.owed_bytes as f64,
     );
+
     scrape.gauge("bramble_log_ring_bytes", "Size of the log.", counts.usage.ring_bytes as f64);
     let now = services.environment.clock.now();
     scrape.gauge(
@@ -124,6 +130,7 @@ fn export_log(services: &Services, scrape: &mut Scrape) {
         "Elapsed time of the Raft log write in progress; 0 if there is none.",
         counts.waits_since.map_or(0.0, |since| now.saturating_sub(since).as_secs_f64()),
     );
+
     let flushes = [("log", counts.flushes), ("engine", services.replica.metrics.flushes.engine_flushes())];
     scrape.family(
         Kind::Counter,
@@ -144,12 +151,14 @@ fn export_contacts(services: &Services, scrape: &mut Scrape) {
         &["To"],
         round_trips.iter().map(|(id, trip)| ([format!("{id:x}")], trip.as_secs_f64())),
     );
+
     let raft = &services.replica.raft;
     let others = raft.members().peers.into_keys().filter(|id| *id != services.replica.ids.member);
     let lags = others.filter_map(|id| {
         let (there, all) = raft.progress(id)?;
         Some(([format!("{id:x}")], all.saturating_sub(there) as f64))
     });
+
     scrape.family(
         Kind::Gauge,
         "bramble_peer_lag_entries",
@@ -168,6 +177,7 @@ fn export_limits(services: &Services, scrape: &mut Scrape) {
         "Interval between the leader's heartbeats.",
         timing.heartbeat.as_secs_f64(),
     );
+
     scrape.gauge(
         "bramble_election_timeout_seconds",
         "Time without a heartbeat after which members start an election.",
@@ -179,6 +189,7 @@ fn export_limits(services: &Services, scrape: &mut Scrape) {
          indicates CPU overload.",
         services.replica.lateness.longest().as_secs_f64(),
     );
+
     let memory = config.memory_max_bytes.unwrap_or(resident_max(config.profile) as u64);
     scrape.gauge(
         "bramble_memory_max_bytes",
@@ -217,12 +228,14 @@ fn export_budget(services: &Services, scrape: &mut Scrape) {
         "Current client usage of each limited resource, as a count or in bytes.",
         |usage| usage.used as f64,
     );
+
     family(
         Kind::Gauge,
         "bramble_budget_limit",
         "Limit for all clients together, as a count or in bytes.",
         |usage| usage.max as f64,
     );
+
     scrape.family(
         Kind::Counter,
         "bramble_budget_refusals_total",
@@ -238,6 +251,7 @@ fn export_state(services: &Services, view: &View, standing: &Standing, scrape: &
         "1 if this member is a learner, otherwise 0.",
         claim(members::is_learner(&services.cluster, view)),
     );
+
     let local = format!("{:x}", services.replica.ids.member);
     let members = members::list(&services.cluster, view).unwrap_or_default();
     let known = members.iter().map(|member| ([local.clone(), format!("{:x}", member.id)], 1.0));
@@ -248,16 +262,19 @@ fn export_state(services: &Services, view: &View, standing: &Standing, scrape: &
         &["Local", "Remote"],
         known,
     );
+
     let mut all = RangeRequest::new(KeyRange::all());
     all.detail = Detail::CountOnly;
     if let Ok(keys) = view.range(&all) {
         scrape.gauge("etcd_debugging_mvcc_keys_total", "Keys.", keys.count as f64);
     }
+
     let revision = view.revision() as f64;
     let floor = view.compacted() as f64;
     scrape.gauge("etcd_debugging_mvcc_current_revision", "Newest revision.", revision);
     scrape.gauge("etcd_debugging_mvcc_compact_revision", "Compaction revision; -1: never compacted.", floor);
     export_alarms(services, view, &local, scrape);
+
     let auth_revision = view.auth().revision as f64;
     scrape.gauge("etcd_debugging_auth_revision", "Current auth revision.", auth_revision);
     scrape.gauge("bramble_raft_term", "Newest term that this member knows.", standing.term as f64);
@@ -277,6 +294,7 @@ fn export_alarms(services: &Services, view: &View, local: &str, scrape: &mut Scr
         };
         ([member, name.to_owned()], value)
     });
+
     scrape.family(
         Kind::Gauge,
         "etcd_debugging_server_alarms",
@@ -324,6 +342,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
         "Storage quota: the database size at which writes are rejected.",
         services.config.quota_bytes as f64,
     );
+
     let mut written: Vec<_> = services.replica.metrics.disk.written().to_vec();
     let mut read = vec![("log", services.replica.metrics.disk.read_bytes())];
     if let Ok((size, work)) = services.replica.size_and_work() {
@@ -334,6 +353,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
             "Size of the storage engine's files plus its unflushed data, in bytes.",
             total as f64,
         );
+
         scrape.gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "Bytes of the database that live data occupies.",
@@ -344,6 +364,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
             "Open read snapshots of the storage engine: one for each read in progress, plus the latest.",
             work.pinned_views as f64,
         );
+
         scrape.gauge(
             "bramble_unflushed_bytes",
             "Bytes that are only in the log and in memory until the engine's next flush.",
@@ -357,6 +378,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
         written.extend([("engine_flush", work.flush_bytes), ("compaction", work.compaction_written_bytes)]);
         read.push(("compaction", work.compaction_read_bytes));
     }
+
     let rows =
         |rows: Vec<(&'static str, u64)>| rows.into_iter().map(|(cause, bytes)| ([cause], bytes as f64));
     scrape.family(
@@ -366,6 +388,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
         &["cause"],
         rows(written),
     );
+
     scrape.family(
         Kind::Counter,
         "bramble_disk_read_bytes_total",

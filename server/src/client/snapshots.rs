@@ -142,9 +142,11 @@ impl SnapshotStream {
                 }
             }
         }
+
         if self.ended {
             return None;
         }
+
         let bytes = self.ready.split_to(BLOB_BYTES.min(self.ready.len()));
         self.remaining = self.remaining.saturating_sub(bytes.len() as u64);
         Some(Ok(Blob { bytes, remaining: self.remaining }))
@@ -158,6 +160,7 @@ impl SnapshotStream {
         self.replica.alive()?;
         let held = self.held.clone();
         let end = self.replica.closed.clone();
+
         let done = thread.work(move || {
             let step = export.step();
             let bytes = export.bytes();
@@ -166,6 +169,7 @@ impl SnapshotStream {
             }
             step.map(|step| (step, bytes))
         });
+
         done.await?.map_err(|error| match error {
             ExportError::Fatal(fatal) => self.replica.failed(&fatal).into(),
             ExportError::Unfit { .. } => {

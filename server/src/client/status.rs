@@ -31,6 +31,7 @@ fn status_of(services: &Services, view: &View) -> Result<Status, NotNow> {
     let no_leader = standing.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let alarms = view.alarms().iter().map(|(member, kind)| alarm_line(*member, *kind));
     let errors = no_leader.into_iter().chain(alarms).collect();
+
     Ok(Status {
         leader: standing.leader.unwrap_or(0),
         committed_index: committed,

@@ -73,6 +73,7 @@ impl Client {
         let permit = self.replica().permit(caller, Kind::Requests).await?;
         let deadline = self.replica().deadline();
         self.replica().barrier.pass().await?;
+
         loop {
             let name = user.to_owned();
             let credentials =
@@ -84,6 +85,7 @@ impl Client {
             if !right.map_err(no_hash)? {
                 return Err(Refusal::AuthFailed.into());
             }
+
             // If users or roles changed during the password check, the log entry is refused when applied, and the check
             // is repeated.
             match self.assign(user, auth_revision).await {
@@ -103,6 +105,7 @@ impl Client {
             Reply::Authenticated { revision, token, auth_revision } => (revision, token, auth_revision),
             other => return Err(self.mismatch(&other)),
         };
+
         let token = match &*self.replica().access.tokens {
             Tokens::Simple(_) => token,
             Tokens::Jwt(jwt) => jwt.sign(user, auth_revision).ok_or(NotNow::VerifyOnly)?,

@@ -53,6 +53,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
     if let Err(declined) = validate(&cluster, &greeting, &ask) {
         return unheard(declined);
     }
+
     match ask {
         PeerRequest::Hello(hello) => hello::answer(&cluster, &greeting, &hello),
         PeerRequest::Append(_)
@@ -128,6 +129,7 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'sta
         if let Err(declined) = validate(&cluster, &greeting, &ask) {
             return once(unheard(declined));
         }
+
         if let PeerRequest::Image(_) = ask {
             let parts = questions.filter_map(|question| {
                 std::future::ready(match question.ask {
@@ -140,6 +142,7 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'sta
                 .chain(stream::iter(transfer).filter_map(state_transfer::ImageTransfer::finish))
                 .boxed();
         }
+
         if let PeerRequest::Forward(_) = ask {
             let cluster = Arc::downgrade(&cluster);
             return questions
@@ -147,9 +150,11 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'sta
                 .buffered(FORWARDED_IN_FLIGHT_MAX)
                 .boxed();
         }
+
         if let PeerRequest::Renew(_) = ask {
             return renew_forwarded(&cluster, questions.boxed()).await;
         }
+
         let appends = questions.filter_map(|question| {
             std::future::ready(match question.ask {
                 Some(PeerRequest::Append(append)) => Some(append),
@@ -220,6 +225,7 @@ fn validate(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) -> Result
         // The sender is joining or announcing a new instance, so it need not be in the membership yet.
         return check_state_version(cluster, greeting);
     }
+
     if let PeerRequest::Ballot(_) = ask {
         check_state_version(cluster, greeting)?;
         // If the candidate addresses this member by its instance, the candidate has a newer membership, which takes
@@ -231,6 +237,7 @@ fn validate(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) -> Result
             ));
         }
     }
+
     match cluster.replica.raft.peer(greeting.from) {
         // A lagging member may not yet know the leader or the leader's new instance. The leader is trusted anyway,
         // because a majority has validated it.
@@ -265,6 +272,7 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
     ) {
         return Ok(());
     }
+
     if !cluster.starts.has_had(greeting.to_start) {
         // Record the commit index, because a peer that does not know that this member's data is stale may still request
         // its vote before it stops.
@@ -277,11 +285,13 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
         );
         return Err(declined(Reason::OtherInstance, text));
     }
+
     let members = cluster.replica.raft.members();
     let incarnation = members.incarnation();
     if incarnation.agreed().is_none_or(|id| id == greeting.incarnation) {
         return Ok(());
     }
+
     // Members of the same cluster can also have different incarnations: during a downgrade, or if the entry that sets
     // the incarnation was not committed. Such members still know each other's instances.
     let knows = |id, instance| members.peers.get(&id).is_some_and(|peer| peer.instance == instance);
@@ -292,10 +302,12 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
             "the member belongs to a different cluster with the same ids",
         ));
     }
+
     let is_left_behind =
         incarnation.replaces == greeting.incarnation || !knows(greeting.from, greeting.from_instance);
     // Until the founders of a restored cluster have committed an incarnation, each new leader may have a different one.
     let applied = || cluster.replica.view().ok().and_then(|view| super::state::rows::committed(&view));
+
     if !incarnation.is_original()
         && is_left_behind
         && applied().is_some_and(|it| it.incarnation() == incarnation)
@@ -313,6 +325,7 @@ fn check_state_version(cluster: &Cluster, greeting: &Greeting) -> Result<(), pb:
     if greeting.format >= cluster_version {
         return Ok(());
     }
+
     let text = format!(
         "the cluster uses state version {cluster_version}, which the older Bramble on the requesting member does not \
          support; upgrade that member to the version that its peers run"

@@ -110,6 +110,7 @@ impl StartupInbox {
             tracing::warn!("{advice}");
             self.set_stalled(advice);
         }
+
         if is_contacted {
             heard.wait_for(|heard| heard.identity.is_some()).await.ok()?.identity.clone()
         } else {
@@ -157,6 +158,7 @@ impl StartupInbox {
         if let (Some(PeerRequest::EtcdLog(_)), Some(own)) = (&question.ask, *self.0.etcd_log.borrow()) {
             return Answer { say: Some(PeerResponse::EtcdLog(own)) };
         }
+
         if let Some(PeerRequest::Identify(theirs)) = question.ask {
             if theirs.at.is_some() {
                 self.0.heard.send_modify(|heard| heard.identity = Some(theirs));
@@ -168,6 +170,7 @@ impl StartupInbox {
                 None => decline(Reason::NotNow, "the member is still starting"),
             };
         }
+
         match &question.greeting {
             Some(greeting) if addresses_an_instance(greeting) => {
                 self.0.heard.send_if_modified(|heard| !std::mem::replace(&mut heard.is_known, true));

@@ -166,6 +166,7 @@ fn jwt<'a>(
     let mut private_key_file = None;
     let mut ttl = None;
     let mut seen = Vec::new();
+
     for option in options {
         let Some((name, value)) = option.split_once('=') else {
             return Err(values::bad(
@@ -176,6 +177,7 @@ fn jwt<'a>(
         if seen.contains(&name) {
             return Err(values::bad(given, format!("valid: {name} is specified twice")));
         }
+
         seen.push(name);
         match name {
             "sign-method" => method = Some(sign_method(given, value)?),
@@ -186,6 +188,7 @@ fn jwt<'a>(
             _ => notices.push(Notice::Warn(format!("{}: ignoring unknown option {name}", given.origin))),
         }
     }
+
     let Some(method) = method else {
         return Err(values::bad(given, format!("complete: add sign-method={}", methods())));
     };

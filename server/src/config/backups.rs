@@ -103,6 +103,7 @@ fn read_flags(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>)
         }
         return Ok(());
     };
+
     let schedule: Schedule =
         given.text.parse().map_err(|error: ScheduleError| values::bad(given, error.to_string()))?;
     if dir.is_none() && url.is_none() {

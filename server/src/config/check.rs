@@ -74,6 +74,7 @@ fn apply_policy(flag: &Flag, given: &Given, notices: &mut Vec<Notice>) -> Result
         ValueKind::Duration => values::duration(&given.text) == values::duration(default),
         _ => given.text == default,
     };
+
     match policy {
         Policy::Honoured => {}
         _ if same || given.text.is_empty() => {}
@@ -117,12 +118,14 @@ fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(
             config.advertise_client = Vec::new();
         }
     }
+
     if let Some(urls) = sources.listen_urls("listen-client-http-urls")? {
         config.listen_client_http = urls;
     }
     if let Some(urls) = sources.listen_urls("listen-metrics-urls")? {
         config.listen_metrics = urls;
     }
+
     config.metrics = match sources.text("metrics").as_deref() {
         Some("extensive") => MetricsDetail::Extensive,
         Some(_) => MetricsDetail::Basic,
@@ -134,6 +137,7 @@ fn member(sources: &Sources, called_etcd: bool, config: &mut Config) -> Result<(
     if let Some(urls) = sources.advertised_urls("initial-advertise-peer-urls")? {
         config.advertise_peer = urls;
     }
+
     for (flag, advertised) in [
         ("advertise-client-urls", &config.advertise_client),
         ("initial-advertise-peer-urls", &config.advertise_peer),
@@ -159,6 +163,7 @@ fn http(sources: &Sources, config: &mut Config) -> Result<(), ConfigError> {
         let bad = |why| values::bad(given, format!("`*` or a list of origins: {why}"));
         config.cors = origins.collect::<Result<_, _>>().map_err(bad)?;
     }
+
     if let Some(given) = sources.get("host-whitelist") {
         config.host_whitelist = values::list(&given.text);
     }
@@ -239,6 +244,7 @@ fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> R
         }
         kept => kept,
     };
+
     config.compaction_batch =
         sources.number_or("compaction-batch-limit", config.compaction_batch, 1..=1 << 30)?;
     sources.set_duration("compaction-sleep-interval", &mut config.compaction_pause);
@@ -246,6 +252,7 @@ fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> R
     if let Some(text) = sources.text("card-endurance") {
         config.card_endurance_bytes = values::bytes(&text);
     }
+
     backups::read(sources, config, notices)?;
     quota(sources, config, notices);
     Ok(())
@@ -271,6 +278,7 @@ fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
     if config.quota_bytes == 0 {
         config.quota_bytes = QUOTA_BYTES_DEFAULT;
     }
+
     if config.quota_bytes > QUOTA_BYTES_SUGGESTED_MAX {
         notices.push(Notice::Warn(format!(
             "--quota-backend-bytes is {}, more than the {QUOTA_BYTES_SUGGESTED_MAX} that etcd's tools expect",
@@ -291,6 +299,7 @@ fn retention(sources: &Sources) -> Result<Option<AutoCompaction>, ConfigError> {
         (None, true) => None,
         (None, false) => values::duration(&given.text).map(AutoCompaction::Periodic),
     };
+
     match kept {
         Some(kept) => Ok(Some(kept)),
         None if by_revision => {

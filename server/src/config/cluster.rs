@@ -94,6 +94,7 @@ fn initial_members(
     if config.cluster.listen.is_empty() && (!members.is_empty() || discovery::selected(sources).is_some()) {
         config.cluster.listen = vec![ListenUrl::localhost(2380)];
     }
+
     let joining =
         sources.text("initial-cluster-state").map_or(config.cluster.joining, |state| state == "existing");
     let has_data = earlier_data::knows_its_cluster(&config.data_dir);
@@ -107,6 +108,7 @@ fn initial_members(
         }
         return Ok(());
     }
+
     let alone = members.iter().all(|member| member.name == config.name);
     if alone && !joining {
         // Catches two machines with the same name, each of which would start its own cluster.
@@ -115,16 +117,19 @@ fn initial_members(
             None => Ok(()),
         };
     }
+
     if members.is_empty() && discovery::selected(sources).is_some() {
         // The member has data; otherwise discovery would already have failed.
         return Ok(());
     }
+
     if has_data {
         notices.push(Notice::Info(
             "the member has existing data: the addresses in --initial-cluster are only used as hints to locate \
              members, and --initial-cluster-state is ignored".into(),
         ));
     }
+
     match check_own(own, config) {
         Ok(()) => config.cluster.joining = joining,
         Err(_) if has_data => config.initial_cluster_is_hint = true,
@@ -145,6 +150,7 @@ fn check_own(own: Option<&InitialMember>, config: &Config) -> Result<(), ConfigE
         urls.sort();
         urls
     };
+
     if sorted(&own.peer_urls) == sorted(advertised) {
         Ok(())
     } else {

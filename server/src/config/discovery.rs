@@ -59,6 +59,7 @@ pub(super) fn members(
         notices.push(Notice::Warn(format!("{origin} has no effect: {other} already specifies the members")));
         return Ok(listed);
     }
+
     let has_data = earlier_data::knows_its_cluster(&config.data_dir);
     let ignored =
         |why: &str| Notice::Warn(format!("{origin} has no effect: {why}using the stored membership"));
@@ -69,6 +70,7 @@ pub(super) fn members(
         notices.push(ignored(""));
         return Ok(Vec::new());
     }
+
     match srv_urls(&given.text, sources.text("discovery-srv-name")).and_then(|urls| with_own(urls, config)) {
         Ok(members) => {
             let urls: Vec<String> = members.iter().map(|member| member.peer_urls.join(",")).collect();
@@ -111,6 +113,7 @@ fn with_own(urls: Vec<String>, config: &mut Config) -> Result<Vec<InitialMember>
         let advertised: Vec<_> = config.advertise_peer.iter().flat_map(addresses).collect();
         own = urls.iter().filter(|url| addresses(url).iter().any(|one| advertised.contains(one))).collect();
     }
+
     let [own] = own[..] else {
         return Err(DiscoveryError::NoUniqueMatch {
             matches: own.len(),
@@ -118,6 +121,7 @@ fn with_own(urls: Vec<String>, config: &mut Config) -> Result<Vec<InitialMember>
             advertised: config.advertise_peer.join(","),
         });
     };
+
     // Member ids are derived from the URLs, so all members must use the same spelling.
     config.advertise_peer = vec![own.clone()];
     let member = |url: &String| InitialMember {

@@ -48,6 +48,7 @@ fn directory_of_file(sources: &Sources, used: &Path, notices: &mut Vec<Notice>) 
         Some(dir) => vec![PathBuf::from(dir)],
         None => vec![format!("{name}.etcd").into(), format!("{name}.bramble").into()],
     };
+
     let is_other = |dir: &PathBuf| dir.canonicalize().ok() != used.canonicalize().ok() && has_any_data(dir);
     let Some(other) = candidates.into_iter().find(is_other) else { return Ok(()) };
     let other = other.display();
@@ -55,12 +56,14 @@ fn directory_of_file(sources: &Sources, used: &Path, notices: &mut Vec<Notice>) 
     let conflict = format!(
         "{cause} selects the data directory {here}, but {file} alone selects {other}, which holds data"
     );
+
     // etcd data in `used` does not show that the directory is in use, because Debian starts etcd once there during
     // package installation.
     if state(used).has_store() {
         notices.push(Notice::Warn(format!("{conflict} too; this member uses {here}")));
         return Ok(());
     }
+
     Err(ConfigError::Contradiction(format!(
         "{conflict}. Unlike etcd, Bramble lets variables and flags override the file. To use that data, remove {cause} \
          or set it to match; to use {here}, write `data-dir: {here}` into the file"
@@ -78,6 +81,7 @@ fn wal(sources: &Sources, data_dir: &Path) -> Result<(), ConfigError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => format!("cannot be read ({error}) and may hold etcd's WAL"),
     };
+
     Err(ConfigError::Contradiction(format!(
         "{origin}: {wal} {found}, but the data directory {} is empty. Set --data-dir to the matching etcd data \
          directory; to start without data, remove {origin}",

@@ -111,6 +111,7 @@ pub fn read(path: &str, sources: &mut Sources) -> Result<(), ConfigError> {
     // to the end of the file.
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let mut entries = Vec::new();
+
     for (key, node) in parse(path, &text)? {
         match (BLOCKS.iter().find(|(block, _)| *block == key), table::find(&key)) {
             (Some((_, keys)), _) => entries.extend(read_block(path, &key, keys, node)?),
@@ -118,6 +119,7 @@ pub fn read(path: &str, sources: &mut Sources) -> Result<(), ConfigError> {
             (None, None) => sources.notices.push(unknown_key(path, &key, &node)?),
         }
     }
+
     // Some setup guides set both `ca-file` and `trusted-ca-file`. The key that etcd reads takes precedence, regardless
     // of order.
     entries.sort_by_key(|entry| entry.is_synonym);
@@ -165,6 +167,7 @@ fn read_block(
         Node::Unset => Vec::new(),
         _ => return Err(malformed(path, format!("{block} must contain `key: value` lines"))),
     };
+
     let entry = |(key, node): (String, Node)| {
         let spelt = format!("{block}.{key}");
         // Some setup guides use the flag's name or a former name as the key, such as `peer-client-cert-auth` or
@@ -201,15 +204,18 @@ fn set(path: &str, entry: FileEntry, sources: &mut Sources) -> Result<(), Config
         }
         Node::Map(_) => return Err(malformed(path, format!("{name} takes a value, not a block"))),
     };
+
     let text = if flag.kind == ValueKind::Duration { values::nanoseconds_as_go(&text) } else { text };
     if text.is_empty() {
         return Ok(());
     }
+
     if is_synonym && let Some(given) = sources.get(flag.name) {
         let meant = values::as_meant(flag, &text);
         if meant == given.text {
             return Ok(());
         }
+
         // Client certificates are required if either of the two keys is set to true.
         let wins = flag.name.ends_with("cert-auth") && values::boolean(&meant) == Some(true);
         let (winner, loser) = if wins { (&origin, &given.origin) } else { (&given.origin, &origin) };
@@ -245,6 +251,7 @@ fn unknown_key(path: &str, key: &str, node: &Node) -> Result<Notice, ConfigError
         flag.policy == Policy::Accepted || matches!(flag.group, Group::Log | Group::Monitor | Group::Raft)
     };
     let lower_case = key.to_ascii_lowercase();
+
     let is_safe = match node {
         Node::Unset => true,
         // A block may contain any setting.

@@ -62,6 +62,7 @@ pub(super) fn read(
         let unset = if gate.name == CHECKPOINT { config.lease_checkpoints } else { gate.default };
         named.get(gate.name).or_else(|| named.get(all)).copied().unwrap_or(unset)
     };
+
     let is_on = |name: &str| GATES.iter().find(|gate| gate.name == name).is_some_and(on);
     for gate in GATES.iter().filter(|gate| gate.flag.is_none() && on(gate) != gate.default) {
         notices.push(Notice::Info(format!(
@@ -69,6 +70,7 @@ pub(super) fn read(
             gate.name
         )));
     }
+
     if is_on(CHECKPOINT_PERSIST) && !is_on(CHECKPOINT) {
         let why = format!("the feature gate {CHECKPOINT_PERSIST} needs {CHECKPOINT}; enable both");
         return Err(ConfigError::Contradiction(why));
@@ -92,6 +94,7 @@ fn named(sources: &Sources, notices: &mut Vec<Notice>) -> Result<BTreeMap<String
             named.insert(name.to_owned(), on);
         }
     }
+
     for gate in &GATES {
         let Some(given) = gate.flag.and_then(|flag| sources.get(flag)) else { continue };
         let Some(on) = values::boolean(&given.text) else { continue };

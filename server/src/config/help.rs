@@ -130,6 +130,7 @@ Flags marked (no effect) are accepted so that etcd's command lines work; flags m
 prevent startup. The description gives the reason.
 "
     );
+
     for group in Group::ALL {
         let _ = write!(text, "\n{}:\n", group.title());
         for flag in in_group(group) {
@@ -137,6 +138,7 @@ prevent startup. The description gives the reason.
             let _ = writeln!(text, "    {}{}", mark(flag.policy), flag.note);
         }
     }
+
     text.push_str("\nOld names:\n");
     for (old, new) in ALIASES {
         let _ = writeln!(text, "  --{old} = --{new}");
@@ -163,6 +165,7 @@ pub fn markdown() -> String {
         }
         text.push('\n');
     }
+
     text.push_str("### Old names\n\n| earlier etcd | today |\n|---|---|\n");
     for (old, new) in ALIASES {
         let _ = writeln!(text, "| `--{old}` | `--{new}` |");

@@ -52,6 +52,7 @@ Flags of etcd that have no effect are not listed: see \fBbramble \-\-help\-all\f
         roff(USAGE.trim_start_matches("Usage:\n")),
         roff(SOURCES.trim()),
     );
+
     for group in Group::ALL.into_iter().filter(|group| *group != Group::Legacy) {
         let _ = writeln!(page, ".SS {}", roff(group.title()));
         for flag in in_group(group).filter(|flag| flag.policy != Policy::Accepted) {
@@ -63,6 +64,7 @@ Flags of etcd that have no effect are not listed: see \fBbramble \-\-help\-all\f
             let _ = writeln!(page, ".TP\n\\fB\\-\\-{name}\\fR{default}\\fI{value}\\fR\n{refused}{note}");
         }
     }
+
     page + r#".SH FILES
 .TP
 .I /etc/default/bramble
@@ -94,6 +96,7 @@ fn roff(text: &str) -> String {
         if line.starts_with(['.', '\'']) {
             escaped.push_str("\\&");
         }
+
         for letter in line.chars() {
             match letter {
                 '\\' => escaped.push_str("\\e"),
@@ -137,6 +140,7 @@ fn bash() -> String {
         let _ =
             writeln!(values, "    --{}) COMPREPLY=($(compgen -W '{choices}' -- \"$word\")) ;;", flag.name);
     }
+
     format!(
         r#"# Completes the flags of bramble in bash.
 _bramble() {{
@@ -192,6 +196,7 @@ fn fish() -> String {
         };
         let _ = writeln!(script, "complete -c bramble -l {}{value} -d '{what}'", flag.name);
     }
+
     for (name, what) in HELP {
         let _ = writeln!(script, "complete -c bramble -l {name} -d '{what}'");
     }

@@ -43,6 +43,7 @@ pub(super) fn taken_off(words: &[String]) -> Result<(Subcommand, Vec<String>), C
         let usage = "usage: bramble join ADDRESS --token TOKEN, as printed by `bramblectl member invite`";
         ConfigError::Contradiction(format!("{}; {usage}", pasted::without_secrets(&why)))
     };
+
     match words.split_first() {
         Some((join, rest)) if join == "join" => {
             let mut rest = rest.to_vec();
@@ -51,17 +52,20 @@ pub(super) fn taken_off(words: &[String]) -> Result<(Subcommand, Vec<String>), C
             if rest.iter().any(|word| word == "--help" || word == "-h") {
                 return Ok((Subcommand::Start, rest));
             }
+
             let token = token(&mut rest).ok_or_else(|| wrong("the token is missing".into()))?;
             let JoinToken { token, client_tls } =
                 token.parse().map_err(|why: NoToken| wrong(why.to_string()))?;
             if rest.first().is_none_or(|word| word.starts_with('-')) {
                 return Err(wrong("the address is missing".into()));
             }
+
             let address = full_address(pasted::trim(&rest.remove(0)), token.pin.is_some());
             // If the first member loses its data, the operator is told to prepend `join …` to its old command line.
             if rest.first().is_some_and(|word| word == "init") {
                 rest.remove(0);
             }
+
             urls::check_advertised(&address).map_err(|why| wrong(format!("{address}: {why}")))?;
             if client_tls && token.pin.is_some() && !urls::is_encrypted(&address) {
                 return Err(wrong(format!(
@@ -118,6 +122,7 @@ pub(super) fn complete(
     let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = sources.text("name").unwrap_or(host_name);
     let has_data = super::earlier_data::state(&check::data_dir(sources, &name, called_etcd)).has_store();
+
     // A member with data does not need to reach the inviting member, whose address may no longer exist, for example
     // after the router was replaced.
     let route = || {
@@ -125,6 +130,7 @@ pub(super) fn complete(
         let found = found.or_else(|why| has_data.then(addresses::primary).flatten().ok_or(why));
         found.map_err(|why| unreachable(address, scheme, &why))
     };
+
     // A wildcard address cannot be advertised.
     let is_one = |urls: &String| !urls.contains("//0.0.0.0") && !urls.contains("//[::]");
     let listens = set(sources, "listen-peer-urls");
@@ -135,6 +141,7 @@ pub(super) fn complete(
             format!("{scheme}://{}", SocketAddr::new(route()?, PEER_PORT))
         }
     };
+
     let has_authority = sources.get("peer-cert-file").is_none() && !token.own;
     let needs_certificates = !own.to_ascii_lowercase().contains("http://")
         && (has_authority || sources.get("peer-trusted-ca-file").is_some() && !token.own);
@@ -142,6 +149,7 @@ pub(super) fn complete(
         Some(listens) => listens,
         None => own_address::listeners(&own, needs_certificates, route)?,
     };
+
     let mut settings = vec![
         ("initial-cluster-state", "existing".to_owned()),
         ("listen-peer-urls", listens),
@@ -151,6 +159,7 @@ pub(super) fn complete(
     if token.own && sources.get("peer-cert-file").is_none() {
         settings.push(("peer-auto-tls", "true".to_owned()));
     }
+
     for (name, text) in settings {
         sources.derive(name, &text);
     }
@@ -199,6 +208,7 @@ mod tests {
             ("[fd00::1]:7", "https://[fd00::1]:7"),
             ("https://pi-1:7", "https://pi-1:7"),
         ];
+
         for (typed, url) in cases {
             assert_eq!(full_address(typed, true), url);
             assert_eq!(full_address(short_address(url), true), url);

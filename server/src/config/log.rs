@@ -34,6 +34,7 @@ pub(super) fn settings(sources: &Sources, called_etcd: bool) -> Result<LogSettin
         None if sources.is_on("debug") => LogLevel::Debug,
         _ => LogLevel::Info,
     };
+
     let format = match sources.text("log-format").as_deref() {
         Some("json") => Some(LogFormat::Json),
         Some("console") => Some(LogFormat::Console),
@@ -73,12 +74,14 @@ fn rotation(sources: &Sources, outputs: &[LogOutput]) -> Result<Option<LogRotati
     if !sources.is_on("enable-log-rotation") {
         return Ok(None);
     }
+
     let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
     if files != 1 {
         let why =
             format!("--enable-log-rotation requires exactly one file in --log-outputs, which has {files}");
         return Err(ConfigError::Contradiction(why));
     }
+
     let given = match sources.get("log-rotation-config-json") {
         None => Rotation::default(),
         Some(given) => read_rotation(&given.text).map_err(|error| {
@@ -88,6 +91,7 @@ fn rotation(sources: &Sources, outputs: &[LogOutput]) -> Result<Option<LogRotati
             values::bad(given, wanted)
         })?,
     };
+
     let megabytes = if given.maxsize == 0 { MAXSIZE_DEFAULT } else { given.maxsize };
     Ok(Some(LogRotation {
         bytes_max: megabytes.saturating_mul(1 << 20),

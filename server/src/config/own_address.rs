@@ -23,10 +23,12 @@ pub(super) fn towards(url: &str) -> io::Result<IpAddr> {
             Err(unrouted) => error = unrouted,
         }
     }
+
     let &(_, first) = routed.first().ok_or(error)?;
     if routed.iter().all(|(_, own)| *own == first) {
         return Ok(first);
     }
+
     // A route does not prove that the address is reachable, so try to connect.
     let answering = routed.iter().find(|(to, _)| TcpStream::connect_timeout(to, CONNECT).is_ok());
     Ok(answering.map_or(first, |(_, own)| *own))

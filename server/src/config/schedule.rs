@@ -45,6 +45,7 @@ impl FromStr for Schedule {
         };
         let mut options = ParseOptions::default();
         options.fallback_timezone_option = FallbackTimezoneOption::UTC;
+
         let crontab = parse_crontab_with(fields, options).map_err(|error| ScheduleError(reason(&error)))?;
         let schedule = Schedule { text: text.to_owned(), crontab };
         match schedule.next_after(SET_FROM_S) {
@@ -126,6 +127,7 @@ mod tests {
             ("@monthly", 9 * DAY),
             ("0 3 * * * Asia/Tokyo", 18 * HOUR),
         ];
+
         for (text, after) in next {
             assert_eq!(schedule(text).next_after(MIDNIGHT), Some(MIDNIGHT + after), "{text}");
         }
@@ -144,6 +146,7 @@ mod tests {
             ("0 3 * * * Atlantis/Capital", "timezone Atlantis/Capital"),
             ("12h", "malformed"),
         ];
+
         for (text, part) in wrong {
             let told = text.parse::<Schedule>().expect_err(text).to_string();
             assert!(told.contains(part) && told.lines().count() == 1, "{text:?}: {told}");

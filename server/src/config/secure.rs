@@ -82,16 +82,19 @@ pub(super) fn complete(
     if saved.flags.contains_key("name") && has_name_of_unit(sources) {
         sources.unset("name");
     }
+
     if is_asked {
         let typed = sources.iter().filter(|(flag, given)| {
             matches!(given.origin.source, Source::Flag | Source::Env) && !NOT_SAVED.contains(&flag.name)
         });
         saved.flags.extend(typed.map(|(flag, given)| (flag.name.to_owned(), given.text.clone())));
     }
+
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     saved.flags.entry("name".to_owned()).or_insert_with(|| sources.text("name").unwrap_or_else(host_name));
     lay_under(sources, &saved, &dir)?;
     sources.derive("data-dir", &dir.display().to_string());
+
     let host = peer_urls(sources, command, &mut saved.address)?;
     client_urls(sources, &host)?;
     client_certificates(sources, &dir);
@@ -136,6 +139,7 @@ fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<Path
     {
         return Ok(usual);
     }
+
     let here = if name.is_none() { layout::in_working_directory() } else { Vec::new() };
     let service = Path::new(layout::SERVICE_DIR);
     match &here[..] {
@@ -236,6 +240,7 @@ fn peer_urls(
              omit --peer-auto-tls".to_owned(),
         ));
     }
+
     let bound = listeners.iter().filter(|url| wildcard_port(url).is_none()).map(ToString::to_string);
     let named = given.into_iter().chain(bound).find(|url| urls::host_and_port_of(url).is_some());
     let own = match named {
@@ -247,6 +252,7 @@ fn peer_urls(
             ListenUrl { addr: ListenAddr::Tcp(SocketAddr::new(ip, port)), tls: true }.to_string()
         }
     };
+
     sources.derive("initial-advertise-peer-urls", &own);
     if listeners.is_empty() {
         sources.derive("listen-peer-urls", &listener_for(&own, "initial-advertise-peer-urls")?);
@@ -267,6 +273,7 @@ fn own_ip(command: &Subcommand, earlier: Option<IpAddr>) -> Result<IpAddr, Confi
         let earlier = trusted?;
         addresses::all().ok()?.into_iter().find(|own| own.is_neighbour(earlier)).map(|own| own.ip)
     };
+
     // If the network is down, the member starts with its old address and switches once the machine is assigned a new
     // one.
     kept.or_else(routed).or_else(in_same_network).or_else(addresses::primary).or(earlier).ok_or_else(|| {
@@ -286,6 +293,7 @@ fn client_urls(sources: &mut Sources, host: &str) -> Result<(), ConfigError> {
                 Some(port) => format!("{}://{host}:{port}", if url.tls { "https" } else { "http" }),
                 None => url.to_string(),
             };
+
             // Remote clients cannot use a unix socket or a loopback address.
             let is_remote =
                 |url: &&ListenUrl| matches!(url.addr, ListenAddr::Tcp(addr) if !addr.ip().is_loopback());
@@ -338,6 +346,7 @@ fn client_certificates(sources: &mut Sources, dir: &Path) {
         }
         return;
     }
+
     for (name, file) in
         [("cert-file", layout::SERVER), ("key-file", layout::SERVER), ("trusted-ca-file", layout::CA)]
     {

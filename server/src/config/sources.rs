@@ -199,6 +199,7 @@ impl Sources {
         if matches!(stronger.origin.source, Source::File(_)) {
             self.from_file.insert(flag.name, stronger.clone());
         }
+
         let Some(weaker) = self.given.insert(flag.name, stronger) else { return };
         let winner = &self.given[flag.name];
         let from_both = weaker.origin.source == Source::Env && winner.origin.source == Source::Flag;
@@ -241,12 +242,14 @@ impl Sources {
                 None => added.push(given.origin.to_string()),
             }
         }
+
         if !overriding.is_empty() {
             let names = overriding.join(", ");
             self.notices.push(Notice::Warn(format!(
                 "these settings override {file} (etcd would ignore them): {names}"
             )));
         }
+
         if !added.is_empty() {
             let names = added.join(", ");
             self.notices.push(Notice::Info(format!(
@@ -262,6 +265,7 @@ impl Sources {
         let mut variables: Vec<_> =
             variables.filter(|(name, value)| name.starts_with("ETCD_") && !value.trim().is_empty()).collect();
         variables.sort();
+
         for (variable, value) in variables {
             match table::find_env(&variable) {
                 // etcd and earlier Bramble versions ignore these variables, so honouring them would lock out existing
@@ -281,6 +285,7 @@ impl Sources {
                 None => unknown.push(variable),
             }
         }
+
         if !unknown.is_empty() {
             self.notices.push(Notice::Warn(format!(
                 "ignoring unknown environment variables: {}",
@@ -328,9 +333,11 @@ pub fn read_argv(argv: &[String]) -> Result<(Asked, Vec<Word>), ConfigError> {
         [word] if ["version", "-v"].contains(&word.as_str()) => asked.version = true,
         _ => {}
     }
+
     if asked != Asked::default() {
         return Ok((asked, flags));
     }
+
     let mut words = argv.iter();
     while let Some(word) = words.next() {
         let Some(body) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).filter(|b| !b.is_empty())
@@ -341,6 +348,7 @@ pub fn read_argv(argv: &[String]) -> Result<(Asked, Vec<Word>), ConfigError> {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (body, None),
         };
+
         match name {
             "help" | "h" => asked.help = true,
             "help-all" => asked.help_all = true,

@@ -53,6 +53,7 @@ impl Resolver {
                 _ => {}
             }
         }
+
         if resolver.servers.is_empty() {
             resolver.servers.push(Ipv4Addr::LOCALHOST.into());
         }
@@ -81,6 +82,7 @@ impl Resolver {
         let mut query = Packet::new_query(id);
         query.set_flags(PacketFlag::RECURSION_DESIRED);
         query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+
         let query = query.build_bytes_vec()?;
         let mut failure = DnsError::NoServer;
         for server in (0..ATTEMPTS).flat_map(|_| &self.servers) {
@@ -103,6 +105,7 @@ fn ask(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
     socket.send(query)?;
+
     let mut answer = vec![0; usize::from(u16::MAX)];
     let deadline = Instant::now() + ANSWER_WITHIN;
     let length = loop {
@@ -114,10 +117,12 @@ fn ask(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
             break length;
         }
     };
+
     answer.truncate(length);
     if !simple_dns::header_buffer::has_flags(&answer, PacketFlag::TRUNCATION).map_err(io::Error::other)? {
         return Ok(answer);
     }
+
     let mut stream = TcpStream::connect_timeout(&server, ANSWER_WITHIN)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
     stream.write_all(&[&(query.len() as u16).to_be_bytes(), query].concat())?;

@@ -49,6 +49,7 @@ pub(super) fn client(
         }
         return Ok(None);
     };
+
     let trusted_ca_file = path(sources, "trusted-ca-file");
     let client_auth = trusted_ca_file.is_some() || sources.is_on("client-cert-auth");
     let names = |name| sources.text(name).map(|names| values::list(&names)).unwrap_or_default();
@@ -59,6 +60,7 @@ pub(super) fn client(
         Some("TLS1.3") => Some(TlsVersion::V1_3),
         _ => None,
     };
+
     let tls = ClientTls {
         cert_file,
         key_file,
@@ -137,6 +139,7 @@ pub(super) fn peer(
         }
         return Ok(None);
     };
+
     let authority = self_signed.as_ref().and_then(|own| own.authority.clone());
     let trusted_ca_file = authority.or_else(|| path(sources, "peer-trusted-ca-file"));
     let client_auth = trusted_ca_file.is_some() || sources.is_on("peer-client-cert-auth");
@@ -145,6 +148,7 @@ pub(super) fn peer(
             "--peer-client-cert-auth needs --peer-trusted-ca-file: the CA that signed the peer certificates";
         return Err(ConfigError::Contradiction(why.to_owned()));
     }
+
     if !client_auth && !encrypted.is_empty() {
         let why = match self_signed {
             Some(_) => {
@@ -159,6 +163,7 @@ pub(super) fn peer(
         };
         notices.push(Notice::Warn(why.to_owned()));
     }
+
     let names = |name| sources.text(name).map(|names| values::list(&names)).unwrap_or_default();
     let client = client.unwrap_or_else(|| (cert_file.clone(), key_file.clone()));
     let server = ClientTls {
@@ -196,6 +201,7 @@ impl Wanted {
         let Wanted { kind, own, cert, key } = self;
         let given = pair(sources, cert, key)?;
         let makes = sources.is_on(own);
+
         // While a cluster migrates to TLS, a member that still listens in plaintext must connect to peers that already
         // use TLS.
         let is_needed = !encrypted.is_empty() || *kind == "peer" && !config.cluster.listen.is_empty();
@@ -206,6 +212,7 @@ impl Wanted {
             };
             notices.push(Notice::Warn(format!("--{own} has no effect: {why}")));
         }
+
         match (given, encrypted.first()) {
             (Some(pair), _) => Ok(Some((pair, None))),
             (None, _) if makes && is_needed => {

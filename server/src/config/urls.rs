@@ -83,6 +83,7 @@ impl FromStr for ListenUrl {
         if scheme.starts_with("unix") {
             return Ok(ListenUrl { addr: ListenAddr::Unix(PathBuf::from(rest)), tls });
         }
+
         let (host, port) = host_and_port(url, rest)?;
         let addr = match host {
             "localhost" => ListenAddr::Localhost(port),

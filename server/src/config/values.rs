@@ -32,6 +32,7 @@ pub fn as_meant(flag: &Flag, text: &str) -> String {
             flag.name.ends_with("-file") || flag.name.ends_with("-dir") || flag.name == "log-partition";
         if is_path { in_home(text) } else { text.to_owned() }
     };
+
     match flag.kind {
         ValueKind::Bool => match text.to_ascii_lowercase().as_str() {
             "yes" | "on" => "true".to_owned(),
@@ -108,12 +109,14 @@ pub fn count(text: &str) -> Option<u64> {
     if let Some(number) = exponential(text) {
         return Some(number);
     }
+
     let (digits, radix) = match text.get(..2) {
         Some("0x" | "0X") => (&text[2..], 16),
         Some("0o" | "0O") => (&text[2..], 8),
         Some("0b" | "0B") => (&text[2..], 2),
         _ => (text, 10),
     };
+
     // Go allows underscores only between digits.
     let is_even = !digits.starts_with(['+', '_']) && !digits.ends_with('_') && !digits.contains("__");
     if is_even { u64::from_str_radix(&digits.replace('_', ""), radix).ok() } else { None }

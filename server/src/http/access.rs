@@ -78,13 +78,16 @@ impl Access {
                 misdirected(host),
             )));
         }
+
         if self.relies_on_a_name(request) {
             return Err(Box::new(super::plain_text::text(StatusCode::BAD_REQUEST, NAME_IGNORED)));
         }
+
         let cors = Cors(self.origin(request.headers()));
         if request.method() != Method::OPTIONS {
             return Ok(cors);
         }
+
         let mut response = Response::new(Body::empty());
         cors.add_to(&mut response);
         Err(Box::new(response))
@@ -202,10 +205,12 @@ mod tests {
         assert_eq!(status("evil.example:2379", false), 421);
         assert_eq!(status("LOCALHOST", false), 421);
         assert_eq!(status("evil.example:2379", true), 200);
+
         for hosts in [list(&[]), list(&["*"]), list(&["x", "*"])] {
             let open = Access::new(&[], &hosts);
             assert!(open.admit(&request(Method::POST, "evil.example", None), false).is_ok(), "{hosts:?}");
         }
+
         let by_uri =
             Request::post("http://localhost:1/").header("host", "evil.example").body(()).expect("one");
         assert!(access.admit(&by_uri, false).is_ok(), "the name in the request line counts");
@@ -222,10 +227,12 @@ mod tests {
                 .get("access-control-allow-origin")
                 .map(|origin| origin.to_str().expect("text").to_owned())
         };
+
         let some = Access::new(&list(&["http://a.example:80", "https://b.example:443"]), &[]);
         assert_eq!(told(&some, Some("http://a.example:80")).as_deref(), Some("http://a.example:80"));
         assert_eq!(told(&some, Some("http://c.example:80")), None);
         assert_eq!(told(&some, None), None);
+
         for all in [Access::new(&[], &[]), Access::new(&list(&["*"]), &[])] {
             assert_eq!(told(&all, None).as_deref(), Some("*"));
             assert_eq!(told(&all, Some("http://c.example")).as_deref(), Some("*"));

@@ -131,6 +131,7 @@ impl ConnectionLimits {
             counts.warn(address, "too many connections from one address; closing the new one", advice);
             return None;
         }
+
         let Some(share) = self.budget.connection() else {
             counts.warn(address, "too many connections; closing the new one", advice);
             return None;
@@ -140,6 +141,7 @@ impl ConnectionLimits {
             self.budget.count_refusal(Kind::Connections);
             counts.warn(address, "too many connections that have sent no data; closing the oldest", advice);
         }
+
         counts.total += 1;
         let number = counts.total;
         let evicted = CancellationToken::new();
@@ -181,6 +183,7 @@ impl ConnectionCounts {
             () if silent >= all_max => self.by_address.values_mut().max_by_key(|other| other.silent.len()),
             () => None,
         };
+
         let longest = from.and_then(|from| from.silent.pop_first());
         if let Some((_, evicted)) = &longest {
             evicted.cancel();
@@ -254,15 +257,18 @@ mod tests {
         let first = admit(1, own_max + 2);
         let gone_first = gone(&first);
         assert!(gone_first[..2].iter().all(|gone| *gone) && !gone_first[2..].contains(&true));
+
         let second = admit(2, all_max - own_max - 1);
         assert!(
             !gone(&second).contains(&true) && !gone(&first)[2..].contains(&true),
             "there is room for all"
         );
+
         let third = admit(3, 2);
         assert_eq!(gone(&first)[..5], [true, true, true, false, false], "of the address that has most");
         assert_eq!(gone(&third), [false, false]);
         assert_eq!(budget.usage(Kind::Connections).refused, 3);
+
         // A connection that has spoken stays open.
         let (spoke, silent): (Vec<_>, Vec<_>) = first.into_iter().partition(|(_, silent)| silent.number == 4);
         let spoke = spoke.into_iter().map(|(connection, silent)| (connection, silent.evicted())).next();
@@ -282,6 +288,7 @@ mod tests {
         let connections: Vec<_> = (0..most.all).filter_map(|_| admit(address(1))).collect();
         assert_eq!(connections.len(), most.one);
         assert!(most.one > 250, "an API server opens 226, and more with resources of others");
+
         let more: Vec<_> = (0..most.all).filter_map(|_| admit(None)).collect();
         assert_eq!(connections.len() + more.len(), most.all);
         assert_eq!(budget.usage(Kind::Connections).used, most.all);

@@ -137,12 +137,14 @@ mod tests {
         let hog = budget.in_process();
         let hogged = hog.permit(Kind::Requests).expect("a permit");
         assert!(hogged.take(Kind::AnswerBytes, hogged.most(Kind::AnswerBytes)));
+
         let permit = share.permit(Kind::WatchStreams).expect("a permit");
         // The connection has also used up its guaranteed part.
         let _more = permit.borrow_anyway(1 << 20);
         let mut body = PermitBody::new(Body::from("hello"), permit);
         let waited = tokio::time::timeout(Duration::from_secs(9), body.frame()).await;
         assert!(waited.is_err(), "there is none");
+
         drop(hogged);
         let frame = body.frame().await.expect("a frame").expect("no error");
         assert_eq!(frame.into_data().expect("data"), "hello");

@@ -102,6 +102,7 @@ impl LeaseClock {
         if effects.is_empty() {
             return;
         }
+
         let now = self.time.now();
         let mut deadlines = self.lock();
         for effect in effects {
@@ -122,6 +123,7 @@ impl LeaseClock {
         if !deadlines.leading() {
             return Renewal::NotLeading;
         }
+
         // An expired lease cannot be renewed, so its checkpoint need not be cancelled.
         if deadlines.is_checkpointed(id) && deadlines.remaining(id, now).is_some_and(|left| !left.is_zero()) {
             return if deadlines.checkpoint_under_way(id) {
@@ -130,6 +132,7 @@ impl LeaseClock {
                 Renewal::Checkpointed
             };
         }
+
         match deadlines.renew(id, now) {
             Some(ttl_s) => Renewal::Renewed(ttl_s),
             None if deadlines.remaining(id, now).is_some() => Renewal::Ending,
@@ -152,6 +155,7 @@ impl LeaseClock {
         if !room(deadlines.len() * LISTED_BYTES) {
             return ExpiryOrder::OverBudget;
         }
+
         let mut order: Vec<_> = deadlines.all().collect();
         drop(deadlines);
         order.sort_unstable();
@@ -219,6 +223,7 @@ mod tests {
         clock.lock().promote(&[lease], Duration::ZERO, Duration::ZERO);
         assert_eq!(clock.lock().due_checkpoints(now), [(id, 3300)]);
         assert_eq!(clock.renew(id), Renewal::Checkpointing);
+
         clock.lock().checkpoints_settled();
         assert_eq!(clock.renew(id), Renewal::Checkpointed);
         clock.lock().checkpointed(&lease, now);

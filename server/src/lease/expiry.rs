@@ -29,11 +29,13 @@ pub(super) async fn run(leases: Arc<Leases>) {
         let change = replica.raft.standing_change(standing);
         let due = Instant::now() + SCAN_EVERY;
         let changed = timeout_at(due, change).await;
+
         // Timer lateness is not measured in a single-member cluster, where this thread also blocks on the disk and no
         // heartbeats depend on it.
         if replica.raft.sole_leader().is_none() {
             replica.lateness.note(due.elapsed());
         }
+
         match changed {
             Ok(None) => return,
             Ok(Some(now)) => {
@@ -47,6 +49,7 @@ pub(super) async fn run(leases: Arc<Leases>) {
             }
             Err(_) => {}
         }
+
         if standing.leader == Some(replica.ids.member) {
             if leases.clock.leading_term().is_none() {
                 take_over(&leases, standing.term).await;
@@ -70,6 +73,7 @@ async fn take_over(leases: &Arc<Leases>, term: u64) {
     {
         return;
     }
+
     let asking = leases.clone();
     let promoted = run_blocking(&*leases.environment.threads, move || {
         // Holds the lock while reading the view, so that a concurrently applied grant or revoke is handled afterwards.
@@ -92,6 +96,7 @@ async fn revoke_due(leases: &Arc<Leases>, term: u64) {
     // without keys can be deferred.
     let (bare, mut due) = by_keys(replica, ended).await;
     due.extend(leases.piggyback.add(bare, term, now));
+
     // Proposes all revokes concurrently: revokes that arrive before the Raft task runs again share one append and one
     // flush.
     let revokes = futures_util::stream::iter(due);
@@ -128,10 +133,12 @@ async fn checkpoint_due(leases: &Arc<Leases>, term: u64) {
         if remaining.is_empty() {
             return;
         }
+
         let count = remaining.len();
         let written = replica.propose_fenced(Action::LeaseCheckpoint { remaining }, term).await;
         leases.clock.lock().checkpoints_settled();
         leases.clock.note_change();
+
         match written {
             Ok(_) => tracing::debug!(leases = count, "lease checkpoint committed"),
             Err(error) => {

@@ -150,6 +150,7 @@ impl Leases {
         if user.is_none() && ordered.is_some() {
             return Ok(ordered);
         }
+
         let Some(leases) = view.leases_within(room)? else { return Ok(None) };
         if let Some(origin) = user {
             leases.iter().try_for_each(|lease| view.permit(origin, &Need::ReadLease(lease.id)))?;

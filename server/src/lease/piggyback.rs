@@ -68,6 +68,7 @@ impl Piggyback for LeasePiggyback {
         if ended.is_empty() {
             return None;
         }
+
         let command = codec::with_ended(&ended, command);
         let clock = self.clock.clone();
         let expired = self.expired.clone();

@@ -188,6 +188,7 @@ impl BlockingThread {
             let _thread = self;
             let _ = answer.send(work());
         };
+
         pool.threads
             .read()
             .get(number)

@@ -507,6 +507,7 @@ mod tests {
         assert!(other.take(Kind::AnswerBytes, 4) && !other.take(Kind::AnswerBytes, 1), "the one of all");
         assert!(quiet.take(Kind::AnswerBytes, 2) && !quiet.take(Kind::AnswerBytes, 1), "what is sure");
         assert!(quiet.take(Kind::AnswerBytes, 0), "nothing is always there");
+
         hog.give(Kind::AnswerBytes, 3);
         assert!(other.take(Kind::AnswerBytes, 1), "9 of 10 were left");
         assert_eq!(budget.usage(Kind::AnswerBytes).used, 10);
@@ -524,6 +525,7 @@ mod tests {
         assert_eq!(permits.iter().flatten().count(), 6);
         assert_eq!(share.open_calls(), 6);
         assert_eq!(budget.usage(Kind::WatchStreams), Usage { used: 6, max: 10, refused: 2 });
+
         let more: Vec<_> = (0..12).map(|_| budget.connection()).collect();
         assert_eq!(more.iter().flatten().count(), 9);
         drop((permits, more));
@@ -542,6 +544,7 @@ mod tests {
         chunk.shrink(3);
         chunk.shrink(5);
         assert_eq!(used(), 15);
+
         drop(more_than_all);
         assert_eq!(used(), 3);
         drop(chunk);

@@ -77,6 +77,7 @@ impl Descriptors {
             )
             + if_any(client_urls + metrics_urls, workers * PER_WORKER)
             + if_any(client_urls, PROBES);
+
         let spare = limit.saturating_sub(open + reserved);
         let metrics = if_any(metrics_urls, (spare / 16).max(PROBES));
         let needed = open + reserved + if_any(metrics_urls, PROBES) + if_any(client_urls, CLIENTS_MIN);
@@ -121,6 +122,7 @@ mod tests {
         member.cluster.listen = vec![ListenUrl::localhost(2380)];
         let pi = Config { profile: Profile::Pi, ..member.clone() };
         let embedded = Config { listen_client: Vec::new(), ..Config::default() };
+
         let cases = [
             (&single, 1024, Ok((670, 0))),
             (&member, 256, Ok((30, 16))),
@@ -131,6 +133,7 @@ mod tests {
             (&embedded, 130, Ok((0, 0))),
             (&embedded, 129, Err(130)),
         ];
+
         for (config, limit, expected) in cases {
             let divided = Descriptors::divide(config, limit, 10, 4);
             let found = divided.check().map(|()| (divided.clients, divided.metrics));

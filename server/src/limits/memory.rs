@@ -68,6 +68,7 @@ impl Memory {
                 8 * MIB,
             ),
         };
+
         Memory {
             engine: engine_profile(profile).memory(),
             clients: KINDS.map(|kind| limit(profile, kind)),
@@ -90,6 +91,7 @@ impl Memory {
         };
         let ceiling = ceiling.max(MEMORY_MIN_BYTES) as usize;
         let part = ceiling as f64 / resident_max(profile) as f64;
+
         let mut memory = Memory {
             engine: EngineMemory {
                 memtable_bytes: (ceiling / 16).clamp(MEMTABLES_MIN_BYTES, whole.engine.memtable_bytes),
@@ -109,6 +111,7 @@ impl Memory {
             connection_window: 64 << 10,
             ..whole
         };
+
         let left = ceiling.saturating_sub(memory.own_bytes());
         memory.clients = KINDS.map(|kind| memory.share(whole.clients[kind as usize], kind, left));
         memory
@@ -173,6 +176,7 @@ impl Memory {
             Kind::OtherStreams => (5, 1),
             Kind::Watches => (30, 1),
         };
+
         let all = (left / 100 * percent / kind.bytes_of_one()).clamp(least, whole.all);
         let one = match kind {
             // etcd's client puts all its watchers on one stream.
@@ -268,6 +272,7 @@ mod tests {
                         "{profile:?}: {kind:?} in {ceiling}: {memory:?}"
                     );
                 }
+
                 let open_ended = memory.clients[Kind::WatchStreams as usize].one;
                 assert!(
                     Memory::streams_max(profile, Some(ceiling as u64)) >= open_ended + 64,
@@ -328,6 +333,7 @@ mod tests {
             - COMPACTION_BYTES
             - engine.block_cache_bytes
             - engine.memtable_bytes / 3 * 4 * 2;
+
         assert!(queues > watch.total_bytes_max);
         for cell in [
             format!("| {} ({}) |", mib(engine.memtable_bytes), mib(engine.memtable_bytes / 3 * 4 * 2)),

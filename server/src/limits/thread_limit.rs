@@ -32,8 +32,10 @@ pub(crate) fn check() -> io::Result<()> {
                 io::Error::new(error.kind(), text)
             })
         };
+
         let threads = (0..needed).map(spawn).collect::<io::Result<Vec<_>>>();
         drop(closed);
+
         // Join the threads explicitly. The scope only waits for the closures to return, but a thread counts against the
         // limit until it has exited.
         threads?.into_iter().for_each(|thread| drop(thread.join()));

@@ -171,6 +171,7 @@ impl ApplyMeter {
         for reply in applied.answers.iter().filter_map(|answer| answer.outcome.as_ref().ok()) {
             self.ops.add(ops_of(reply));
         }
+
         self.count_changes(applied);
         for effect in &applied.leases {
             match effect {

@@ -31,6 +31,7 @@ impl ByOp {
         if found(&self.rows.read()).is_some() {
             return;
         }
+
         let mut rows = self.rows.write();
         if rows.iter().all(|(known, _)| *known != op) {
             let both =

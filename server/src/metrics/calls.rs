@@ -84,6 +84,7 @@ impl CallMeter {
             HANDLING.to_vec(),
             &["grpc_type", "grpc_service", "grpc_method"],
         );
+
         let meter = |_: &Method| MethodMeter {
             started: AtomicU64::new(0),
             received: AtomicU64::new(0),
@@ -91,6 +92,7 @@ impl CallMeter {
             handled: Default::default(),
             seconds: OnceLock::new(),
         };
+
         CallMeter {
             seconds,
             methods: METHODS.iter().map(meter).collect(),
@@ -174,12 +176,14 @@ impl CallMeter {
         by_method("grpc_server_started_total", "RPCs started.", |meter| &meter.started);
         by_method("grpc_server_msg_received_total", "gRPC messages received.", |meter| &meter.received);
         by_method("grpc_server_msg_sent_total", "gRPC messages sent.", |meter| &meter.sent);
+
         let rows = METHODS.iter().zip(&self.methods).flat_map(|(method, meter)| {
             let [kind, service, name] = labels(method);
             let counts = CODES.iter().zip(&meter.handled);
             counts.map(move |((_, code), count)| ([kind, service, name, code], load(count)))
         });
         let names = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
+
         scrape.family(
             Kind::Counter,
             "grpc_server_handled_total",
@@ -187,6 +191,7 @@ impl CallMeter {
             &names,
             rows,
         );
+
         scrape.counter(
             "etcd_network_client_grpc_sent_bytes_total",
             "Bytes of messages sent to clients.",
@@ -272,6 +277,7 @@ impl ClientVersions {
             let rows = ["unary", "stream"].into_iter().zip(counts);
             rows.map(move |(kind, count)| ([kind, version], load(count)))
         });
+
         scrape.family(
             Kind::Counter,
             "etcd_server_client_requests_total",
@@ -302,10 +308,12 @@ mod tests {
         for invented in 0..1000 {
             versions.count(&format!("{invented}"), true);
         }
+
         versions.count("3.5.30", false);
         versions.count(&"x".repeat(100), false);
         let mut scrape = Scrape::default();
         versions.export_metrics(&mut scrape);
+
         let families = scrape.into_families();
         let rows = families[0].get_metric();
         let value = |kind: &str, version: &str| {
@@ -313,6 +321,7 @@ mod tests {
             let row = rows.iter().find(|row| labels(row) == [version, kind]);
             row.map(|row| row.get_counter().get_value())
         };
+
         assert_eq!(value("unary", "3.5.30"), Some(2.0));
         assert_eq!(value("stream", "3.5.30"), None);
         assert_eq!(value("stream", "30"), Some(1.0));

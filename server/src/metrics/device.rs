@@ -120,6 +120,7 @@ impl Device {
             "Bytes written to the data directory's block device since boot, by all programs.",
             |counts| Some(counts.written_sectors * SECTOR_BYTES),
         );
+
         row(
             "bramble_device_read_bytes_total",
             "Bytes read from the data directory's block device since boot, by all programs.",
@@ -130,6 +131,7 @@ impl Device {
             "Write requests completed by the data directory's block device.",
             |counts| Some(counts.writes),
         );
+
         row(
             "bramble_device_flushes_total",
             "Flush requests completed by the data directory's block device.",
@@ -185,6 +187,7 @@ mod tests {
             Device::export_metrics(std::slice::from_ref(device), &mut scrape);
             scrape.into_families()
         };
+
         assert!(told(&device).is_empty());
         fs::write(folder.join("stat"), "1 0 8 0 2 0 16 0 0 0 0 0 0 0 0 3 0").expect("written");
         let families = told(&device);
@@ -195,6 +198,7 @@ mod tests {
                 (family.name(), metric.get_label()[0].value(), metric.get_counter().get_value())
             })
             .collect();
+
         assert_eq!(
             rows,
             [
@@ -212,12 +216,14 @@ mod tests {
         let device = Device::at(dir.path());
         assert_eq!((device.emmc_life(), device.kind()), (None, DeviceKind::Other));
         assert_eq!(device.capacity_bytes(), None);
+
         let write = |file: &str, text: &str| fs::write(dir.path().join(file), text).expect("written");
         fs::create_dir(dir.path().join("device")).expect("made");
         write("size", "30535680\n");
         write("device/type", "MMC\n");
         write("device/life_time", "0x01 0x0b\n");
         assert_eq!(device.emmc_life(), None, "half of it");
+
         write("device/pre_eol_info", "0x02\n");
         assert_eq!(device.emmc_life(), Some(EmmcLife { life_a: 1, life_b: 11, pre_eol: 2 }));
         assert_eq!((device.kind(), device.capacity_bytes()), (DeviceKind::Emmc, Some(15_634_268_160)));

@@ -191,6 +191,7 @@ mod tests {
         let written = || metrics.disk.written().map(|(_, bytes)| bytes);
         let [start, first_frames, first_zeros] = written();
         assert!(start > 0 && first_frames == 0 && first_zeros > 0, "{:?}", written());
+
         metrics.log.begin();
         let frames_written = |log: &mut Log, term| {
             log.save_vote(Vote { term, ..Vote::default() });

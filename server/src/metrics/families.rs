@@ -42,6 +42,7 @@ impl Scrape {
         if metrics.is_empty() {
             return;
         }
+
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
         family.set_help(help.to_owned());

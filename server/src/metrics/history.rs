@@ -66,12 +66,14 @@ impl LastHour {
                 state.flushes.pop_front();
             }
         }
+
         state.taken += 1;
         let Some((at, before)) = state.seen.replace((now, counts.clone())) else { return };
         let took_s = now.saturating_sub(at).as_secs_f64();
         if took_s <= 0.0 {
             return;
         }
+
         let per_s = |now: u64, before: u64| (now.saturating_sub(before) as f64 / took_s) as f32;
         let sample = RateSample {
             writes_per_s: per_s(counts.writes, before.writes),
@@ -146,16 +148,19 @@ mod tests {
             writing: latency([10 * n; 3], 10 * n),
             flushing: latency([0, 0, n], n),
         };
+
         history.add(at(1), counts(1));
         assert_eq!((history.samples().len(), history.flushes()), (0, (0, Duration::ZERO)));
         history.add(at(2), counts(2));
         let [sample] = history.samples()[..] else { panic!("one sample") };
         assert_eq!((sample.writes_per_s, sample.reads_per_s), (5.0, 100.0));
         assert!(sample.write_p99_s.is_some_and(|p99| (0.09..0.1).contains(&p99)), "{sample:?}");
+
         // The same moment twice is no sample, and a quiet time has no duration.
         history.add(at(2), counts(2));
         history.add(at(3), counts(2));
         assert_eq!(history.samples()[1..], [RateSample::default()]);
+
         for n in 4..1000 {
             history.add(at(n), counts(n));
         }
@@ -170,6 +175,7 @@ mod tests {
             let quick = n.saturating_sub(50);
             let flushing = latency([quick, quick, n], n);
             history.add(SAMPLE_EVERY * n as u32, CounterReading { flushing, ..CounterReading::default() });
+
             let is_slow = history.flushes().1 > Duration::from_millis(200);
             match n {
                 1..=50 => assert!(is_slow, "sample {n}"),

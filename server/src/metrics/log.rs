@@ -94,6 +94,7 @@ pub(super) fn meters(register: &Register<'_>) -> (LogMeter, FlushMeter, Arc<Disk
         exponential(0.000_1, 2.0, 20),
         &["cause"],
     );
+
     let snapshot = register.histogram(
         "etcd_debugging_snap_save_total_duration_seconds",
         "Time to flush the engine, after which the log can drop the applied entries.",
@@ -105,6 +106,7 @@ pub(super) fn meters(register: &Register<'_>) -> (LogMeter, FlushMeter, Arc<Disk
          device latency.",
         etcds.clone(),
     );
+
     let fsync = register.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         "Time to write and sync one batch of the Raft log.",

@@ -23,6 +23,7 @@ pub(super) fn source() -> impl Fn(&mut Scrape) + Send + Sync + 'static {
         });
         let now = sources.look();
         let before = std::mem::replace(&mut *last.lock(), now);
+
         scrape.family(
             Kind::Gauge,
             "bramble_throttled",
@@ -30,6 +31,7 @@ pub(super) fn source() -> impl Fn(&mut Scrape) + Send + Sync + 'static {
             &["reason"],
             before.held_back(&now).into_iter().map(|reason| ([reason], 1.0)),
         );
+
         if let Some(celsius) = sources.vitals().celsius {
             scrape.gauge(
                 "bramble_temperature_celsius",

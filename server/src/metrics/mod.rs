@@ -101,6 +101,7 @@ impl Metrics {
             "etcd_server_slow_apply_total",
             "Apply batches and reads that took longer than --warning-apply-duration.",
         );
+
         let (log, flushes, disk) = log::meters(&register);
         let peers = peers::register(&register);
         let apply = ApplyMeter::new(&register, ops.clone(), slow.clone());
@@ -121,6 +122,7 @@ impl Metrics {
             sources: RwLock::default(),
             registry,
         };
+
         metrics.add_source(process::export_metrics);
         metrics.add_source(machine::source());
         let calls = metrics.calls.clone();

@@ -98,9 +98,11 @@ pub(super) fn register(register: &Register<'_>) -> PeerMeter {
         ),
         ("etcd_server_learner_promote_failures", "Failed promotions of learners to voters.", &["Reason"]),
     ];
+
     for (name, help, labels) in counters {
         register.counters(name, help, labels);
     }
+
     let gauges = [
         ("etcd_network_snapshot_send_inflights_total", "Snapshots being sent to members.", &["To"] as &[_]),
         (
@@ -109,9 +111,11 @@ pub(super) fn register(register: &Register<'_>) -> PeerMeter {
             &["From"],
         ),
     ];
+
     for (name, help, labels) in gauges {
         register.gauges(name, help, labels);
     }
+
     let transfers = || exponential(0.1, 2.0, 10);
     let histograms = [
         ("etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot.", transfers(), "To"),
@@ -122,15 +126,18 @@ pub(super) fn register(register: &Register<'_>) -> PeerMeter {
             "From",
         ),
     ];
+
     for (name, help, buckets, label) in histograms {
         register.histograms(name, help, buckets, &[label]);
     }
+
     for (name, help) in [
         ("etcd_server_heartbeat_send_failures_total", "Heartbeats that an overloaded leader sent too late."),
         ("etcd_server_learner_promote_successes", "Learners promoted to voters."),
     ] {
         register.counter(name, help);
     }
+
     register.gauge("etcd_server_snapshot_apply_in_progress_total", "Snapshots being installed.");
     let syncs = || exponential(0.001, 2.0, 14);
     for (name, help, buckets) in [

@@ -58,9 +58,11 @@ fn export_stat(scrape: &mut Scrape, stat: &Stat) {
         &[],
         [([""; 0], cpu_s)],
     );
+
     if let Some(resident) = resident_bytes() {
         scrape.gauge("process_resident_memory_bytes", "Resident memory.", resident as f64);
     }
+
     scrape.gauge("process_virtual_memory_bytes", "Virtual memory.", stat.virtual_bytes as f64);
     // If there is no limit, etcd reports the maximum integer value.
     let address_space = getrlimit(Resource::As).current.unwrap_or(u64::MAX) as f64;
@@ -77,6 +79,7 @@ fn export_io(scrape: &mut Scrape, io: &str) {
         let line = io.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
         line.and_then(|number| number.parse().ok())
     };
+
     if let Some(written) = value("write_bytes") {
         scrape.counter(
             "bramble_process_written_bytes_total",
@@ -84,6 +87,7 @@ fn export_io(scrape: &mut Scrape, io: &str) {
             written,
         );
     }
+
     if let Some(read) = value("read_bytes") {
         scrape.counter(
             "bramble_process_read_bytes_total",
@@ -166,6 +170,7 @@ mod tests {
             let metric = &family.get_metric()[0];
             metric.get_gauge().get_value() + metric.get_counter().get_value()
         };
+
         let now_s = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("a clock").as_secs_f64();
         let began = value("process_start_time_seconds");
         assert!(began <= now_s + 1.0 && began > now_s - 24.0 * 3600.0, "{began} of {now_s}");

@@ -49,10 +49,12 @@ mod tests {
         events.note("later");
         events.note_late(minute, "earlier");
         events.note(&"x".repeat(CHARS_MAX + 1));
+
         let told = events.newest_first();
         let texts: Vec<usize> = told.iter().map(|(_, text)| text.len()).collect();
         assert_eq!(texts, [CHARS_MAX, 5, 7]);
         assert!(told[2].0 >= minute, "{told:?}");
+
         (0..EVENTS_MAX).for_each(|n| events.note(&n.to_string()));
         let told = events.newest_first();
         assert_eq!(

@@ -35,6 +35,7 @@ impl ReadMeter {
             &["success"],
         );
         let hashes = || exponential(0.01, 2.0, 15);
+
         ReadMeter {
             ops,
             range: ["false", "true"].map(|success| ranges.with_label_values(&[success])),
@@ -130,6 +131,7 @@ impl AgreementMeter {
             exponential(0.001, 2.0, 14),
             &["type", "success"],
         );
+
         AgreementMeter {
             requests: ByOp::new(requests, |op, success| vec![op, success]),
             proposals_failed: register.counter(

@@ -167,6 +167,7 @@ impl Admission<'_> {
                 None => {}
             }
         }
+
         etcd_dir::import(self.builder).await?;
         outdated::apply_note(&*disk, &mut self.builder.settings)?;
         if self.last_wait.is_none() {
@@ -378,6 +379,7 @@ impl Admission<'_> {
             config.cluster.invitation = None;
             config.cluster.joining = false;
         }
+
         if let Some((members, authority)) = join::redeem_invitation(&config, &*disk, net, inbox).await? {
             if let Some(tls) = self.network.tls.as_ref().filter(|_| !authority.is_empty()) {
                 tls.adopt(&authority)?;
@@ -385,6 +387,7 @@ impl Admission<'_> {
             config.cluster.initial = members;
             inbox.iter().for_each(|inbox| net.listen(inbox.inbox()));
         }
+
         if evidence.situation.is_set_aside {
             self.inbox.present(pb::Identity::default());
         }

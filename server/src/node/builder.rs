@@ -126,6 +126,7 @@ impl StartError {
             StartError::DataDir(error) => matches!(error, DataDirError::Damaged { .. }),
             _ => false,
         };
+
         if damaged {
             StartError::Damaged {
                 what: self.to_string(),

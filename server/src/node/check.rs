@@ -31,6 +31,7 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
     } else {
         config.client_tls.as_ref().map(Identity::check).transpose()
     };
+
     let peer_tls = config.cluster.tls.as_ref().map(PeerTls::check).transpose();
     let tokens = Tokens::open(&config.auth.tokens, Arc::new(SystemClock::start()));
     let folder = config.backup.as_ref().map(|backup| backups::check(&backup.dir)).transpose();
@@ -39,6 +40,7 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
         Ok(false) => data_dir::look(&RealDisk, &config.data_dir).err().map(|error| text(&error)),
         Err(error) => Some(text(&error)),
     };
+
     let found = [
         client_tls.err().map(|error| text(&error)),
         peer_tls.err(),

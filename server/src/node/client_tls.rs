@@ -54,6 +54,7 @@ pub(super) async fn open(
     } else {
         None
     };
+
     if let Some(settings) = builder.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
         match tls::save(&dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {

@@ -26,6 +26,7 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
     if !matches!(builder.storage, Storage::Directory) {
         return Ok(());
     }
+
     let dir = builder.settings.data_dir.clone();
     let wal_dir = builder.settings.etcd_wal_dir.clone();
     let is_forced = builder.settings.cluster.forced;
@@ -36,11 +37,13 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
                 .lines())
         })
     });
+
     let Some(Adopted { imported, aside, .. }) = adopting.await.ok_or_else(panicked)?? else { return Ok(()) };
     let path = builder.settings.data_dir.join("member");
     let path = path.display();
     let revision = imported.as_ref().map(|imported| imported.revision);
     let keys = imported.map(|imported| imported.keys);
+
     match aside {
         None if keys.is_none() => tracing::info!(%path, "using the restored or imported data"),
         Some(aside) if keys.is_none() => tracing::warn!(

@@ -12,6 +12,7 @@ pub(super) fn client_urls(config: &Config, listeners: &Listeners) -> Vec<String>
     if !config.advertise_client.is_empty() {
         return config.advertise_client.clone();
     }
+
     let scheme = if config.listen_client.iter().any(|url| url.tls) { "https" } else { "http" };
     let url = |addr: &SocketAddr| {
         if addr.ip().is_unspecified() {
@@ -21,6 +22,7 @@ pub(super) fn client_urls(config: &Config, listeners: &Listeners) -> Vec<String>
             format!("{scheme}://{addr}")
         }
     };
+
     let mut urls: Vec<String> = listeners.addrs().iter().map(url).collect();
     urls.dedup();
     urls
@@ -41,6 +43,7 @@ pub(super) fn serve(
         txn_ops_max: config.txn_ops_max,
         slow: rpc::Thresholds { request: config.warn_request, apply: config.warn_apply },
     };
+
     let rpc = rpc::Front::new(client.clone(), limits);
     let scrapes = http::metrics::routes(metrics.clone());
     let scrapes = scrapes.merge(http::debug_reports::routes(client.clone()));
@@ -51,6 +54,7 @@ pub(super) fn serve(
         let sizes = http::gateway::Sizes { message_bytes_max: limits.message_bytes_max(), bodies_bytes };
         http = http.merge(http::gateway::routes(rpc.clone(), sizes, client.blocking_pool()));
     }
+
     let mut metrics = http::health::probes(client.clone()).merge(scrapes);
     if config.status_page {
         http = http.merge(http::routes::status_page::routes(overview, Some(&client)));

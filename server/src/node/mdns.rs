@@ -53,6 +53,7 @@ pub(super) async fn run(cluster: Arc<Cluster>) {
             logged = None;
             continue;
         }
+
         let has_waited = troubled_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE;
         let Some(own) = own_address(&cluster).filter(|_| has_waited) else { continue };
         let search = MdnsSearch::begin(&cluster, own);
@@ -62,6 +63,7 @@ pub(super) async fn run(cluster: Arc<Cluster>) {
                 Err(error) => warn!(%error, "cannot search for the other members via mDNS"),
             }
         }
+
         match search {
             Ok(search) => search.run(&cluster, own).await,
             Err(_) => troubled_since = None,
@@ -106,6 +108,7 @@ impl MdnsSearch {
         let daemon = MdnsDaemon(ServiceDaemon::new()?);
         daemon.0.disable_interface(IfKind::All)?;
         daemon.0.enable_interface(own.ip())?;
+
         let ids = cluster.replica.ids;
         // The name includes the address, so it is unique even for a cloned machine and needs no probing.
         let name = format!("{:x}-{}", ids.member, own.ip().to_string().replace(['.', ':'], "-"));

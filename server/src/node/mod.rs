@@ -130,12 +130,14 @@ impl Node {
                 awaited.join("; ")
             );
         }
+
         if replica.raft.members().peers.is_empty() {
             let urls = cluster.contacts.own_urls().join(",");
             return format!(
                 "no leader has contacted this member yet; check that the other members can connect to {urls}"
             );
         }
+
         bramble_health::why_no_leader(&self.services.own_facts()).unwrap_or_else(|| {
             let why = if replica.leads() {
                 "this member is the leader, but its disk is slow"

@@ -74,10 +74,12 @@ fn decide(facts: AddressFacts) -> AddressChange {
     if facts.has_moved && facts.has_configured {
         return AddressChange::Return;
     }
+
     // If peers reach this member at an address that is not on any local interface, the member is behind NAT.
     if facts.has_advertised || !facts.is_unreached {
         return AddressChange::Stay;
     }
+
     match (facts.binding, facts.source) {
         (Binding::Wildcard, Some(source)) => AddressChange::Advertise(source),
         (Binding::Movable, Some(source)) => AddressChange::ListenAndAdvertise(source),
@@ -201,6 +203,7 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
             is_reported: false,
         })
     };
+
     let mut moving: Vec<_> = config.advertise_peer.iter().enumerate().filter_map(moving).collect();
     while !moving.is_empty() && cluster.replica.alive().is_ok() {
         let when_single = if follows_alone(&cluster) { CHECK_EVERY * 2 } else { WHEN_SINGLE };
@@ -264,6 +267,7 @@ impl MovingUrl {
             is_unreached,
             source: is_unreached.then(|| source(cluster, old)).flatten(),
         });
+
         let new = match change {
             AddressChange::Stay => Ok(old),
             AddressChange::Return => Ok(self.configured.ip()),
@@ -271,6 +275,7 @@ impl MovingUrl {
             AddressChange::ListenAndAdvertise(new) => self.listen(new, &cluster.config, wire).map(|()| new),
             AddressChange::Report => Err(MoveError::NeedsOperator),
         };
+
         match &new {
             Ok(new) if *new == old => {}
             Ok(new) if change == AddressChange::Return => {
@@ -291,6 +296,7 @@ impl MovingUrl {
                 addresses::listed()
             ),
         }
+
         self.is_reported = new.is_err();
         self.advertised = new.unwrap_or(old);
         if self.advertised != old {
@@ -309,6 +315,7 @@ impl MovingUrl {
         if self.siblings.len() >= SIBLINGS_MAX {
             return Err(MoveError::TooManyMoves);
         }
+
         let listener = listen::bind_sibling(config, addr);
         wire.add_listener(listener.map_err(|error| MoveError::Listen(addr, error))?, self.tls);
         self.siblings.push(ip);
@@ -355,6 +362,7 @@ mod tests {
             is_unreached: true,
             source: Some(new),
         };
+
         let moved = AddressFacts { has_moved: true, has_advertised: true, ..lost };
         let cases = [
             (lost, ListenAndAdvertise(new)),
@@ -368,6 +376,7 @@ mod tests {
             (AddressFacts { has_configured: true, ..moved }, Return),
             (AddressFacts { has_configured: true, is_unreached: false, ..moved }, Return),
         ];
+
         for (facts, expected) in cases {
             assert_eq!(decide(facts), expected, "{facts:?}");
         }
@@ -398,6 +407,7 @@ mod tests {
             ("https://0.0.0.0:2380", "https://pi-1:2380", String::new(), None),
             ("https://127.0.0.2:2380", "https://127.0.0.2:2380", String::new(), None),
         ];
+
         for (listen, advertise, more, expected) in cases {
             let line = format!(
                 "bramble --listen-peer-urls={listen} --initial-advertise-peer-urls={advertise} {more}"

@@ -145,6 +145,7 @@ fn open(
             &mut log,
             &mut recovered,
         )?;
+
         PeerNote::after_replacement(&*builder.disk(), dir.path(), left).write(
             &*builder.disk(),
             dir.path(),

@@ -100,10 +100,12 @@ impl Parts {
             raft.spawn(withdrawal::run(cluster.clone(), quota.clone())),
             raft.spawn(abandon_on_failure(services.clone())),
         ];
+
         if let Some(pki) = &cluster.pki {
             tasks.push(raft.spawn(trust_exchange::run(cluster.clone(), pki.clone())));
             tasks.push(raft.spawn(client_tls::keep_current(cluster.clone(), pki.clone())));
         }
+
         let media = found.choice.kind;
         if found.has_work() {
             let environment = environment.clone();
@@ -111,11 +113,13 @@ impl Parts {
             let member = ProbedMember { replica: replica.clone(), quota, environment, data_dir, found };
             tasks.push(raft.spawn(device_probe::keep(member)));
         }
+
         let rate = media.settings().background_bytes_per_s;
         if let Some(backups) = services.backups.clone() {
             let clock = environment.clock.clone();
             tasks.push(raft.spawn(backups::local::run(replica.clone(), backups, clock, rate)));
         }
+
         if let Some(backups) = services.remote_backups.clone() {
             tasks.push(raft.spawn(backups::remote::run(
                 replica.clone(),
@@ -125,14 +129,17 @@ impl Parts {
                 rate,
             )));
         }
+
         if backups::blank::has_destination(config) {
             tasks.push(raft.spawn(super::blank_card::report(cluster.clone())));
         }
+
         if let Some(checks) = services.backup_checks.clone() {
             let folder = services.backups.clone();
             let remote = services.remote_backups.clone();
             tasks.push(raft.spawn(checks.run(replica.clone(), folder, remote)));
         }
+
         // Health monitoring runs only if the member has listeners, because otherwise its health cannot be queried.
         let listeners = [
             &config.listen_client,
@@ -140,6 +147,7 @@ impl Parts {
             &config.listen_metrics,
             &config.cluster.listen,
         ];
+
         if listeners.iter().any(|urls| !urls.is_empty()) {
             tasks.push(raft.spawn(overview::run(overview)));
         }
@@ -186,13 +194,16 @@ impl Parts {
         if let Some(served) = self.served.take() {
             let _ = served.await;
         }
+
         for task in self.tasks.drain(..) {
             task.abort();
             let _ = task.await;
         }
+
         if let Some(replica) = &mut self.replica {
             replica.stop_raft().await;
         }
+
         services.close();
         // Open reads keep the engine and its files open.
         if timeout(READS_PATIENCE, services.reads_ended()).await.is_err() {

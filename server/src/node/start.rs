@@ -111,6 +111,7 @@ fn serve_peers(services: &Services, parts: &mut Parts, startup: Option<StartupIn
     if let Some(wire) = wire {
         parts.follow_addresses(&services.cluster, wire);
     }
+
     match startup {
         Some(startup) => startup.forward_to(inbox::of(&services.cluster)),
         None if services.replica.raft.members().peers.len() > 1 => tracing::error!(

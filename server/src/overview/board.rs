@@ -42,6 +42,7 @@ async fn count_crashes(cluster: &Cluster) {
         );
         recent
     };
+
     for at_s in run_blocking(&*cluster.environment.threads, update).await.unwrap_or_default() {
         cluster.health.lock().unclean_starts.record(Duration::from_secs(at_s.abs_diff(now_s)));
     }

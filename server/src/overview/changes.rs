@@ -17,6 +17,7 @@ pub(super) fn of_members(before: &Members, now: &Members, names: &Names, own: u6
             });
             continue;
         };
+
         let is_known = old.instance != 0;
         if is_known && old.instance != peer.instance {
             changes.push(format!("{name} lost its data and is copying it from the other members."));
@@ -25,6 +26,7 @@ pub(super) fn of_members(before: &Members, now: &Members, names: &Names, own: u6
         } else if old.start != 0 && old.start != peer.start && *id != own {
             changes.push(format!("{name} restarted."));
         }
+
         match (before.is_voter(*id), now.is_voter(*id)) {
             (false, true) => changes.push(format!("{name} caught up and was promoted to voter.")),
             (true, false) => changes.push(format!("{name} was demoted to learner until it catches up.")),
@@ -58,6 +60,7 @@ pub(super) fn of_alarms(before: &[AlarmFacts], now: &[AlarmFacts], names: &Names
             }
         }
     });
+
     let cleared = before.iter().filter(|alarm| !is_in(now, alarm)).map(|alarm| {
         let name = names.get(alarm.member);
         if alarm.is_corrupt {
@@ -147,6 +150,7 @@ mod tests {
             told,
             ["pi-1 ran out of space: the cluster refuses puts.", "The alarm CORRUPT for pi-1 was cleared."]
         );
+
         assert!(
             of_alarms(&[full], &[AlarmFacts { clears_itself: false, ..full }], &names).is_empty(),
             "the same alarm"

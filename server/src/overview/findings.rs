@@ -33,6 +33,7 @@ impl FindingsLog {
             }
             problems.contains_key(key)
         });
+
         for (key, problem) in problems {
             if problem.since_s >= Some(LOGGED_AFTER_S) && self.logged.insert(key, problem.clone()).is_none() {
                 began(facts, problem);
@@ -47,6 +48,7 @@ impl FindingsLog {
         if own.is_some_and(|own| own.leader.is_some() || own.leaders_last_hour > 0) {
             self.leaderless.get_or_insert(0);
         }
+
         match (own.and_then(|own| own.leaderless_s), &mut self.leaderless) {
             (None, Some(samples)) => *samples = 0,
             (Some(LOGGED_AFTER_S..), Some(samples)) => {
@@ -114,6 +116,7 @@ pub(super) fn export_metrics(assessment: &Assessment, scrape: &mut Scrape) {
     for problem in assessment.problems() {
         *counts.entry([problem.check, problem.severity.name()]).or_default() += 1.0;
     }
+
     let worst = assessment.findings.iter().map(|found| found.severity).max().unwrap_or(Severity::Ok);
     scrape.gauge(
         "bramble_health_severity",
@@ -121,6 +124,7 @@ pub(super) fn export_metrics(assessment: &Assessment, scrape: &mut Scrape) {
          3: outage.",
         f64::from(worst as u8),
     );
+
     scrape.family(
         Kind::Gauge,
         "bramble_health_findings",
@@ -128,6 +132,7 @@ pub(super) fn export_metrics(assessment: &Assessment, scrape: &mut Scrape) {
         &["check", "severity"],
         counts,
     );
+
     scrape.gauge(
         "bramble_tolerated_failures",
         "Number of voter failures that the cluster tolerates before writes stop; -1: there is no leader.",

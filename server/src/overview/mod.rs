@@ -75,6 +75,7 @@ impl Overview {
         let start =
             changes::of_start(&services.config.name, earlier, u64::try_from(booted_s).unwrap_or_default());
         services.replica.metrics.recent.note(&start);
+
         let overview = Arc::new(Overview {
             services,
             begun: Instant::now(),
@@ -85,6 +86,7 @@ impl Overview {
             sampled: Mutex::default(),
             latest: tokio::sync::Mutex::default(),
         });
+
         let weak = Arc::downgrade(&overview);
         overview.services.replica.metrics.add_source(move |scrape| {
             let Some(overview) = weak.upgrade() else { return };
@@ -108,6 +110,7 @@ impl Overview {
         {
             return Ok(json.clone());
         }
+
         let replica = &self.services.replica;
         let this = self.clone();
         let facts = self.services.facts().await?;
@@ -134,16 +137,19 @@ impl Overview {
                 prefixes.pop_front();
             }
         }
+
         let Ok(view) = replica.view() else { return };
         let members = rows::committed(&view).unwrap_or_default();
         let names = Names::of(&members, (replica.ids.member, &config.name));
         let mut sampled = self.sampled.lock();
         let before = sampled.as_ref().and_then(|before| before.silent.as_ref());
         let silent = self.silent(before, &members, &names);
+
         // Just after startup, the previous leader may still be reported briefly.
         let has_leader = count > 0 && replica.raft.standing().leader.is_some();
         let has_had_leader = has_leader || sampled.as_ref().is_some_and(|before| before.has_had_leader);
         let now = Sampled { members, names, alarms: alarms(&view), silent, has_had_leader };
+
         match sampled.as_ref() {
             Some(before) if !before.members.peers.is_empty() => self.note_changes(before, &now),
             // Alarms that a new member received from its peers may be old; only its own alarms are new events.
@@ -186,6 +192,7 @@ impl Overview {
         if !replica.leads() {
             return None;
         }
+
         let Some(before) = before else { return Some(BTreeSet::new()) };
         let recent = &replica.metrics.recent;
         let mut silent = BTreeSet::new();
@@ -197,6 +204,7 @@ impl Overview {
                 }
                 continue;
             }
+
             silent.insert(id);
             if !before.contains(&id) {
                 let text = format!("{} became unreachable.", names.get(id));
@@ -253,6 +261,7 @@ async fn take_samples(overview: &Arc<Overview>) {
     let mut count = 0;
     let mut due = interval(SAMPLE_EVERY);
     due.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
     loop {
         tokio::select! {
             biased;

@@ -32,11 +32,13 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
         Some((at, before)) => (Some(at.elapsed().as_secs()), wear.prefixes().top_since(before, PREFIXES_MAX)),
         None => (None, Vec::new()),
     };
+
     let (leases, more_leases) = leases(&view);
     let mut all = RangeRequest::new(KeyRange::all());
     all.detail = Detail::CountOnly;
     let events = replica.metrics.recent.newest_first();
     let event = |(ago, text): &(Duration, String)| json!({ "seconds_ago": ago.as_secs(), "text": text });
+
     Ok(json!({
         "version": version::BRAMBLE,
         "member": facts.name(replica.ids.member),
@@ -65,6 +67,7 @@ fn verdict(facts: &Facts, assessment: &Assessment) -> Value {
     if let Some(worst) = assessment.problems().first() {
         return problem(worst);
     }
+
     let leader = assessment.leader.map(|id| facts.name(id)).unwrap_or_default();
     let advice = match facts.members.len() {
         0 | 1 => "This cluster has one member.".to_owned(),
@@ -96,6 +99,7 @@ fn member(facts: &Facts, assessment: &Assessment, member: &MemberFacts) -> Value
             Some(json!({ "file": valid.file, "expires_in_seconds": valid.not_after_s as i64 - report.clock_s? as i64 }))
         })
     });
+
     let blocked = |(id, reason): &(u64, String)| json!({ "id": format!("{id:x}"), "name": facts.name(*id), "reason": reason });
     json!({
         "id": format!("{:x}", member.id),

@@ -40,6 +40,7 @@ pub fn check(ids: Ids, greeting: &Greeting) -> Result<(), Declined> {
         let text = format!("member ID mismatch: expected {:x}, found {:x}", greeting.to, ids.member);
         return reject(Reason::OtherMember, text);
     }
+
     if greeting.to_instance != 0 && greeting.to_instance != ids.instance {
         let text = format!("member {:x} has a new instance ID: its data was lost or replaced", ids.member);
         return reject(Reason::OtherInstance, text);

@@ -89,6 +89,7 @@ impl PeerNet for Metered {
             let _ = first_request.set((local, remote, Instant::now()));
             bytes
         });
+
         let opening = self.net.talk(to, counted);
         async move {
             let count = move |succeeded: bool| match first.get() {
@@ -98,6 +99,7 @@ impl PeerNet for Metered {
                 Some((local, remote, _)) => meter.failed(local, remote),
                 None => {}
             };
+
             let answers = opening.await.inspect_err(|_| count(false))?;
             let mut answered = false;
             let answers = answers.inspect(move |answer| {
@@ -161,6 +163,7 @@ mod tests {
         let net = Metered { net: member.clone(), meter: metrics.peers.clone() };
         let to = Address { id: 2, urls: Vec::new(), pin: None };
         let ids = Ids { cluster: 1, member: 1, instance: 1 };
+
         for (up, active, disconnects) in [(true, 1, 0), (false, 0, 1), (true, 1, 1)] {
             member.up.store(up, Ordering::Relaxed);
             let heartbeat = Question { greeting: Some(greeting(ids, 2, 0)), ask: None };
@@ -169,6 +172,7 @@ mod tests {
             if let Ok(answers) = opening {
                 assert_eq!(answers.count().now_or_never(), Some(1));
             }
+
             let text = metrics.text();
             let holds = |name: &str, value: u64| {
                 text.contains(&format!("{name}{{Local=\"1\",Remote=\"2\"}} {value}\n"))

@@ -162,6 +162,7 @@ impl PeerTls {
                 None => {}
             }
         }
+
         let missing = |cert, key| Some(self.checks.missing_name(load_key_pair(cert, key).ok()?.cert.first()));
         if let Some(Some(flag)) = missing(&server.cert_file, &server.key_file)
             && missing(&client.0, &client.1) == Some(None)
@@ -251,6 +252,7 @@ impl PeerTls {
             // With self-signed certificates there is nothing to verify a peer's certificate against.
             (None, None) => server.self_signed.is_some().then(MemberVerifier::any),
         };
+
         // A machine that has not joined yet has no cluster-issued certificate to present.
         let own = (authority.is_none() || pin.is_none()).then(|| load_key_pair(cert, key)).transpose()?;
         let verifier: Arc<dyn ServerCertVerifier> = match (wanted, &server.trusted_ca_file) {

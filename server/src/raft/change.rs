@@ -77,6 +77,7 @@ impl Consensus {
         let mut promoted = None;
         let mut demoted = None;
         let mut removed = None;
+
         let records = match change {
             Change::Add(id, peer) => {
                 return self
@@ -111,6 +112,7 @@ impl Consensus {
                 current.peers.iter().map(upgrade).collect()
             }
         };
+
         let mut voters = member_voters(&current);
         voters.extend(promoted);
         voters.retain(|id| Some(*id) != demoted);
@@ -119,6 +121,7 @@ impl Consensus {
             ChangeMembers::AddVoterIds(promoted.into_iter().collect()),
             ChangeMembers::RemoveVoters(demoted.into_iter().collect()),
         ];
+
         steps.extend(witness.map(|witness| witness_vote(witness.id, &voters)));
         self.commit_change(ChangeMembers::Batch(steps), true).await?;
         match removed {

@@ -150,6 +150,7 @@ impl Consensus {
         if let Some(durable) = start.applied {
             log.note_durable(durable);
         }
+
         let threads = start.threads;
         let tail = Tail::new(start.tail_bytes_max);
         let failure = start.failure.clone();
@@ -161,6 +162,7 @@ impl Consensus {
         let net = start.net;
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
         let single = SingleMember::new(threads.clone());
+
         let mut store = LogStore::new(
             shared.clone(),
             applied.clone(),
@@ -168,6 +170,7 @@ impl Consensus {
             eligibility.clone(),
             single.clone(),
         );
+
         let mut machine = StateMachine::new(
             applied.clone(),
             start.apply,
@@ -176,11 +179,13 @@ impl Consensus {
             eligibility.clone(),
             single.clone(),
         );
+
         let images = Arc::downgrade(&start.images);
         let metrics_cell = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());
         let witness =
             WitnessState::new(WitnessClient::new(net.clone(), start.environment.clone(), start.data_dir));
+
         let links = PeerLinks {
             ids,
             net: net.clone(),
@@ -190,6 +195,7 @@ impl Consensus {
             heartbeat: start.heartbeat,
             witness: witness.clone(),
         };
+
         let created = tasks.handle().spawn(async move {
             store.replay(&mut machine).await.map_err(state_error)?;
             Raft::new(ids.member, config, links, store, machine).await.map_err(state_error)
@@ -201,6 +207,7 @@ impl Consensus {
                 return Err(error);
             }
         };
+
         let _ = metrics_cell.set(raft.metrics());
         let consensus = Consensus {
             ids,
@@ -222,6 +229,7 @@ impl Consensus {
             changing: tokio::sync::Mutex::default(),
             forwarder: Mutex::default(),
         };
+
         consensus.watch_for_fatal_error(start.failure);
         consensus.bootstrap(start.first, start.alone).await?;
         consensus.start_timers(start.heartbeat, start.environment.entropy);
@@ -235,12 +243,14 @@ impl Consensus {
         {
             alone(first.clone(), None).await.map_err(StartError::Alone)?;
         }
+
         self.init_eligibility(alone.filter(|_| first.is_none())).await?;
         drop(self.spawn(log_thread::write_in_place(self.log.clone())));
         let single = self.single.clone();
         let raft = self.raft.clone();
         let closed = self.closed.clone();
         drop(self.spawn(closed.run_until_cancelled_owned(single.track(raft))));
+
         match first {
             // All initial members start with the same membership and then elect a leader.
             Some(first) => self.raft.initialize(types::member_nodes(first.peers)).await.map_err(state_error),
@@ -263,6 +273,7 @@ impl Consensus {
             slack: self.tasks.coalesce_timers(timer_slack(heartbeat)),
             election: self.election,
         };
+
         drop(self.spawn(self.closed.clone().run_until_cancelled_owned(timers.run())));
         let raft = self.raft.clone();
         let state = self.witness.clone();
@@ -337,6 +348,7 @@ impl Consensus {
                 // A stopped openraft drops the callback. The command may have been committed, so it counts as lost.
                 None => on_done(Some(ConsensusError::Lost)),
             });
+
         if self.lease_has_expired(&self.metrics.borrow_watched()) {
             Box::pin(self.lease_renewed()).await;
         }
@@ -412,6 +424,7 @@ impl Consensus {
                 self.elections.leader_contact.elapsed() < self.election * 2
             }
         };
+
         Standing {
             term: metrics.current_term,
             leader: metrics.current_leader.filter(is_alive),
@@ -464,12 +477,14 @@ impl Consensus {
             if (now.term, now.leader) != (seen.term, seen.leader) {
                 return Some(now);
             }
+
             // The full metrics change with every entry, and many callers may be waiting here, so wait on the server
             // metrics instead. The full metrics are still needed in two cases: while the reported leader appears to be
             // down, and once after each change of the server metrics, which are published just before the full metrics.
             let waits_on_server = now.leader == leader && !server_changed;
             let change =
                 async { if waits_on_server { server.changed().await } else { metrics.changed().await } };
+
             // The timeout is needed because no metric changes when a leader falls silent. A single member cannot lose
             // its leader, so it waits without a timeout, which avoids wake-ups for its watch streams.
             let changed = match self.sole_leader() {

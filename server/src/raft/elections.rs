@@ -88,6 +88,7 @@ impl Elections {
         if term > newest.term {
             *newest = NewestElection { term, election: Election::default() };
         }
+
         if term == newest.term {
             newest.election.silence = newest.election.silence.max(silence);
             let transfer_at = self.transfer_at.lock().take();

@@ -111,14 +111,17 @@ mod tests {
         eligibility.init(&[]);
         let may = || eligibility.is_eligible();
         assert!(!may(), "it has no log");
+
         eligibility.appended(at(0), &membership(0));
         assert!(!may(), "the cluster's founders");
         eligibility.appended(at(5), &membership(69));
         assert!(!may(), "itself before its disk was lost");
+
         eligibility.appended(at(9), &membership(70));
         assert!(may());
         eligibility.truncated(Some(at(8)));
         assert!(!may(), "the membership was truncated");
+
         eligibility.appended(at(9), &membership(70));
         eligibility.purged(at(20));
         assert!(may());

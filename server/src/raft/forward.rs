@@ -58,6 +58,7 @@ impl Consensus {
                 Err(ForwardError::Closed(unsent)) => proposal = unsent,
             }
         }
+
         // If the leader is unknown, the proposal is dropped, and its callback tells the caller to try again.
         let Some(peer) = self.peer(leader) else { return Ok(()) };
         let to = Address { id: leader, urls: peer.peer_urls, pin: None };

@@ -75,6 +75,7 @@ impl Images {
         if let Some(offer) = offers.get(&member).filter(|offer| offer.last >= min_last) {
             return offer.clone();
         }
+
         let offer = Arc::new((self.make)());
         offers.insert(member, offer.clone());
         let images = Arc::downgrade(self);
@@ -106,6 +107,7 @@ impl Images {
             bytes
         });
         let remaining = remaining.try_filter(|bytes| future::ready(!bytes.is_empty()));
+
         // If reading the image fails, the stream ends without an end marker, and the receiver does not install it.
         let failed =
             |error: &io::Error| tracing::warn!(%error, "failed to create a snapshot for another member");
@@ -115,11 +117,13 @@ impl Images {
             bytes,
             ..pb::ImagePart::default()
         };
+
         let parts = remaining.map_ok(part).chain(stream::iter([Ok(end)]));
         let parts = parts.scan((), move |(), part| future::ready(part.inspect_err(failed).ok()));
         let started = Instant::now();
         let mut sent = 0.0;
         let bytes_per_s = self.bytes_per_s;
+
         parts
             .then(move |part| {
                 sent += part.bytes.len() as f64;
@@ -162,6 +166,7 @@ pub(super) async fn send(
     let first =
         pb::ImagePart { vote: Some(messages::vote_to_proto(vote)), image, ..pb::ImagePart::default() };
     let (offset_sender, offset_receiver) = oneshot::channel();
+
     let rest = {
         let images = images.clone();
         async move {
@@ -171,6 +176,7 @@ pub(super) async fn send(
             }
         }
     };
+
     let parts = stream::iter([first]).chain(rest.flatten_stream());
     let parts =
         parts.map(move |part| Question { greeting: Some(greeting), ask: Some(PeerRequest::Image(part)) });
@@ -184,6 +190,7 @@ pub(super) async fn send(
         }
         messages::vote_from_proto(image_response(answer)?.vote).map_err(SendImageError::Malformed)
     };
+
     match future::select(pin!(transfer), pin!(cancel)).await {
         future::Either::Left((sent, _)) => sent,
         future::Either::Right((closed, _)) => Err(SendImageError::Closed(closed)),

@@ -76,6 +76,7 @@ impl Consensus {
             let window = window.clone();
             move |append| window.clone().admit(append)
         });
+
         let decoded = admitted.scan((), move |(), append| {
             elections.leader_contact.record();
             elections.commit.note(&append);

@@ -43,10 +43,12 @@ mod tests {
         let id = |term, index| Some(pb::LogId { term, index });
         let may_win = |last| known.check(&pb::Ballot { last, ..pb::Ballot::default() }).is_ok();
         assert!(may_win(None), "no message from a leader yet");
+
         // Messages may be late, and a new leader may know less than the one before.
         for committed in [id(3, 20), id(3, 10), None] {
             known.note(&pb::Append { committed, ..pb::Append::default() });
         }
+
         assert_eq!(
             [None, id(3, 19), id(2, 30), id(3, 20), id(4, 21)].map(may_win),
             [false, false, false, true, true]

@@ -57,9 +57,11 @@ impl LogStore {
             };
             (from_log, entries)
         });
+
         if from_log.is_empty() {
             return Ok(entries);
         }
+
         let reader = self.log.reader();
         let read = run_blocking(&*self.threads, move || reader.read(from_log, bytes_max as u64)).await;
         let read = read.ok_or_else(|| io::Error::other("reading the log panicked"))?;
@@ -205,6 +207,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 "cannot purge the log up to {requested:?}: the last durable entry is {durable:?}"
             )));
         }
+
         self.eligibility.purged(requested);
         self.log.submit(LogOp::Purge(requested), |visible| {
             visible.tail.purge(requested.index + 1);
@@ -263,6 +266,7 @@ mod tests {
         let raft_vote = types::raft_vote(vote);
         let mut saved = pin!(store.save_vote(&raft_vote));
         assert!(saved.as_mut().now_or_never().is_none(), "answered before anybody has written it");
+
         let thread = std::thread::spawn({
             let shared = shared.clone();
             move || log_thread::run(log, &shared, Arc::new(FrozenClock), Box::new(|_| None))

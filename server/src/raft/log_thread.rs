@@ -135,6 +135,7 @@ impl SharedLog {
             purged: recovered.purged,
             committed: recovered.committed,
         };
+
         let counts = LogCounts { usage: log.usage(), ..LogCounts::default() };
         let state = SharedLogState {
             ops: Vec::new(),
@@ -144,6 +145,7 @@ impl SharedLog {
             closing: false,
             counts,
         };
+
         let state = Mutex::new(state);
         let reader = log.reader();
         let writer = std::sync::Mutex::new(None);
@@ -169,6 +171,7 @@ impl SharedLog {
             drop(state);
             return fail_op(op, "the log is closed");
         }
+
         update(&mut state.visible);
         state.ops.push(op);
         state.for_thread |= executor == Executor::Thread;
@@ -332,6 +335,7 @@ pub(super) fn run(log: Log, shared: &SharedLog, clock: Arc<dyn Clock>, notes: No
     let slot = || shared.writer.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     shared.meter.begin();
     *slot() = Some(writer);
+
     loop {
         let timed_out = shared.wait(pause);
         let mut slot = slot();
@@ -354,6 +358,7 @@ pub(super) async fn write_in_place(shared: Arc<SharedLog>) {
         if shared.state.lock().closing {
             return;
         }
+
         // If the log thread holds the writer, it wakes this task after releasing the writer.
         if let Ok(mut slot) = shared.writer.try_lock()
             && let Some(writer) = slot.as_mut()
@@ -401,6 +406,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<(
             if let Some(last) = flushed.and_then(|flushed| flushed.last) {
                 state.visible.tail.flushed(last.index + 1);
             }
+
             drop(state);
             waiting.complete(None);
             Ok(())
@@ -440,6 +446,7 @@ fn encode(
             LogOp::Durable(durable) => log.note_durable(durable),
         }
     }
+
     if let Some(committed) = committed {
         log.save_committed(committed);
     }

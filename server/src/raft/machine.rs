@@ -84,15 +84,18 @@ impl StateMachine {
             Executor::Thread => &self.apply,
             Executor::InPlace => &self.apply_in_place,
         };
+
         if !apply(Delivery::Group(Group { entries: group.entries, done })) {
             return Err(stopped());
         }
+
         applied.await.map_err(|_| stopped())?;
         self.applied.note_applied(last, group.memberships);
         if executor == Executor::InPlace {
             // Without followers, applied entries are not read again.
             self.log.visible(|visible| visible.tail.release(last.index + 1));
         }
+
         for responder in group.responders {
             responder.send(());
         }
@@ -166,9 +169,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if !(self.apply)(Delivery::Image(image, done)) {
             return Err(io::Error::other("the apply thread has stopped"));
         }
+
         let last = installed.await.map_err(|_| io::Error::other("failed to install the snapshot"))?;
         self.eligibility.installed(&meta.last_membership);
         self.applied.installed(last, meta.last_membership.clone());
+
         // This operation must reach the log before openraft's purge, which resets the log to begin after the snapshot.
         self.log.submit(LogOp::Durable(last), |_| {});
         Ok(())

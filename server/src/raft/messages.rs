@@ -74,6 +74,7 @@ pub(super) fn append_from_proto(append: pb::Append) -> io::Result<Append> {
     if !ids.eq((first..).take(append.entries.len())) {
         return Err(malformed("log entries are not consecutive"));
     }
+
     Ok(Append {
         vote: vote_from_proto(append.vote)?,
         prev_log_id: append.previous.map(id_from_proto),
@@ -167,6 +168,7 @@ mod tests {
             append_from_proto(pb::Append { vote, previous: previous.map(id), entries, committed: None })
                 .is_ok()
         };
+
         assert!(read(None, &[0, 1]) && read(Some(27), &[28, 29]) && read(Some(27), &[]));
         assert!(!read(Some(27), &[57]), "those between them are purged");
         assert!(!read(Some(27), &[28, 30]) && !read(None, &[1]));

@@ -83,6 +83,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
         let images = self.images.clone();
         let metrics = self.metrics.clone();
         let elections = self.elections.clone();
+
         PeerLink {
             net,
             images,
@@ -217,15 +218,18 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             let answers = input.then(move |heartbeat| link.clone().heartbeat(heartbeat));
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
+
         if let Some(interval) = self.heartbeat {
             let answers = input.then(move |append| self.send_heartbeat(append, interval, option.hard_ttl()));
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
+
         let remote = self.remote.clone();
         let (input, revoker) = revocable(input);
         let questions =
             input.map(move |append| remote.question(PeerRequest::Append(messages::append_to_proto(append))));
         let call = self.net.talk(&self.remote.address(), questions.boxed());
+
         async move {
             let answers = call.await.map_err(|error| Unreachable::from_string(error.to_string()))?;
             let answers = answers.map(move |answer| {
@@ -270,6 +274,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
                 }
             };
         }
+
         let to = self.remote.address();
         let greeting = self.remote.greeting();
         let min_last = snapshot.meta.last_log_id.as_ref().map(types::log_id);
@@ -290,6 +295,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         if self.witness.is_some() {
             return Ok(Ok(()));
         }
+
         let request = PeerRequest::Handover(messages::transfer_to_proto(&handover, self.elections.reason()));
         match self.ask(request, &option).await? {
             PeerResponse::HandedOver(pb::HandedOver { refused }) if refused.is_empty() => Ok(Ok(())),
@@ -359,6 +365,7 @@ impl PeerLink {
         if let Some(link) = &self.witness {
             return link.vote(&request, is_pre_vote, option.hard_ttl()).await;
         }
+
         let to = self.remote.address();
         let question = self.remote.question(PeerRequest::Ballot(ballot));
         let sent_at = Instant::now();
@@ -366,6 +373,7 @@ impl PeerLink {
         if let Ok(Answer { say: Some(response) }) = &answer {
             self.elections.record_vote_response(to.id, sent_at.elapsed(), refusal(&ballot, response));
         }
+
         match payload(answer)? {
             PeerResponse::Balloted(balloted) => {
                 messages::vote_response_from_proto(balloted).map_err(|error| network_error(&error))

@@ -144,6 +144,7 @@ async fn forward_all(
         Err(PeerError::Unreachable(_)) => Some(ConsensusError::NotLeader),
         Err(PeerError::Unanswered(_)) => None,
     };
+
     let unanswered = in_flight.0.lock().take();
     for callback in unanswered.into_iter().flatten() {
         callback.call(result);
@@ -167,6 +168,7 @@ async fn read_responses(
             _ => break,
         }
     }
+
     // The leader may have received the proposals. If it did not, the loss is detected from the applied state after the
     // next leader change.
     None
@@ -231,6 +233,7 @@ mod tests {
             let propose = pb::Propose { term: 7, command: vec![command].into() };
             assert!(proposals.send(Proposal { propose, callback }).is_ok());
         }
+
         drop((proposals, sender));
         let unsupported = Arc::new(AtomicBool::new(false));
         let net = Arc::new(Leader(handler));
@@ -268,11 +271,13 @@ mod tests {
             });
             Ok(responses.boxed())
         };
+
         let retry = Some(ConsensusError::NotLeader);
         assert_eq!(
             forward_commands(4, fails_midway).await,
             (vec![(0, None), (2, retry), (3, retry), (1, None)], true)
         );
+
         let is_unreachable =
             |_: Questions| -> StreamResult { Err(PeerError::Unreachable("nobody listens".into())) };
         assert_eq!(forward_commands(2, is_unreachable).await, (vec![(0, retry), (1, retry)], true));

@@ -43,6 +43,7 @@ impl Consensus {
             (None, usage) if has_room(&usage) => durable.index.min(self.min_match_index(purged)),
             (None, _) => durable.index,
         };
+
         if end > purged {
             drop(self.spawn(purge(self.core().clone(), self.metrics().clone(), end)));
         }

@@ -54,6 +54,7 @@ mod tests {
         let reader = tokio::spawn(items.collect::<Vec<u8>>());
         tokio::task::yield_now().await;
         assert!(shared.try_lock().is_err());
+
         drop(revoker);
         assert!(shared.try_lock().is_ok(), "before the reader has had a turn");
         let read = timeout(Duration::from_secs(1), reader).await.expect("the reader is woken");

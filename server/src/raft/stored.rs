@@ -36,6 +36,7 @@ impl Source for Stored {
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > self.bytes) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let mut block = AlignedBuf::zeroed(READ_BYTES.min(bytes.len() + ALIGN));
         let mut done = 0;
         while done < bytes.len() {

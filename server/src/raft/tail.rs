@@ -139,6 +139,7 @@ mod tests {
         assert_eq!(tail.start(), Some(5));
         tail.flushed(9);
         assert_eq!(tail.start(), Some(9));
+
         tail.flushed(15);
         assert_eq!(tail.start(), Some(12));
         assert_eq!(indexes(&tail.read(12..20, usize::MAX)), [12, 13, 14]);
@@ -154,6 +155,7 @@ mod tests {
         tail.push(&entries(0..10, 1));
         tail.truncate(6);
         tail.push(&entries(6..8, 2));
+
         let read = tail.read(5..9, usize::MAX);
         assert_eq!(
             read.iter().map(|e| (e.id.term, e.id.index)).collect::<Vec<_>>(),

@@ -109,6 +109,7 @@ impl Timers {
         let mut without_quorum = Duration::ZERO;
         let mut without_commit = Duration::ZERO;
         let mut committed = None;
+
         while let Some(has_quorum) = self
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))
         {
@@ -164,15 +165,18 @@ impl Timers {
         let mut vote = self.with_metrics(|now| now.vote);
         let mut retry_at = self.retry_at();
         let mut timeout = self.election + self.jitter();
+
         // The number of consecutive terms in which this member was a candidate, and the start time of the first such
         // term.
         let mut candidacies = 0;
         let mut first_at = Instant::now();
+
         loop {
             let (state, voted, is_alone) = self.with_metrics(|now| (now.state, now.vote, is_sole_voter(now)));
             if state == ServerState::Leader {
                 return;
             }
+
             let contact = &self.elections.leader_contact;
             if voted != vote {
                 if candidacies == 0 || contact.elapsed() < first_at.elapsed() {
@@ -186,12 +190,14 @@ impl Timers {
                 vote = voted;
                 timeout = self.election + self.jitter();
             }
+
             let silence = if contact.was_recorded() { contact.elapsed() } else { timeout };
             let due = timeout.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
             if !due.is_zero() {
                 sleep(due.min(self.heartbeat)).await;
                 continue;
             }
+
             // A sole voter wins as soon as its vote is durable, so do not restart its election.
             if self.eligibility.may_campaign() && !(is_alone && state == ServerState::Candidate) {
                 let _ = self.raft.trigger().elect(true).await;

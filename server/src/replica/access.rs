@@ -58,6 +58,7 @@ impl AccessControl {
         if !auth.enabled {
             return Ok(None);
         }
+
         let (user, auth_revision) = match &caller.identity {
             Identity::Member(_) => return Ok(None),
             Identity::Nobody => (String::new(), 0),
@@ -85,6 +86,7 @@ impl AccessControl {
         if reached(&self.state.position.borrow()) || (self.state.leads() && index > committed) {
             return Ok(());
         }
+
         let mut position = self.state.position.clone();
         let _ = timeout_at(self.state.deadline(), position.wait_for(reached)).await;
         self.state.alive()?;

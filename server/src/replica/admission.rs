@@ -46,6 +46,7 @@ mod tests {
             let all = Usage { used_bytes, owed_bytes: used_bytes - spare_bytes, ..Usage::default() };
             admission(unapplied, &Usage { ring_bytes, most_bytes, ..all })
         };
+
         let cases = [
             (0, 0, Admission::Free),
             (0, 749, Admission::Free),
@@ -57,6 +58,7 @@ mod tests {
             (5001, 0, Admission::Behind),
             (5000, 800, Admission::Slowed),
         ];
+
         for (unapplied, used_bytes, expected) in cases {
             assert_eq!(of(unapplied, used_bytes, 0), expected, "{unapplied} unapplied, {used_bytes} of 1000");
             assert_eq!(of(unapplied, used_bytes + 5000, 5000), expected, "with 5000 kept for others");

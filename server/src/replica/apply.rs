@@ -94,8 +94,10 @@ impl SharedApplier {
             if !applier.step(work) {
                 return;
             }
+
             let pause = slot.insert(applier).pause();
             drop(slot);
+
             // Alternate compaction steps with other work, so that compaction progresses even if the queue is never
             // empty.
             work = if pause.is_zero() && !has_erased {
@@ -281,11 +283,13 @@ impl Applier {
                 scrubbed => break scrubbed,
             }
         };
+
         if scrubbed != Scrub::Idle {
             let rows = self.writer.erased() - erased;
             let done = scrubbed != Scrub::More;
             self.listeners.meter.scrubbed(begun.elapsed(), rows, done);
         }
+
         self.next_erasure = match scrubbed {
             Scrub::Idle => None,
             Scrub::More => Some(self.clock.now() + self.pace.pause),

@@ -62,10 +62,12 @@ impl ReadBarrier {
         if self.is_settled(alone_in) {
             return Ok(());
         }
+
         let passed = self.ask_and_wait().await;
         if let (Ok(()), Some(membership)) = (&passed, alone_in) {
             self.settled_alone.store(membership, Ordering::Release);
         }
+
         match &passed {
             Ok(()) => {}
             Err(Error::NotNow(NotNow::ReadTimedOut)) => self.metrics.agreement.reads_slow.inc(),
@@ -120,6 +122,7 @@ async fn serve(raft: Arc<Consensus>, patience: Duration, mut queue: mpsc::Receiv
         if waiting.is_empty() && queue.recv_many(&mut waiting, READERS_MAX).await == 0 {
             return;
         }
+
         match raft.read_index(patience).await {
             Ok(index) => {
                 let answers = waiting.drain(..).map(|(runtime, reader)| (runtime, (reader, index)));

@@ -137,6 +137,7 @@ impl EngineTasks {
         } else {
             defragments.len() < DEFRAGMENTS_MAX
         };
+
         room.then(|| {
             defragments.push(done);
             waiting
@@ -215,6 +216,7 @@ impl EngineThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
+
             self.wear.engine_worked(&self.flusher.work());
             let continues = match task {
                 _ if self.tasks.stopping() => false,
@@ -225,6 +227,7 @@ impl EngineThread {
                     self.defragment(tasks, &mut durable)?
                 }
             };
+
             if !continues {
                 return Ok(());
             }
@@ -241,6 +244,7 @@ impl EngineThread {
             // Also run any defragmentation whose request was dequeued by `between_parts` in the meantime.
             return Ok(continues && self.defragment(tasks, durable)?);
         }
+
         if self.due(*durable) {
             return self.flush(durable);
         }
@@ -309,6 +313,7 @@ impl EngineThread {
                 return Ok(false);
             }
         }
+
         if self.tasks.stopping() {
             return Ok(false);
         }
@@ -342,11 +347,13 @@ impl EngineThread {
         if self.applier.send(Work::PrepareFlush(done)).is_err() || prepared.recv_timeout(FOREVER).is_err() {
             return Ok(false);
         }
+
         let begun = Instant::now();
         let flushed = self.flusher.flush()?;
         memory::trim_heap();
         self.meter.engine_flushed(begun.elapsed());
         self.wear.engine_worked(&self.flusher.work());
+
         if flushed > *durable {
             *durable = flushed;
             if let Some(flushed) = flushed {
@@ -394,6 +401,7 @@ mod tests {
             };
             (0..groups).filter(causes_a_look).count()
         };
+
         assert_eq!(looks(64 << 20, 1024, 60), 4, "one for each MiB of the ring");
         assert_eq!(looks(64 << 20, 1024, 64 << 10), 64);
         assert_eq!(looks(256 << 10, 64, 60), 8, "eight in a small ring");
@@ -405,10 +413,12 @@ mod tests {
         for _ in 0..2 * TASKS_MAX {
             tasks.nudge();
         }
+
         let flushes: Vec<_> = std::iter::from_fn(|| tasks.flush()).collect();
         assert_eq!(flushes.len(), TASKS_MAX - 1, "one look, and nobody else");
         let taken = || tasks.taken(queue.try_recv().expect("a task"));
         assert!(matches!(taken(), EngineTask::Look));
+
         tasks.nudge();
         let rest: Vec<_> = (1..TASKS_MAX).map(|_| taken()).collect();
         assert!(rest.iter().all(|task| matches!(task, EngineTask::Flush(_))));

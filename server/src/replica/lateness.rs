@@ -61,6 +61,7 @@ mod tests {
         lateness.note(ms(900));
         lateness.note(ms(2));
         assert_eq!(lateness.longest(), ms(900));
+
         tokio::time::advance(WINDOW).await;
         lateness.note(ms(3));
         assert_eq!(lateness.longest(), ms(900));

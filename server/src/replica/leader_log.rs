@@ -27,6 +27,7 @@ impl LeaderLog {
         if replica.raft.sole_leader().is_some() {
             return;
         }
+
         let Some(leader) = now.leader else {
             // Until the first leader is known, other log messages explain what this member is waiting for.
             let Some(earlier) = self.earlier else { return };
@@ -38,9 +39,11 @@ impl LeaderLog {
             };
             return tracing::warn!(term = now.term, reason, "no leader");
         };
+
         let earlier = self.earlier.replace(leader);
         let replica = replica.clone();
         let leaderless_s = self.leaderless.take().map_or(0, |since| since.elapsed().as_secs());
+
         // Use a separate task, because the previous leader may respond slowly or not at all.
         replica.raft.clone().spawn(async move {
             let term = now.term;
@@ -48,6 +51,7 @@ impl LeaderLog {
             if earlier.is_some() {
                 replica.metrics.recent.note(&event(&name(&replica, leader), &reason, leaderless_s));
             }
+
             if leader == replica.ids.member {
                 tracing::info!(term, reason, "this member became the leader")
             } else {
@@ -88,6 +92,7 @@ async fn reason(replica: &Replica, earlier: Option<u64>, leader: u64, term: u64)
     if earlier == leader {
         return format!("contact with {who} was temporarily lost");
     }
+
     let election = replica.raft.election(term).unwrap_or_default();
     let late = replica.lateness.longest();
     if let Some(reason) = &election.handed_over {
@@ -97,9 +102,11 @@ async fn reason(replica: &Replica, earlier: Option<u64>, leader: u64, term: u64)
             format!("{who} transferred leadership: {reason}")
         };
     }
+
     if earlier == replica.ids.member {
         return own_loss(late, replica.timing.heartbeat);
     }
+
     let ask = PeerRequest::Condition(pb::GetCondition {});
     let answer = replica.raft.ask(earlier, ask, replica.timing.election).await;
     of_silence(&who, &election, late, answer)
@@ -161,12 +168,14 @@ mod tests {
         let silent = Election { silence: ms(1300), handed_over: None };
         let dead = of_silence("n1", &silent, ms(2), Err(refused()));
         assert_eq!(dead, "n1 sent no heartbeat for 1.3s: it cannot be reached: connection refused");
+
         let paused = of_silence("n1", &silent, ms(2), Ok(PeerResponse::Condition(pb::Condition::default())));
         assert!(paused.contains("responding again"), "{paused}");
         let media = "sd-a1".to_owned();
         let slow = pb::Condition { media, flushes: 500, flush_p99_us: 900_000, ..pb::Condition::default() };
         let slow = of_silence("n1", &silent, ms(2), Ok(PeerResponse::Condition(slow)));
         assert_eq!(slow, "n1 sent no heartbeat for 1.3s: its SD card is slow");
+
         let own = of_silence("n1", &silent, ms(1200), Ok(PeerResponse::Condition(pb::Condition::default())));
         assert!(own.contains("this member itself stalled for 1.2s"), "{own}");
         assert_eq!(

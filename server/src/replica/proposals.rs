@@ -169,6 +169,7 @@ impl Proposer {
                     return Err(self.state.alive().map_or(Unknown::Stopped, |()| Unknown::LeaderLost).into());
                 }
             }
+
             self.state.alive()?;
             if timeout.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Err(Unknown::TimedOut.into());
@@ -194,6 +195,7 @@ impl Proposer {
             if timeout_at(self.state.deadline(), self.state.stopped()).await.is_ok() {
                 return NotNow::Stopped;
             }
+
             if !has_deadline && *self.state.position.borrow() == applied {
                 if let Some(permit) = permit {
                     permit
@@ -218,6 +220,7 @@ impl Proposer {
         let standing = self.state.raft.standing();
         let mut proposal = self.pending.wait_for(counter, standing.term, permit.cloned());
         let pending = self.pending.clone();
+
         // The bytes are released when Raft releases the entry, even if the caller has already given up.
         let on_settled = move |error: Option<ConsensusError>| {
             if let Some(error) = error {
@@ -225,6 +228,7 @@ impl Proposer {
             }
             drop(in_flight);
         };
+
         let within = deadline.saturating_duration_since(Instant::now());
         match timeout_at(deadline, async {
             if standing.leader == Some(self.state.ids.member) {
@@ -306,6 +310,7 @@ impl Proposer {
             "Number of pending proposals.",
             self.pending.len() as f64,
         );
+
         let in_flight = (self.limits.in_flight_kib_max - self.in_flight.available_permits()) << 10;
         scrape.gauge(
             "bramble_proposals_in_flight_bytes",

@@ -102,6 +102,7 @@ impl ReadBudget {
         if bytes == 0 {
             return self.demand.is_wanted();
         }
+
         self.requested.set(self.requested.get() + bytes);
         let needed = self.requested.get() * COPIES;
         let granted = self.granted.get();
@@ -111,6 +112,7 @@ impl ReadBudget {
         if needed > self.bytes_max {
             return false;
         }
+
         let exactly = needed - granted;
         let step = exactly.max(granted.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX));
         for step in [step, exactly] {
@@ -119,6 +121,7 @@ impl ReadBudget {
                 return true;
             }
         }
+
         let continues = (self.is_exclusive || needed <= SMALL_BYTES) && self.demand.is_wanted();
         if continues {
             self.permit.take_anyway(Kind::AnswerBytes, exactly);
@@ -275,6 +278,7 @@ impl Reads {
             };
             read_within(&budget, view, &read)
         };
+
         let ended = match size {
             Size::Small => self.state.lookups.run(&view, read).await?,
             Size::Large => self.run_for(permit, move || read(&view)).await?,

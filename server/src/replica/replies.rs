@@ -105,6 +105,7 @@ fn value_of(view: &View, record: &KeyValue, revision: i64) -> Result<Option<Byte
         revision: record.mod_revision.max(view.compacted()).min(revision),
         ..RangeRequest::new(KeyRange::single(record.key.clone()))
     };
+
     match view.range(&request) {
         Ok(mut found) => {
             Ok(found.kvs.pop().filter(|same| same.mod_revision == record.mod_revision).map(|same| same.value))

@@ -367,16 +367,19 @@ impl ReplicaThreads {
         if let Some(raft) = self.raft.take() {
             raft.close();
         }
+
         if let Some((work, applier)) = self.applier.take() {
             let _ = work.send(Work::Stop);
             drop(work);
             applier.join();
         }
+
         if let Some(flusher) = self.flusher.take()
             && self.tasks.defragmenting()
         {
             flusher.abandon();
         }
+
         if let Some(engine) = self.engine.take() {
             engine.join();
         }

@@ -171,6 +171,7 @@ impl ReplicaState {
         if reached(&self.position.borrow()) {
             return Ok(());
         }
+
         let mut position = self.position.clone();
         tokio::select! {
             biased;

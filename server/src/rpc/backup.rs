@@ -33,6 +33,7 @@ impl Backup for BackupService {
         let parts = self.client.image(&caller).await.map_err(status::of)?;
         let revision = parts.revision();
         let (cluster, incarnation) = parts.cluster();
+
         let answers = stream::unfold(Some(parts), move |open| async move {
             let mut parts = open?;
             let part = parts.next().await?;
@@ -42,6 +43,7 @@ impl Backup for BackupService {
             let goes_on = answer.is_ok();
             Some((answer, goes_on.then_some(parts)))
         });
+
         let mut response = Response::new(Box::pin(answers) as Self::ImageStream);
         if wants_history
             && let Some(history) = self.client.backup_history(revision).await

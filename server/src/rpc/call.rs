@@ -87,6 +87,7 @@ impl Call {
             })?;
             self.end_at(timeout::deadline(timeout))?;
         }
+
         self.is_gzip = header.is_gzip()?;
         // The client's version is used as a metric label.
         if self.client_version().is_none() {
@@ -248,6 +249,7 @@ mod tests {
             token("abc.1"),
             "a token counts before a certificate"
         );
+
         assert_eq!(identity(&[("authorization", b"abc.2")], ann), token("abc.2"));
         let both: [(&str, &[u8]); 2] = [("authorization", b"abc.2"), ("token", b"abc.1")];
         assert_eq!(identity(&both, None), token("abc.1"), "etcd's header counts before HTTP's");
@@ -287,11 +289,13 @@ mod tests {
             ("grpc-encoding", b"br", 200, 12, "grpc: Decompressor is not installed for grpc-encoding \"br\""),
             ("client-api-version", b"3.5\xff", 200, 3, "etcdserver: invalid client api version"),
         ];
+
         for (name, value, http, code, text) in cases {
             let refusal = call(&[(name, value)]).refusal.expect(text);
             assert_eq!((refusal.http.as_u16(), i32::from(refusal.status.code())), (http, code), "{text}");
             assert!(refusal.status.message().starts_with(text), "{}", refusal.status.message());
         }
+
         let good = call(&[
             ("grpc-timeout", b"99999999H"),
             ("grpc-encoding", b"gzip"),

@@ -55,6 +55,7 @@ pub fn range(request: pb::RangeRequest) -> Result<RangeRequest, Status> {
     if request.key.is_empty() {
         return Err(status::of(Invalid::EmptyKey));
     }
+
     let order = PbOrder::try_from(request.sort_order).map_err(|_| status::of(Invalid::SortOption))?;
     let target = PbSortTarget::try_from(request.sort_target).map_err(|_| status::of(Invalid::SortOption))?;
     Ok(RangeRequest {
@@ -118,6 +119,7 @@ pub fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<TxnRequest, Status
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(status::of(Invalid::EmptyKey));
     }
+
     let branch = |ops: Vec<pb::RequestOp>| -> Result<Vec<Op>, Status> {
         ops.into_iter().map(|one| op(one, ops_max - count)).collect()
     };
@@ -157,6 +159,7 @@ fn compare(compare: pb::Compare) -> Result<Compare, Status> {
         Ok(PbResult::NotEqual) => CompareResult::NotEqual,
         Err(_) => return Err(Status::invalid_argument("etcdserver: invalid compare result")),
     };
+
     let Ok(target) = PbTarget::try_from(compare.target) else {
         return Err(Status::invalid_argument("etcdserver: invalid compare target"));
     };

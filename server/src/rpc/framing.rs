@@ -124,12 +124,14 @@ impl MessageReader {
             self.message_left -= bytes;
             return Step::Message(bytes);
         }
+
         let bytes = (PREFIX_BYTES - self.prefix_len).min(piece.len());
         self.prefix[self.prefix_len..self.prefix_len + bytes].copy_from_slice(&piece[..bytes]);
         self.prefix_len += bytes;
         if self.prefix_len < PREFIX_BYTES {
             return Step::PartialPrefix(bytes);
         }
+
         let prefix = Prefix::parse(self.prefix);
         self.prefix_len = 0;
         self.message_left = prefix.message_bytes;

@@ -141,9 +141,11 @@ impl Member {
         if let Some(refusal) = call.refusal.take() {
             return counted(refusal.into_http(), None, count, None);
         }
+
         let is_stream = call.kind() != Kind::Requests;
         let path = call.rpc.map_or("", |rpc| rpc.method.path);
         let remote = call.remote.take();
+
         // Pin the future here. If it were passed by value, each function that received it would reserve space for
         // another copy.
         let serving = pin!(self.serve(&call, request));
@@ -183,6 +185,7 @@ impl Member {
         if let Err(refusal) = self.authorize(call).await {
             return refusal.into_http();
         }
+
         let terms = Terms {
             message_bytes_max: self.limits.message_bytes_max(),
             is_gzip: call.is_gzip,
@@ -190,6 +193,7 @@ impl Member {
             permit: call.caller.place.clone(),
             meter: call.rpc.map(|rpc| (self.client.metrics().calls.clone(), rpc.id)),
         };
+
         if let Some(rpc) = call.rpc.filter(|rpc| rpc.method.service == kv::SERVICE) {
             let message = messages::read_one(&mut RequestBody::new(request.into_body(), terms)).await;
             let handled = match message {
@@ -198,12 +202,14 @@ impl Member {
             };
             return handled.unwrap_or_else(Status::into_http);
         }
+
         if call.rpc.is_some_and(|rpc| rpc.method.service == watch::SERVICE) {
             let requests = Body::new(RequestBody::new(request.into_body(), terms));
             return Box::pin(watch::answer(&self.client, call, requests))
                 .await
                 .unwrap_or_else(Status::into_http);
         }
+
         let mut request = request.map(|body| RequestBody::new(body, terms));
         if call.is_gzip {
             // Messages are decompressed before they reach tonic.
@@ -240,6 +246,7 @@ fn counted(
         if let Some(known) = known {
             response = known.into_http();
         }
+
         if let Some(count) = &mut count {
             count.end(code);
             if status.message() == status::of(Refusal::UserEmpty).message() {
@@ -303,6 +310,7 @@ async fn encoded_aside(
     } else {
         async { pool.one().await?.work(encode).await }.await
     };
+
     let (first, rest) = match encoded {
         Ok(encoded) => encoded,
         Err(why) => return status::of(why).into_http(),
@@ -311,6 +319,7 @@ async fn encoded_aside(
         Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
         Some(Err(_)) | None => 0,
     };
+
     let spare = permit.taken(Kind::AnswerBytes).saturating_sub(message_bytes);
     permit.give(Kind::AnswerBytes, spare);
     let frames = stream::iter(first).chain(BodyStream::new(rest));

@@ -69,6 +69,7 @@ impl KvService {
         } else {
             self.client.range(caller, request, consistency).await
         };
+
         let answer = answer.map_err(status::of)?;
         slow_log::note_records(answer.body.kvs.len() as i64);
         let response = convert::range_response(convert::header(answer.header), answer.body);
@@ -83,6 +84,7 @@ impl KvService {
         if request.order == SortOrder::None && request.target != SortTarget::Key {
             return Box::pin(self.sorted_stream(caller, request, consistency)).await;
         }
+
         let chunks = self.client.range_stream(caller, request, consistency).await.map_err(status::of)?;
         let leaderless = leaderless(&self.client, caller);
         let chunks = stream::unfold((chunks, leaderless), |(mut chunks, mut leaderless)| async {

@@ -68,11 +68,13 @@ async fn in_parts<M: Message>(
     let mut end = None::<RangeEndOfStream>;
     let mut kept = Vec::new();
     let mut keeps = true;
+
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(status::of)?;
         let last = chunk.kvs.last().map(|kv| kv.key.clone());
         let keys = chunk.kvs.len() as i64;
         end = chunk.end;
+
         let message = part(chunk);
         let part_bytes = message.encoded_len();
         bytes += part_bytes;
@@ -85,6 +87,7 @@ async fn in_parts<M: Message>(
             _ => keeps = false,
         }
     }
+
     drop(chunks);
     let end = end.ok_or_else(status::stopped)?;
     if bytes > MESSAGE_BYTES_MAX {
@@ -93,11 +96,13 @@ async fn in_parts<M: Message>(
     if request.revision <= 0 {
         request.revision = end.header.revision;
     }
+
     let rest = if keeps {
         None
     } else {
         Some(client.range_stream(caller, request, Consistency::Serializable).await.map_err(status::of)?)
     };
+
     let rest = stream::unfold(rest, move |rest| async move {
         let mut chunks = rest?;
         let chunk = chunks.next().await?.map_err(status::of);
@@ -105,6 +110,7 @@ async fn in_parts<M: Message>(
         let chunk = chunk.map(|chunk| RangeChunk { end: chunk.end.and(Some(end)), ..chunk });
         Some((chunk.map(|chunk| part(chunk).encode_to_vec().into()), Some(chunks)))
     });
+
     let prefix = Bytes::copy_from_slice(&Prefix::plain(bytes).bytes());
     let mut response = messages::streamed(stream::iter([prefix].into_iter().chain(kept).map(Ok)).chain(rest));
     response.extensions_mut().insert(InParts);

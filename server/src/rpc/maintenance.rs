@@ -90,6 +90,7 @@ impl Maintenance for MaintenanceService {
             enabled: status.downgrade.is_some(),
             target_version: status.downgrade.unwrap_or_default(),
         };
+
         Ok(Response::new(pb::StatusResponse {
             header: Some(convert::header(answer.header)),
             version: version::ETCD_SERVER.to_owned(),
@@ -185,6 +186,7 @@ impl Maintenance for MaintenanceService {
             Ok(DowngradeAction::Cancel) => self.cancel_downgrade(&caller).await,
             Err(_) => return Err(Status::unknown("etcdserver: unknown method")),
         };
+
         let header = answer.map_err(status::of)?.header;
         Ok(Response::new(pb::DowngradeResponse {
             header: Some(convert::header(header)),

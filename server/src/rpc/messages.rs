@@ -35,6 +35,7 @@ where
             Err(_trailers) => break,
         }
     }
+
     if message.has_begun() {
         message.whole().ok_or_else(framing::torn)
     } else {

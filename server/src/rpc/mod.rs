@@ -162,6 +162,7 @@ fn leaderless(client: &Client, caller: &Caller) -> std::pin::Pin<Box<dyn Future<
     if !caller.require_leader {
         return Box::pin(std::future::pending());
     }
+
     let client = client.clone();
     Box::pin(async move {
         tokio::select! {

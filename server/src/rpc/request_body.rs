@@ -166,6 +166,7 @@ where
             if let Some(bytes) = ready!(this.poll_received(context))? {
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
+
             let is_complete = this.messages.is_complete();
             let polled = Pin::new(&mut this.body).poll_frame(context);
             let polled = polled.map_err(|error| Status::from_error(error.into()))?;
@@ -173,6 +174,7 @@ where
                 Poll::Pending => true,
                 Poll::Ready(frame) => is_complete && frame.as_ref().is_some_and(Frame::is_data),
             };
+
             if is_useless && this.is_overdue(context) {
                 return Poll::Ready(if is_complete {
                     None
@@ -180,11 +182,13 @@ where
                     Some(Err(status::of(Unknown::TimedOut)))
                 });
             }
+
             let Some(frame) = ready!(polled) else {
                 // The decoder has not seen the partial prefix, and would treat this as a clean end of stream.
                 let is_torn = this.messages.reader.is_in_prefix();
                 return Poll::Ready(is_torn.then(|| Err(torn())));
             };
+
             match frame.into_data() {
                 Ok(_) if is_complete => {}
                 Ok(piece) => {
@@ -280,11 +284,13 @@ impl Messages {
                 }
                 Step::Message(bytes) => (piece.split_to(bytes), bytes),
             };
+
             let is_whole = self.reader.is_between();
             self.whole += u64::from(is_whole);
             if let Some((meter, method)) = &self.terms.meter {
                 meter.received(*method, u64::from(is_whole), message_bytes as u64);
             }
+
             let Some(compressed) = &mut self.compressed else {
                 return Ok(Some(Received::Plain(bytes)));
             };
@@ -311,6 +317,7 @@ impl Messages {
                 return Err(Status::internal(format!("grpc: received unexpected payload format {other}")));
             }
         };
+
         let max = self.terms.message_bytes_max;
         if message_bytes > max {
             if let Some(permit) = &self.terms.permit {

@@ -127,6 +127,7 @@ impl http_body::Body for ResponseBody {
         if let (Some(report), Some(data)) = (&mut this.report, data) {
             report.response_bytes += data.len() as u64;
         }
+
         let Some(count) = &mut this.count else { return polled };
         match (frame, data) {
             (_, Some(data)) => {

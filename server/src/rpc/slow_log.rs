@@ -200,6 +200,7 @@ fn write_txn(f: &mut impl fmt::Write, txn: &pb::TxnRequest) -> fmt::Result {
     for compare in txn.compare.iter().take(OPS_SHOWN) {
         write_keys(f, &compare.key, &compare.range_end)?;
     }
+
     write_rest(f, txn.compare.len())?;
     for (branch, ops) in [("success", &txn.success), ("failure", &txn.failure)] {
         write!(f, "> {branch}:<")?;
@@ -247,6 +248,7 @@ pub(super) async fn observe<T>(
     if took < thresholds.least() {
         return (response, None);
     }
+
     let request = request.unwrap_or(Request { what: What::Other, bytes: 0, records: -1 });
     let report = SlowCallReport { path, remote, request, took, trace, thresholds, response_bytes: 0 };
     (response, Some(Box::new(report)))
@@ -293,6 +295,7 @@ impl SlowCallReport {
                 "request stats"
             );
         }
+
         if let Some(prefix) = what.read_prefix().filter(|_| exceeds(self.thresholds.apply)) {
             tracing::warn!(
                 "took" = ?took,
@@ -303,6 +306,7 @@ impl SlowCallReport {
                 "apply request took too long"
             );
         }
+
         if took > TRACE_AFTER || exceeds(self.thresholds.request) {
             self.write_trace(&start.to_string());
         }
@@ -313,12 +317,14 @@ impl SlowCallReport {
         static NUMBER: AtomicU64 = AtomicU64::new(1);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let mut detail = String::new();
+
         // Writing to a string cannot fail.
         let _ = write!(
             detail,
             "{{{} response_count:{}; response_size:{}; }}",
             self.request.what, self.request.records, self.response_bytes
         );
+
         tracing::info!(
             "detail" = detail,
             "duration" = ?self.took,
@@ -341,6 +347,7 @@ mod tests {
         let shown = format!("{}… (1048576 bytes)", "\\xff".repeat(KEY_SHOWN));
         let what = What::Put { key: key.clone(), value_bytes: 7, lease: 0 };
         assert_eq!(what.to_string(), format!("key:\"{shown}\" value_size:7 "));
+
         let what = What::Delete { key: key.clone(), range_end: key.clone() };
         assert_eq!(what.to_string(), format!("key:\"{shown}\" range_end:\"{shown}\" "));
         let compare = pb::Compare { key: key.clone(), range_end: key.clone(), ..Default::default() };
@@ -351,6 +358,7 @@ mod tests {
             success: vec![op.clone(); 1000],
             failure: vec![op; 17],
         };
+
         let written = What::Txn(Box::new(txn), false).to_string();
         let keys_shown = 4 * OPS_SHOWN;
         assert!(written.len() < keys_shown * (shown.len() + 100), "{} bytes", written.len());

@@ -10,6 +10,7 @@ pub fn of(error: impl Into<Error>) -> Status {
     if let Error::NotNow(NotNow::Unsupported(what)) = error {
         return Status::unimplemented(format!("{what} is not supported by this version of Bramble"));
     }
+
     if let Error::NotNow(NotNow::AnswerTooLarge { bytes, max }) = error {
         // The message that a Go server returns when its response is too large.
         return Status::resource_exhausted(format!(
@@ -299,6 +300,7 @@ mod tests {
                 "grpc: trying to send message larger than max (3 vs. 2)",
             ),
         ];
+
         for (error, code, text) in table {
             let name = format!("{error:?}");
             let status = of(error);

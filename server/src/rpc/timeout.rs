@@ -54,6 +54,7 @@ pub(super) fn parse(value: &[u8]) -> Result<Duration, TimeoutHeaderError> {
     if units(0, unit).is_none() {
         return Err(TimeoutHeaderError::UnknownUnit(text.into()));
     }
+
     // Rust's parser would also accept a sign.
     let is_number = digits.iter().all(u8::is_ascii_digit);
     let digits = String::from_utf8_lossy(digits);
@@ -78,9 +79,11 @@ mod tests {
             ("0n", Duration::ZERO),
             ("99999999H", Duration::from_secs(99_999_999 * 3600)),
         ];
+
         for (text, time) in good {
             assert_eq!(parse(text.as_bytes()), Ok(time), "{text}");
         }
+
         let bad = [
             ("", "transport: timeout string is too short: \"\""),
             ("1", "transport: timeout string is too short: \"1\""),
@@ -90,6 +93,7 @@ mod tests {
             ("-1S", "strconv.ParseUint: parsing \"-1\": invalid syntax"),
             ("1.5S", "strconv.ParseUint: parsing \"1.5\": invalid syntax"),
         ];
+
         for (text, why) in bad {
             assert_eq!(parse(text.as_bytes()).expect_err(text).to_string(), why, "{text}");
         }

@@ -38,6 +38,7 @@ pub(super) async fn answer(client: &Client, call: &Call, body: Body) -> Handled 
     let asked = Streaming::new_request(decoder, body, None, Some(usize::MAX));
     let (requests, mut responses) = client.watch(&call.caller).await.map_err(status::of)?.split();
     responses.for_network(call.needs_whole_response);
+
     let reading = pass_on(asked, requests, client.clone()).boxed();
     let leaderless = leaderless(client, &call.caller).map(|()| Err(status::no_leader())).boxed();
     let session = Session {
@@ -46,6 +47,7 @@ pub(super) async fn answer(client: &Client, call: &Call, body: Body) -> Handled 
         burst: 0,
         permit: call.caller.place.clone(),
     };
+
     Ok(messages::streamed(stream::unfold(session, |mut session| async {
         Some((session.gather().await, session))
     })))
@@ -122,6 +124,7 @@ async fn encode(piece: Piece, wire: &mut Vec<u8>, permit: Option<&Arc<BudgetPerm
             None,
         ),
     };
+
     let own_bytes = message.encoded_len();
     // Watchers share an event until it is encoded, so a large one waits for its memory here. The response body charges
     // the encoded bytes.

@@ -386,6 +386,7 @@ mod tests {
         };
         let today = EARLIEST_NOW + YEAR;
         let day = Duration::from_secs(24 * 3600);
+
         let cases = [
             (at(today, &["a", "b"]), at(today + day * 100, &["a"]), true),
             (at(today, &["a"]), at(today + day * 130, &["a"]), false),
@@ -394,6 +395,7 @@ mod tests {
             (at(day, &["a"]), at(today, &["a"]), false),
             (at(today + YEAR * 30, &["a"]), at(today, &["a"]), false),
         ];
+
         for (current, wanted, stays) in cases {
             assert_eq!(current.serves_for(&wanted), stays, "{current:?} {wanted:?}");
         }

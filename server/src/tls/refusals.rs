@@ -34,6 +34,7 @@ impl Refusals {
             known.at = now;
             return Some(std::mem::take(&mut known.since));
         }
+
         if told.len() >= KNOWN_MAX {
             told.retain(|_, known| now.saturating_duration_since(known.at) < SAY_EVERY);
         }

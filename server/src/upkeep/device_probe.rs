@@ -100,9 +100,11 @@ pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_d
         let choice = Choice { kind: flag.unwrap_or_default(), source, probe: false };
         return FoundDevice { choice, device: None, kernel, is_custom_disk };
     }
+
     if let Err(error) = probe::clear(disk, dir) {
         tracing::warn!(%error, "cannot remove the files left by a device probe");
     }
+
     let device = kernel.device(dir);
     let remembered = if flag.is_none() { remembered(disk, dir) } else { None };
     let choice = choose(flag, remembered.as_ref(), device.as_ref());
@@ -113,6 +115,7 @@ pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_d
     if kernel.mount(dir).is_some_and(|mount| mount.is_in_memory()) {
         tracing::info!("the data directory is in RAM, so a reboot loses the data");
     }
+
     for warning in warnings::warnings(choice.kind, device.as_ref(), kernel.mount(dir).as_ref()) {
         tracing::warn!("{warning}");
     }
@@ -133,6 +136,7 @@ fn check_log_partition(config: &Config, kernel: &Kernel, kind: Media, data: Opti
             "the log is on a separate device, but its frames are sized by the profile of the data device"
         );
     }
+
     for warning in warnings::warnings(kind, Some(&device), None) {
         tracing::warn!("{warning}");
     }
@@ -174,6 +178,7 @@ async fn measure(member: &Arc<ProbedMember>) {
             let Environment { disk, clock, .. } = &probing.environment;
             probe::run(&**disk, &**clock, &probing.data_dir)
         });
+
         let measured = match probed.await {
             Some(Ok(measured)) => measured,
             Some(Err(error)) => {
@@ -182,6 +187,7 @@ async fn measure(member: &Arc<ProbedMember>) {
             }
             None => return,
         };
+
         let Some(after) = written(member).await else { return };
         if after.is_idle_since(before, probe::WRITTEN_BYTES_MAX) {
             let found = &member.found;
@@ -269,6 +275,7 @@ async fn monitor_other_writers(member: &Arc<ProbedMember>) {
     if member.found.watched().is_none() {
         return;
     }
+
     let mut others = Others::default();
     loop {
         let looking = member.clone();

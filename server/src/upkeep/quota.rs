@@ -66,6 +66,7 @@ impl FileSystem {
         if self.known_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return true;
         }
+
         let room = self.free_bytes().saturating_sub(DISK_RESERVE_BYTES);
         let Some(left) = room.checked_sub(cost) else {
             self.was_short.store(true, Ordering::Relaxed);
@@ -124,6 +125,7 @@ impl Quota {
         if !self.file_system.admits(cost) {
             return false;
         }
+
         let Some(quota) = self.quota_bytes else { return true };
         let before = self.estimate.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |estimate| {
             Some(estimate.saturating_add(cost))
@@ -132,6 +134,7 @@ impl Quota {
         if estimate < quota {
             return true;
         }
+
         let size = size().saturating_add(cost);
         self.estimate.store(size, Ordering::Relaxed);
         size < quota
@@ -164,6 +167,7 @@ impl Quota {
         if replica.view().is_ok_and(|view| view.over_quota(replica.ids.member)) {
             return;
         }
+
         let size = replica.db_bytes();
         let free = self.free_bytes();
         if self.is_disk_full() {
@@ -175,6 +179,7 @@ impl Quota {
                 "space quota exceeded; writes are rejected until space is freed"
             );
         }
+
         let change = AlarmChange::OverQuota { member: replica.ids.member };
         match replica.propose_own(Action::Alarm(change)).await {
             Ok(_) => self.raised.notify_one(),
@@ -218,6 +223,7 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
             },
             () = tokio::time::sleep(reclaim.pause()) => {}
         }
+
         let Ok(view) = replica.view() else { return };
         let over = view.over_quota(replica.ids.member);
         // Release the view first. Otherwise the defragmentation would have to keep the rows that the view can see.
@@ -226,6 +232,7 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
         if !over {
             continue;
         }
+
         // A full disk alone must not trigger a defragmentation, because defragmentation uses more space before it frees
         // any.
         if reclaim.erased && !quota.is_within_quota(replica.db_bytes()) {
@@ -310,11 +317,13 @@ mod tests {
         let admits = |cost| quota.has_room_for(cost, || 0);
         disk.set_free_bytes(DISK_RESERVE_BYTES + 100);
         assert!(admits(10) && admits(40) && !admits(51), "twice what is written");
+
         disk.set_free_bytes(1 << 40);
         assert!(admits(51), "it is asked again");
         disk.set_free_bytes(0);
         let more = (0..).take_while(|_| admits(100_000)).count() as u64 * 200_000;
         assert!(more <= RECHECK_BYTES, "{more} bytes more than there is room for");
+
         disk.set_free_bytes(DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES - 1);
         assert!(admits(100) && !quota.has_room(0), "not at the first byte");
         disk.set_free_bytes(DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES);
@@ -331,6 +340,7 @@ mod tests {
                 size
             })
         };
+
         assert!(admits(300, 100));
         assert_eq!(looks.get(), 1, "nothing was known");
         assert!(admits(300, 0) && admits(299, 0));
@@ -349,6 +359,7 @@ mod tests {
         assert_eq!(reclaim.pause(), ALARM_CHECK_INTERVAL, "it may have been raised in an earlier life");
         reclaim.observe(true);
         assert!(reclaim.erased, "also at the start");
+
         reclaim.erased = false;
         reclaim.observe(true);
         assert!(!reclaim.erased && reclaim.pause() == ALARM_CHECK_INTERVAL, "the same alarm");

@@ -125,6 +125,7 @@ impl LargeResponse {
                     }
                     None => *keeps = false,
                 }
+
                 let bytes = *bytes;
                 if is_last {
                     self.unread = again.clone();

@@ -132,6 +132,7 @@ impl Watches {
             "Number of slow (unsynced) watchers that are catching up from the history.",
             counts.hub.behind,
         );
+
         gauge(
             "etcd_debugging_mvcc_pending_events_total",
             "Number of events waiting to be sent to watchers.",
@@ -142,6 +143,7 @@ impl Watches {
             "Bytes of events queued for watch streams.",
             counts.hub.queued_bytes,
         );
+
         gauge(
             "bramble_watch_unread_bytes",
             "Bytes of watch responses that clients have not read.",

@@ -175,6 +175,7 @@ impl Outbox {
         self.backlog.bytes.fetch_add(queued.bytes, Ordering::Relaxed);
         self.backlog.events.fetch_add(queued.events(), Ordering::Relaxed);
         unread.responses.push_back(queued);
+
         // A woken reader drains the whole outbox, so it only needs to be woken for the first response.
         let is_first = unread.responses.len() == 1;
         drop(unread);

@@ -131,6 +131,7 @@ impl PumpHandle {
         };
         let unwatched = self.counts().streams == 0;
         self.lock().unwatched = unwatched;
+
         // The wakeup may be for input that an earlier iteration already consumed.
         while is_idle(&self.lock()) && self.bell.wait(pause) {}
         let mut inbox = self.lock();
@@ -224,6 +225,7 @@ impl Pump {
             if inbox.closing {
                 break inbox.requests;
             }
+
             let turned = self.turn(&mut sessions, inbox);
             self.backlog.wake_readers();
             *self.shared.counts.lock() = sessions.counts();

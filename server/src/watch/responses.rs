@@ -96,6 +96,7 @@ impl WatchResponses {
             if let Some(piece) = self.piece_if_any() {
                 return Some(Ok(piece));
             }
+
             let next = match &self.large {
                 None => self.outbox.next().await.map(|taken| Ok(self.open(taken)))?,
                 Some(large) => {
@@ -108,6 +109,7 @@ impl WatchResponses {
                     self.advance(part)
                 }
             };
+
             if let Some(next) = next.transpose() {
                 return Some(next);
             }
@@ -146,6 +148,7 @@ impl WatchResponses {
             }
             Err(why) => self.replica.read_error(why),
         };
+
         let has_begun = large.has_begun;
         self.end_large(false);
         if has_begun || !matches!(why, Error::Refused(_)) { Err(why) } else { Ok(None) }

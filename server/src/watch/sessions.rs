@@ -148,6 +148,7 @@ impl WatchSessions {
             session.permit.give(Kind::Watches, cost);
             return self.refuse(stream, reason);
         }
+
         let header = header(self.shown.max(self.hub.revision()));
         let id = session.choose_id(create.watch_id);
         let spec = WatchSpec {
@@ -157,6 +158,7 @@ impl WatchSessions {
             no_delete: create.no_delete,
             prev_kv: create.prev_kv,
         };
+
         let watcher = self.hub.watch(stream, spec, self.shown);
         session.ids.insert(id, watcher);
         let notify = create.progress_notify;
@@ -167,6 +169,7 @@ impl WatchSessions {
             session.tick = Some(due);
             self.ticks.insert((due, stream));
         }
+
         session.outbox.answer(WatchResponse {
             header,
             watch_id: id,
@@ -182,6 +185,7 @@ impl WatchSessions {
         let Some(watcher) = session.ids.remove(&id) else { return session.outbox.no_answer() };
         session.forget(watcher);
         self.hub.cancel(watcher);
+
         let header = header(self.shown.max(self.hub.revision()));
         session.outbox.answer(WatchResponse {
             header,
@@ -210,6 +214,7 @@ impl WatchSessions {
                     self.hub.tick_progress(*watcher);
                 }
             }
+
             let next = next_progress(now, self.progress_every);
             session.tick = Some(next);
             self.ticks.insert((next, stream));
@@ -267,6 +272,7 @@ impl WatchSession {
         };
         let Some(known) = self.watchers.get(&watcher) else { return };
         let response = WatchResponse { header, watch_id: known.id, ..WatchResponse::default() };
+
         match delivery.what {
             What::Progress => self.outbox.push(response),
             What::Compacted { floor } => {
@@ -388,6 +394,7 @@ mod tests {
         sessions.handle(StreamRequest::Create(stream, WatchCreate::new(KeyRange::single("k")), 1), now);
         sessions.publish(&At(3), &[put_at(2), put_at(3)], None).expect("a view that can be read");
         sessions.deliver();
+
         let created = outbox.next().await.expect("an answer").response;
         assert!(created.created && created.header.revision == 2, "{created:?}");
         let told = outbox.next().await.expect("an event").response;

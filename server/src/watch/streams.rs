@@ -52,6 +52,7 @@ impl WatchStream {
         if !watches.pump.ask(StreamRequest::Open(stream, outbox.clone(), permit.clone())) {
             return Err(NotNow::Stopped);
         }
+
         let replica = replica.clone();
         let watches = watches.clone();
         let caller = caller.clone();
@@ -107,11 +108,13 @@ impl WatchRequests {
         if let Some(reason) = self.refusal(&create).await? {
             return self.ask(StreamRequest::Refuse(self.stream, reason)).await;
         }
+
         // A key may be a slice of a much larger buffer, which a long-lived watcher would keep in memory.
         let mut key_bytes = own(&mut create.range.start);
         if let RangeEnd::Before(end) = &mut create.range.end {
             key_bytes += own(end);
         }
+
         // Count the watcher toward the limit before its request is queued, because its keys already use memory while in
         // the queue.
         let cost = watch_cost(key_bytes);
@@ -129,10 +132,12 @@ impl WatchRequests {
         if create.start_revision < 0 {
             return Ok(None);
         }
+
         let mut range = create.range.clone();
         if range.start.is_empty() {
             range.start = Bytes::from_static(b"\0");
         }
+
         let access = &self.replica.access;
         let permitted =
             async { access.permit(&access.look(&self.caller).await?, || vec![Need::Read(range)]).await };

@@ -119,10 +119,12 @@ impl Days {
                 self.days.pop_back();
             }
         }
+
         match self.days.back_mut() {
             Some((newest, there)) if *newest >= today => there.add(&counts),
             _ => self.days.push_back((today, counts)),
         }
+
         if self.days.len() > DAYS_MAX {
             self.days.pop_front();
         }
@@ -221,10 +223,12 @@ mod tests {
                 2 => CLOCK_SET + step as u32 / 100,
                 _ => u32::MAX - (state >> 40) as u32 % 3,
             };
+
             days.add(day, &log(1));
             let newest = days.today().expect("a day");
             assert!(day < CLOCK_SET || newest == day, "seed {seed}, step {step}: {newest} on {day}");
             assert_eq!(days.total().get(Count::Log), step, "seed {seed}, step {step}");
+
             let [one, week, month, all] = windows(&days);
             assert!(1 <= one && one <= week && week <= month && month <= all, "seed {seed}, step {step}");
             assert!(Days::restore(days.total, days.days.clone()).is_some(), "seed {seed}, step {step}");

@@ -29,6 +29,7 @@ impl Endurance {
         if let Some(bytes) = configured {
             return Some(Endurance { bytes, estimate: false, basis: "--card-endurance".into() });
         }
+
         let device = device?;
         let (times, what) = times_written(media, device.kind());
         let bytes = device.capacity_bytes()?.checked_mul(times).filter(|bytes| *bytes > 0)?;

@@ -104,7 +104,7 @@ impl WrittenKeys {
         let is_new = revision > self.revision;
         if is_new {
             self.revision = revision;
-            self.writes = self.writes + 1;
+            self.writes += 1;
         }
         is_new
     }
@@ -120,11 +120,13 @@ impl Wear {
             }
             last
         });
+
         let Note { days, prefixes, revision } = last.unwrap_or_default();
         let begun = sources.clock.now();
         let keys = WrittenKeys { revision, prefixes, ..WrittenKeys::default() };
         let mut seen = DayCounts::default();
         count_device(&mut seen, sources.device.as_ref());
+
         Wear {
             sources,
             medium,
@@ -143,6 +145,7 @@ impl Wear {
             if !keys.is_new(*main) {
                 continue;
             }
+
             for change in changes {
                 let key = &change.kv.key;
                 let value = &change.kv.value;
@@ -244,6 +247,7 @@ impl Wear {
                 counts.set(*count, bytes);
             }
         }
+
         counts.set(Count::EngineFlush, self.engine_flush_bytes.load(Ordering::Relaxed));
         counts.set(Count::Compaction, self.compaction_bytes.load(Ordering::Relaxed));
         counts.set(Count::User, keys.bytes);

@@ -42,6 +42,7 @@ impl Note {
         put_u64(&mut out, COUNTS as u64);
         put_u64(&mut out, self.revision);
         put_counts(self.days.total(), &mut out);
+
         let days = self.days.newest_first().map(|(day, counts)| {
             let mut row = Vec::new();
             put_u64(&mut row, u64::from(*day));
@@ -49,6 +50,7 @@ impl Note {
             row
         });
         put_rows(days, DAYS_BYTES_MAX, &mut out);
+
         let prefixes = self.prefixes.top(PREFIXES_MAX).into_iter().map(|(prefix, bytes)| {
             let mut row = Vec::new();
             put_u64(&mut row, prefix.len() as u64);
@@ -66,6 +68,7 @@ impl Note {
         if number(&mut bytes)? != FORMAT {
             return None;
         }
+
         let kinds = number(&mut bytes)?;
         let revision = number(&mut bytes)?;
         let total = counts(kinds, &mut bytes)?;
@@ -73,6 +76,7 @@ impl Note {
         for _ in 0..at_most(DAYS_MAX, number(&mut bytes)?)? {
             days.push_front((number(&mut bytes)?.try_into().ok()?, counts(kinds, &mut bytes)?));
         }
+
         let mut prefixes = Vec::new();
         for _ in 0..at_most(PREFIXES_MAX, number(&mut bytes)?)? {
             let length = at_most(PREFIX_BYTES_MAX, number(&mut bytes)?)?;
@@ -150,6 +154,7 @@ mod tests {
         let back = Note::decode(&bytes).expect("whole");
         assert_eq!((&back.days, back.revision), (&whole.days, whole.revision));
         assert_eq!(back.prefixes.top(100), whole.prefixes.top(PREFIXES_MAX));
+
         for cut in 0..bytes.len() {
             assert_eq!(Note::decode(&bytes[..cut]), None, "cut at {cut}");
         }

@@ -27,6 +27,7 @@ impl Prefixes {
             *count = count.saturating_add(bytes);
             return;
         }
+
         let mut inherited = 0;
         if self.0.len() >= PREFIXES_MAX {
             let smallest = self.0.iter().min_by_key(|(_, count)| **count).map(|(name, _)| name.clone());
@@ -96,11 +97,13 @@ mod tests {
         let before = prefixes.clone();
         prefixes.add(b"/registry/both/x", 70);
         prefixes.add(b"/registry/new/x", 80);
+
         let top = |max| prefixes.top_since(&before, max);
         assert_eq!(top(9), [("/registry/new/".to_owned(), 80), ("/registry/both/".to_owned(), 70)]);
         assert_eq!(top(1).len(), 1);
         let mut full = Prefixes::default();
         (0..PREFIXES_MAX).for_each(|n| full.add(format!("/registry/{n}/x").as_bytes(), 100));
+
         let before = full.clone();
         full.add(b"/registry/late/x", 7);
         let late = [("/registry/late/".to_owned(), 7)];
@@ -119,6 +122,7 @@ mod tests {
                 prefixes.add(b"/registry/leases/kube-node-lease/n1", 100);
             }
         }
+
         assert_eq!(prefixes.0.len(), PREFIXES_MAX);
         let all = 20_000 * 10 + 5_000 * 100 + 2_000 * 100;
         let top = prefixes.top(2);

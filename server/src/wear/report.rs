@@ -64,6 +64,7 @@ impl Report {
         for ((_, name), counts) in WINDOWS.iter().zip(&self.windows) {
             windows.insert((*name).to_owned(), window_json(counts, has_device));
         }
+
         windows.insert("all".to_owned(), window_json(&self.total, has_device));
         json!({
             "date": date(self.day),
@@ -147,6 +148,7 @@ impl Report {
             &["cause"],
             causes,
         );
+
         self.write_life_metrics(scrape);
         scrape.family(
             Kind::Gauge,
@@ -169,6 +171,7 @@ impl Report {
             &["cause", "days"],
             by_cause,
         );
+
         let mut row = |name: &str, help: &str, value: &dyn Fn(&DayCounts) -> Option<f64>| {
             let rows = days().filter_map(|(days, counts)| Some(([days], value(counts)?)));
             scrape.family(Kind::Gauge, name, help, &["days"], rows);
@@ -179,6 +182,7 @@ impl Report {
             "Bytes of keys and values that clients have written in the window given by the days label.",
             &of(Count::User),
         );
+
         row(
             "bramble_wear_writes",
             "Revisions that clients have created in the window given by the days label.",
@@ -189,6 +193,7 @@ impl Report {
             "Flushes of log and engine to the device in the window given by the days label.",
             &of(Count::Flushes),
         );
+
         row(
             "bramble_wear_flushes_per_write",
             "Flushes per revision in the window given by the days label.",
@@ -199,18 +204,21 @@ impl Report {
             "Seconds for which the member ran in the window given by the days label.",
             &of(Count::RunningSeconds),
         );
+
         let device = |counts: &DayCounts| self.device.is_some().then_some(counts.get(Count::Device) as f64);
         row(
             "bramble_wear_device_bytes",
             "Bytes written to the whole block device by all programs in the window given by the days label, while the member ran.",
             &device,
         );
+
         let amplification = days().flat_map(|(days, counts)| {
             let has_device = self.device.is_some();
             let rows =
                 [("own", amplification_own(counts)), ("device", amplification_device(counts, has_device))];
             rows.into_iter().filter_map(move |(of, value)| Some(([days.clone(), of.to_owned()], value?)))
         });
+
         scrape.family(
             Kind::Gauge,
             "bramble_wear_write_amplification",
@@ -231,11 +239,13 @@ impl Report {
                 "Bytes that can be written to the device in its life: from --card-endurance, or estimated from its kind and size (source=\"estimate\").",
                 endurance.bytes as f64,
             );
+
             row(
                 "bramble_wear_endurance_used_ratio",
                 "Fraction of the write endurance of the device consumed since the data directory was created, counted only while the member was running.",
                 self.used_ratio(endurance),
             );
+
             if let Some(life) = &self.life {
                 row(
                     "bramble_wear_projected_life_years",
@@ -244,6 +254,7 @@ impl Report {
                 );
             }
         }
+
         if let Some(emmc) = &self.emmc {
             let lives =
                 [("a", emmc.life_a), ("b", emmc.life_b)].map(|(kind, life)| ([kind], f64::from(life)));
@@ -254,6 +265,7 @@ impl Report {
                 &["memory"],
                 lives,
             );
+
             scrape.gauge(
                 "bramble_wear_emmc_pre_eol",
                 "Spare blocks of the eMMC. 1: good; 2: 80 % used; 3: 90 % used; 0: not reported.",

@@ -71,10 +71,12 @@ fn what_is_applied_again_is_counted_once() {
     let first = life(None, None);
     first.wear.changed(&[change(2, "/a/b/c/d", "1234"), change(3, "/a/b/c/d", "1234")]);
     let note = first.wear.note();
+
     // This change is not in the note: the count is lost in the crash, and the entry is applied again.
     first.wear.changed(&[change(4, "/a/b/c/d", "1234")]);
     let second = life(None, Some(&note));
     second.wear.changed(&[change(3, "/a/b/c/d", "1234"), change(4, "/a/b/c/d", "1234")]);
+
     let json = second.wear.report().json();
     assert_eq!(json["windows"]["all"]["writes"], 3);
     assert_eq!(json["windows"]["all"]["user_bytes"], 3 * 12);
@@ -98,6 +100,7 @@ fn a_note_alone_has_to_be_worth_its_write() {
     engine_wrote(&wear, ALONE_BYTES - 1);
     clock.forward(ALONE_AFTER - Duration::from_secs(1));
     assert_eq!(wear.note_if_worth_a_write(), None);
+
     engine_wrote(&wear, ALONE_BYTES);
     let note = wear.note_if_worth_a_write().expect("worth it");
     assert_eq!(wear.note_if_worth_a_write(), None, "said already");
@@ -114,10 +117,12 @@ fn days_go_by_between_lives_and_a_clock_at_1970_loses_nothing() {
     let second = life(None, Some(&first.wear.note()));
     second.day.0.store(0, Ordering::Relaxed);
     engine_wrote(&second.wear, 500);
+
     let windows = &second.wear.report().json()["windows"];
     assert_eq!((&windows["today"]["own_bytes"], &windows["all"]["own_bytes"]), (&1500.into(), &1500.into()));
     second.day.0.store(u64::from(TODAY) + 3, Ordering::Relaxed);
     engine_wrote(&second.wear, 700);
+
     let json = second.wear.report().json();
     let own = |window: &str| json["windows"][window]["own_bytes"].as_u64();
     assert_eq!(
@@ -135,14 +140,17 @@ fn a_device_is_counted_while_the_member_runs() {
         fs::write(dir.path().join("stat"), line).expect("written");
     };
     stat(1000, 50);
+
     let first = life(Some(dir.path()), None);
     stat(1010, 53);
     let note = first.wear.note();
     stat(9000, 60);
+
     let second = life(Some(dir.path()), Some(&note));
     stat(9005, 61);
     let today = &second.wear.report().json()["windows"]["today"];
     assert_eq!((&today["device_bytes"], &today["device_flushes"]), (&(15 * 512).into(), &4.into()));
+
     fs::remove_file(dir.path().join("stat")).expect("removed");
     second.wear.report();
     stat(9006, 61);
@@ -158,6 +166,7 @@ fn the_first_days_are_no_reason_for_a_warning() {
     fs::write(dir.path().join("size"), "1000\n").expect("written");
     let World { clock, wear, .. } = life(Some(dir.path()), None);
     engine_wrote(&wear, 1000);
+
     let left = || {
         let report = wear.report();
         (report.life_left_days().is_some(), report.device_facts().life_left_days.is_some())

@@ -104,6 +104,7 @@ async fn world(ca: &Ca, names_users: bool) -> World {
         listen_client: vec!["https://127.0.0.1:0".parse().expect("a URL")],
         ..Config::default()
     };
+
     let builder = Node::builder().config(config).data_dir(Path::new("/data"));
     let world = World::of(builder.storage(Arc::new(machine.disk), machine.engine)).await;
     world.populate().await;
@@ -117,6 +118,7 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
     let addr = world.node.client_addrs()[0];
     let root = world.log_in("root").await;
     let get = |key: &str| pb::RangeRequest { key: bytes(key), ..Default::default() };
+
     let cases = [
         (Some("exact"), Ok(()), Err(denied())),
         (Some("root"), Ok(()), Ok(())),
@@ -124,6 +126,7 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
         (Some("nosuch"), Err(denied()), Err(denied())),
         (None, Err(nobody()), Err(nobody())),
     ];
+
     for (name, may_a, may_x) in cases {
         let mut kv = kv(addr, ca.client(name)).await;
         assert_eq!(outcome(kv.range(get("a")).await).map(drop), may_a, "{name:?}");
@@ -155,6 +158,7 @@ async fn http(
     let rest =
         format!("host: localhost\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     tls.write_all(format!("{line} HTTP/1.1\r\n{headers}{rest}").as_bytes()).await.expect("sent");
+
     let mut answer = Vec::new();
     // The server may close a TLS connection without a close message.
     let _ = tokio::time::timeout(PATIENCE, tls.read_to_end(&mut answer)).await.expect("in time");
@@ -171,6 +175,7 @@ async fn the_gateway_refuses_named_certificates_while_auth_is_on() {
     let token = format!("authorization: {}\r\n", world.log_in("root").await);
     let ignored =
         "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+
     for line in ["POST /v3/kv/range", "POST /v3beta/kv/range", "GET /v3/nosuch", "OPTIONS /v3/kv/range"] {
         for headers in ["", &token] {
             let (status, head, body) = http(addr, ca.client(Some("root")), line, headers).await;
@@ -178,6 +183,7 @@ async fn the_gateway_refuses_named_certificates_while_auth_is_on() {
             assert!(head.contains("content-type: text/plain") && !head.contains("access-control"), "{head}");
         }
     }
+
     let (status, _, body) = http(addr, ca.client(Some("root")), "GET /version", "").await;
     assert_eq!(status, 200, "what is not the gateway's: {body}");
     let (status, _, body) = http(addr, ca.client(None), "POST /v3/kv/range", &token).await;

@@ -14,6 +14,7 @@ async fn calls(client: &Client, caller: &Caller) -> Vec<(&'static str, Result<()
         target: bramble_store::types::CompareTarget::Version(0),
         result: bramble_store::types::CompareResult::Equal,
     };
+
     let txn = TxnRequest { compare: vec![compare], ..TxnRequest::default() };
     let lease = LeaseId(9);
     let read = Consistency::Serializable;
@@ -97,13 +98,16 @@ async fn every_call_is_checked() {
             assert_eq!(refused, expected, "{call} as {:?}", caller.identity);
         }
     }
+
     assert!(client.auth_status(&Caller::default()).await.expect("it needs no login").body.enabled);
     for (call, answer) in calls_of_any_user(&client, &Caller::default()).await {
         assert_eq!(answer, Err(Refusal::UserEmpty.into()), "{call}");
     }
+
     for (call, answer) in calls_of_any_user(&client, &Caller::user("stranger")).await {
         assert_eq!(answer, Ok(()), "{call}");
     }
+
     for (call, answer) in calls(&client, &root).await {
         let known = match call {
             "txn" | "range" | "lease_keep_alive" | "lease_time_to_live" => answer == Ok(()),

@@ -129,6 +129,7 @@ async fn every_rpc_under_every_identity() {
             let call = call.await.unwrap_or_else(|_| panic!("{cell}: no answer"));
             let (needs, answer) = call.unwrap_or_else(|| panic!("{cell}: the test has no row for it"));
             called.insert(method.path);
+
             let by_text = method.service.starts_with("v3");
             match (needs.refusal(who), answer) {
                 (Some((_, text)), Err(refused)) if by_text => assert_eq!(refused.1, text, "{cell}"),

@@ -59,11 +59,13 @@ async fn keys_and_ranges_to_the_letter_alone_and_in_transactions() {
     let world = &matrix.world;
     let root = Caller::user("root");
     world.client().lease_grant(&root, LeaseId(78), 600).await.expect("granted");
+
     let other =
         PutRequest { key: bytes("x"), value: bytes("v"), lease: LeaseId(78), ..PutRequest::default() };
     world.client().put(&root, other).await.expect("put");
     let exact = world.log_in("exact").await;
     let token = Some(exact.as_str());
+
     for (what, op, may) in cases() {
         let expected = if may { Ok(()) } else { Err(denied()) };
         let mut kv = world.kv();
@@ -73,6 +75,7 @@ async fn keys_and_ranges_to_the_letter_alone_and_in_transactions() {
             Op::RequestDeleteRange(delete) => outcome(kv.delete_range(with(token, delete)).await).map(drop),
             Op::RequestTxn(txn) => outcome(kv.txn(with(token, txn)).await).map(drop),
         };
+
         assert_eq!(alone, expected, "{what}");
         // Branches that do not run need permission too.
         for deep in [0, 1, 3] {
@@ -86,6 +89,7 @@ async fn keys_and_ranges_to_the_letter_alone_and_in_transactions() {
             }
         }
     }
+
     for (key, end, may) in [("a", "", true), ("c", "", false), ("a", "c", true), ("a", "\0", false)] {
         let compare = pb::Compare { key: bytes(key), range_end: bytes(end), ..Default::default() };
         let txn = pb::TxnRequest { compare: vec![compare], ..Default::default() };
@@ -106,25 +110,30 @@ async fn leases_by_their_keys() {
     let exact = Some(exact.as_str());
     let ask = |id, keys| pb::LeaseTimeToLiveRequest { id, keys };
     world.client().lease_grant(&root, LeaseId(78), 600).await.expect("granted");
+
     // Everybody may ask for a lease without its keys.
     outcome(leases.lease_time_to_live(with(exact, ask(78, true))).await).expect("no keys");
     outcome(leases.lease_leases(with(exact, pb::LeaseLeasesRequest {})).await).expect("all its own");
     let other =
         PutRequest { key: bytes("x"), value: bytes("v"), lease: LeaseId(78), ..PutRequest::default() };
     world.client().put(&root, other).await.expect("put");
+
     let with_keys = outcome(leases.lease_time_to_live(with(exact, ask(78, true))).await).map(drop);
     assert_eq!(with_keys, Err(denied()));
     let without = outcome(leases.lease_time_to_live(with(exact, ask(78, false))).await);
     assert_eq!(without.expect("any user").granted_ttl, 600);
+
     let list = outcome(leases.lease_leases(with(exact, pb::LeaseLeasesRequest {})).await).map(drop);
     assert_eq!(list, Err(denied()), "one key that may not be read");
     let revoke = outcome(leases.lease_revoke(with(exact, pb::LeaseRevokeRequest { id: 78 })).await).map(drop);
     assert_eq!(revoke, Err(denied()));
+
     // Every user gets the same error for a lease that does not exist.
     let unknown = pb::LeaseRevokeRequest { id: 99 };
     let not_found = refusal(Code::NotFound, "etcdserver: requested lease not found");
     assert_eq!(outcome(leases.lease_revoke(with(exact, unknown)).await).map(drop), Err(not_found));
     assert_eq!(outcome(leases.lease_revoke(with(None, unknown)).await).map(drop), Err(nobody()));
+
     let unknown = outcome(leases.lease_time_to_live(with(exact, ask(99, true))).await);
     assert_eq!(unknown.expect("no error").ttl, -1);
     assert_eq!(outcome(leases.lease_time_to_live(with(None, ask(99, true))).await).map(drop), Err(nobody()));
@@ -138,6 +147,7 @@ async fn leases_expire_whichever_user_owns_their_keys() {
     world.populate().await;
     let root = Caller::user("root");
     world.client().lease_grant(&root, LeaseId(5), 10).await.expect("granted");
+
     let put = PutRequest { key: bytes("x"), value: bytes("v"), lease: LeaseId(5), ..PutRequest::default() };
     world.client().put(&root, put).await.expect("put");
     hand.turn(Duration::from_secs(60));

@@ -15,6 +15,7 @@ async fn a_permission_revoked_before_the_write_is_applied() {
     let exact = Caller::user("exact");
     let deadline = Instant::now() + PATIENCE;
     let mut refused_late = 0;
+
     for round in 0.. {
         let key = bytes(&format!("b{round}"));
         let put = PutRequest { key: key.clone(), value: bytes("v"), ..PutRequest::default() };
@@ -24,10 +25,12 @@ async fn a_permission_revoked_before_the_write_is_applied() {
             let root = root.clone();
             tokio::spawn(async move { client.role_revoke_permission(&root, "ranger", range).await })
         };
+
         let wrote = client.put(&exact, put).await;
         revoke.await.expect("no panic").expect("revoked");
         let request = RangeRequest::new(KeyRange::single(key));
         let there = client.range(&root, request, Consistency::Linearizable).await.expect("the range");
+
         match wrote {
             Ok(_) => assert_eq!(there.body.kvs.len(), 1),
             // The write was refused before it was proposed, which this test is not about.
@@ -38,10 +41,12 @@ async fn a_permission_revoked_before_the_write_is_applied() {
             }
             Err(other) => panic!("{other:?}"),
         }
+
         if refused_late > 0 {
             println!("round {round}: refused when it was applied");
             break;
         }
+
         assert!(Instant::now() < deadline, "{round} rounds, and none was overtaken by the revocation");
         let token = world.log_in("root").await;
         world.grant(Some(&token), "ranger", 1, "b", "d").await.expect("granted again");
@@ -91,12 +96,14 @@ async fn a_range_stream_does_not_outlive_the_time_without_auth() {
         let put = PutRequest { key: bytes(&format!("a{n}")), value: bytes("v"), ..PutRequest::default() };
         client.put(&root, put).await.expect("put");
     }
+
     client.auth_disable(&root).await.expect("disabled");
     let nobody = Caller::default();
     let range = RangeRequest::new(KeyRange::from_wire(bytes("a"), bytes("c")));
     let mut stream = client.range_stream(&nobody, range, Consistency::Serializable).await.expect("allowed");
     let first = stream.next().await.expect("a chunk").expect("no error");
     assert!(first.end.is_none(), "there is more to come");
+
     client.auth_enable(&nobody).await.expect("enabled");
     let refused = stream.next().await.expect("an answer").expect_err("a refusal");
     assert_eq!(refused, Refusal::AuthRevisionOld.into());

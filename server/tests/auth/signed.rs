@@ -51,6 +51,7 @@ async fn a_user_that_is_gone_has_no_rights() {
     let request = pb::AuthUserDeleteRequest { name: "exact".to_owned() };
     outcome(world.auth().user_delete(with(Some(&root), request)).await).expect("deleted");
     assert_eq!(world.get(Some(&exact), "a").await, Err(old()));
+
     let list = world.auth().user_list(with(Some(&exact), pb::AuthUserListRequest {})).await;
     assert_eq!(
         outcome(list).map(drop),

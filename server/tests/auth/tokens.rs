@@ -42,10 +42,12 @@ async fn a_token_lives_for_its_time_after_each_use() {
     let used = world.log_in("exact").await;
     let idle = world.log_in("exact").await;
     assert_ne!(used, idle);
+
     for _ in 0..3 {
         hand.turn(Duration::from_secs(299));
         assert_eq!(world.get(Some(&used), "a").await, Ok(0));
     }
+
     assert_eq!(world.get(Some(&idle), "a").await, Err(bad_token()));
     hand.turn(Duration::from_secs(301));
     assert_eq!(world.get(Some(&used), "a").await, Err(bad_token()));
@@ -97,6 +99,7 @@ impl Change {
             password: "new".to_owned(),
             hashed_password: String::new(),
         };
+
         match self {
             Change::UserAdd => world.add_user(root, "new", "pw").await,
             Change::RoleAdd => world.add_role(root, "new").await,
@@ -153,16 +156,19 @@ async fn only_a_new_password_a_deletion_and_disabling_end_tokens() {
         (Enable, true),
         (Disable, false),
     ];
+
     for (change, outlives) in cases {
         let world = World::populated().await;
         let root = world.log_in("root").await;
         let exact = world.log_in("exact").await;
+
         // A user may always read its own entry, whatever changes.
         let own = || async {
             let request = pb::AuthUserGetRequest { name: "exact".to_owned() };
             outcome(world.auth().user_get(with(Some(&exact), request)).await).map(drop)
         };
         assert_eq!(own().await, Ok(()), "before {change:?}");
+
         change.make(&world, Some(&root)).await;
         let expected = if outlives { Ok(()) } else { Err(bad_token()) };
         assert_eq!(own().await, expected, "after {change:?}");
@@ -177,12 +183,14 @@ async fn tokens_do_not_outlive_the_member() {
     world.populate().await;
     let token = world.log_in("exact").await;
     assert_eq!(world.get(Some(&token), "a").await, Ok(0));
+
     world.stop().await;
     // The engine falls back to its last flush, and the log is applied again, including logins.
     machine.engine.crash();
     let world = machine.start(simple()).await;
     assert_eq!(world.get(Some(&token), "a").await, Err(bad_token()));
     assert_eq!(world.get(None, "a").await, Err(nobody()), "auth is still on");
+
     let token = world.log_in("exact").await;
     assert_eq!(world.get(Some(&token), "a").await, Ok(0), "and logins work");
     world.stop().await;

@@ -121,10 +121,12 @@ async fn users_and_their_errors() {
         world.add_role(None, role).await.expect("added");
         world.give(None, "ann", role).await.expect("given");
     }
+
     let before = world.auth_revision().await;
     world.give(None, "ann", "r1").await.expect("given again is fine");
     assert_eq!(world.auth_revision().await, before, "and no change");
     assert_eq!(roles_of(&world, None, "ann").await.expect("roles"), ["r1", "r2", "r3"]);
+
     take(&world, None, "ann", "r2").await.expect("taken");
     delete_role(&world, None, "r3").await.expect("deleted");
     assert_eq!(
@@ -187,10 +189,12 @@ async fn root_cannot_lock_itself_out() {
     let root = world.log_in("root").await;
     let root = Some(root.as_str());
     world.add_role(root, "root").await.expect("added");
+
     let refused = Err(invalid("etcdserver: invalid auth management"));
     assert_eq!(delete_user(&world, root, "root").await, refused);
     assert_eq!(take(&world, root, "root", "root").await, refused);
     assert_eq!(delete_role(&world, root, "root").await, refused);
+
     outcome(world.auth().auth_disable(with(root, pb::AuthDisableRequest {})).await).expect("disabled");
     take(&world, None, "root", "root").await.expect("no user is locked out while authentication is off");
     delete_role(&world, None, "root").await.expect("deleted");
@@ -245,11 +249,13 @@ async fn passwords_right_and_wrong_and_none() {
         hashed_password,
         ..Default::default()
     };
+
     outcome(world.auth().user_add(with(root, add)).await).expect("added");
     world.authenticate("eve", "pw").await.expect("its password");
     change_password(&world, root, "eve", "new", "JDJh").await.expect("changed");
     world.authenticate("eve", "new").await.expect("the plain one counts");
     assert_eq!(change_password(&world, root, "eve", "", "%%%").await.err(), no_password.err(), "no base64");
+
     // The base64 form of the bcrypt hash of "hashed", cost 4.
     let hash = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bcrypt("hashed"));
     change_password(&world, root, "eve", "", &hash).await.expect("changed");

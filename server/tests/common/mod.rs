@@ -63,6 +63,7 @@ pub fn serve(config: &Config) -> Served {
         tokio::time::sleep(Duration::from_millis(300)).await;
         "slow but sure"
     });
+
     let forever =
         get(|| async { Body::from_stream(tokio_stream::pending::<Result<Bytes, std::io::Error>>()) });
     let apps = Apps {
@@ -76,6 +77,7 @@ pub fn serve(config: &Config) -> Served {
         budget: Budget::new(bramble_server::node::memory::Memory::of(config.profile).clients),
         access: Access::new(&config.cors, &config.host_whitelist),
     };
+
     let stop = CancellationToken::new();
     let handle = listeners.serve(apps, stop.clone()).expect("threads");
     Served { addrs, http_addrs, metrics_addrs, slow_begun, stop, handle }

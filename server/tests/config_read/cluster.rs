@@ -10,6 +10,7 @@ fn initial_flags_are_only_hints_once_there_is_data() {
         "--initial-cluster-state=existing",
         "--initial-cluster=a=http://h:1,default=http://i:1",
     ];
+
     for somebodys in [None, Some(".notes")] {
         if let Some(name) = somebodys {
             std::fs::write(dir.path().join(name), "").expect("written");
@@ -17,12 +18,14 @@ fn initial_flags_are_only_hints_once_there_is_data() {
         let joins = parse(&argv).cluster;
         assert!(joins.joining && joins.initial.len() == 2, "{somebodys:?} is no data: {joins:?}");
     }
+
     let mismatch = &["bramble", data.as_str(), "--initial-cluster=a=http://h:1"];
     assert!(invoke(mismatch, &[]).is_err(), "somebody's notes are no data either");
     std::fs::write(dir.path().join("IDENTITY"), "").expect("written");
     let (_, notices) = run(&[&["bramble"], &argv[..]].concat(), &[]);
     assert!(format!("{notices:?}").contains("only used as hints"), "{notices:?}");
     assert!(!parse(&argv).initial_cluster_is_hint, "an interrupted first start may still need the list");
+
     let config = parse(&[&data, "--initial-cluster=a=http://h:1", "--initial-cluster-state=existing"]);
     assert!(config.initial_cluster_is_hint && !config.cluster.joining);
     assert_eq!(config.cluster.initial[0].peer_urls, ["http://h:1"]);
@@ -44,6 +47,7 @@ fn who_joins_is_told_how_clients_on_other_machines_reach_it() {
     };
     let own = "--initial-advertise-peer-urls=http://10.0.0.2:2380";
     assert!(told(&[own]).contains("--advertise-client-urls=https://10.0.0.2:2379"), "{}", told(&[own]));
+
     let clients =
         ["--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://10.0.0.2:2379"];
     assert_eq!(told(&[own, clients[0], clients[1]]), "[]");
@@ -88,6 +92,7 @@ fn members_that_trust_anyone_say_so() {
         (&[pair[0], pair[1], "--peer-trusted-ca-file=/ca.crt"], None),
         (&[], None),
     ];
+
     for (flags, warning) in cases {
         let (_, notices) = run(&[&["bramble"], &listen[..], flags].concat(), &[]);
         assert_eq!(

@@ -56,6 +56,7 @@ fn the_discovery_service_is_only_needed_without_data() {
     for flag in flags {
         assert!(refuse(&[&data, flag]).0.contains("no discovery service"));
     }
+
     write(&dir.path().join("IDENTITY"));
     for flag in flags {
         let (config, notices) = run(&["bramble", &data, flag, "--initial-cluster-state=existing"], &[]);

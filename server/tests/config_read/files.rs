@@ -47,6 +47,7 @@ peer-transport-security:
 snapshot-count: 10000
 ",
     );
+
     let config = parse(&["--config-file", &path]);
     let ms = |time: Option<Duration>| time.map(|time| time.as_millis());
     assert_eq!((ms(config.heartbeat), ms(config.election)), (Some(500), Some(5000)));
@@ -79,6 +80,7 @@ fn values_in_a_file() {
     assert_eq!(config.listen_metrics.len(), 2);
     assert_eq!(config.auto_compaction, Some(AutoCompaction::Periodic(Duration::from_secs(5 * 3600))));
     assert_eq!(config.log.outputs, [LogOutput::Stdout, LogOutput::File("/tmp/x.log".into())]);
+
     let (_dir, json) = file("{\"name\": \"j\", \"client-transport-security\": {\"auto-tls\": false}}");
     assert_eq!(parse(&["--config-file", &json]).name, "j");
     let (_dir, empty) = file("# nothing\n");
@@ -103,12 +105,14 @@ client-transport-security:\r
   skip-client-san-verification: true\r
 ",
     );
+
     let config = parse(&["--config-file", &path]);
     assert_eq!((config.data_dir, config.advertise_client), (PathBuf::from("/var/lib/etcd"), Vec::new()));
     let tls = config.client_tls.expect("TLS");
     let home = std::env::home_dir().expect("somebody runs this");
     assert_eq!((tls.cert_file, tls.key_file), (home.join("server.crt"), home.join("server.key")));
     assert_eq!(tls.allowed_names, ["kube-apiserver"]);
+
     let (_dir, path) = file("debug: true\n");
     assert_eq!(parse(&["--config-file", &path]).log.level, LogLevel::Debug);
     let (_dir, path) = file("discovery-config: {token: abc}\n");
@@ -126,6 +130,7 @@ fn other_names_of_keys_are_honoured() {
             Invocation::Print(text) => panic!("{text}"),
         })
     };
+
     let authority = |rest| read(rest).expect("read").cluster.tls.expect("TLS").server.trusted_ca_file;
     assert_eq!(authority("  ca-file: /old\n  peer-client-cert-auth: true\n"), Some("/old".into()));
     assert_eq!(authority("  trusted-ca-file: /new\n  ca-file: /old\n"), Some("/new".into()));
@@ -165,6 +170,7 @@ fn a_wrong_file_is_an_error_that_names_the_place() {
         ("heartbeat-interval: soon\n", "heartbeat-interval in "),
         ("client-transport-security:\n  auto-tls: maybe\n", "client-transport-security.auto-tls in "),
     ];
+
     for (text, part) in cases {
         let (_dir, path) = file(text);
         let (error, status) = refuse(&["--config-file", &path]);

@@ -66,6 +66,7 @@ fn go_spellings_of_flags() {
         let config = parse(argv);
         assert_eq!((config.name.as_str(), config.reuse_port), ("a", true), "{argv:?}");
     }
+
     assert_eq!(parse(&["--name", "a", "--name=b"]).name, "b", "the last one wins");
     assert_eq!(parse(&["--name", "--odd"]).name, "--odd", "a value may begin with a dash");
     assert!(!parse(&["--pre-vote=false", "--socket-reuse-port=false"]).reuse_port);
@@ -81,11 +82,13 @@ fn http_answers_allowed_hosts_and_origins() {
         "--cors=https://a.example, http://b.example:8080",
         "--host-whitelist=localhost,127.0.0.1",
     ]);
+
     assert!(!config.gateway);
     assert_eq!(config.cors, ["https://a.example", "http://b.example:8080"]);
     assert_eq!(config.host_whitelist, ["localhost", "127.0.0.1"]);
     assert!(parse(&["--cors="]).cors.is_empty());
     assert_eq!(parse(&["--cors=https://a.example/,*"]).cors, ["https://a.example", "*"]);
+
     for bad in ["a.example", "ftp://a.example", "http://a.example/path"] {
         let (why, status) = refuse(&[&format!("--cors={bad}")]);
         assert!(why.contains("origins") && status == 2, "{why}");
@@ -198,6 +201,7 @@ fn a_wrong_command_line_ends_with_etcds_status() {
         (&["--memory-max=96"], "such as 10TB or 64GiB", 2),
         (&["--config-file=/nonexistent/etcd.yml"], "/nonexistent/etcd.yml", 1),
     ];
+
     for (argv, part, status) in cases {
         let (text, code) = refuse(argv);
         assert!(text.contains(part), "{argv:?}: {text}");
@@ -217,6 +221,7 @@ fn listen_urls() {
             Invocation::Print(text) => panic!("{text}"),
         })
     };
+
     let one = |url: &str| listen(url).expect("a good URL").remove(0);
     assert_eq!(
         one("http://127.0.0.1:2379").addr,
@@ -227,6 +232,7 @@ fn listen_urls() {
     assert_eq!(one("http://localhost:0/").addr, ListenAddr::Localhost(0));
     assert_eq!(one("unix:///run/k.sock:12379").addr, ListenAddr::Unix(PathBuf::from("/run/k.sock:12379")));
     assert_eq!(one("unix://localhost:m1").addr, ListenAddr::Unix(PathBuf::from("localhost:m1")));
+
     let wrong = [
         ("http://example.com:2379", "expected IP in URL for binding"),
         ("http://:2379", "0.0.0.0"),
@@ -238,6 +244,7 @@ fn listen_urls() {
         ("http://::1:2379", "brackets"),
         ("unix://", "has no host"),
     ];
+
     for (url, part) in wrong {
         let text = listen(url).expect_err(url).to_string();
         assert!(text.contains(part), "{url}: {text}");
@@ -275,14 +282,17 @@ fn kubeadms_command_line() {
         "--listen-metrics-urls=http://127.0.0.1:2381",
         "--watch-progress-notify-interval=5s",
     ];
+
     let (config, notices) = run(&argv, &[]);
     assert_eq!(config.listen_client.len(), 2);
     assert_eq!(config.listen_metrics[0].to_string(), "http://127.0.0.1:2381");
     assert_eq!(config.watch_progress, Duration::from_secs(5));
     assert_eq!(config.advertise_peer, ["https://10.0.0.7:2380"]);
+
     let tls = config.client_tls.expect("TLS");
     assert!(tls.client_auth && tls.names_users);
     assert!(notices.iter().all(|notice| matches!(notice, Notice::Info(_))), "{notices:?}");
+
     // The same, as kubeadm wrote it for etcd 3.5.
     let older = [
         "etcd",
@@ -336,12 +346,14 @@ fn an_endurance_is_bytes_with_a_unit() {
             _ => assert_eq!(given(text), Some(bytes), "{text}"),
         }
     }
+
     assert_eq!(given(""), None);
     for wrong in
         ["10", "TB", "-1TB", "+1TB", "1e3GB", "1.2.3TB", "1 TB per year", "99999999TiB", "0TB", "1.xTB"]
     {
         assert!(refuse(&["--card-endurance", wrong]).0.contains("10TB"), "{wrong}");
     }
+
     let (config, _) = run(&["bramble"], &[("ETCD_CARD_ENDURANCE", "2TB")]);
     assert_eq!(config.card_endurance_bytes, Some(2_000_000_000_000));
     let (_dir, path) = file("card-endurance: 3TB\n");
@@ -370,6 +382,7 @@ fn the_quota_has_a_default_and_may_be_none() {
         let (config, notices) = run(&argv, &[]);
         assert_eq!((config.quota_bytes, notices.len()), (bytes, 0), "{argv:?}: {notices:?}");
     }
+
     let (config, notices) = run(&["bramble", "--quota-backend-bytes=8589934593"], &[]);
     assert_eq!(config.quota_bytes, (8 << 30) + 1);
     assert!(warned(&notices, "--quota-backend-bytes"), "{notices:?}");
@@ -444,6 +457,7 @@ fn auto_compaction() {
         retention(&["--auto-compaction-retention=90m"]),
         Some(AutoCompaction::Periodic(Duration::from_secs(5400)))
     );
+
     assert_eq!(retention(&["--auto-compaction-retention=0"]), None);
     assert_eq!(
         retention(&["--auto-compaction-mode=revision", "--auto-compaction-retention=1000"]),
@@ -451,6 +465,7 @@ fn auto_compaction() {
     );
     assert_eq!(retention(&["--profile=pi"]), hours(1));
     assert_eq!(retention(&["--profile=pi", "--auto-compaction-retention=0"]), None);
+
     let (text, _) = refuse(&["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"]);
     assert!(text.contains("number of revisions"), "{text}");
     let (text, _) = refuse(&["--auto-compaction-retention=-1"]);
@@ -466,15 +481,18 @@ fn profile_and_media() {
     let config = parse(&["--profile=pi", "--media=sd-basic"]);
     assert_eq!((config.profile, config.media), (Profile::Pi, Some(Media::SdBasic)));
     assert_eq!(ms(&config, Media::SdBasic), (500, 5000));
+
     let explicit = parse(&["--media=sd-basic", "--heartbeat-interval=100"]);
     assert_eq!(ms(&explicit, Media::SdBasic), (100, 5000), "an explicit flag wins");
     let auto = parse(&["--media=auto"]);
     assert_eq!(auto.media, None);
     assert_eq!((ms(&auto, Media::Ssd), ms(&auto, Media::SdA1)), ((100, 1000), (250, 2000)));
+
     for argv in ["--heartbeat-interval=200", "--election-timeout=1000"] {
         let (heartbeat_ms, election_ms) = ms(&parse(&[argv]), Media::SdBasic);
         assert!(election_ms == 1000 && heartbeat_ms <= 200, "{argv}: what was found out contradicts nothing");
     }
+
     let (text, _) = refuse(&["--media=sd-a1", "--election-timeout=1000"]);
     assert!(
         text.contains("--election-timeout[1000ms]") && text.contains("--heartbeat-interval[250ms]"),
@@ -489,9 +507,11 @@ fn version_and_help() {
         other => panic!("{other:?}"),
     };
     assert_eq!(print(&["/usr/bin/etcd", "--version"]).lines().next(), Some("etcd Version: 3.7.4"));
+
     for spelling in ["--version", "-version", "-v", "version"] {
         assert_eq!(print(&["bramble", spelling]), "bramble 0.1.1\netcd Version: 3.7.4\n");
     }
+
     for spelling in ["--help", "-h", "-help", "help"] {
         let text = print(&["bramble", spelling]);
         assert!(text.contains("--data-dir=/var/lib/bramble ") && text.lines().count() < 60, "{text}");
@@ -524,16 +544,20 @@ fn values_are_taken_as_they_are_meant() {
     for text in ["INFO", "Info", " info\r"] {
         assert_eq!(parse(&["--log-level", text]).log, Config::default().log, "{text:?}");
     }
+
     for (given, meant) in [("yes", true), ("on", true), ("True", true), ("off", false), ("NO", false)] {
         assert_eq!(parse(&[&format!("--socket-reuse-port={given}")]).reuse_port, meant, "{given}");
     }
+
     for path in ["~/b", "$HOME/b", "${HOME}/b"] {
         assert_eq!(parse(&["--data-dir", path]).data_dir, home.join("b"));
     }
+
     assert_eq!(parse(&["--data-dir", "/a/~b"]).data_dir, PathBuf::from("/a/~b"));
     for (given, bytes) in [("100MiB", 100 << 20), ("100Mi", 100 << 20), ("8GB", 8_000_000_000), ("7", 7)] {
         assert_eq!(parse(&["--quota-backend-bytes", given]).quota_bytes, bytes);
     }
+
     let urls = "http://127.0.0.1:1,http://127.0.0.1:1,http://0.0.0.0:2,http://[::]:2";
     assert_eq!(parse(&["--listen-metrics-urls", urls]).listen_metrics.len(), 2);
     let quoted = [("ETCD_NAME", "\"pi 1\""), ("ETCD_LOG_LEVEL", "  "), ("ETCD_DATA_DIR", "'/d'\r")];

@@ -29,10 +29,12 @@ async fn a_call_that_runs_out_of_time_is_counted_as_one() {
     let lease = post(member.connect().await, "/v3/lease/grant", r#"{"TTL":600}"#).await.json();
     let lock = format!(r#"{{"name":"YQ==","lease":{}}}"#, lease["ID"]);
     assert_eq!(post(member.connect().await, "/v3/lock/lock", &lock).await.status, 200);
+
     let headers = "host: h\r\ngrpc-timeout: 300m";
     let second = r#"{"name":"YQ=="}"#;
     let answer = ask(member.connect().await, "POST /v3/lock/lock HTTP/1.1", headers, second.as_bytes()).await;
     assert_eq!((answer.status, answer.json()["code"].as_i64()), (504, Some(4)));
+
     let metrics = ask(member.connect().await, "GET /metrics HTTP/1.1", "host: h", b"").await.body;
     let of_lock = |line: &&str| line.contains("grpc_method=\"Lock\"") && !line.ends_with(" 0");
     let ended: Vec<_> = metrics
@@ -40,6 +42,7 @@ async fn a_call_that_runs_out_of_time_is_counted_as_one() {
         .filter(|line| line.starts_with("grpc_server_handled_total"))
         .filter(of_lock)
         .collect();
+
     assert_eq!(ended.len(), 2, "{ended:?}");
     assert!(ended.iter().any(|line| line.contains("grpc_code=\"DeadlineExceeded\"")), "{ended:?}");
     member.node.shutdown().await;

@@ -40,9 +40,11 @@ async fn json_answers_equal_grpc_answers() {
         rng: Rng::from_seed(Rng::first_seed()),
         seen: std::collections::BTreeMap::new(),
     };
+
     for number in 0..REQUESTS {
         pair.request(number).await;
     }
+
     let hash = pb::HashKvRequest::default();
     pair.both::<_, pb::HashKvResponse>("/v3/maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV", hash)
         .await;
@@ -212,6 +214,7 @@ impl Rng {
             3 => TargetUnion::Value("v".into()),
             _ => TargetUnion::Lease(number),
         };
+
         let range_end = if self.often() { bytes::Bytes::new() } else { self.end() };
         let target_union = self.often().then_some(target_union);
         pb::Compare { result: self.below(4) as i32, target, key: self.key(), range_end, target_union }
@@ -258,9 +261,11 @@ impl Rng {
                 _ => Value::from(text),
             };
         }
+
         if text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_') {
             return Value::from(text);
         }
+
         match self.below(4) {
             0 => Value::from(text.trim_end_matches('=')),
             1 => Value::from(text.replace('+', "-").replace('/', "_")),

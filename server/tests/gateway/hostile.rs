@@ -83,6 +83,7 @@ async fn garbage_is_answered_and_the_member_lives() {
         let path = *rng.pick(&["/v3/kv/range", "/v3/kv/txn", "/v3/lease/grant", "/v3/lease/keepalive"]);
         let answer = post(member.connect().await, path, &body).await;
         assert!(matches!(answer.status, 200 | 400), "{path} {body:?}: {} {}", answer.status, answer.body);
+
         if answer.status == 400 {
             let reply = answer.json();
             assert_eq!(
@@ -91,12 +92,14 @@ async fn garbage_is_answered_and_the_member_lives() {
             );
         }
     }
+
     let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(500), "}]}".repeat(500));
     let answer = post(member.connect().await, "/v3/kv/txn", &deep).await;
     assert_eq!(answer.json()["message"], "etcdserver: too many operations in txn request");
     let bytes =
         ask(member.connect().await, "POST /v3/kv/range HTTP/1.1", "host: h", b"{\"key\":\"\xff\"}").await;
     assert_eq!(bytes.status, 400);
+
     let endless = vec![b'{'; 12 << 20];
     let answer = ask(member.connect().await, "POST /v3/kv/range HTTP/1.1", "host: h", &endless).await;
     assert_eq!((answer.status, answer.json()["code"].clone()), (429, Value::from(8)));

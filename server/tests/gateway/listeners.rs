@@ -36,6 +36,7 @@ async fn listeners_of_their_own_for_http() {
     let member = Member::start(config).await;
     let on_grpc = post(member.connect().await, "/v3/kv/range", GET).await;
     assert_eq!((on_grpc.status, on_grpc.body.as_str()), (404, "404 page not found\n"));
+
     let http = TcpStream::connect(spare).await.expect("connected");
     let answer = post(http, "/v3/kv/range", GET).await;
     assert_eq!(answer.status, 200);
@@ -63,6 +64,7 @@ async fn tls_and_the_hosts_it_may_be_asked_for() {
     let key_file = dir.path().join("key.pem");
     std::fs::write(&cert_file, cert.pem()).expect("written");
     std::fs::write(&key_file, key.serialize_pem()).expect("written");
+
     let config = Config {
         listen_client: ["https://127.0.0.1:0", "http://127.0.0.1:0"]
             .map(|url| url.parse().expect("a URL"))

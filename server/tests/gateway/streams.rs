@@ -71,17 +71,21 @@ async fn a_watch_whose_requests_go_on() {
     // A request may come in several chunks.
     watch.send(r#"{"create_request":{"key":"Z"#).await;
     watch.send(r#"m9v"}}"#).await;
+
     let head = watch.head().await;
     assert_eq!(head[0], "http/1.1 200 ok");
     assert!(head.contains(&"transfer-encoding: chunked".to_owned()), "{head:?}");
     assert_eq!(watch.line().await["result"]["created"], true);
+
     put(&member, "MQ==").await;
     assert_eq!(watch.line().await["result"]["events"][0]["kv"]["value"], "MQ==");
     watch.send(r#"{"create_request":{"key":"YQ==","watch_id":"5"}} {"progress_request":{}}"#).await;
     assert_eq!(watch.line().await["result"]["watch_id"], "5");
     assert_eq!(watch.line().await["result"]["watch_id"], "-1");
+
     watch.send(r#"{"cancel_request":{"watch_id":0}}"#).await;
     assert_eq!(watch.line().await["result"]["canceled"], true);
+
     // The responses continue after the end of the requests.
     watch.end().await;
     let body = json!({ "key": "YQ==" }).to_string();
@@ -98,6 +102,7 @@ async fn keep_alives_answered_one_by_one() {
     renewals.send(r#"{"ID":7}"#).await;
     renewals.head().await;
     assert_eq!(renewals.line().await["result"]["TTL"], "60");
+
     renewals.send(r#"{"ID":8}"#).await;
     assert_eq!(renewals.line().await["result"]["TTL"], Value::Null);
     renewals.end().await;
@@ -112,6 +117,7 @@ async fn a_failed_stream_ends_with_an_error_line() {
     watch.send(r#"{"create_request":{"key":"Zm9v"}}"#).await;
     watch.head().await;
     watch.line().await;
+
     let stopping = tokio::spawn(member.node.shutdown());
     let last = watch.line().await;
     let expected = json!({ "grpc_code": 14, "http_code": 503, "message": "etcdserver: server stopped",
@@ -134,11 +140,13 @@ async fn a_stream_has_its_time() {
         if answer.body.contains(r#""created":true"#) {
             break answer;
         }
+
         // On a busy machine the time may be over before the watcher exists.
         assert!(answer.status == 504 || answer.body.contains(r#""http_code":504"#), "{}", answer.body);
         assert!(time_ms < 10_000, "no watcher after {time_ms} ms: {}", answer.body);
         time_ms *= 4;
     };
+
     assert_eq!(answer.status, 200);
     assert!(answer.body.contains(r#""http_code":504"#), "{}", answer.body);
     member.node.shutdown().await;
@@ -155,6 +163,7 @@ async fn hanging_up_ends_the_watch() {
         watch.head().await;
         watch.line().await;
     }
+
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while connections(port) > 0 {
         assert!(tokio::time::Instant::now() < deadline, "connections stay open");
@@ -195,10 +204,12 @@ async fn with_a_memory_limit_a_large_revision_comes_in_fragments() {
     for number in 0..30 {
         member.node.client().put(format!("k{number}"), vec![7; 100_000]).await.expect("written");
     }
+
     let mut watch = Open::begin(&member, "/v3/watch").await;
     watch.send(r#"{"create_request":{"key":"aw==","range_end":"bA==","prev_kv":true}}"#).await;
     watch.head().await;
     assert_eq!(watch.line().await["result"]["created"], json!(true));
+
     post(member.connect().await, "/v3/kv/deleterange", r#"{"key":"aw==","range_end":"bA=="}"#).await;
     for number in 1..=30 {
         let result = &watch.line().await["result"];

@@ -58,10 +58,12 @@ async fn a_watch() {
     let (mut socket, _) = connect(&member, "/v3/watch", &[]).await;
     send(&mut socket, r#"{"create_request":{"key":"Zm9v"}}"#).await;
     assert_eq!(line(&mut socket).await["result"]["created"], true);
+
     post(member.connect().await, "/v3/kv/put", r#"{"key":"Zm9v","value":"MQ=="}"#).await;
     assert_eq!(line(&mut socket).await["result"]["events"][0]["kv"]["value"], "MQ==");
     socket.send(Message::Ping("?".into())).await.expect("sent");
     send(&mut socket, r#"{"cancel_request":{"watch_id":"0"}}"#).await;
+
     let pong = tokio::time::timeout(PATIENCE, socket.next()).await.expect("in time");
     assert!(matches!(pong, Some(Ok(Message::Pong(_)))), "{pong:?}");
     assert_eq!(line(&mut socket).await["result"]["canceled"], true);
@@ -76,6 +78,7 @@ async fn any_path_and_its_errors() {
     let (mut socket, _) = connect(&member, "/v3beta/kv/put", &[]).await;
     send(&mut socket, r#"{"key":"Zm9v","value":"MQ=="}"#).await;
     assert_eq!(line(&mut socket).await["header"]["revision"], "2");
+
     ended(&mut socket).await;
     for (path, json, code) in [("/v3/kv/put", "{}", 3), ("/v3/watch", "nonsense", 3), ("/v3/nosuch", "{}", 5)]
     {
@@ -128,6 +131,7 @@ async fn a_long_frame_is_refused_before_it_comes() {
     begun.extend([0; 6]);
     socket.get_mut().write_all(&begun).await.expect("sent");
     ended(&mut socket).await;
+
     // The size limit applies to a message in several frames too.
     let (mut socket, _) = connect(&member, "/v3/watch", &[]).await;
     let part = |first| [&[u8::from(first), 0xfe, 0x20, 0, 0, 0, 0, 0][..], &[b'{'; 0x2000]].concat();
@@ -163,11 +167,13 @@ async fn an_unread_answer_stays_in_the_budget() {
         let put = format!(r#"{{"key":"{key}","value":"{}"}}"#, "A".repeat(1_200_000));
         assert_eq!(post(member.connect().await, "/v3/kv/put", &put).await.status, 200);
     }
+
     let small = TcpSocket::new_v4().expect("a socket");
     small.set_recv_buffer_size(8 << 10).expect("a small buffer");
     let stream = small.connect(member.addr()).await.expect("connected");
     let (mut socket, _) = connect_by(&member, stream, "/v3/kv/range", &[]).await;
     send(&mut socket, r#"{"key":"AA==","range_end":"AA=="}"#).await;
+
     let begun = tokio::time::Instant::now();
     let long = std::time::Duration::from_millis(500);
     let mut since = None;
@@ -179,6 +185,7 @@ async fn an_unread_answer_stays_in_the_budget() {
             _ => since = None,
         }
     }
+
     assert_eq!(line(&mut socket).await["count"], "4");
     ended(&mut socket).await;
     while metric(&member, ANSWER_BYTES).await > 0 {
@@ -202,6 +209,7 @@ async fn a_token_lets_in() {
         let answer = post(member.connect().await, &format!("/v3/auth/{path}"), json).await;
         assert_eq!(answer.status, 200, "{path}: {}", answer.body);
     }
+
     let login = post(member.connect().await, "/v3/auth/authenticate", user).await.json();
     let token = login["token"].as_str().expect("a token");
     let protocol = format!("Bearer, {token}");
@@ -212,6 +220,7 @@ async fn a_token_lets_in() {
         let reply = line(&mut socket).await;
         assert!(reply["header"].is_object(), "{header:?}: {reply}");
     }
+
     let vars = ask(member.connect().await, "GET /debug/vars HTTP/1.1", "host: localhost", b"").await.json();
     assert_eq!(vars["raft.status"]["raftState"], "StateLeader", "the member knows itself");
     member.node.shutdown().await;

@@ -103,19 +103,23 @@ async fn a_backup_is_the_state_and_an_unchanged_state_is_not_written_again() {
     let world = World::keeping(5);
     let node = world.start().await;
     ended(&node, "made", 1).await;
+
     // The member plans the next backup after it has counted this one.
     let first =
         until(&node, "the next is planned", |status| status["next_at"] == "2026-11-22T00:01:00Z").await;
     assert!(first["last"]["revision"] == 1 && first["error"].is_null(), "{first:#}");
+
     let mut revision = 0;
     for n in 0..300 {
         revision = put_at(&node.client(), &format!("k{n:03}"), &"v".repeat(4000)).await;
     }
+
     world.later();
     let second = ended(&node, "made", 2).await;
     let file = world.dir().join(second["last"]["file"].as_str().expect("a name"));
     let image = open_image(&file).expect("it opens");
     assert_eq!((image.head().revision, image.ended().totals.keys), (revision, 300));
+
     let mut records = 0;
     let walked = image.walk(|item| -> Result<(), ImageError> {
         records += u64::from(matches!(item, Item::Record { .. }));
@@ -150,6 +154,7 @@ async fn the_oldest_backups_go_and_other_files_stay() {
     let node = world.start().await;
     let cluster = node.ids().cluster;
     let made_at_s = 1_700_000_000;
+
     let others = [
         Name { cluster: 7, incarnation: 0, revision: 3, made_at_s },
         // Backups of another cluster with the same id, and one without an incarnation and with a higher
@@ -157,11 +162,13 @@ async fn the_oldest_backups_go_and_other_files_stay() {
         Name { cluster, incarnation: 7, revision: 3, made_at_s },
         Name { cluster, incarnation: 0, revision: 1_000_000, made_at_s },
     ];
+
     let others = others.map(|name| name.to_string());
     let foreign = [&others[0], &others[1], &others[2], "holiday.jpg", "bramble.image"];
     for foreign in foreign {
         fs::write(world.dir().join(foreign), "another program's file").expect("written");
     }
+
     let mut made = Vec::new();
     for n in 1..=4 {
         let status = ended(&node, "made", n).await;
@@ -174,10 +181,12 @@ async fn the_oldest_backups_go_and_other_files_stay() {
         }
         world.later();
     }
+
     ended(&node, "made", 5).await;
     node.shutdown().await;
     let names = world.names();
     assert!(foreign.iter().all(|foreign| names.iter().any(|name| name == foreign)), "{names:?}");
+
     let ours = names.iter().filter(|name| Name::parse(name).is_some() && !others.contains(name));
     assert_eq!(ours.count(), 2, "{names:?}");
     // The newest states stay, whatever their times.
@@ -191,18 +200,22 @@ async fn a_restart_removes_partial_backups_and_finds_complete_ones() {
     ended(&node, "made", 1).await;
     put_at(&node.client(), "k", "v").await;
     world.later();
+
     let made = ended(&node, "made", 2).await["last"]["file"].clone();
     let ids = node.ids();
     node.shutdown().await;
     let left = world.dir().join(Name::part(ids));
     fs::write(&left, "half").expect("written");
+
     let node = world.start().await;
     assert!(!left.exists(), "{:?}", world.names());
     assert_eq!(status(&node)["last"]["file"], made);
     world.later();
+
     let status = ended(&node, "unchanged", 1).await;
     assert!(status["last"]["file"] == made && status["last"]["duration_seconds"].is_null(), "{status:#}");
     assert_eq!(world.names().len(), 2, "{:?}", world.names());
+
     // A damaged backup does not count as one of the current state.
     let file = world.dir().join(made.as_str().expect("a name"));
     fs::write(&file, "rot").expect("written");
@@ -220,6 +233,7 @@ async fn a_clock_in_1970_makes_no_backups_until_it_is_set() {
     assert!(
         status(&node)["next_at"].is_null() && status(&node)["last"].is_null() && world.names().is_empty()
     );
+
     world.clock.0.store(BEGUN, Ordering::SeqCst);
     let made = ended(&node, "made", 1).await;
     assert_eq!(made["last"]["made_at"], "2026-11-22T00:00:59Z");
@@ -235,11 +249,13 @@ async fn a_missing_folder_is_reported_and_used_again_when_it_is_back() {
     fs::rename(world.dir(), &elsewhere).expect("renamed");
     put_at(&node.client(), "k", "v").await;
     world.later();
+
     let failed = ended(&node, "failed", 1).await;
     assert!(failed["error"].as_str().is_some_and(|why| why.contains("does not exist; mount")), "{failed:#}");
     assert!(!world.dir().exists(), "it is not made: it may be a mount point's");
     fs::rename(&elsewhere, world.dir()).expect("renamed");
     world.later();
+
     let made = ended(&node, "made", 2).await;
     assert!(made["error"].is_null() && made["last"]["revision"] == 2, "{made:#}");
     let metrics = node.metrics_text();
@@ -277,6 +293,7 @@ async fn a_member_that_stops_cancels_its_backup() {
         let noise = std::iter::repeat_with(|| char::from(b'!' + rng.below(128) as u8 % 90));
         put_at(&node.client(), &format!("k{n}"), &noise.take(1_000_000).collect::<String>()).await;
     }
+
     node.shutdown().await;
     world.config.media = Some(Media::SdBasic);
     world.later();
@@ -289,6 +306,7 @@ async fn a_member_that_stops_cancels_its_backup() {
         }
     })
     .await;
+
     within("it stops", node.shutdown()).await;
     assert!(!part.exists(), "{:?}", world.names());
     assert_eq!(world.names().len(), 1, "{:?}", world.names());
@@ -305,6 +323,7 @@ async fn the_newest_backup_of_each_hour_stays() {
         world.clock.0.fetch_add(minutes * MINUTE, Ordering::SeqCst);
         ended(&node, "made", made).await;
     }
+
     let stamps: Vec<String> =
         world.names().iter().filter_map(|name| Some(name.split_once('T')?.1.to_owned())).collect();
     assert_eq!(stamps, ["010159Z.image", "020159Z.image"]);

@@ -35,6 +35,7 @@ pub(super) fn machines() -> Vec<Machine> {
         name: format!("n{at}"),
         peer_urls: vec![format!("http://{addr}")],
     };
+
     let initial: Vec<_> = addrs.iter().enumerate().map(member).collect();
     let machine = |(at, addr): (usize, &SocketAddr)| {
         let mut config = Config { name: format!("n{at}"), quota_bytes: -1, ..Config::default() };
@@ -103,8 +104,10 @@ async fn a_member_that_is_too_far_behind_gets_the_whole_state() {
     for node in [&first, &second, &third] {
         node.ready(PATIENCE).await.expect("a leader is found");
     }
+
     put_at(&third.client(), "before", "1").await;
     third.shutdown().await;
+
     // This is more than the log holds, so the entries that the third node needs are gone.
     write(&first, 0..160).await;
     let third = machines[2].start().await;
@@ -112,13 +115,16 @@ async fn a_member_that_is_too_far_behind_gets_the_whole_state() {
     watch.create(WatchCreate { start_revision: 2, ..WatchCreate::new(everything()) }).await.expect("asked");
     alike(&first, &third).await;
     assert_eq!(value_of(&third.client(), "before").await.as_deref(), Some("1"));
+
     put_at(&third.client(), "after", "2").await;
     alike(&second, &third).await;
+
     // Its watcher has missed no event, though the node got a snapshot instead of the entries.
     let mut seen = 0;
     while seen < 162 {
         seen += next(&mut watch).await.events.len();
     }
+
     third.shutdown().await;
     let third = machines[2].start().await;
     alike(&first, &third).await;
@@ -137,10 +143,12 @@ async fn one_image_is_enough_while_clients_write() {
         machine.config.heartbeat = Some(Duration::from_millis(100));
         machine.config.election = Some(SECOND);
     }
+
     let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
     for node in [&first, &second, &third] {
         node.ready(PATIENCE).await.expect("a leader is found");
     }
+
     third.shutdown().await;
     write(&first, 0..400).await;
     let third = machines[2].start().await;
@@ -150,6 +158,7 @@ async fn one_image_is_enough_while_clients_write() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
+
     // A node that gets snapshot after snapshot would have the newest data now and then, but never twice in a
     // row.
     let follows = async {
@@ -163,6 +172,7 @@ async fn one_image_is_enough_while_clients_write() {
             tokio::time::sleep(SECOND / 10).await;
         }
     };
+
     tokio::select! {
         () = goes_on => {}
         () = within("the third one follows", follows) => {}

@@ -112,6 +112,7 @@ async fn no_power_cut_loses_what_was_acknowledged() {
             if rng.chance(30) {
                 machine.disk.cut_at_call(Some(machine.disk.calls() + 1 + rng.below(30)));
             }
+
             let Some(node) = machine.start().await else {
                 println!("seed {seed} round {round}: the power went while it started");
                 failed_starts += 1;
@@ -124,17 +125,21 @@ async fn no_power_cut_loses_what_was_acknowledged() {
                 machine.cut();
                 continue;
             }
+
             machine.check(&node.client()).await;
             let mut writers = machine.load(&node.client(), round);
             machine.disk.cut_at_call(Some(machine.disk.calls() + 1 + rng.below(300)));
             println!("seed {seed} round {round}: {}", within("the failure", node.failed()).await);
             within("the writers' answers", async { while writers.join_next().await.is_some() {} }).await;
+
             let late = node.client().put(&anyone(), put("late", "v")).await.map(|_| ());
             assert_eq!(late, Err(Error::NotNow(NotNow::Stopped)));
+
             // The node's threads must have ended before the engine loses what it had not flushed.
             node.shutdown().await;
             machine.cut();
         }
+
         let node = machine.start().await.expect("the power is on");
         machine.check(&node.client()).await;
         written += machine.revision;
@@ -152,6 +157,7 @@ async fn a_first_start_that_was_cut_short_goes_on_at_another_address() {
         config
     };
     let mut cut_short = 0;
+
     for call in 1..60 {
         let machine = Machine::new(call);
         machine.disk.cut_at_call(Some(call));
@@ -159,6 +165,7 @@ async fn a_first_start_that_was_cut_short_goes_on_at_another_address() {
             Some(node) => node.shutdown().await,
             None => cut_short += 1,
         }
+
         machine.disk.cut_at_call(None);
         machine.cut();
         let node = machine.start_by(at("http://second:2380")).await;
@@ -183,6 +190,7 @@ async fn the_same_test_detects_a_disk_that_ignores_syncs() {
         node.shutdown().await;
         machine.disk.set_lying(false);
         machine.cut();
+
         match machine.start().await {
             // The log detected the loss.
             None => noticed += 1,
@@ -203,15 +211,18 @@ async fn a_failing_write_ends_the_node_at_once_and_nothing_is_acknowledged_after
     let mut stream = client.watch(&anyone()).await.expect("a stream");
     stream.create(WatchCreate::new(everything())).await.expect("asked");
     assert!(next(&mut stream).await.created);
+
     put_at(&client, "k", "before").await;
     machine.disk.fail_at_call(machine.disk.calls() + 1, Fault::Io);
     let begun = Instant::now();
     let failed = client.put(&anyone(), put("k", "after")).await;
     assert!(failed.is_err(), "{failed:?}");
+
     let why = node.failed().await;
     assert!(begun.elapsed() < promised(1), "{why} after {:?}", begun.elapsed());
     let read = client.range(&anyone(), get("k"), Default::default()).await.map(|_| ());
     assert_eq!(read, Err(Error::NotNow(NotNow::Stopped)));
+
     while let Some(response) = within("the end of the stream", stream.next()).await {
         let observed = response.expect("a response");
         assert!(observed.events.iter().all(|event| event.kv.value == "before"), "{observed:?}");

@@ -97,10 +97,12 @@ async fn errors_of(kind: StreamKind, ending: Ending) -> Vec<Error> {
         Ending::Authentication => enable_authentication(handle.client()).await,
         Ending::Shutdown | Ending::Drop | Ending::DiskFailure => {}
     }
+
     let items = match open(&handle, kind).await {
         Ok(items) => items,
         Err(refusal) => return vec![refusal],
     };
+
     match ending {
         Ending::Shutdown => node.shutdown().await,
         Ending::Drop => drop(node),

@@ -74,6 +74,7 @@ impl Run {
             }
             Ok(node) => self.write(node).await,
         };
+
         let expected = match self.fault {
             Fault::Io | Fault::ReadOnly => outcome != Outcome::Unnoticed,
             Fault::Short | Fault::Interrupted => outcome == Outcome::Unnoticed,
@@ -81,6 +82,7 @@ impl Run {
             // must work.
             Fault::Full | Fault::TooManyFiles => true,
         };
+
         assert!(expected, "{:?} at call {}: {outcome:?}", self.fault, self.call);
         self.comes_back().await;
         outcome
@@ -95,6 +97,7 @@ impl Run {
                 // The node zeroes the log ahead only while it is idle.
                 tokio::time::sleep(FILL_PAUSE * 2).await;
             }
+
             let begun = Instant::now();
             match client.put(&anyone(), put("k", &n.to_string())).await {
                 Ok(answer) => (self.acknowledged, self.revision) = (n, answer.header.revision),
@@ -111,6 +114,7 @@ impl Run {
                     return Outcome::Ended;
                 }
             }
+
             if n.is_multiple_of(150) {
                 // Compacts and flushes, so that the log is purged too. This may fail together with the node.
                 let _ = client.compact(&anyone(), self.revision, true).await;
@@ -141,11 +145,13 @@ async fn every_call_may_fail_in_six_ways() {
     let stride =
         std::env::var("BRAMBLE_FAULTS_STRIDE").map_or(STRIDE, |text| text.parse().expect("a number"));
     let runs = KINDS.into_iter().flat_map(|fault| (1..=CALLS).step_by(stride).map(move |call| (call, fault)));
+
     // Tests every one of the first calls, which create the directory and the log.
     let first = KINDS.into_iter().flat_map(|fault| (2..=40).map(move |call| (call, fault)));
     let mut runs = first.filter(|_| stride > 1).chain(runs);
     let mut lanes = tokio::task::JoinSet::new();
     let mut outcomes: BTreeMap<(String, Outcome), usize> = BTreeMap::new();
+
     loop {
         while lanes.len() < LANES
             && let Some((call, fault)) = runs.next()
@@ -156,6 +162,7 @@ async fn every_call_may_fail_in_six_ways() {
         let (fault, outcome) = done.expect("a run that went well");
         *outcomes.entry((format!("{fault:?}"), outcome)).or_default() += 1;
     }
+
     println!("{outcomes:#?}");
     let count =
         |fault: &str, outcome| outcomes.get(&(fault.to_owned(), outcome)).copied().unwrap_or_default();

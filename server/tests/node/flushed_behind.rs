@@ -24,6 +24,7 @@ async fn the_log_purges_what_the_engine_has_flushed_by_itself() {
     let builder = builder.storage(Arc::new(disk.clone()), engine.clone());
     let node = builder.build().await.expect("the node starts");
     node.ready(PATIENCE).await.expect("the node gets ready");
+
     let client = node.client();
     let value = "v".repeat(VALUE_BYTES);
     for number in 0..PUTS {

@@ -71,6 +71,7 @@ async fn positions(seed: u64, count: u64) {
         }
     })
     .await;
+
     let mut acknowledged = 0;
     for _ in 0..count {
         for _ in 0..1 + rng.below(30) {
@@ -78,11 +79,13 @@ async fn positions(seed: u64, count: u64) {
             put_at(&client, &key, &"w".repeat(rng.below(100_000) as usize)).await;
             acknowledged += 1;
         }
+
         let free_bytes = rng.below(RESERVE_BYTES);
         disk.set_free_bytes(free_bytes);
         until_refused(&client, &mut acknowledged).await;
         what_makes_room_goes_on(&client, lease, acknowledged).await;
         disk.set_free_bytes(RESERVE_BYTES * 2);
+
         let begun = Instant::now();
         while let Err(error) = client.put(&anyone(), put("back", "again")).await {
             assert_eq!(error, Refusal::NoSpace.into());
@@ -90,6 +93,7 @@ async fn positions(seed: u64, count: u64) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
+
     assert!(
         client
             .alarms(&anyone())
@@ -99,8 +103,10 @@ async fn positions(seed: u64, count: u64) {
             .iter()
             .all(|(_, kind)| *kind != AlarmKind::NoSpace)
     );
+
     let revision = client.header().revision;
     node.shutdown().await;
+
     // A start must not need free space.
     disk.set_free_bytes(0);
     engine.crash();

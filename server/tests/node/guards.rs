@@ -50,10 +50,12 @@ async fn a_lease_outlives_its_ttl_even_if_the_hosts_runtime_is_blocked() {
     let client = node.client();
     let lease = client.acquire_lease(SHORT - Duration::from_millis(900)).await.expect("granted");
     assert_eq!(lease.ttl(), SHORT);
+
     lease.put("here", "yes").await.expect("written");
     std::thread::sleep(SHORT * 2);
     assert!(!lease.is_lost() && lease.lost().now_or_never().is_none());
     assert_eq!(client.get("here").await.expect("read").expect("kept").lease, lease.id());
+
     lease.release().await.expect("released");
     assert_eq!(client.get("here").await, Ok(None));
     let too_long = client.acquire_lease(Duration::MAX).await;
@@ -84,6 +86,7 @@ fn guards_are_dropped_outside_async_code_and_after_shutdown() {
     let released = lock("released");
     let late = lock("late");
     drop(early);
+
     runtime.block_on(async {
         until_keys(&client, "early/", 0).await;
         let waits = tokio::spawn({
@@ -93,6 +96,7 @@ fn guards_are_dropped_outside_async_code_and_after_shutdown() {
         until_keys(&client, "late/", 2).await;
         node.shutdown().await;
         assert_eq!(outcome(waits).await.err(), Some(Error::from(NotNow::Stopped).into()));
+
         within("the loss", late.lost()).await;
         assert_eq!(released.release().await, Err(NotNow::Stopped.into()));
         // A guard does not keep the data directory open.
@@ -108,16 +112,19 @@ async fn a_lock_is_handed_on_in_order_with_rising_fencing_revisions() {
     let client = node.client();
     let first = client.acquire_lock("door", LONG).await.expect("locked");
     assert_eq!(*first.key(), format!("door/{:x}", first.lease().id().0));
+
     let second = waiter(&client, LONG);
     until_keys(&client, "door/", 2).await;
     let third = waiter(&client, LONG);
     until_keys(&client, "door/", 3).await;
     assert!(!second.is_finished() && holds(&client, first.fence()).await);
+
     let fence = first.fence();
     let revision = first.fencing_revision();
     drop(first);
     let second = outcome(second).await.expect("locked");
     assert!(second.fencing_revision() > revision && !holds(&client, fence).await && !third.is_finished());
+
     second.release().await.expect("released");
     outcome(third).await.expect("locked").release().await.expect("released");
     assert_eq!(client.leases(&anyone()).await.expect("listed").body, []);
@@ -136,6 +143,7 @@ async fn a_wait_that_is_cancelled_at_any_point_leaves_no_key() {
             assert!((&mut wait).now_or_never().is_none());
         }
     }
+
     assert!(timeout(Duration::from_millis(200), client.acquire_leadership("door", "v", LONG)).await.is_err());
     held.release().await.expect("released");
     within("the lock", client.acquire_lock("door", LONG))
@@ -171,6 +179,7 @@ async fn guards_and_clients_of_the_lock_service_exclude_each_other() {
         let client = client.clone();
         async move { client.lock(&anyone(), &Bytes::from("door"), LeaseId::NONE).await }
     });
+
     until_keys(&client, "door/", 2).await;
     assert!(!service.is_finished() && guard.lost().now_or_never().is_none());
     let unlock = async {
@@ -178,10 +187,12 @@ async fn guards_and_clients_of_the_lock_service_exclude_each_other() {
         client.unlock(&anyone(), guard.key()).await.expect("unlocked")
     };
     tokio::join!(within("the loss", guard.lost()), unlock);
+
     let key = outcome(service).await.expect("locked").body;
     let waits = waiter(&client, LONG);
     until_keys(&client, "door/", 2).await;
     assert!(!waits.is_finished());
+
     client.unlock(&anyone(), &key).await.expect("unlocked");
     drop(outcome(waits).await.expect("locked"));
     node.shutdown().await;
@@ -195,6 +206,7 @@ async fn observers_see_each_leader_whether_guard_or_client_of_the_election_servi
     let mut next_value =
         async || within("a leader", leaders.next()).await.expect("open").expect("observed").body.value;
     assert_eq!(client.get_leader("throne").await, Ok(None));
+
     let first = client.acquire_leadership("throne", "a", LONG).await.expect("elected");
     assert_eq!(next_value().await, "a");
     let second = tokio::spawn({
@@ -204,6 +216,7 @@ async fn observers_see_each_leader_whether_guard_or_client_of_the_election_servi
     until_keys(&client, "throne/", 2).await;
     first.proclaim("a2").await.expect("proclaimed");
     assert_eq!(next_value().await, "a2");
+
     let leader = client.get_leader("throne").await.expect("read").expect("a leader");
     assert_eq!((&leader.key, leader.create_revision), (first.key(), first.fencing_revision()));
     client.lease_revoke(&anyone(), first.lease().id()).await.expect("revoked");
@@ -223,9 +236,11 @@ async fn a_waiter_survives_the_raft_leader_and_a_holder_without_quorum_loses_the
         machines[1].start(),
         machines[2].start()
     )));
+
     for node in &nodes {
         node.ready(PATIENCE).await.expect("a leader is found");
     }
+
     let raft_leader = nodes[0].client().status(&anyone()).await.expect("answered").body.leader;
     let at = nodes.iter().position(|node| node.ids().member == raft_leader).expect("the leader");
     let doomed = nodes.remove(at);
@@ -235,6 +250,7 @@ async fn a_waiter_survives_the_raft_leader_and_a_holder_without_quorum_loses_the
     until_keys(&client, "door/", 2).await;
     drop(doomed);
     assert!(first.lease().is_lost());
+
     let second = outcome(waits).await.expect("locked after the first lease expired");
     assert!(second.fencing_revision() > first.fencing_revision());
     drop(nodes.pop());

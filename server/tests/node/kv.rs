@@ -17,15 +17,18 @@ async fn a_put_is_read_until_it_is_deleted() {
     assert_eq!(put_at(&client, "a", "1").await, 2);
     assert_eq!(put_at(&client, "a", "2").await, 3);
     assert_eq!(value_of(&client, "a").await.as_deref(), Some("2"));
+
     let old = RangeRequest { revision: 2, ..get("a") };
     let answer = client.range(&anyone(), old, Consistency::Serializable).await.expect("history is there");
     assert_eq!(answer.body.kvs[0].value, "1");
     assert_eq!(answer.header.revision, 3);
+
     let delete = DeleteRequest { range: KeyRange::prefix("a"), prev_kv: true };
     let answer = client.delete(&anyone(), delete).await.expect("the delete is answered");
     assert_eq!((answer.header.revision, answer.body.deleted), (4, 1));
     assert_eq!(answer.body.prev_kvs[0].value, "2");
     assert_eq!(value_of(&client, "a").await, None);
+
     let header = client.header();
     assert_eq!((header.member_id, header.cluster_id), (node.ids().member, node.ids().cluster));
     assert!(header.raft_term >= 1);
@@ -46,15 +49,18 @@ async fn a_transaction_takes_one_branch_and_a_read_only_one_writes_nothing() {
         success: vec![Op::Put(put("k", value)), Op::Range(get("k"))],
         failure: vec![Op::Range(get("k"))],
     };
+
     let first = client.txn(&anyone(), create("one"), Consistency::Linearizable).await.expect("answered");
     assert!(first.body.succeeded);
     assert_eq!(first.header.revision, 2);
     let second = client.txn(&anyone(), create("two"), Consistency::Linearizable).await.expect("answered");
     assert!(!second.body.succeeded);
+
     match &second.body.replies[..] {
         [OpReply::Range(range)] => assert_eq!(range.kvs[0].value, "one"),
         other => panic!("one range was asked for, not {other:?}"),
     }
+
     let entries = node.log_use().entries;
     let read = TxnRequest { success: vec![Op::Range(get("k"))], ..TxnRequest::default() };
     client.txn(&anyone(), read, Consistency::Linearizable).await.expect("answered");
@@ -69,10 +75,12 @@ async fn invalid_requests_are_refused_and_write_nothing() {
     let client = node.client();
     let empty = client.put(&anyone(), put("", "v")).await;
     assert_eq!(empty.map(|_| ()), Err(Error::Invalid(Invalid::EmptyKey)));
+
     let large = "v".repeat(1_572_864);
     assert_eq!(client.put(&anyone(), put("k", &large)).await.map(|_| ()), Err(NotNow::TooLarge.into()));
     let fits = "v".repeat(1_572_864 - 200);
     client.put(&anyone(), put("k", &fits)).await.expect("just fits");
+
     let future = RangeRequest { revision: 9, ..get("k") };
     let refused = client.range(&anyone(), future, Consistency::Linearizable).await.map(|_| ());
     assert_eq!(refused, Err(Refusal::Future { wanted: 9, current: 2 }.into()));

@@ -24,20 +24,24 @@ async fn a_lease_ends_on_time_and_its_keys_go_at_one_revision() {
     let granted = client.lease_grant(&anyone(), LeaseId::NONE, 1).await.expect("granted").body;
     assert!(granted.id.0 > 0);
     assert_eq!(granted.ttl_s, 2);
+
     for key in ["c", "a", "b"] {
         hang(&client, key, granted.id).await;
     }
+
     let left = client.lease_time_to_live(&anyone(), granted.id, true).await.expect("answered").body;
     assert_eq!((left.granted_ttl_s, left.keys.len()), (2, 3));
     assert!((0..=2).contains(&left.ttl_s));
     let mut stream = client.watch(&anyone()).await.expect("a stream");
     stream.create(WatchCreate::new(everything())).await.expect("asked");
     assert!(next(&mut stream).await.created);
+
     let begun = Instant::now();
     clock.run();
     let gone = next(&mut stream).await;
     let took = begun.elapsed();
     assert!((Duration::from_secs(2)..promised(4)).contains(&took), "{took:?}");
+
     let keys: Vec<_> = gone.events.iter().map(|event| (event.kind, event.kv.key.clone())).collect();
     assert_eq!(keys, ["a", "b", "c"].map(|key| (EventKind::Delete, key.into())));
     assert_eq!(client.lease_keep_alive(&anyone(), granted.id).await.expect("answered").body, 0);
@@ -54,10 +58,12 @@ async fn renewed_leases_stay_and_revoked_ones_go() {
     for id in [5, -7] {
         client.lease_grant(&anyone(), LeaseId(id), 2).await.expect("granted");
     }
+
     let taken = client.lease_grant(&anyone(), LeaseId(5), 2).await.map(|_| ());
     assert_eq!(taken, Err(Refusal::LeaseExists.into()));
     let long = client.lease_grant(&anyone(), LeaseId(6), 9_000_000_001).await.map(|_| ());
     assert_eq!(long, Err(Error::Invalid(Invalid::TtlTooLarge { ttl_s: 9_000_000_001 })));
+
     hang(&client, "renewed", LeaseId(5)).await;
     hang(&client, "forgotten", LeaseId(-7)).await;
     let begun = Instant::now();
@@ -67,10 +73,12 @@ async fn renewed_leases_stay_and_revoked_ones_go() {
         clock.forward(Duration::from_millis(100));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     assert!(value_of(&client, "renewed").await.is_some());
     assert_eq!(client.leases(&anyone()).await.expect("answered").body, [LeaseId(5)]);
     client.lease_revoke(&anyone(), LeaseId(5)).await.expect("revoked");
     assert!(value_of(&client, "renewed").await.is_none());
+
     let again = client.lease_revoke(&anyone(), LeaseId(5)).await.map(|_| ());
     assert_eq!(again, Err(Refusal::LeaseNotFound.into()));
     node.shutdown().await;
@@ -83,10 +91,12 @@ async fn a_restart_only_lengthens_leases() {
     let id = node.client().lease_grant(&anyone(), LeaseId::NONE, 3).await.expect("granted").body.id;
     hang(&node.client(), "k", id).await;
     node.shutdown().await;
+
     let (node, clock) = by_hand(dir.path(), false).await;
     let client = node.client();
     let left = client.lease_time_to_live(&anyone(), id, true).await.expect("answered").body;
     assert_eq!((left.granted_ttl_s, left.keys.len()), (3, 1));
+
     let begun = Instant::now();
     clock.run();
     while value_of(&client, "k").await.is_some() {
@@ -103,6 +113,7 @@ async fn many_leases_end_together() {
     let (node, clock) = by_hand(dir.path(), false).await;
     let client = Arc::new(node.client());
     let mut grants = tokio::task::JoinSet::new();
+
     for n in 0..300 {
         let client = client.clone();
         grants.spawn(async move {
@@ -110,6 +121,7 @@ async fn many_leases_end_together() {
             hang(&client, &format!("k{n}"), id).await;
         });
     }
+
     grants.join_all().await;
     clock.run();
     let begun = Instant::now();
@@ -117,6 +129,7 @@ async fn many_leases_end_together() {
         assert!(begun.elapsed() < PATIENCE, "leases are left over");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     let all = bramble_store::types::RangeRequest::new(everything());
     assert_eq!(client.range(&anyone(), all, Default::default()).await.expect("answered").body.count, 0);
     node.shutdown().await;
@@ -205,12 +218,14 @@ async fn a_checkpoint_outlives_a_restart_and_a_renewal_takes_it_back() {
     for id in [idle, busy] {
         node.client().lease_grant(&anyone(), id, 1000).await.expect("granted");
     }
+
     clock.forward(Duration::from_secs(290));
     let before = applied(&node).await + until_looked(&node, &clock).await;
     assert_eq!(applied(&node).await, before, "nothing is due before 300 s");
     clock.forward(Duration::from_secs(110) - LOOKED);
     until_applied_more(&node, before).await;
     assert_eq!(applied(&node).await, before + 1, "both in one command");
+
     // The answer comes only after the checkpoint was removed, so a crash cannot shorten the lease.
     assert_eq!(node.client().lease_keep_alive(&anyone(), busy).await.expect("renewed").body, 1000);
     assert_eq!(applied(&node).await, before + 2);
@@ -293,6 +308,7 @@ async fn the_end_of_a_lease_without_keys_goes_with_a_write() {
     let client = node.client();
     let entries = "bramble_log_entries_total ";
     let flushes = "bramble_flushes_total{cause=\"log\"} ";
+
     for round in 1.. {
         let mut last = Instant::now();
         client.lease_grant(&anyone(), LeaseId(round), 2).await.expect("granted");
@@ -300,6 +316,7 @@ async fn the_end_of_a_lease_without_keys_goes_with_a_write() {
         let begun = Instant::now();
         let mut puts = 0;
         let mut longest = Duration::ZERO;
+
         while !client.leases(&anyone()).await.expect("answered").body.is_empty() {
             assert!(begun.elapsed() < PATIENCE, "it does not end");
             hang(&client, "k", LeaseId::NONE).await;
@@ -307,6 +324,7 @@ async fn the_end_of_a_lease_without_keys_goes_with_a_write() {
             tokio::time::sleep(Duration::from_millis(50)).await;
             longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
         }
+
         longest = longest.max(last.elapsed());
         // If the machine stalled, the end has waited long enough and was written by itself.
         if longest < Duration::from_millis(500) {
@@ -327,19 +345,23 @@ async fn leases_that_end_together_are_written_together() {
     let caller = anyone();
     let grants = (0..LEASES).map(|_| client.lease_grant(&caller, LeaseId::NONE, 2));
     futures_util::future::try_join_all(grants).await.expect("granted");
+
     let entries = "bramble_log_entries_total ";
     let flushes = "bramble_flushes_total{cause=\"log\"} ";
     let before = (counted(&node, entries), counted(&node, flushes));
     clock.run();
+
     let begun = Instant::now();
     while !client.leases(&anyone()).await.expect("answered").body.is_empty() {
         assert!(begun.elapsed() < PATIENCE, "they do not end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     let entries = counted(&node, entries) - before.0;
     let flushes = counted(&node, flushes) - before.1;
     println!("{entries} entries in {flushes} flushes");
     assert_eq!(entries, LEASES);
+
     // The log may begin to write before all revokes are proposed.
     assert!(flushes <= 4, "{entries} revokes were written in {flushes} flushes");
     node.shutdown().await;

@@ -11,6 +11,7 @@ async fn callers_share_flushes_and_each_gets_its_own_answer() {
     let before = node.log_use();
     let begun = std::time::Instant::now();
     let mut callers = tokio::task::JoinSet::new();
+
     for caller in 0..64 {
         let client = client.clone();
         callers.spawn(async move {
@@ -24,11 +25,13 @@ async fn callers_share_flushes_and_each_gets_its_own_answer() {
             revisions
         });
     }
+
     let mut revisions = Vec::new();
     for own in callers.join_all().await {
         assert!(own.windows(2).all(|pair| pair[0] < pair[1]));
         revisions.extend(own);
     }
+
     let took = begun.elapsed();
     revisions.sort_unstable();
     assert_eq!(revisions, (2..6402).collect::<Vec<i64>>());
@@ -45,6 +48,7 @@ async fn a_caller_that_gives_up_harms_no_other() {
     let node = start(dir.path()).await;
     let client = Arc::new(node.client());
     let mut left = Vec::new();
+
     for n in 0..500 {
         let client = client.clone();
         let mut task = tokio::spawn(async move { put_at(&client, "k", &n.to_string()).await });
@@ -55,6 +59,7 @@ async fn a_caller_that_gives_up_harms_no_other() {
         }
         left.push(task);
     }
+
     // A task that has not had its turn yet would put after the last put.
     within("the tasks end", futures_util::future::join_all(left)).await;
     let last = put_at(&client, "k", "last").await;

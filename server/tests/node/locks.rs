@@ -66,16 +66,19 @@ async fn a_lock_is_held_by_one_and_handed_on_in_turn() {
     let key = locked(&client, first).await;
     assert_eq!(key, format!("door/{:x}", first.0));
     assert_eq!(locked(&client, first).await, key, "the same lease again answers at once");
+
     let waits = waiter(&client, second);
     until_keys(&client, "door/", 2).await;
     let waits_too = waiter(&client, third);
     until_keys(&client, "door/", 3).await;
     assert!(!waits.is_finished() && !waits_too.is_finished());
+
     client.unlock(&anyone(), &key).await.expect("unlocked");
     let key = ended(waits).await.expect("locked");
     assert_eq!(key, format!("door/{:x}", second.0));
     until_keys(&client, "door/", 2).await;
     assert!(!waits_too.is_finished(), "the third waits for the second");
+
     client.unlock(&anyone(), &key).await.expect("unlocked");
     let key = ended(waits_too).await.expect("locked");
     for _ in 0..2 {
@@ -91,6 +94,7 @@ async fn two_competitors_never_hold_a_lock_together() {
     let node = start(dir.path()).await;
     let inside = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let mut turns = tokio::task::JoinSet::new();
+
     for _ in 0..2 {
         let client = node.client();
         let inside = inside.clone();
@@ -104,6 +108,7 @@ async fn two_competitors_never_hold_a_lock_together() {
             }
         });
     }
+
     within("forty turns each", turns.join_all()).await;
     assert!(keys(&node.client(), "door/").await.is_empty());
     node.shutdown().await;
@@ -181,6 +186,7 @@ async fn an_election_has_one_leader_whose_values_are_observed() {
     let name = Bytes::from_static(b"throne");
     let nobody = client.leader(&anyone(), &name).await.map(|_| ());
     assert_eq!(nobody, Err(ContestError::NoLeader));
+
     let mut observed = client.observe(&anyone(), &name);
     let mut seen = async || {
         let leader = within("a leader", observed.next()).await.expect("goes on").expect("no error");
@@ -192,6 +198,7 @@ async fn an_election_has_one_leader_whose_values_are_observed() {
     let leads = ended(campaigner(&client, first, "one")).await.expect("won");
     assert_eq!((leads.key.as_ref(), leads.lease), (format!("throne/{:x}", first.0).as_bytes(), first));
     assert_eq!(seen().await, "one");
+
     let waits = campaigner(&client, second, "two");
     until_keys(&client, "throne/", 2).await;
     let found = client.leader(&anyone(), &name).await.expect("a leader").body;
@@ -248,6 +255,7 @@ async fn compactions_do_not_disturb_waiting_clients() {
     let holder = locked(&client, lease(&client, 60).await).await;
     let waits = waiter(&client, lease(&client, 60).await);
     until_keys(&client, "door/", 2).await;
+
     let newest = put_at(&client, "other", "v").await;
     client.compact(&anyone(), newest, true).await.expect("compacted");
     client.unlock(&anyone(), &holder).await.expect("unlocked");
@@ -268,6 +276,7 @@ async fn observing_many_leaders_takes_no_more_memory_than_one() {
     let used = || [Kind::AnswerBytes, Kind::Watches].map(|kind| budget.usage(kind).used);
     let value = "v".repeat(10_000);
     let mut most = [0, 0];
+
     for round in 0..20 {
         let leads = ended(campaigner(&client, lease(&client, 60).await, &format!("{round}{value}")))
             .await
@@ -277,6 +286,7 @@ async fn observing_many_leaders_takes_no_more_memory_than_one() {
         most = [0, 1].map(|n| most[n].max(used()[n]));
         client.resign(&anyone(), &leads).await.expect("resigned");
     }
+
     assert!((1..100_000).contains(&most[0]) && (1..4).contains(&most[1]), "{most:?}");
     drop((observed, counted));
     let begun = Instant::now();
@@ -305,12 +315,14 @@ async fn waiting_clients_take_no_memory() {
         let client = client.clone();
         async move { client.campaign(&counted, &name, own, "mine".into()).await }
     });
+
     until_keys(&client, "throne/", 2).await;
     let begun = Instant::now();
     while budget.usage(Kind::Watches).used == 0 {
         assert!(begun.elapsed() < PATIENCE, "it does not watch");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+
     let used = budget.usage(Kind::AnswerBytes).used;
     assert!(used < value.len(), "{used} B");
     client.resign(&anyone(), &leads).await.expect("resigned");

@@ -20,6 +20,7 @@ fn earlier_names_are_those_of_the_same_types() {
         (TypeId::of::<media::Source>(), TypeId::of::<media::MediaSource>()),
         (TypeId::of::<repair::Source>(), TypeId::of::<repair::RepairSource>()),
     ];
+
     for (earlier, now) in pairs {
         assert_eq!(earlier, now);
     }

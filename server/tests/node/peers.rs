@@ -39,6 +39,7 @@ async fn a_write_for_another_term_is_not_made() {
     let ear = Arc::new(RecordingNet::default());
     let node = builder(dir.path()).net(ear.clone()).build().await.expect("the node starts");
     node.ready(PATIENCE).await.expect("it leads");
+
     let ids = node.ids();
     let term = put_and_term(&node).await;
     let inbox = ear.0.lock().expect("no panic").clone().expect("it listens");

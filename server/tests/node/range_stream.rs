@@ -96,6 +96,7 @@ async fn a_streamed_range_is_the_range() {
     for _ in 0..1500 {
         random.write(&client).await;
     }
+
     let mut chunks = Vec::new();
     for _ in 0..150 {
         let request = random.range(client.header().revision);
@@ -104,12 +105,14 @@ async fn a_streamed_range_is_the_range() {
             client.range_stream(&anyone(), request.clone(), Default::default()).await.expect("a stream");
         let (sizes, kvs, end) = read_all(stream, async || random.write(&client).await).await;
         assert_eq!(kvs, whole.body.kvs, "{request:?}");
+
         let expected =
             RangeEndOfStream { header: whole.header, more: whole.body.more, count: whole.body.count };
         assert_eq!(end, expected, "{request:?}");
         assert!(sizes[0] <= 10, "{sizes:?}");
         chunks.extend(sizes);
     }
+
     let largest = chunks.iter().max();
     assert!(chunks.len() > 300 && largest.is_some_and(|keys| *keys >= 80), "{chunks:?}");
     node.shutdown().await;
@@ -123,10 +126,12 @@ async fn chunks_double_while_they_are_small() {
     for n in 0..200 {
         put_at(&client, &format!("k{n:03}"), "v").await;
     }
+
     let all = RangeRequest::new(everything());
     let stream = client.range_stream(&anyone(), all, Consistency::Serializable).await.expect("a stream");
     let (sizes, ..) = read_all(stream, async || {}).await;
     assert_eq!(sizes, [10, 20, 40, 80, 50]);
+
     let limited = RangeRequest { limit: 25, ..RangeRequest::new(everything()) };
     let stream = client.range_stream(&anyone(), limited, Consistency::Linearizable).await.expect("a stream");
     let (sizes, _, end) = read_all(stream, async || {}).await;
@@ -142,11 +147,13 @@ async fn compaction_passes_a_stream_that_stalls() {
     for n in 0..30 {
         put_at(&client, &format!("k{n:03}"), "v").await;
     }
+
     let all = RangeRequest::new(everything());
     let mut stream = client.range_stream(&anyone(), all.clone(), Default::default()).await.expect("a stream");
     let pinned = client.header().revision;
     let first = stream.next().await.expect("a chunk").expect("no error");
     assert_eq!((first.kvs.len(), first.end), (10, None));
+
     let newest = put_at(&client, "k999", "v").await;
     client.compact(&anyone(), newest, false).await.expect("compacted");
     let compacted = Refusal::Compacted { wanted: pinned, compacted: newest };
@@ -165,6 +172,7 @@ async fn a_chunk_of_large_records_is_one_record_too_long_at_most() {
         let bytes = if n < 70 { 10 } else { 15_000 };
         put_at(&client, &format!("k{n:03}"), &"v".repeat(bytes)).await;
     }
+
     let all = RangeRequest::new(everything());
     let stream = client.range_stream(&anyone(), all, Consistency::Linearizable).await.expect("a stream");
     let (sizes, kvs, end) = read_all(stream, async || {}).await;
@@ -186,6 +194,7 @@ async fn compaction_passes_a_stream_that_has_not_begun() {
     let newest = put_at(&client, "k", "w").await;
     let whole = in_time.next().await.expect("a chunk").expect("no error");
     assert_eq!(whole.kvs[0].value, "v", "the revision is the one of the opening");
+
     client.compact(&anyone(), newest, false).await.expect("compacted");
     let compacted = Refusal::Compacted { wanted: pinned, compacted: newest };
     assert_eq!(late.next().await, Some(Err(compacted.into())));
@@ -201,6 +210,7 @@ async fn requests_that_cannot_be_streamed_are_refused() {
         let stream = client.range_stream(&anyone(), request, Default::default()).await;
         stream.map(|_| ()).expect_err("a refusal")
     };
+
     let all = || RangeRequest::new(everything());
     let filter = RevisionFilter { min_mod: 1, ..RevisionFilter::default() };
     let sorted: Error = Invalid::SortedPages.into();
@@ -208,6 +218,7 @@ async fn requests_that_cannot_be_streamed_are_refused() {
     assert_eq!(asked(RangeRequest { order: SortOrder::Descend, filter, ..all() }).await, sorted);
     assert_eq!(asked(RangeRequest { target: SortTarget::Mod, ..all() }).await, sorted);
     assert_eq!(asked(RangeRequest { filter, ..all() }).await, Invalid::FilteredPages.into());
+
     let later = RangeRequest { revision: 9, ..all() };
     let mut stream = client.range_stream(&anyone(), later, Default::default()).await.expect("a stream");
     let future = Refusal::Future { wanted: 9, current: 1 };

@@ -79,13 +79,16 @@ async fn damage_in_a_table_is_found_though_the_row_is_cached() {
     for n in 0..300 {
         put_at(&client, &format!("key{n}"), &word(n)).await;
     }
+
     client.defragment(&anyone()).await.expect("flushed");
     drop(client);
     node.shutdown().await;
+
     // Defragmentation would delay the next pass; a restart does not.
     let node = scrubbing(dir.path()).await;
     assert!(value_of(&node.client(), "key20").await.is_some(), "and cached");
     one_pass(&node).await;
+
     let file = flip(&dir.path().join("engine"), &word(20));
     assert!(file.extension().is_some_and(|end| end == "sst"), "{}", file.display());
     ends_naming(&node, &file).await;
@@ -97,11 +100,13 @@ async fn other_work_continues_meanwhile() {
     // A process that was killed left this.
     std::fs::create_dir(dir.path().join("engine.scrub")).expect("a directory");
     std::fs::write(dir.path().join("FORMAT"), "bramble data 1\n").expect("a file");
+
     let node = scrubbing(dir.path()).await;
     let client = node.client();
     let passes = metric(&node, "bramble_scrubs_total").expect("a counter");
     let begun = std::time::Instant::now();
     let mut revision = 0;
+
     while begun.elapsed() < Duration::from_secs(3) || metric(&node, "bramble_scrubs_total") <= Some(passes) {
         assert!(begun.elapsed() < PATIENCE, "it never came to its turn");
         revision = put_at(&client, &format!("key{}", revision % 50), &"v".repeat(3000)).await;
@@ -109,6 +114,7 @@ async fn other_work_continues_meanwhile() {
             client.compact(&anyone(), revision - 1, true).await.expect("compacted");
         }
     }
+
     // A pass keeps all tables open, so it must stop for a request that needs their space.
     within("a pass under way", async {
         while metric(&node, "bramble_scrub_inflight") != Some(1.0) {
@@ -116,6 +122,7 @@ async fn other_work_continues_meanwhile() {
         }
     })
     .await;
+
     client.defragment(&anyone()).await.expect("defragmented");
     assert_eq!(metric(&node, "bramble_scrub_inflight"), Some(0.0));
     node.shutdown().await;

@@ -118,12 +118,14 @@ async fn refused_are_those_that_take_space(client: &Client) {
     assert_eq!(too_large, Err(NotNow::TooLarge.into()), "an error that will remain comes first");
     let grant = client.lease_grant(&anyone(), LeaseId::NONE, 60).await;
     assert_eq!(grant.map(drop), Err(no_space()));
+
     let nested = TxnRequest { success: vec![Op::Put(put("k", "v"))], ..TxnRequest::default() };
     let compare = Compare {
         range: KeyRange::single("kept"),
         target: CompareTarget::Version(7),
         result: CompareResult::Equal,
     };
+
     // The branch that would run puts nothing.
     let txn = TxnRequest { compare: vec![compare], success: vec![Op::Txn(nested)], failure: vec![] };
     assert_eq!(client.txn(&anyone(), txn, Default::default()).await.map(drop), Err(no_space()));
@@ -149,10 +151,12 @@ async fn a_requested_alarm_stays() {
     let raised = client.change_alarm(&anyone(), Some(raise)).await.expect("raised").body;
     assert_eq!(raised, [(member, AlarmKind::NoSpace)]);
     assert_eq!(client.put(&anyone(), put("k", "v")).await.map(drop), Err(no_space()));
+
     // This would clear the quota's own alarm: history is compacted, and the node checks its size.
     client.compact(&anyone(), 1, true).await.expect("compacted");
     let cleared = tokio::time::timeout(THREE_LOOKS, until_raised(&client, false)).await;
     assert!(cleared.is_err(), "no client has deactivated it");
+
     let caller = anyone();
     let other = AlarmChange::Deactivate { member: 0, kind: AlarmKind::NoSpace };
     assert_eq!(
@@ -160,6 +164,7 @@ async fn a_requested_alarm_stays() {
         [],
         "there is no member 0"
     );
+
     let this = AlarmChange::Deactivate { member, kind: AlarmKind::NoSpace };
     assert_eq!(client.change_alarm(&caller, Some(this)).await.expect("answered").body, raised);
     put_at(&client, "k", "v").await;
@@ -173,6 +178,7 @@ async fn corruption_stops_writes_of_every_kind() {
     let client = node.client();
     let member = node.ids().member;
     put_at(&client, "k", "v").await;
+
     let raise = AlarmChange::Activate { member, kind: AlarmKind::Corrupt };
     client.change_alarm(&anyone(), Some(raise)).await.expect("raised");
     let corrupt = || Err(Error::Refused(Refusal::Corrupt));
@@ -227,11 +233,13 @@ async fn defragmenting_gives_the_disk_back_while_the_node_serves() {
     for n in 0..400 {
         fill_one(&client, n).await.expect("put");
     }
+
     // A physical compaction flushes, so that the deleted data are in files, not in memory.
     client.compact(&anyone(), 2, true).await.expect("compacted");
     let all = DeleteRequest { range: KeyRange::prefix("fill/"), prev_kv: false };
     let deleted = client.delete(&anyone(), all).await.expect("deleted").header.revision;
     let kept = put_at(&client, "kept", "v").await;
+
     // Measured before the compaction, because the engine may begin to free the space by itself.
     let before = folders(dir.path());
     client.compact(&anyone(), deleted, true).await.expect("compacted");
@@ -245,17 +253,20 @@ async fn defragmenting_gives_the_disk_back_while_the_node_serves() {
             }
         })
     };
+
     // Three simultaneous requests share the work.
     let caller = anyone();
     let asked = [client.defragment(&caller), client.defragment(&caller), client.defragment(&caller)];
     for done in within("defragmenting", futures_util::future::join_all(asked)).await {
         done.expect("defragmented");
     }
+
     served.await.expect("no panic");
     let after = folders(dir.path());
     println!("{before:?} → {after:?}, log {ring:?} → {:?}", node.log_use());
     let names = |folders: &[(String, u64)]| folders.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
     assert_eq!(names(&before), names(&after));
+
     let shrunk: Vec<_> = before.iter().zip(&after).filter(|(before, after)| after.1 < before.1 / 4).collect();
     assert_eq!(shrunk.len(), 1, "the engine, and nothing but the engine: {before:?} → {after:?}");
     assert!(shrunk[0].0.1 > 20 << 20, "there was space to free: {before:?}");

@@ -31,6 +31,7 @@ async fn a_restart_keeps_everything() {
     for n in 0..300 {
         put_at(&node.client(), &format!("k{n:03}"), &n.to_string()).await;
     }
+
     let hash = node.client().hash_kv(&anyone(), 0).await.expect("hashed").body;
     node.shutdown().await;
     for round in 0..3 {
@@ -38,6 +39,7 @@ async fn a_restart_keeps_everything() {
         assert_eq!(node.ids(), ids);
         assert!(node.client().header().raft_term > term, "round {round}");
         assert_eq!(node.client().hash_kv(&anyone(), 0).await.expect("hashed").body, hash);
+
         let all = RangeRequest::new(everything());
         let answer = node.client().range(&anyone(), all, Consistency::Serializable).await.expect("answered");
         assert_eq!((answer.body.count, answer.header.revision), (300, 301));
@@ -58,6 +60,7 @@ async fn a_node_that_was_dropped_lost_nothing_it_had_acknowledged() {
         for n in 0..100 {
             last = put_at(&node.client(), &format!("k{n}"), &round.to_string()).await;
         }
+
         // A client that still exists does not keep the engine open.
         let client = node.client();
         drop(node);
@@ -74,15 +77,18 @@ async fn a_flush_purges_the_log_and_the_rest_is_replayed() {
     let node = start(dir.path()).await;
     let client = Arc::new(node.client());
     let value = "v".repeat(256 << 10);
+
     // 100 MB through a ring of 64 MB.
     for n in 0..400 {
         within("a put", client.put(&anyone(), put(&format!("k{}", n % 20), &value))).await.expect("answered");
     }
+
     let begun = Instant::now();
     while node.log_use().used_bytes >= 64 << 20 {
         assert!(begun.elapsed() < PATIENCE, "{} bytes of the log are in use", node.log_use().used_bytes);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     let hash = client.hash_kv(&anyone(), 0).await.expect("hashed").body;
     assert_eq!(hash.hash_revision, 401);
     node.shutdown().await;
@@ -115,6 +121,7 @@ async fn a_port_in_use_is_refused_with_its_address() {
         Err(error @ StartError::Listen(_)) => assert!(error.to_string().contains(&addr), "{error}"),
         other => panic!("a second listener on {addr}: {other:?}"),
     }
+
     node.ready(Duration::from_secs(10)).await.expect("the first one serves");
     let members = node.client().members(&anyone(), Consistency::Linearizable).await.expect("answered").body;
     assert_eq!(members[0].client_urls, [format!("http://{addr}")]);
@@ -132,6 +139,7 @@ async fn long_reads_end_with_the_node() {
         let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
         client.txn(&anyone(), txn, Consistency::Linearizable).await.expect("put");
     }
+
     let mut reads = tokio::task::JoinSet::new();
     for n in 0..400 {
         let client = client.clone();
@@ -143,8 +151,10 @@ async fn long_reads_end_with_the_node() {
             }
         });
     }
+
     within("the first answer", reads.join_next()).await.expect("one").expect("no panic").expect("answered");
     within("stopping", node.shutdown()).await;
+
     // Clients without an answer get an error, and their requests leave nothing behind.
     let node = start(dir.path()).await;
     let mut stopped = 0;

@@ -147,6 +147,7 @@ async fn an_idle_node_writes_nothing_for_its_account() {
     let clock = Arc::new(ManualClock::default());
     let node = ready(simulated(&disk, &engine), &clock).await;
     put_pods(&node).await;
+
     // The node fills the second half of the ring while it is idle.
     let filled = || disk.files().iter().filter(|(_, bytes)| *bytes >= 1 << 20).count() == 2;
     within("the ring", async {
@@ -155,6 +156,7 @@ async fn an_idle_node_writes_nothing_for_its_account() {
         }
     })
     .await;
+
     let before = disk.counts();
     for _ in 0..40 {
         clock.forward(86_400);
@@ -162,6 +164,7 @@ async fn an_idle_node_writes_nothing_for_its_account() {
         assert!(wear(&node).is_object() && node.metrics_text().contains("bramble_wear_"));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     assert_eq!(disk.counts(), before);
     node.shutdown().await;
     let stopped = disk.counts();
@@ -195,9 +198,11 @@ async fn the_lifetime_estimate_of_a_device_says_if_it_is_a_guess() {
         let builder = Node::builder().config(config).data_dir(dir.path().join("data")).in_process_only();
         builder.device_folder(folder.clone())
     };
+
     let node = ready(start(config.clone()), &clock).await;
     let bytes = put_pods(&node).await;
     assert!(wear(&node)["projected_life"].is_null(), "the estimate needs some time");
+
     // 2 GB on one day, which is more than the node itself writes.
     device(dir.path(), 2_000_000_000 / 512);
     clock.forward(86_400);
@@ -206,6 +211,7 @@ async fn the_lifetime_estimate_of_a_device_says_if_it_is_a_guess() {
         let value = value.as_f64().unwrap_or_else(|| panic!("{wanted}: {json:#}"));
         assert!((value / wanted - 1.0).abs() < 1e-3, "{value}, and not {wanted}: {json:#}");
     };
+
     let today = &json["windows"]["today"];
     // From the same answer, because the node may still write zeros ahead of its log.
     let counted = |name: &str| today[name].as_f64().expect("a number");
@@ -215,12 +221,14 @@ async fn the_lifetime_estimate_of_a_device_says_if_it_is_a_guess() {
         (&all["device_bytes"], &today["running_seconds"]),
         (&2_000_000_000_u64.into(), &86_400.into())
     );
+
     // Only the total has the log's preallocation.
     assert!(zeros >= 1e6 && counted("own_bytes") < 1e6, "{json:#}");
     close(&all["own_bytes"], counted("own_bytes") + zeros);
     close(&today["device_bytes"], 2e9 - zeros);
     close(&today["write_amplification"]["device"], (2e9 - zeros) / bytes as f64);
     assert_eq!(all["write_amplification"], today["write_amplification"]);
+
     close(&today["write_amplification"]["own"], counted("own_bytes") / bytes as f64);
     close(&today["flushes_per_write"], counted("flushes") / 20.0);
     assert_eq!(json["endurance"]["bytes"], 32_000_000_000_u64 * 300);
@@ -228,10 +236,12 @@ async fn the_lifetime_estimate_of_a_device_says_if_it_is_a_guess() {
         (&json["endurance"]["estimate"], &json["projected_life"]["estimate"]),
         (&true.into(), &true.into())
     );
+
     assert!(
         json["endurance"]["basis"].as_str().is_some_and(|basis| basis.starts_with("estimate")),
         "{json:#}"
     );
+
     close(&json["projected_life"]["years"], 32e9 * 300.0 / (2e9 - zeros) / 365.25);
     assert_eq!(json["device"]["name"], "mmcblk7");
     let emmc = &json["emmc"];
@@ -239,11 +249,13 @@ async fn the_lifetime_estimate_of_a_device_says_if_it_is_a_guess() {
         (&emmc["life_time_a"], &emmc["life_time_b"], &emmc["pre_eol"]),
         (&1.into(), &2.into(), &1.into())
     );
+
     assert!(
         json["flush_latency"]["count"].as_u64() >= Some(20) && json["flush_latency"]["p99_seconds"].is_f64()
     );
     let text = node.metrics_text();
     assert!(text.contains("bramble_wear_device_bytes{days=\"30\"} 19"), "{text}");
+
     for line in [
         "bramble_wear_endurance_bytes{source=\"estimate\"} 9600000000000",
         "bramble_wear_emmc_life_tenths{memory=\"b\"} 2",

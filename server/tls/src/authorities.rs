@@ -85,6 +85,7 @@ impl Revoked {
             revoked.extend(numbers.into_iter().map(|number| (issuer.clone(), number)));
             lists += 1;
         }
+
         match lists {
             0 => Err("no revocation list found (expected PEM or DER)".to_owned()),
             _ => Ok(Revoked(revoked)),

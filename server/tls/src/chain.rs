@@ -101,6 +101,7 @@ impl Parsed {
         let key = &certificate.tbs_certificate.subject_public_key_info;
         let key_info = key.to_der().ok()?;
         let kind = key.algorithm.to_der().ok()?;
+
         Some(Parsed {
             der: der.to_vec(),
             signed,
@@ -147,6 +148,7 @@ impl Parsed {
             Ok(Some((_, usages))) => usages.0.iter().any(|usage| [wanted, ANY_PURPOSE].contains(usage)),
             Err(_) => false,
         };
+
         let requires_policy = match parts.get::<PolicyConstraints>() {
             Ok(limits) => limits.is_some_and(|(_, limits)| limits.require_explicit_policy.is_some()),
             Err(_) => true,
@@ -162,6 +164,7 @@ impl Parsed {
         if self.is_version_1() {
             return is_trusted;
         }
+
         let extensions = parts.extensions.as_deref().unwrap_or_default();
         let signs = match parts.get::<KeyUsage>() {
             Ok(usage) => usage.is_none_or(|(_, usage)| usage.key_cert_sign()),
@@ -231,6 +234,7 @@ impl<'a> ChainCheck<'a> {
         if self.trusted.iter().any(|trusted| trusted.der == certificate.der) {
             return true;
         }
+
         let signed_by = |signer: &Parsed, is_trusted| {
             signer.certificate.tbs_certificate.subject == certificate.certificate.tbs_certificate.issuer
                 && signer.may_sign(between, is_trusted)

@@ -1,7 +1,7 @@
 //! Explains connection errors to users.
 use std::error::Error;
 
-use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use rustls::{AlertDescription, CertificateError};
 
 use crate::HandshakeFailure;
 
@@ -22,6 +22,7 @@ fn innermost(error: &(dyn Error + 'static), say: fn(&rustls::Error) -> Option<&'
         if let Some(said) = cause.downcast_ref::<rustls::Error>().and_then(say) {
             return said.to_owned();
         }
+
         // An `io::Error` holds a wrapped library error, but does not return it as its source.
         let inner = cause.downcast_ref::<std::io::Error>().and_then(|error| error.get_ref());
         cause = match inner {
@@ -104,6 +105,8 @@ fn of_alert(alert: AlertDescription) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use rustls::InvalidMessage;
+
     use super::*;
 
     #[test]

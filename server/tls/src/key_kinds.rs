@@ -92,12 +92,14 @@ pub(crate) fn chain_of(
             // Whether a self-signed certificate is trusted does not depend on its signature algorithm.
             return None;
         }
+
         if let Some(algorithm) = unsupported_signature(next, algorithms) {
             return Some(format!(
                 "the peer's certificate was signed with {algorithm}, which is not supported. Reissue it with \
                  SHA-256: `openssl x509 -req -sha256 …`"
             ));
         }
+
         let has_signed = |one: &&Parsed| {
             one.certificate.tbs_certificate.subject == next.certificate.tbs_certificate.issuer
         };

@@ -30,11 +30,13 @@ pub(crate) fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
     if bytes.first() == Some(&0x30) && bytes.get(1).is_some_and(|length| *length >= 0x80) {
         return Ok(vec![Block { label: String::new(), der: bytes.to_vec() }]);
     }
+
     // Text from an environment variable or a JSON value may contain the literal escape sequence `\n` instead of a
     // newline.
     let text = text(bytes).replace("\\n", "\n").replace("\\r", "\n");
     let mut rest = text.as_str();
     let mut found = Vec::new();
+
     while let Some((_, begun)) = rest.split_once(BEGIN) {
         let (label, body) = begun.split_once(DASHES).ok_or("a PEM BEGIN line is incomplete")?;
         let (body, behind) = body.split_once(END).ok_or_else(|| format!("the {label} block is truncated"))?;
@@ -43,6 +45,7 @@ pub(crate) fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
                  KEY -out NEW`"
                 .to_owned());
         }
+
         let digits: String = body.chars().filter(|c| !c.is_whitespace()).collect();
         let der =
             BASE64.decode(digits).map_err(|error| format!("the {label} block is malformed: {error}"))?;
@@ -91,6 +94,7 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
         "" => PrivateKeyDer::try_from(der).ok(),
         _ => None,
     };
+
     blocks
         .into_iter()
         .find_map(key)
@@ -136,6 +140,7 @@ mod tests {
             let units = text.encode_utf16().flat_map(u16::to_le_bytes);
             [0xff, 0xfe].into_iter().chain(units).collect::<Vec<u8>>()
         };
+
         let written = [
             clean.clone().into_bytes(),
             format!("\u{feff}{clean}").into_bytes(),
@@ -147,6 +152,7 @@ mod tests {
             format!("Certificate:\n  Version: 3\n{clean}subject=/CN=x\n").into_bytes(),
             wide(&clean),
         ];
+
         for bytes in written {
             let found = certificates(&bytes).unwrap_or_else(|why| panic!("{why}: {bytes:?}"));
             assert!(found.len() == 2 && found.iter().all(|one| **one == der[..]), "{bytes:?}");
@@ -166,6 +172,7 @@ mod tests {
             let said = certificates(text.as_bytes()).expect_err(text);
             assert!(said.contains(why), "{said}");
         }
+
         for locked in [
             "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMII=\n-----END ENCRYPTED PRIVATE KEY-----",
             "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nMII=\n-----END RSA PRIVATE KEY-----",

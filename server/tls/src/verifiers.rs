@@ -225,6 +225,7 @@ pub fn verify_tls12_signature(
         .iter()
         .filter(|(scheme, _)| *scheme == signed.scheme)
         .flat_map(|(_, of)| of.iter());
+
     if possible.any(|algorithm| parsed.has_signed(*algorithm, message, signed.signature())) {
         Ok(HandshakeSignatureValid::assertion())
     } else {

@@ -62,6 +62,7 @@ impl Handshake<'_> {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(servers.expect("somebody is trusted")))
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair(self.client))));
+
         let name = ServerName::try_from(name).expect("a name");
         let mut client = Connection::from(ClientConnection::new(Arc::new(client), name)?);
         let mut server = Connection::from(ServerConnection::new(Arc::new(server))?);
@@ -108,6 +109,7 @@ fn certificates_of_all_kinds_are_good_for_both_sides() {
                 revoked: Revoked::default(),
                 version,
             };
+
             for name in ["localhost", "127.0.0.1"] {
                 let result = handshake.run(name);
                 assert!(result.is_ok(), "{server} and {client} with {version:?}: {result:?}");

@@ -60,16 +60,19 @@ impl Directory {
         if rustix::fs::statfs(path).is_ok_and(|found| FAT_MAGICS.contains(&(found.f_type as u32))) {
             return Err(DirectoryError::Fat(path.to_owned()));
         }
+
         let lock = File::options().create(true).append(true).open(path.join("LOCK")).map_err(failed(path))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => DirectoryError::Locked(path.to_owned()),
             TryLockError::Error(error) => failed(path)(error),
         })?;
+
         // An earlier process may have been killed between renaming a record and flushing the directory.
         files::sync_folder(path)?;
         if files::load::<KeyAndCertificate>(&path.join(IDENTITY))?.is_none() {
             files::store(&path.join(IDENTITY), &KeyAndCertificate::generate()?)?;
         }
+
         let directory = Directory { path: path.to_owned(), _lock: Some(lock) };
         if directory.address().ok() != Some(address) {
             files::store(&path.join(ADDRESS), &address)?;
@@ -113,6 +116,7 @@ impl Directory {
                 files::remove(&self.invitation_path(&hash))?;
             }
         }
+
         let random = generate(&SystemRandom::new());
         let invitation =
             Secret(random.map_err(|error| DirectoryError::Credential(error.to_string()))?.expose());

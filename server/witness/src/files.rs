@@ -82,6 +82,7 @@ pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<Loaded<T>>
     };
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).map_err(failed(path))?;
+
     let text = String::from_utf8_lossy(&bytes);
     let json = text.lines().next().filter(|json| sealed(json) == text);
     let stored: Option<Stamped<T>> = json.and_then(|json| serde_json::from_str(json).ok());

@@ -91,6 +91,7 @@ impl WitnessDialer {
             }
             exchange(connect(address, pin, remote).await?, request).await
         };
+
         let silent = |_| WitnessError::Unreachable(format!("no answer within {within:?}"));
         let (stream, response) = timeout(within, asked).await.map_err(silent)??;
         if let Ok(remote) = stream.get_ref().0.peer_addr() {
@@ -134,9 +135,11 @@ async fn connect(
             tls.connect(ServerName::try_from(NAME).map_err(io::Error::other)?, socket).await
         }
     };
+
     if let Some(remote) = known {
         attempts.spawn(open(remote, Duration::ZERO));
     }
+
     let mut lookup = std::pin::pin!(lookup_host(address));
     let mut is_resolving = true;
     let mut error = WitnessError::Unreachable(format!("{address} has no IP address"));

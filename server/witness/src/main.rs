@@ -63,6 +63,7 @@ fn main() -> ExitCode {
         Some(WitnessCommand::List) => list(&data_dir),
         Some(WitnessCommand::Forget { record }) => forget(&data_dir, &record),
     };
+
     outcome.map_or_else(
         |error| {
             log(&format!("Error: {error}"));
@@ -85,6 +86,7 @@ fn run(data_dir: &Path, listen: &str) -> MainResult {
     let listener =
         listener.map_err(|error| format!("cannot listen at {listen}: {error}; change --listen"))?;
     listener.set_nonblocking(true)?;
+
     let address = listener.local_addr()?;
     let directory = Directory::lock(data_dir, address)?;
     let records = directory.list()?;
@@ -93,6 +95,7 @@ fn run(data_dir: &Path, listen: &str) -> MainResult {
             log(&format!("record {id:016x} is not used: {denial}; add the witness to that cluster again"));
         }
     }
+
     // Failure is harmless: the listener stays below the limit that applies.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
@@ -131,6 +134,7 @@ fn invite(data_dir: &Path, address: Option<&str>) -> MainResult {
         }
         (None, listen) => listen.to_string(),
     };
+
     // A shell would expand the brackets of an IPv6 address.
     let quote = if address.contains('[') { "'" } else { "" };
     let token = directory.invite(INVITATION_TTL)?;
@@ -156,6 +160,7 @@ fn list(data_dir: &Path) -> MainResult {
         };
         text += &format!("{id:016x}  {cluster:<16x}  {state}\n");
     }
+
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),

@@ -160,6 +160,7 @@ mod tests {
             ("a late release", &[promise(2, A, 3), release(2, A, 2)], false),
             ("a late promise", &[release(2, A, 2), promise(2, A, 1)], false),
         ];
+
         for (case, actions, granted) in cases {
             assert_eq!(run(actions).1, granted, "{case}");
         }

@@ -68,11 +68,13 @@ impl Directory {
             }
             (Err(denial), _) => return Ok(Err(denial)),
         };
+
         let (record, reply) = file.record.after(request.seen, request.action);
         if request.action == WitnessAction::Forget {
             self.forget(request.id)?;
             return Ok(Ok(Reply { granted: true, record }));
         }
+
         if record != file.record {
             let Some(spare) = reserve::next(&path) else {
                 return Ok(reply.map(|_| Reply { granted: false, record: file.record }));

@@ -63,6 +63,7 @@ pub async fn serve(directory: Directory, listener: TcpListener, report: fn(&str)
     };
     let locks = std::array::from_fn(|_| Mutex::new(()));
     let has_failed = AtomicBool::new(false);
+
     let server = Arc::new(Server {
         last_write: Mutex::default(),
         directory,
@@ -72,11 +73,13 @@ pub async fn serve(directory: Directory, listener: TcpListener, report: fn(&str)
         has_failed,
         report,
     });
+
     let descriptors =
         getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(SPARE_DESCRIPTORS);
     let connections_max = descriptors.min(CONNECTIONS_MAX as u64) as usize;
     let mut connections = JoinSet::new();
     let mut anonymous: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
+
     loop {
         tokio::select! {
             biased;
@@ -124,6 +127,7 @@ impl Server {
                     }
                 }
             };
+
             is_known.store(response.is_ok(), Ordering::Relaxed);
             timeout(GREETING_TIMEOUT, protocol::send(&mut stream, &response)).await??;
             if response.is_err() {

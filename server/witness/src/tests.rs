@@ -94,6 +94,7 @@ async fn a_token_admits_one_cluster_and_a_record_needs_its_secret() {
     let expired =
         Directory::open(witness.dir.path()).and_then(|it| it.invite(Duration::ZERO)).expect("a token");
     assert_eq!(witness.admit(3, expired, 11).await, Err(Denial::Invitation.into()));
+
     let forged = Request { id: 1, secret: Secret([8; 16]), seen: 99, action: WitnessAction::Forget };
     assert_eq!(witness.send(forged).await, Err(Denial::NoRecord.into()));
     let other = witness.link.ask(&witness.address, [0; 32], forged, Duration::from_secs(20)).await;
@@ -114,6 +115,7 @@ async fn a_record_that_was_copied_back_or_damaged_does_not_vote() {
             Denial::Damaged,
         ),
     ];
+
     for (put_back, denial) in cases {
         let witness = Running::new().await;
         let old = fs::read(witness.record()).expect("a record");

@@ -23,6 +23,7 @@ fn main() -> std::io::Result<()> {
     for (number, bytes) in commands.iter().enumerate() {
         save("command", &format!("golden-{number:02}"), bytes)?;
     }
+
     records()?;
     rows()?;
     apply(&commands)?;
@@ -66,12 +67,14 @@ fn records() -> std::io::Result<()> {
         value: "value".into(),
         lease: LeaseId(-2),
     };
+
     save("record", "key_value", &encode_key_value(&kv))?;
     save("record", "lease", &encode_lease(&Lease { id: LeaseId(7), ttl_s: 60, remaining_s: 35 }))?;
     let roles = vec!["reader".to_owned(), "root".to_owned()];
     let user = User { name: "root".to_owned(), password: "$2a$10$hash".into(), roles, no_password: false };
     save("record", "user", &encode_user(&user))?;
     save("record", "user-no-password", &encode_user(&User { no_password: true, ..User::default() }))?;
+
     let permission = |kind, range| Permission { kind, range };
     let permissions = vec![
         permission(PermissionKind::Read, KeyRange::single("a")),
@@ -95,6 +98,7 @@ fn rows() -> std::io::Result<()> {
         let mut one = Input::default();
         save("rows", &format!("golden-{number:02}"), &one.byte(family).part(&name).part(&value).bytes)?;
     }
+
     save("rows", "golden-all", &all.bytes)?;
     // Found by fuzzing: too short for its revision.
     let mut short = Input::default();
@@ -114,6 +118,7 @@ fn apply(commands: &[Vec<u8>]) -> std::io::Result<()> {
         all.part(&asked(bytes));
     });
     save("apply", "golden-all", &all.bytes)?;
+
     for (number, bytes) in commands.iter().enumerate() {
         let mut input = Input::default();
         commands[..4].iter().for_each(|first| {
@@ -132,6 +137,7 @@ fn image() -> std::io::Result<()> {
     table.extend(7_i64.to_be_bytes());
     table.push(lease.len() as u8);
     table.extend(lease);
+
     let mut history = Vec::new();
     for (main, key, version) in [(2, "k", 1), (3, "k", 2), (4, "gone", 1), (5, "gone", 0)] {
         let create_revision = if main < 4 { 2 } else { 4 };
@@ -147,14 +153,17 @@ fn image() -> std::io::Result<()> {
                 ..KeyValue::default()
             },
         };
+
         let record = encode_key_value(&kv);
         history.extend([if main == 2 { 2 } else { 1 }, u8::from(version == 0), record.len() as u8]);
         history.extend(record);
     }
+
     let mut made = Input::default();
     // Revision 5, never compacted, whole, auth off at its first revision.
     made.byte(0).byte(4).byte(1).part(&[10, 1, 0, 0, 1]).byte(2).part(&table);
     made.byte(3).part(&history).byte(4).part(&[0, 1, b'k', 3, 0, 0]).byte(0);
+
     let file = images::of(&mut Parts::new(&made.bytes[1..]));
     let engine = Mem::new();
     let image = Image::open(&file[..]).expect("an image");
@@ -168,6 +177,7 @@ fn bbolt() -> std::io::Result<()> {
     rows.push(("auth", b"authEnabled".to_vec(), vec![0]));
     let role = Role { name: "reader".to_owned(), permissions: Vec::new() };
     rows.push(("authRoles", b"reader".to_vec(), encode_role(&role)));
+
     let user = User { name: "root".to_owned(), roles: vec!["root".to_owned()], ..User::default() };
     rows.push(("authUsers", b"root".to_vec(), encode_user(&user)));
     for (main, version) in [(2_i64, 1), (3, 2), (4, 0), (5, 1)] {
@@ -184,15 +194,18 @@ fn bbolt() -> std::io::Result<()> {
         let name = [&main.to_be_bytes()[..], b"_", &[0; 8], mark].concat();
         rows.push(("key", name, encode_key_value(&kv)));
     }
+
     let lease = Lease { id: LeaseId(7), ttl_s: 60, remaining_s: 35 };
     rows.push(("lease", 7_i64.to_be_bytes().to_vec(), encode_lease(&lease)));
     let floor = [&2_i64.to_be_bytes()[..], b"_", &[0; 8]].concat();
     rows.push(("meta", b"finishedCompactRev".to_vec(), floor));
+
     let mut writer = Writer::default();
     let mut made = Input::default();
     // The root is the last page; each bucket before it is one.
     let names = ["auth", "authRoles", "authUsers", "key", "lease", "meta"];
     made.byte(0).byte(2 + names.len() as u8).byte(names.len() as u8 + 1);
+
     for name in names {
         let of_it: Vec<_> = rows.iter().filter(|(bucket, ..)| *bucket == name).collect();
         made.byte(2).byte(0).byte(of_it.len() as u8);
@@ -202,10 +215,12 @@ fn bbolt() -> std::io::Result<()> {
         }
         writer.end_bucket(name);
     }
+
     made.byte(2).byte(0).byte(names.len() as u8);
     for (page, name) in (2_u64..).zip(names) {
         made.byte(1).part(name.as_bytes()).part(&[page.to_le_bytes(), [0; 8]].concat());
     }
+
     save("bbolt", "made", &made.bytes)?;
     let (pages, layout) = writer.finish();
     save("bbolt", "file", &[&[0, 255], &layout.metas()[..], &pages].concat())
@@ -218,6 +233,7 @@ fn etcd_wal() -> std::io::Result<()> {
     let txn = [bytes(1, &compare), bytes(2, &bytes(2, &put(b"c", 0))), bytes(3, &bytes(3, &bytes(1, b"a")))];
     let user = [bytes(1, b"root"), bytes(3, b""), bytes(4, b"JDJhJDA0JGhhc2g=")].concat();
     let permission = [number(1, 2), bytes(2, b"a"), bytes(3, b"b")].concat();
+
     let requests = [
         (8, [number(1, 60), number(2, 7)].concat()),
         (4, put(b"a", 7)),
@@ -235,6 +251,7 @@ fn etcd_wal() -> std::io::Result<()> {
         (1000, Vec::new()),
         (9, number(1, 7)),
     ];
+
     let mut made = Input::default();
     made.byte(0).byte(3).byte(0);
     for (field, body) in requests {
@@ -244,6 +261,7 @@ fn etcd_wal() -> std::io::Result<()> {
             made.byte(1).byte(0).byte(0).byte(0);
         }
     }
+
     made.byte(1).byte(0);
     save("etcd_wal", "made", &made.bytes)?;
     let files = etcd_log::of(&mut Parts::new(&made.bytes[1..]));
@@ -259,6 +277,7 @@ fn log() -> std::io::Result<()> {
         first_fill_bytes: SEGMENT_BYTES as u64,
         ..LogOptions::default()
     };
+
     let (mut log, _) = Log::open(Arc::new(disk.clone()), Path::new("/log"), options).expect("an empty disk");
     let id = |term, index| LogId { term, index };
     let blank = |id| Entry { id, payload: Payload::Blank };
@@ -276,25 +295,30 @@ fn log() -> std::io::Result<()> {
         log.append(&[blank(id(2, index))]).expect("follows");
         log.flush().expect("the disk works");
     }
+
     log.note_durable(id(3, 20));
     log.reset_to(id(3, 20)).expect("the engine is there");
     log.seal().expect("the disk works");
     let mut made = Input::default();
     let files = disk.files();
     made.byte(files.len() as u8 - 1);
+
     for (path, _) in files {
         let bytes = disk.contents(&path)?;
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         save("log", &format!("segment-{name}"), &[&[255], &bytes[..used]].concat())?;
+
         if name == "00000000" {
             // Found by fuzzing: header and first frame are lost, others are not.
             let mut lost = bytes[..used].to_vec();
             lost[..2 * 4096].fill(0);
             save("log", "lost-header", &[&[255], &lost[..]].concat())?;
         }
+
         let payloads: Vec<_> = bytes.chunks(4096).skip(1).filter_map(payload).collect();
         made.byte(0).byte(payloads.len() as u8);
+
         // As they are, and every second one compressed.
         for (number, payload) in payloads.into_iter().enumerate() {
             made.byte(8 * (number as u8 % 2)).part(payload);
@@ -314,10 +338,12 @@ fn data_dir() -> std::io::Result<()> {
     let dir = Path::new("/data");
     let ids = Ids { cluster: 1, member: 0x8e9e_05c5_2164_694d, instance: 3 };
     DataDir::open(Arc::new(disk.clone()), dir, ids).expect("an empty disk");
+
     let format = disk.contents(&dir.join("FORMAT"))?;
     let identity = disk.contents(&dir.join("IDENTITY"))?;
     let mut whole = Input::default();
     save("data_dir", "whole", &whole.part(&format).part(&identity).bytes)?;
+
     let mut half = Input::default();
     save("data_dir", "half", &half.part(&format).part(b"").part(b"").part(&identity).bytes)?;
     save("data_dir", "empty", &[])

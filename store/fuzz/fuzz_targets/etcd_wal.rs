@@ -19,6 +19,7 @@ static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     EtcdExport::of(reader.view()).write_to(&mut file).expect("memory");
     let mut source = Bbolt::open(&file[..]).expect("our own");
     let mut pages = Pages::default();
+
     for bucket in source.buckets().expect("our own") {
         let copied = source.walk(&bucket, |key, value| {
             pages.put(key, if key == b"consistent_index" { &[0; 8] } else { value })

@@ -55,6 +55,7 @@ fn open(disk: &SimDisk, write: bool) -> Option<Vec<Entry>> {
         Err(fatal @ Fatal::Damaged { .. }) if !write => panic!("{fatal}"),
         Err(_) => return None,
     };
+
     let last = log.last();
     let next = last.map_or(Some(0), |last| last.index.checked_add(1))?;
     if write {
@@ -62,6 +63,7 @@ fn open(disk: &SimDisk, write: bool) -> Option<Vec<Entry>> {
         log.append(&[Entry { id, payload: Payload::Blank }]).ok()?;
         log.flush().ok()?;
     }
+
     let first = recovered.purged.map_or(Some(0), |purged| purged.index.checked_add(1))?;
     let behind = log.last().map_or(Some(first), |last| last.index.checked_add(1))?;
     Some(log.read(first..behind, u64::MAX).expect("what was opened can be read"))

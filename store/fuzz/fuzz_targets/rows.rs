@@ -49,11 +49,13 @@ fn read<V: Read>(view: &ReadView<V>) {
     for detail in [Detail::Full, Detail::CountOnly] {
         let _ = view.range(&RangeRequest { detail, limit: 3, ..RangeRequest::new(KeyRange::all()) });
     }
+
     let old = RangeRequest { revision: 2, ..RangeRequest::new(KeyRange::single("a")) };
     let _ = (view.range(&old), view.hash_kv(0), view.changes(1, 10), view.before(b"a", 3));
     for lease in view.leases().unwrap_or_default() {
         let _ = view.lease_keys(lease.id);
     }
+
     let _ = view.roles();
     for user in view.users().unwrap_or_default() {
         let origin = Origin { user: user.name, auth_revision: u64::MAX };
@@ -72,6 +74,7 @@ fn go_on(writer: &mut Writer<Mem>) -> Result<(), Fatal> {
         Action::LeaseRevoke { id: LeaseId(7) },
         Action::Delete(all),
     ];
+
     for action in actions {
         let applied = writer.applied();
         let (term, index) = applied.map_or((0, 0), |at| (at.term, at.index.wrapping_add(1)));

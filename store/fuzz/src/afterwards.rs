@@ -13,9 +13,11 @@ pub fn live_through(writer: &mut Writer<Mem>, reader: &Reader<Mem>) {
     for key in keys.into_iter().map(|kv| kv.key) {
         apply(writer, Action::Put(PutRequest { key, ..PutRequest::default() }));
     }
+
     for lease in reader.view().leases().expect("readable") {
         apply(writer, Action::LeaseRevoke { id: lease.id });
     }
+
     apply(writer, Action::Delete(DeleteRequest { range: KeyRange::all(), prev_kv: false }));
     let revision = reader.view().revision();
     apply(writer, Action::Compact { revision });

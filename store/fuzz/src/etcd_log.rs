@@ -13,6 +13,7 @@ pub fn of(parts: &mut Parts<'_>) -> Vec<(String, Vec<u8>)> {
     while !parts.is_empty() && log.files.len() < 4 {
         log.step(parts);
     }
+
     for _ in 0..parts.byte() % 3 {
         let at = usize::from(parts.byte()) % log.files.len();
         let bytes = &mut log.files[at].1;

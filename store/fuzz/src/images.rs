@@ -17,6 +17,7 @@ pub fn of(parts: &mut Parts<'_>) -> Vec<u8> {
         let contents = parts.bytes();
         image.block(kind, contents);
     }
+
     let mut file = image.end();
     for _ in 0..parts.byte() % 3 {
         let place = usize::from(parts.short()) % file.len();
@@ -74,6 +75,7 @@ impl Image {
             }
             _ => {}
         }
+
         // What may be skipped is no part of the contents.
         if kind & 0x80 == 0 {
             self.content.update(&[kind]);
@@ -103,6 +105,7 @@ impl Image {
         for number in [self.number, length, length] {
             head.extend(number.to_be_bytes());
         }
+
         let mut hasher = crc32fast::Hasher::new_with_initial(self.crc);
         hasher.update(&head);
         hasher.update(contents);
@@ -121,6 +124,7 @@ impl Image {
         for number in self.totals.into_iter().chain([self.content_bytes]) {
             end.extend(varint(number));
         }
+
         end.extend(varint(self.content.clone().finalize().into()));
         // Nobody made it, at no time.
         end.extend([0, 0, 0, 0]);
@@ -130,6 +134,7 @@ impl Image {
             &self.crc.to_be_bytes(),
             b"bramble.",
         ];
+
         let trailer = trailer.concat();
         self.seal(6, &end);
         self.file.extend(trailer);

@@ -27,6 +27,7 @@ pub fn of(parts: &mut Parts<'_>) -> Vec<u8> {
         let pages = if overflow < 8 { usize::from(overflow) + 1 } else { 1 };
         file.resize(begins + pages * PAGE_BYTES, 0);
     }
+
     let end = (file.len() / PAGE_BYTES) as u64;
     for number in 0..2 {
         meta(&mut file[number * PAGE_BYTES..], number as u64, root.into(), end);
@@ -40,6 +41,7 @@ fn page(parts: &mut Parts<'_>, number: usize, kind: u8, overflow: u8, file: &mut
     file.extend(if kind == 1 { 1_u16 } else { 2 }.to_le_bytes());
     file.extend((count as u16).to_le_bytes());
     file.extend(u32::from(overflow).to_le_bytes());
+
     let mut heads = Vec::new();
     let mut data = Vec::new();
     for at in 0..count {
@@ -47,6 +49,7 @@ fn page(parts: &mut Parts<'_>, number: usize, kind: u8, overflow: u8, file: &mut
         let key = parts.bytes();
         let value = if kind == 1 { &[][..] } else { parts.bytes() };
         let position = (16 * (count - at) + data.len()) as u32;
+
         if kind == 1 {
             heads.extend([position, key.len() as u32, u32::from(link), 0].map(u32::to_le_bytes).concat());
         } else {
@@ -77,6 +80,7 @@ fn meta(page: &mut [u8], number: u64, root: u64, end: u64) {
     put(&u64::MAX.to_le_bytes());
     put(&end.to_le_bytes());
     put(&number.to_le_bytes());
+
     let fnv = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     let checksum = page[16..72].iter().fold(0xcbf2_9ce4_8422_2325, fnv);
     page[72..80].copy_from_slice(&checksum.to_le_bytes());

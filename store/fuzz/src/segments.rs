@@ -37,17 +37,20 @@ fn segment(parts: &mut Parts<'_>, number: u8, chain: &mut Chain) -> Vec<u8> {
     if flags & ODD_HEADER != 0 {
         header.bend(parts);
     }
+
     header.write(&mut bytes);
     let frames = parts.byte() % 6;
     let mut at = 1;
     for _ in 0..frames {
         at = frame(parts, &header, chain, &mut bytes, at);
     }
+
     if flags & BREAK_BEFORE != 0 {
         break_some(parts, &mut bytes);
         seal_header(&mut bytes);
         (1..BLOCKS).for_each(|block| seal_block(&mut bytes, block));
     }
+
     if flags & BREAK_AFTER != 0 {
         break_some(parts, &mut bytes);
     }
@@ -138,10 +141,12 @@ fn frame(parts: &mut Parts<'_>, header: &Header, chain: &mut Chain, bytes: &mut 
     if odd & COMPRESSED != 0 {
         payload = lz4_flex::block::compress_prepend_size(&payload).into();
     }
+
     let blocks = (payload.len() + 28).div_ceil(BLOCK - 20);
     if at + blocks > BLOCKS {
         return at;
     }
+
     let sequence = chain.sequence.wrapping_add(u64::from(odd & 3));
     let mut rest = &payload[..];
     for number in 0..blocks {
@@ -149,6 +154,7 @@ fn frame(parts: &mut Parts<'_>, header: &Header, chain: &mut Chain, bytes: &mut 
         put(block, 0, &header.epoch.to_le_bytes());
         put(block, 4, &header.start.to_le_bytes());
         put(block, 8, &sequence.to_le_bytes());
+
         let from = if number == 0 { 48 } else { 20 };
         if number == 0 {
             block[20..24].copy_from_slice(b"BrLf");
@@ -158,15 +164,18 @@ fn frame(parts: &mut Parts<'_>, header: &Header, chain: &mut Chain, bytes: &mut 
             put(block, 32, &(payload.len() as u32 + u32::from(odd >> 7) * 9000).to_le_bytes());
             put(block, 36, &sequence.saturating_sub(u64::from(odd >> 4 & 3)).to_le_bytes());
         }
+
         let (here, behind) = rest.split_at(rest.len().min(BLOCK - from));
         put(block, from, here);
         rest = behind;
     }
+
     let mut crc = crc32fast::Hasher::new();
     for number in at..at + blocks {
         seal_block(bytes, number);
         crc.update(&bytes[number * BLOCK + 16..number * BLOCK + 20]);
     }
+
     chain.crc = crc.finalize();
     chain.sequence = sequence.wrapping_add(1);
     // Sometimes a gap.
@@ -188,6 +197,7 @@ fn seal_block(bytes: &mut [u8], number: usize) {
     if block[..4] == [0; 4] {
         return;
     }
+
     let crc_of = |parts: [&[u8]; 2]| {
         let mut crc = crc32fast::Hasher::new();
         crc.update(&(number as u32).to_le_bytes());

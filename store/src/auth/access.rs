@@ -40,6 +40,7 @@ impl PermissionCache {
         if let Some(access) = self.users.read().get(user) {
             return Ok(Some(Arc::clone(access)));
         }
+
         let Some(found) = rows::user(rows, user)? else {
             return Ok(None);
         };
@@ -95,6 +96,7 @@ impl<R: Read> PermissionCheck<'_, R> {
         if !self.status.enabled {
             return Ok(());
         }
+
         match need {
             Need::User if origin.user.is_empty() => Err(Refusal::UserEmpty.into()),
             Need::User | Need::ReadLease(_) | Need::WriteLease(_) => Ok(()),
@@ -118,6 +120,7 @@ impl<R: Read> PermissionCheck<'_, R> {
         if origin.user.is_empty() {
             return Err(Refusal::UserEmpty.into());
         }
+
         match self.permissions.access(self.rows, &origin.user)? {
             None => Err(Refusal::UserNotFound.into()),
             Some(access) if access.root => Ok(()),
@@ -136,6 +139,7 @@ impl<R: Read> PermissionCheck<'_, R> {
         if origin.auth_revision < self.status.revision {
             return Err(Refusal::AuthRevisionOld.into());
         }
+
         match self.permissions.access(self.rows, &origin.user)? {
             Some(access) if access.root || access.covers(to, range) => Ok(()),
             Some(_) | None => Err(Refusal::PermissionDenied.into()),

@@ -146,6 +146,7 @@ impl<V: Read> Users<'_, V> {
         if self.status.enabled && name == ROOT_ROLE {
             return Err(Refusal::InvalidAuthManagement.into());
         }
+
         self.role(name)?;
         rows::delete_role(self.rows, name);
         for mut user in rows::users(self.rows)? {
@@ -166,6 +167,7 @@ impl<V: Read> Users<'_, V> {
         if !is_grantable(&permission.range) {
             return Err(Refusal::InvalidAuthManagement.into());
         }
+
         let mut role = self.role(name)?;
         let key = &permission.range.start;
         let at = role.permissions.partition_point(|has| has.range.start < *key);

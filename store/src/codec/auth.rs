@@ -93,6 +93,7 @@ pub(crate) fn decode_permission(bytes: &[u8]) -> Option<Permission> {
         (3, Value::Bytes(bytes)) => range_end = Bytes::copy_from_slice(bytes),
         _ => {}
     })?;
+
     let kind = match kind {
         0 => PermissionKind::Read,
         1 => PermissionKind::Write,
@@ -127,6 +128,7 @@ pub fn decode_alarm(bytes: &[u8]) -> Option<(u64, AlarmKind)> {
         (2, Value::Number(number)) => alarm = number,
         _ => {}
     })?;
+
     let kind = match alarm {
         1 => AlarmKind::NoSpace,
         2 => AlarmKind::Corrupt,

@@ -67,6 +67,7 @@ pub fn encode(command: &Command) -> Bytes {
         put_bytes(&mut out, origin.user.as_bytes());
         put_u64(&mut out, origin.auth_revision);
     }
+
     if let Some(term) = fence_term {
         put_u64(&mut out, *term);
     }
@@ -167,6 +168,7 @@ fn put_range(out: &mut Vec<u8>, request: &RangeRequest) {
         SortOrder::Ascend => 1,
         SortOrder::Descend => 2,
     });
+
     out.push(match target {
         SortTarget::Key => 0,
         SortTarget::Version => 1,
@@ -174,6 +176,7 @@ fn put_range(out: &mut Vec<u8>, request: &RangeRequest) {
         SortTarget::Mod => 3,
         SortTarget::Value => 4,
     });
+
     out.push(match detail {
         Detail::Full => 0,
         Detail::KeysOnly => 1,
@@ -193,6 +196,7 @@ fn put_compare(out: &mut Vec<u8>, compare: &Compare) {
         CompareResult::Less => 2,
         CompareResult::NotEqual => 3,
     });
+
     let (tag, number) = match target {
         CompareTarget::Version(version) => (0, *version),
         CompareTarget::Create(revision) => (1, *revision),
@@ -257,9 +261,11 @@ pub fn decode(bytes: Bytes) -> Result<Command, Fatal> {
     if required > u64::from(STATE_VERSION) {
         return unknown(format!("command of state version {required}"));
     }
+
     if !(kind::PUT..=kind::DOWNGRADE).contains(&kind) {
         return unknown(format!("command kind {kind}"));
     }
+
     let command = read_command(&mut reader, kind, required as u32).ok_or_else(malformed)?;
     if !reader.is_empty() {
         return Err(malformed());
@@ -287,11 +293,13 @@ fn read_command(reader: &mut ByteReader, kind: u8, required_version: u32) -> Opt
     if flags & !(HAS_ORIGIN | HAS_FENCE) != 0 {
         return None;
     }
+
     let request = RequestId { member: reader.u64()?, counter: reader.u64()? };
     let mut origin = Origin::default();
     if flags & HAS_ORIGIN != 0 {
         origin = Origin { user: read_text(reader)?, auth_revision: reader.u64()? };
     }
+
     let fence_term = if flags & HAS_FENCE != 0 { Some(reader.u64()?) } else { None };
     let action = match kind {
         kind::PUT => Action::Put(read_put(reader)?),
@@ -329,6 +337,7 @@ fn read_put(reader: &mut ByteReader) -> Option<PutRequest> {
     if flags & !(PREV_KV | IGNORE_VALUE | IGNORE_LEASE) != 0 {
         return None;
     }
+
     Some(PutRequest {
         prev_kv: flags & PREV_KV != 0,
         ignore_value: flags & IGNORE_VALUE != 0,

@@ -176,6 +176,7 @@ pub(crate) fn key_of(older: &[u8]) -> Option<Bytes> {
     if !escaped.contains(&0) {
         return Some(Bytes::copy_from_slice(escaped));
     }
+
     let mut key = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
     while let Some(&byte) = bytes.next() {
@@ -326,6 +327,7 @@ mod tests {
         assert_eq!(parse_rev_row(&rev_row(at, false)), Some((at, false)));
         assert_eq!(parse_rev_row(&rev_row(at, true)), Some((at, true)));
         assert_eq!(split_older_row(&older_row(b"a\0", at)), Some((&older_of(b"a\0")[..], at)));
+
         let row = VersionRow { create: 5, version: 2, lease: LeaseId(-1) };
         assert_eq!(VersionRow::decode(&row.encode()), Some(row));
         assert_eq!(VersionRow::decode(&row.encode()[1..]), None);
@@ -339,6 +341,7 @@ mod tests {
         assert_eq!(split_older_row(b"o89abcdef0123456"), None, "a revision and no key");
         assert_eq!(parse_etcd_name(&etcd_name(at, false)), Some((at, false)));
         assert_eq!(parse_etcd_name(&etcd_name(at, true)), Some((at, true)));
+
         for name in
             [&b"12345678-12345678"[..], b"12345678_12345678x", b"12345678_1234567", b"\xff2345678_12345678"]
         {

@@ -73,6 +73,7 @@ mod tests {
                 let folder = if at < done { &aside } else { dir };
                 fs::write(folder.join(name), name).expect("a file");
             }
+
             fs::write(dir.join(note::MEDIA), "of the device").expect("a file");
             let expected = if done == all.len() { PathBuf::new() } else { aside.clone() };
             assert_eq!(set_aside(&RealDisk, dir).expect("set aside"), expected);

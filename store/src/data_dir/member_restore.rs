@@ -25,6 +25,7 @@ impl MemberRestore {
         if etcd_database(dir).exists() {
             return Err(DataDirError::Etcd { path });
         }
+
         make_directories(&RealDisk, dir)?;
         let lock = take_lock(&RealDisk, dir)?;
         if dir.join(RESTORED).exists() {
@@ -33,6 +34,7 @@ impl MemberRestore {
         if note::log_is_elsewhere(&RealDisk, dir) {
             return Err(DataDirError::LogElsewhere { path });
         }
+
         remove(&dir.join(RESTORING))?;
         make_directories(&RealDisk, &dir.join(RESTORING))?;
         Ok(MemberRestore { dir: path, _lock: lock })

@@ -126,6 +126,7 @@ pub fn read(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>, D
         Err(error) => return Err(failed("open", &path)(error)),
         Ok(_) => {}
     }
+
     let text = read_small(disk, &path)?;
     let body = text.rfind("crc32 ").map(|at| &text[..at]).filter(|body| sealed(body) == text);
     match body {
@@ -160,10 +161,12 @@ mod tests {
         let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         assert!(matches!(read(&disk, dir, MEDIA), Ok(None)));
+
         for body in ["kind ssd\n", "kind sd-basic\ncrc32 of something else\n"] {
             write(&disk, dir, MEDIA, body).expect("written");
             assert_eq!(read(&disk, dir, MEDIA).expect("whole").as_deref(), Some(body));
         }
+
         let whole = sealed("kind ssd\n");
         for damaged in [&whole[..whole.len() - 2], &whole.replace("ssd", "sdd"), "", "kind ssd\n"] {
             write_whole(&disk, dir, MEDIA, damaged).expect("written");

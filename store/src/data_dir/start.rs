@@ -67,15 +67,18 @@ mod tests {
         let start = |random: u64| Starts::next(&disk, dir, random << 32).expect("noted");
         let first = start(7);
         assert_eq!(first.now(), 1 << 32 | 7);
+
         let copied = note::read(&disk, dir, START).expect("whole").expect("a note");
         let second = start(8);
         assert!(second.has_had(first.now()) && second.has_had(second.now()) && second.has_had(0));
         assert!(!first.has_had(second.now()));
+
         note::write(&disk, dir, START, &copied).expect("put back");
         assert!(!start(9).has_had(second.now()), "as many, and another one");
         assert!(!start(10).has_had(second.now()));
         assert!(may_follow(second.now(), first.now()) && may_follow(first.now(), 0) && may_follow(0, 1));
         assert!(!may_follow(first.now(), second.now()) && !may_follow(second.now() + 1, second.now()));
+
         let many = (0..2 * KEPT as u64).map(start).fold(None, |_, starts| Some(starts)).expect("some");
         assert!(many.0.len() == KEPT && many.has_had(first.now()), "too long ago to tell");
         assert!(Starts::default().has_had(second.now()), "it does not count");

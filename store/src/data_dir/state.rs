@@ -152,6 +152,7 @@ mod tests {
         let ids = Ids { cluster: 1, member: 2, instance: 3 };
         let open = DataDir::open(disk.clone(), dir, ids).expect("opened");
         assert_eq!(look(&*disk, dir).expect("whole"), Some(ids));
+
         drop(open);
         disk.create_dir(&dir.join("log")).expect("made");
         let is_missing = |name: &str| match look(&*disk, dir) {
@@ -160,6 +161,7 @@ mod tests {
         };
         disk.rename(&dir.join("IDENTITY"), &dir.join("lost")).expect("renamed");
         assert!(is_missing("IDENTITY"), "the log has data of somebody");
+
         disk.rename(&dir.join("lost"), &dir.join("IDENTITY")).expect("renamed");
         disk.unlink(&dir.join("FORMAT")).expect("removed");
         assert!(is_missing("FORMAT"));
@@ -167,6 +169,7 @@ mod tests {
         disk.create_dir(etcd).expect("made");
         disk.create_dir(&etcd.join("member")).expect("made");
         assert!(matches!(look(&*disk, etcd), Err(DataDirError::Etcd { .. })));
+
         let interrupted = Path::new("/interrupted");
         disk.create_dir(interrupted).expect("made");
         drop(disk.open(&interrupted.join(IMPORT), Open::CreateNew).expect("made"));

@@ -33,6 +33,7 @@ impl AlignedBuf {
             self.len = len;
             return;
         }
+
         let mut larger = AlignedBuf::zeroed(len.max(self.len * 2));
         larger.len = len;
         larger[..self.len].copy_from_slice(self);
@@ -104,6 +105,7 @@ mod tests {
             assert_eq!((buf.len(), buf[0]), (blocks * ALIGN, 7));
             assert!(buf[1..].iter().all(|b| *b == 0));
         }
+
         buf.reset(ALIGN, 1 << 20);
         assert_eq!((buf.len(), buf[0]), (ALIGN, 0));
         buf.grow(19 * ALIGN);

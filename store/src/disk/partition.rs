@@ -95,6 +95,7 @@ impl Claimed {
                 return Ok(Contents::Newer { format: *format });
             }
         }
+
         let has_mark = copies.contains(&Read::Damaged);
         if !matches!(copies[0], Read::Table(_)) {
             // Check for other signatures even if the second copy of the file table is valid, because reformatting the
@@ -103,6 +104,7 @@ impl Claimed {
                 return Ok(Contents::Foreign { what });
             }
         }
+
         if let Some(table) = newest(copies) {
             let label = table.label;
             if u64::from(table.highest_unit()) >= self.bytes / table.unit_bytes() {
@@ -114,9 +116,11 @@ impl Claimed {
             }
             return Ok(Contents::Log { label });
         }
+
         if has_mark {
             return Ok(Contents::Damaged { what: "both copies of its file table are invalid".to_owned() });
         }
+
         if self.head()?.iter().all(|byte| *byte == 0) {
             Ok(Contents::Blank)
         } else {
@@ -342,15 +346,18 @@ impl PartitionFile {
             // Reject a write that would leave a gap: unlike in a file system, the gap would not read as zeros.
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         let PartitionState { table, kept, .. } = &mut *state;
         table.make_room(&self.name, end, self.shared.units, kept)?;
         let pieces = table.locate(&self.name, offset, data.len())?;
         drop(state);
+
         let mut from = 0;
         for (lies_at, length) in pieces {
             write(lies_at, data.part(from, from + length))?;
             from += length;
         }
+
         let mut state = self.shared.state();
         state.unsaved |= state.table.lengthen(&self.name, end)?;
         Ok(())
@@ -363,6 +370,7 @@ impl File for PartitionFile {
         if offset + buf.len() as u64 > state.table.length(&self.name)? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let pieces = state.table.locate(&self.name, offset, buf.len())?;
         drop(state);
         let mut rest = buf;

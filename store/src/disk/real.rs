@@ -55,6 +55,7 @@ impl Disk for RealDisk {
                 }
             }
         }
+
         let plain = options.open(path)?;
         let direct = match how {
             Open::Read => None,
@@ -66,6 +67,7 @@ impl Disk for RealDisk {
             // If the second handle cannot be opened, remove the new file, so that the caller can try again.
             Open::CreateNew => open_direct(path).inspect_err(|_| drop(fs::remove_file(path)))?,
         };
+
         let is_device = is_block_device(&plain.metadata()?);
         Ok(Arc::new(RealFile {
             path: path.to_owned(),
@@ -203,6 +205,7 @@ impl RealLock {
             .truncate(false)
             .mode(0o600)
             .open(path)?;
+
         match file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => {
@@ -213,6 +216,7 @@ impl RealLock {
             }
             Err(fs::TryLockError::Error(e)) => return Err(LockError::Io(e)),
         }
+
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "pid {}", std::process::id())?;
@@ -282,11 +286,13 @@ impl File for RealFile {
             "write at {offset} of {} is not aligned",
             self.path.display()
         );
+
         let Some(direct) = self.direct() else { return self.write_plain(offset, &data) };
         let first = !self.tried.swap(true, Ordering::AcqRel);
         if self.flags.is_empty() {
             self.unsynced.store(true, Ordering::Release);
         }
+
         match write_direct(direct, &data, offset, self.flags) {
             // The file system allows opening files for direct I/O but rejects direct writes. Falling back is safe,
             // because nothing has been written yet.
@@ -338,6 +344,7 @@ mod tests {
                 }
             }
         });
+
         assert!(written.is_ok() && file[4096..14_096] == data[..] && calls > 13, "{calls} calls");
         for errno in [Errno::IO, Errno::NOSPC, Errno::ROFS] {
             let mut calls = 0;

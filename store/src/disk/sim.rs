@@ -300,6 +300,7 @@ impl Disk for SimDisk {
         } else if !world.powered {
             return Err(power_off());
         }
+
         let id = world.file(path)?;
         let alone = match how {
             Open::WriteAlone if !world.locked.insert(path.to_owned()) => {
@@ -402,11 +403,13 @@ impl File for SimFile {
         if !world.powered || world.start != self.start {
             return Err(power_off());
         }
+
         world.reads += 1;
         if world.fail_read_at == Some(world.reads) {
             world.fail_read_at = None;
             return Err(Fault::Io.error());
         }
+
         let from = offset as usize;
         let bytes = &world.inodes[self.id].live;
         let Some(found) = bytes.get(from..from + buf.len()) else {

@@ -132,14 +132,17 @@ impl Shared {
             fence_term: None,
             action,
         });
+
         let bytes = command.len() as u64;
         if bytes > self.entry_bytes_max {
             return Err(EmbeddedError::TooLarge { bytes, bytes_max: self.entry_bytes_max });
         }
+
         let mut queue = self.commits.lock();
         if queue.failed.is_none() {
             queue.commands.push(command);
         }
+
         loop {
             if let Some(outcome) = queue.answers.remove(&request.counter) {
                 return Ok(outcome?);
@@ -151,6 +154,7 @@ impl Shared {
                 self.commits.turn.wait(&mut queue);
                 continue;
             }
+
             queue.has_leader = true;
             let group = next_group(&mut queue.commands);
             drop(queue);
@@ -171,6 +175,7 @@ impl Shared {
             let request = entry.request.expect("every entry of a group is a command");
             queue.answers.insert(request.counter, entry.outcome);
         }
+
         queue.leases.extend(applied.leases);
         drop(queue);
         leading.done = true;
@@ -204,6 +209,7 @@ impl Core {
                 payload: Payload::Command(command),
             })
             .collect();
+
         self.log.append(&entries)?;
         self.log.flush()?;
         let applied = self.writer.apply(&entries)?;
@@ -236,6 +242,7 @@ pub(super) fn recover(writer: &mut Writer<AnyEngine>, log: &mut Log, found: &Rec
             format!("the log starts after entry {:?}, but the engine ends at {durable:?}", found.purged);
         return Err(Fatal::Inconsistent(text));
     }
+
     // Entries are flushed to the log before they are applied. If the engine is ahead of the log, writes have therefore
     // been lost.
     if found.last < durable {
@@ -243,9 +250,11 @@ pub(super) fn recover(writer: &mut Writer<AnyEngine>, log: &mut Log, found: &Rec
             format!("the log ends at {:?}, before the engine's last durable entry {durable:?}", found.last);
         return Err(Fatal::Inconsistent(text));
     }
+
     if let Some(durable) = durable {
         log.note_durable(durable);
     }
+
     let end = log.last().map_or(0, |last| last.index + 1);
     loop {
         let next = writer.applied().map_or(0, |applied| applied.index + 1);

@@ -106,6 +106,7 @@ impl Upkeep {
             store.shared.commits.take_leases();
             self.deadlines.promote(&store.view().leases()?, now, Duration::ZERO);
         }
+
         for effect in store.shared.commits.take_leases() {
             match effect {
                 LeaseEffect::Granted(lease) => self.deadlines.granted(&lease, now),
@@ -143,10 +144,12 @@ impl Shared {
             self.flush_engine()?;
             done.flushed = true;
         }
+
         if let Some(part) = upkeep.wasteful.pop() {
             self.flusher.defragment(&part)?;
             done.more |= !upkeep.wasteful.is_empty();
         }
+
         let mut core = self.core();
         let last = core.log.last();
         match upkeep.quiet {

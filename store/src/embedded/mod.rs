@@ -189,6 +189,7 @@ impl Embedded {
         if dir.ids() != ids {
             return Err(EmbeddedError::NotOurs { path: path.to_owned() });
         }
+
         let (mut writer, reader) = crate::store::open(open_engine(&dir.engine_path())?)?;
         // Watches read from the history, so the writer need not retain recent changes.
         writer.keep_changes(0);
@@ -196,6 +197,7 @@ impl Embedded {
         let (mut log, recovered) = Log::open(place.disk, &place.dir, place.options)?;
         recovered.fits(writer.applied())?;
         commit::recover(&mut writer, &mut log, &recovered)?;
+
         let shared = Shared {
             commits: Commits::default(),
             grants: AtomicU64::new(0),
@@ -319,10 +321,12 @@ impl Embedded {
         if ttl_s > TTL_MAX_S {
             return Err(Invalid::TtlTooLarge { ttl_s }.into());
         }
+
         let ttl_s = ttl_s.max(1);
         if id != LeaseId::NONE {
             return self.grant(id, ttl_s);
         }
+
         loop {
             match self.grant(self.new_lease_id(), ttl_s) {
                 // A caller has chosen this id itself.

@@ -61,6 +61,7 @@ impl<'a, E: Engine> Bulk<'a, E> {
             Some((at, replaced)) => self.put(Family::Idx, older_row(key, *at), replaced.encode())?,
             None => {}
         }
+
         if *version == VersionRow::TOMBSTONE {
             self.rows.delete(Family::Idx, newest);
             self.put(Family::Idx, older_row(key, at), version.encode())?;
@@ -83,6 +84,7 @@ impl<'a, E: Engine> Bulk<'a, E> {
             older.push(row.to_vec());
             cursor.next()?;
         }
+
         drop(cursor);
         older.into_iter().for_each(|row| self.rows.delete(Family::Idx, row));
         Ok(())
@@ -94,10 +96,12 @@ impl<'a, E: Engine> Bulk<'a, E> {
         for row in std::mem::take(&mut self.orphans) {
             self.rows.delete(Family::Rev, row);
         }
+
         self.write()?;
         let view = self.engine.view();
         let mut cursor = view.scan(Span::prefix(&[table::KEYS]))?;
         let mut live = 0;
+
         while let Some((row, value)) = cursor.row() {
             let Some(key) = key_of_newest(row) else { break };
             let lease = decode_newest(value).ok_or_else(|| unreadable(row))?.1.lease;
@@ -151,6 +155,7 @@ mod tests {
                 .expect("memory");
             out.put(Family::Rev, rev_row(at(main), false), "record").expect("memory");
         }
+
         out.attach().expect("memory");
         let has = |family, row: Vec<u8>| engine.view().get(family, &row).expect("memory").is_some();
         assert_eq!([2, 3, 9].map(|main| has(Family::Rev, rev_row(at(main), false))), [false, false, true]);

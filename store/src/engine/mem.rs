@@ -114,6 +114,7 @@ impl Engine for Mem {
             written_bytes += row_bytes(&change.key, change.value.as_deref().unwrap_or_default());
             next.apply(change);
         }
+
         state.unflushed_bytes += written_bytes;
         state.live = next;
         state.count_batch();
@@ -183,6 +184,7 @@ impl MemView {
         if let Some(old) = rows.get(change.key.as_ref()) {
             self.bytes -= row_bytes(&change.key, old);
         }
+
         match change.value {
             Some(value) => {
                 self.bytes += row_bytes(&change.key, &value);

@@ -103,6 +103,7 @@ impl Rocks {
         files::refuse_lost_list(path)?;
         manifest::check(path)?;
         readback::clear(path)?;
+
         // RocksDB creates its files world-readable, so the directory must deny access to other users.
         make_private_dir(path).map_err(files::io("create directory", path))?;
         let memory = options.memory.unwrap_or(options.profile.memory());
@@ -111,6 +112,7 @@ impl Rocks {
             ColumnFamilyDescriptor::new(REV, family_options(Family::Rev, memory, &blocks)?),
             ColumnFamilyDescriptor::new(IDX, family_options(Family::Idx, memory, &blocks)?),
         ];
+
         let step_bytes = options.step_bytes.unwrap_or(MIB);
         let options = database_options(options.profile, memory, options.rate_bytes_max)?;
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
@@ -190,6 +192,7 @@ impl Engine for Rocks {
                 None => rows.delete_cf(family, &change.key),
             }
         }
+
         self.note_erased(&batch);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
@@ -251,6 +254,7 @@ impl Engine for Rocks {
         if parts::has_markers_in_last_level(part, &self.db.live_files().map_err(fatal)?) {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
+
         let family = self.family(part.family);
         let first = &part.first;
         let last = &part.last;
@@ -296,6 +300,7 @@ impl<'a> SnapshotReader<'a> {
             options.set_read_tier(tier);
             options
         });
+
         SnapshotReader {
             db,
             rev: handle(db, Family::Rev),
@@ -496,6 +501,7 @@ fn refuse_unless_atomic(path: &Path) -> Result<(), Fatal> {
             newest = Some((number, file.path()));
         }
     }
+
     let text = match &newest {
         Some((_, file)) => std::fs::read_to_string(file).map_err(|e| io("read", file, e))?,
         None => String::new(),
@@ -517,6 +523,7 @@ mod tests {
             database_options(Profile::Default, Profile::Default.memory(), None).expect("options");
         options.set_atomic_flush(false);
         drop(DB::open(&options, dir.path()).expect("open"));
+
         let refused = refuse_unless_atomic(dir.path()).expect_err("it must be seen").to_string();
         assert!(refused.contains("atomic"), "{refused}");
         drop(
@@ -539,6 +546,7 @@ mod tests {
                 cursor.row().map(|(_, value)| Bytes::copy_from_slice(value))
             },
         ];
+
         let dir = tempfile::tempdir().expect("a directory");
         let open = || Rocks::open(dir.path(), RocksOptions::default()).expect("open");
         let value = Some(Bytes::from(vec![7; 100]));
@@ -547,6 +555,7 @@ mod tests {
             key: row.to_be_bytes().to_vec().into(),
             value: value.clone(),
         };
+
         let engine = open();
         engine.write(Batch { changes: (0..8192).map(change).collect() }).expect("write");
         engine.flush().expect("flush");

@@ -214,6 +214,7 @@ impl<'a, C: Cursor> StagedCursor<'a, C> {
             Way::Forward => base < top,
             Way::Back => base > top,
         };
+
         if base == top {
             Side::Both
         } else if base_first {
@@ -231,6 +232,7 @@ impl<'a, C: Cursor> StagedCursor<'a, C> {
                 Way::Back => self.base.prev()?,
             }
         }
+
         if matches!(self.at, Side::Top | Side::Both)
             && let Some((key, _)) = self.top
         {
@@ -245,6 +247,7 @@ impl<'a, C: Cursor> StagedCursor<'a, C> {
         if self.way == way {
             return Ok(());
         }
+
         self.way = way;
         match (self.at, self.base.row(), self.top) {
             (Side::Base, Some((key, _)), _) => self.top = self.staged_from(Bound::Excluded(key)),

@@ -117,9 +117,11 @@ impl Deadlines {
             let full = order[n - ENDING_PER_SECOND].0.saturating_add(Duration::from_secs(1));
             order[n].0 = order[n].0.max(full);
         }
+
         for (at, id, ttl_s) in order {
             self.set(id, ttl_s, at);
         }
+
         for lease in leases {
             if let Some(known) = self.leases.get_mut(&lease.id) {
                 known.checkpointed = lease.remaining_s > 0;

@@ -94,6 +94,7 @@ impl Batch {
                 self.drafts.push(Draft { from: 0, length: 0, codec: compression::PLAIN, run: None, after })
             }
         }
+
         let draft = self.drafts.last_mut().expect("a draft existed or was just pushed");
         self.buf.grow(draft.from + frame::extent(draft.length + bytes, self.align));
         frame::put(&mut self.buf, draft.from, draft.length, head);

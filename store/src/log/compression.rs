@@ -59,6 +59,7 @@ fn unpack(payload: &[u8]) -> Result<Vec<u8>, BadRecord> {
     if length > RECORDS_BYTES_MAX.min(packed.len() * GROWTH_MAX) {
         return Err(BadRecord::Malformed("a compressed frame declares an impossible uncompressed length"));
     }
+
     let mut records = vec![0; length];
     match lz4_flex::block::decompress_into(packed, &mut records) {
         Ok(bytes) if bytes == length => Ok(records),
@@ -95,12 +96,14 @@ mod tests {
         frame::put(&mut frame, 0, 0, &records);
         let packed = compress(&frame, records.len(), 4096).expect("it repeats itself");
         assert_eq!(unpack(&packed).expect("whole"), records);
+
         let block = &packed[LENGTH_BYTES..];
         for wrong in
             [0, records.len() - 1, records.len() + 1, block.len() * GROWTH_MAX + 1, u32::MAX as usize]
         {
             assert!(matches!(unpack(&claims(wrong, block)), Err(BadRecord::Malformed(_))), "{wrong}");
         }
+
         for cut in 0..packed.len() {
             assert!(unpack(&packed[..cut]).is_err(), "cut at {cut}");
         }

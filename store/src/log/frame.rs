@@ -191,6 +191,7 @@ pub(crate) fn head(block: &[u8], offset: u64) -> Option<FrameHead> {
     if !begins_frame(block) || u32_at(block, 44) != head_crc(block, offset) {
         return None;
     }
+
     let key = u16::from_le_bytes([block[26], block[27]]);
     Some(FrameHead {
         stamp: stamp(block),
@@ -246,6 +247,7 @@ mod tests {
                 // In two pieces, to cross a block edge in the middle of a copy.
                 put(&mut buf, 0, 0, &bytes[..length / 3]);
                 put(&mut buf, 0, length / 3, &bytes[length / 3..]);
+
                 let crc = finish(&mut buf, 0, size, 65536, &head_for(length as u32));
                 let head = head(&buf, 65536).expect("header is whole");
                 assert_eq!(head, head_for(length as u32));

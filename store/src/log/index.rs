@@ -126,12 +126,15 @@ impl Index {
             let entry = self.recent.pop_back().expect("checked to be non-empty above");
             self.recent_bytes -= weight(&entry);
         }
+
         while self.runs.back().is_some_and(|run| run.first >= next) {
             self.runs.pop_back();
         }
+
         if let Some(run) = self.runs.back_mut() {
             run.last = run.last.min(next - 1);
         }
+
         while self.terms.back().is_some_and(|first| first.index >= next) {
             self.terms.pop_back();
         }
@@ -148,15 +151,19 @@ impl Index {
         if self.last.is_none_or(|last| last.index <= id.index) {
             return self.reset(id);
         }
+
         while self.recent.front().is_some_and(|entry| entry.id.index <= id.index) {
             self.drop_oldest();
         }
+
         while self.runs.front().is_some_and(|run| run.last <= id.index) {
             self.runs.pop_front();
         }
+
         if let Some(run) = self.runs.front_mut() {
             run.first = run.first.max(id.index + 1);
         }
+
         while self.terms.get(1).is_some_and(|first| first.index <= id.index + 1) {
             self.terms.pop_front();
         }
@@ -205,6 +212,7 @@ impl Index {
         if indexes.start < oldest {
             return self.on_device(indexes.start..indexes.end.min(oldest), bytes_max);
         }
+
         let from = (indexes.start - oldest) as usize;
         let mut left = bytes_max;
         let mut entries = Vec::new();
@@ -227,6 +235,7 @@ impl Index {
         let (file, path) = self.files[first.location.segment as usize].clone();
         let mut runs = vec![*first];
         let mut bytes = u64::from(first.location.extent);
+
         for run in self.runs.range(from + 1..) {
             let before = runs[runs.len() - 1].location;
             let beside = run.location.segment == before.segment

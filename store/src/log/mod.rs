@@ -77,6 +77,7 @@ impl Log {
         if !disk.exists(dir).map_err(io_error("check for", dir))? {
             disk.create_dir(dir).map_err(io_error("create directory", dir))?;
         }
+
         let parent = dir.parent().unwrap_or(dir);
         disk.sync_dir(parent).map_err(io_error("sync directory", parent))?;
         let found = scan::recover(&disk, dir, options.recent_bytes)?;
@@ -92,11 +93,13 @@ impl Log {
             start: 1,
             disk_full: false,
         };
+
         let mut recovered = Recovered::default();
         let mut index = Index::default();
         let mut log_state = LogState::default();
         let mut sealed = false;
         let mut note = None;
+
         match found.log {
             None => ring.make_first()?,
             Some(log) => {
@@ -109,12 +112,14 @@ impl Log {
                 ring.position = log.position;
                 ring.next_sequence = log.next_sequence;
                 ring.previous_crc = log.previous_crc;
+
                 let start = log.start.checked_add(1);
                 ring.start =
                     start.ok_or_else(|| Fatal::Inconsistent("the log's start counter overflowed".into()))?;
                 log_state.purged = index.purged;
                 log_state.last = index.last;
                 ring.erase_until(log.torn_until)?;
+
                 // Free segments first, because the log may have been about to switch to a segment that this purge
                 // frees.
                 ring.free(index.purged);
@@ -124,6 +129,7 @@ impl Log {
                 }
             }
         }
+
         index.files = ring.files();
         let on_device = log_state;
         log_state.committed = committed_in_log(log_state.committed, index.last);
@@ -132,6 +138,7 @@ impl Log {
         recovered.purged = index.purged;
         recovered.last = index.last;
         recovered.note = note.as_ref().map(|note| note.bytes.clone());
+
         let batch = Batch::new(ring.options.frame_align, ring.options.frame_payload_max());
         let reader = Reader::new(index);
         let purge_requested = None;
@@ -161,6 +168,7 @@ impl Log {
         reader::refuse_if_failed(&index)?;
         let bytes_max = self.ring.options.entry_bytes_max();
         let mut last = index.last;
+
         for Entry { id, .. } in entries {
             let expected = last.map_or(0, |last| last.index + 1);
             if id.index != expected || last.is_some_and(|last| last.term > id.term) {
@@ -168,6 +176,7 @@ impl Log {
             }
             last = Some(*id);
         }
+
         if let Some(large) = entries.iter().find(|e| record::entry_bytes(e).len() as u64 > bytes_max) {
             let id = large.id;
             let bytes = record::entry_bytes(large).len();
@@ -175,6 +184,7 @@ impl Log {
                 "entry {id:?} has {bytes} bytes; the limit is {bytes_max}"
             )));
         }
+
         for entry in entries {
             let after = LogState { purged: index.purged, last: Some(entry.id), ..self.log_state };
             self.batch.push_entry(entry, after);
@@ -195,15 +205,18 @@ impl Log {
             Some(id) => index.term_of(id.index) == Some(id.term),
             None => index.purged.is_none(),
         };
+
         if !known {
             let purged = index.purged;
             let last = index.last;
             let what = format!("cannot truncate after {last_kept:?}: the log holds {purged:?} to {last:?}");
             return Err(Fatal::Inconsistent(what));
         }
+
         if last_kept == index.last {
             return Ok(());
         }
+
         index.truncate(last_kept);
         self.batch.truncated(&index);
         self.batch.push_record(&Record::Truncate(last_kept), after(&self.log_state, &index));
@@ -262,10 +275,12 @@ impl Log {
         if index.purged.is_some_and(|id| id.index >= purged.index) {
             return;
         }
+
         assert!(
             purged.index <= durable.index,
             "cannot purge up to {purged:?}, beyond the engine's durable entry {durable:?}"
         );
+
         let ahead = index.last.is_none_or(|last| last.index <= purged.index);
         if ahead || index.term_of(purged.index) != Some(purged.term) {
             // The engine holds only committed entries, so any conflicting entries in the log, and all entries after
@@ -276,6 +291,7 @@ impl Log {
             index.purge(purged);
             self.batch.push_record(&Record::Purge(purged), after(&self.log_state, &index));
         }
+
         // The segment can only be reused once the purge record is on the device. Request a prompt flush, because all
         // writes may be blocked until then.
         self.batch.needs_flush |= self.ring.would_free(purged);
@@ -292,6 +308,7 @@ impl Log {
         reader::refuse_if_failed(&index)?;
         let durable = self.engine_durable;
         let purged = index.purged;
+
         if durable.is_none_or(|durable| durable.index < id.index)
             || purged.is_some_and(|p| p.index > id.index)
         {
@@ -301,6 +318,7 @@ impl Log {
             );
             return Err(Fatal::Inconsistent(what));
         }
+
         drop(index);
         self.reset(id);
         self.batch.needs_flush = true;
@@ -314,6 +332,7 @@ impl Log {
         self.batch.rewinds = true;
         self.batch.push_record(&Record::Reset(id), after(&self.log_state, &index));
         drop(index);
+
         let committed = committed_in_log(self.log_state.committed, Some(id));
         if committed != self.log_state.committed {
             self.log_state.committed = committed;
@@ -358,10 +377,12 @@ impl Log {
         if self.batch.needs_flush {
             self.flush()?;
         }
+
         self.refuse_if_failed()?;
         if self.is_sealed() && !self.has_new_note() {
             return Ok(());
         }
+
         let after = after(&self.log_state, &self.reader.index());
         self.batch.push_record(&Record::Seal, after);
         self.flush()?;

@@ -120,6 +120,7 @@ impl Recovered {
             );
             return Err(Fatal::Inconsistent(what));
         }
+
         match purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index)) {
             None => Ok(()),
             Some(purged) => {

@@ -47,6 +47,7 @@ impl Reader {
             if let Some(last) = entries.last() {
                 wanted.start = last.id.index + 1;
             }
+
             let more = match self.find(wanted.clone(), left)? {
                 EntrySource::Nowhere => return Ok(entries),
                 EntrySource::Memory(more) => more,
@@ -57,6 +58,7 @@ impl Reader {
                     Err(e) => return Err(e),
                 },
             };
+
             for entry in more.into_iter().filter(|entry| wanted.contains(&entry.id.index)) {
                 let bytes = entry_bytes(&entry).len() as u64;
                 if !entries.is_empty() && bytes > left {
@@ -117,6 +119,7 @@ fn read_group(group: &FrameGroup) -> Result<Vec<Entry>, Fatal> {
     let mut buf = AlignedBuf::zeroed(extents.sum());
     let io = |source| Fatal::Io { call: "read", path: group.path.clone(), source };
     group.file.read_at(group.runs[0].location.offset, &mut buf).map_err(io)?;
+
     let mut entries = Vec::new();
     let mut at = 0;
     for run in &group.runs {
@@ -136,10 +139,12 @@ fn frame_entries(group: &FrameGroup, run: &Run, bytes: &[u8]) -> Result<VecDeque
         end,
         what: what.to_owned(),
     };
+
     let head = frame::head(bytes, location.offset).ok_or_else(|| damaged("invalid frame header"))?;
     if (head.stamp.epoch, head.stamp.sequence) != (location.epoch, location.sequence) {
         return Err(damaged("found a different frame than the one written at this offset"));
     }
+
     frame::verify(bytes, location.offset, &head)
         .map_err(|_| damaged("checksum mismatch in a frame block"))?;
     let records = compression::records(bytes, &head);

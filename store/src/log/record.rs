@@ -246,6 +246,7 @@ mod tests {
             Record::Seal,
             Record::Note(Bytes::from_static(b"note")),
         ];
+
         let mut bytes = Vec::new();
         records.iter().for_each(|record| encode(record, &mut bytes));
         assert_eq!(decode(bytes).expect("whole"), records);
@@ -256,6 +257,7 @@ mod tests {
                 assert!(decode(one[..cut].to_vec()).is_err(), "{record:?} cut at {cut}");
             }
         }
+
         let mut huge = vec![1, 1, 1, 1];
         put_u64(&mut huge, u64::MAX);
         assert!(matches!(decode(huge), Err(BadRecord::Malformed(_))));

@@ -118,6 +118,7 @@ impl Ring {
         let live = self.current().clone();
         let batch_first = self.next_sequence;
         let mut locations = Vec::with_capacity(frames.len());
+
         for Body { from: start, to: end, length, codec } in frames {
             let offset = self.position + (start - from) as u64;
             let stamp = Stamp { epoch: live.epoch, start: self.start, sequence: self.next_sequence };
@@ -125,6 +126,7 @@ impl Ring {
             let coding = (frame::FORMAT, *codec, 0);
             let head = FrameHead { stamp, previous_crc: self.previous_crc, length, batch_first, coding };
             self.previous_crc = frame::finish(buf, *start, *end, offset, &head);
+
             let segment = live.segment as u32;
             let extent = (end - start) as u32;
             locations.push(FrameLocation {
@@ -136,6 +138,7 @@ impl Ring {
             });
             self.next_sequence += 1;
         }
+
         let end = self.position + (to - from) as u64;
         assert!(end <= live.capacity, "a frame extends beyond the end of its segment");
         self.fill_behind(live.segment, end, live.capacity)?;
@@ -144,6 +147,7 @@ impl Ring {
             .file
             .write_at(self.position, buf.slice(from, to))
             .map_err(io_error("write", &segment.path))?;
+
         segment.file.sync().map_err(io_error("sync", &segment.path))?;
         self.position = end;
         Ok(locations)
@@ -164,6 +168,7 @@ impl Ring {
         if let Some(purged) = log_state.purged {
             record::encode(&Record::Purge(purged), &mut payload);
         }
+
         let Segment { number, file_bytes, .. } = self.segments[next];
         record::encode(&Record::Next { segment: number, epoch, length: file_bytes }, &mut payload);
         let extent = frame::extent(payload.len(), self.current().align);
@@ -192,6 +197,7 @@ impl Ring {
         if let Some(current) = self.live.back_mut() {
             current.end = log_state.last;
         }
+
         let LogOptions { frame_align: align, segment_bytes: capacity, .. } = self.options;
         self.fill_behind(next, u64::from(align), capacity)?;
         let segment = &mut self.segments[next];
@@ -207,6 +213,7 @@ impl Ring {
             oldest_epoch: self.live.front().map_or(epoch, |live| live.epoch),
             log_state,
         };
+
         let buf = header.encode();
         segment.file.write_at(0, buf.slice(0, buf.len())).map_err(io_error("write", &segment.path))?;
         segment.file.sync().map_err(io_error("sync", &segment.path))?;
@@ -270,6 +277,7 @@ impl Ring {
         if self.disk_full {
             return Ok(false);
         }
+
         match self.fill_step(bytes_max.clamp(frame::BLOCK as u64, FILL_STEP)) {
             Err(fatal) if is_want_of_room(&fatal) => {
                 // Segments that are already filled remain usable, and the `disk_full` flag informs the caller.
@@ -333,12 +341,14 @@ impl Ring {
         let full = || self.live.iter().rev().skip(1);
         let owed =
             full().filter(|live| !is_dispensable(live, durable)).map(|live| live.capacity).sum::<u64>();
+
         // Segments from an earlier run with different size settings may be only partly filled. Add them to the size of
         // the ring, so that the ring does not appear full.
         let others =
             self.live.iter().filter(|live| (live.align, live.capacity) != (frame_align, segment_bytes));
         let left: u64 = others.map(|live| live.capacity).sum();
         let ring_bytes = u64::from(ring_segments) * segment_bytes + left;
+
         Usage {
             used_bytes: full().map(|live| live.capacity).sum::<u64>() + self.position,
             owed_bytes: owed + self.position,

@@ -82,6 +82,7 @@ impl Salvage {
                 Err(broken) => damage = Some(broken),
             }
         }
+
         let segments = open_segments(disk, dir)?;
         let options = options_of(&segments)?;
         let mut salvage = Salvage {
@@ -97,9 +98,11 @@ impl Salvage {
             seen: 0,
             purged: None,
         };
+
         for segment in 0..salvage.segments.len() {
             salvage.look_through(segment)?;
         }
+
         salvage.index()?;
         if let Some((last, purged)) = whole {
             // A valid frame that follows a torn frame was never acknowledged, so the result of normal recovery takes
@@ -202,18 +205,21 @@ impl Salvage {
             // The header was written only after the last frame of the previous segment was synced.
             self.seen = self.seen.max(header.first_sequence.saturating_sub(1));
         }
+
         let mut window = Window::new(segment, segment.file_bytes);
         let mut offset = 0;
         while offset + BLOCK as u64 <= segment.file_bytes {
             if let Some(block) = get(&mut window, segment, offset, BLOCK) {
                 self.seen = self.seen.max(sequence_of(block, offset));
             }
+
             let Some((head, extent)) = whole_frame(&mut window, segment, offset, self.options.frame_align)
             else {
                 offset += BLOCK as u64;
                 continue;
             };
             compression::refuse_newer(&head, &segment.path, offset)?;
+
             let stamp = head.stamp;
             // If two frames have the same sequence number, the frame from the later startup replaced a torn frame.
             if self.frames.get(&stamp.sequence).is_none_or(|other| other.head.stamp.start < stamp.start) {
@@ -241,6 +247,7 @@ impl Salvage {
                     Record::Committed(_) | Record::Purge(_) | Record::Next { .. } | Record::Seal => {}
                 }
             }
+
             let entries = surviving_entries(records, 0, u64::MAX);
             if let (Some(first), Some(last)) = (entries.front(), entries.back()) {
                 cut_runs(&mut self.runs, first.id.index);
@@ -249,6 +256,7 @@ impl Salvage {
                 self.runs.push(Run { first, last, sequence: *sequence });
             }
         }
+
         match self.frames.last_key_value() {
             // Sequence numbers keep increasing when a segment is reused, so leftover frames from an earlier use have
             // lower numbers.
@@ -347,6 +355,7 @@ fn open_segments(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Vec<Segment>, Fatal
     if !disk.exists(dir).map_err(io_error("check for", dir))? {
         return Ok(Vec::new());
     }
+
     let mut segments = Vec::new();
     for name in disk.list(dir).map_err(io_error("list", dir))? {
         let Some(number) = number_of(&name) else { continue };

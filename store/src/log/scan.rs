@@ -68,6 +68,7 @@ pub(crate) fn recover(disk: &Arc<dyn Disk>, dir: &Path, recent_bytes: usize) -> 
             return Err(damaged(segment, 0, BLOCK as u64, what));
         }
     }
+
     let Some((newest, _)) = headers.last_key_value().map(|(epoch, found)| (*epoch, found)) else {
         refuse_lost_headers(&segments, 0)?;
         if let Some(second) = segments.get(1) {
@@ -80,6 +81,7 @@ pub(crate) fn recover(disk: &Arc<dyn Disk>, dir: &Path, recent_bytes: usize) -> 
         }
         return Ok(Recovery { segments, log: None });
     };
+
     refuse_lost_headers(&segments, newest)?;
     let log = Scan::new(&segments, dir, recent_bytes).run(&headers, newest)?;
     let mut segments = segments;
@@ -104,6 +106,7 @@ fn open_segments(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Vec<Segment>, Fatal
             let what = format!("the segment is missing, although {name} exists");
             return Err(Fatal::Damaged { path: missing, offset: 0, end: 0, what });
         }
+
         let file = disk.open(&path, Open::Write).map_err(io_error("open", &path))?;
         // An earlier process may have exited between a write and its sync, so sync before reading.
         file.settle().map_err(io_error("sync", &path))?;
@@ -213,12 +216,14 @@ impl<'a> Scan<'a> {
             } else {
                 self.enter(*at, header)?;
             }
+
             let live =
                 Live { segment: *at, epoch, align: header.align, capacity: header.capacity, end: None };
             self.found.live.push_back(live);
             let end = self.read_segment(*at, header)?;
             self.leave(*at, header, end, epoch == newest)?;
         }
+
         let target = self.found.unfinished.map(|(segment, _)| segment);
         let header_torn = |at: usize| headers.values().all(|(with_header, _)| *with_header != at);
         if oldest_lost && !target.is_some_and(header_torn) || !self.found.index.is_covered() {
@@ -271,6 +276,7 @@ impl<'a> Scan<'a> {
                     let what = format!("the segment is missing or shorter than {length} bytes");
                     return Err(Fatal::Damaged { path, offset: 0, end: length, what });
                 };
+
                 if epoch != header.epoch + 1 {
                     return Err(damaged(
                         segment,
@@ -279,6 +285,7 @@ impl<'a> Scan<'a> {
                         "the segment's last record names the wrong epoch",
                     ));
                 }
+
                 live.end = self.found.index.last;
                 if is_newest {
                     refuse_frames(known, header.epoch)?;
@@ -296,6 +303,7 @@ impl<'a> Scan<'a> {
                         "unexpected frame in the space that is reserved for the link to the next segment";
                     return Err(damaged(segment, header.capacity.saturating_sub(unit), from, what));
                 }
+
                 let tail = tail::examine(segment, header, self.found.position, self.found.next_sequence)?;
                 self.found.torn_until = tail.torn_until;
                 self.found.start = self.found.start.max(tail.start);
@@ -317,6 +325,7 @@ impl<'a> Scan<'a> {
             let what = format!("the file is shorter than its original {} bytes", header.file_bytes);
             return Err(damaged(segment, segment.file_bytes, header.file_bytes, what));
         }
+
         let mut window = Window::new(segment, segment.file_bytes.min(header.capacity));
         let mut offset = u64::from(header.align);
         self.found.position = offset;
@@ -326,6 +335,7 @@ impl<'a> Scan<'a> {
             let records =
                 compression::records(bytes, &head).map_err(|bad| bad.fatal(&segment.path, offset, end))?;
             let sequence = head.stamp.sequence;
+
             let location = FrameLocation {
                 segment: segment.number,
                 epoch: header.epoch,
@@ -333,10 +343,12 @@ impl<'a> Scan<'a> {
                 offset,
                 extent: extent as u32,
             };
+
             self.found.next_sequence = sequence + 1;
             self.found.previous_crc = crc;
             self.found.start = self.found.start.max(head.stamp.start);
             self.found.position = end;
+
             let next = self
                 .replay(records, location)
                 .map_err(|why| damaged(segment, offset, end, why.to_string()))?;
@@ -363,10 +375,12 @@ impl<'a> Scan<'a> {
             && head.stamp.sequence == self.found.next_sequence
             && head.stamp.start >= self.found.start
             && head.previous_crc == self.found.previous_crc;
+
         let extent = frame::extent(head.length as usize, header.align);
         if !is_next || extent as u64 > header.capacity - offset {
             return Ok(None);
         }
+
         let Some(bytes) = window.get(offset, extent)? else { return Ok(None) };
         let Ok(crc) = frame::verify(bytes, offset, &head) else { return Ok(None) };
         compression::refuse_newer(&head, &segment.path, offset)?;
@@ -379,10 +393,12 @@ impl<'a> Scan<'a> {
         let mut next = None;
         let found = &mut self.found;
         found.sealed = false;
+
         for record in records {
             if next.is_some() {
                 return Err(BadOrder::AfterLast);
             }
+
             match record {
                 Record::Entry(entry) => {
                     let index = entry.id.index;
@@ -418,6 +434,7 @@ impl<'a> Scan<'a> {
                 }
             }
         }
+
         if let Some((first, last)) = run.filter(|(_, last)| *last < found.index.next()) {
             found.index.add_run(first, last, location);
         }

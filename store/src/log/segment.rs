@@ -115,6 +115,7 @@ impl Header {
             | u32::from(s.committed.is_some()) << 2
             | u32::from(s.purged.is_some()) << 3
             | u32::from(s.last.is_some()) << 4;
+
         let vote = s.vote.unwrap_or_default();
         buf[0..8].copy_from_slice(&MAGIC);
         buf[8..10].copy_from_slice(&FORMAT.to_le_bytes());
@@ -122,15 +123,18 @@ impl Header {
         for (at, word) in words.into_iter().chain([(52, self.start), (56, self.oldest_epoch), (60, flags)]) {
             buf[at..at + 4].copy_from_slice(&word.to_le_bytes());
         }
+
         let numbers = [(24, self.capacity), (32, self.file_bytes), (40, self.first_sequence)];
         for (at, number) in numbers.into_iter().chain([(72, vote.term), (80, vote.node)]) {
             buf[at..at + 8].copy_from_slice(&number.to_le_bytes());
         }
+
         for (at, id) in [(88, s.committed), (104, s.purged), (120, s.last)] {
             let id = id.unwrap_or_default();
             buf[at..at + 8].copy_from_slice(&id.term.to_le_bytes());
             buf[at + 8..at + 16].copy_from_slice(&id.index.to_le_bytes());
         }
+
         let crc = crc32fast::hash(&buf[..SIZE - 4]);
         buf[SIZE - 4..SIZE].copy_from_slice(&crc.to_le_bytes());
         buf
@@ -148,15 +152,18 @@ impl Header {
         if block[0..8] != MAGIC || word(SIZE - 4) != crc32fast::hash(&block[..SIZE - 4]) {
             return Ok(None);
         }
+
         let format = u16::from_le_bytes([block[8], block[9]]);
         if format != FORMAT {
             return Err(Fatal::Unknown { what: format!("log segment format {format}") });
         }
+
         let flags = word(60);
         let id = |bit: u32, at: usize| {
             (flags & bit != 0).then(|| LogId { term: number(at), index: number(at + 8) })
         };
         let vote = Vote { term: number(72), node: number(80), committed: flags & 2 != 0 };
+
         let header = Header {
             align: word(12),
             number: word(16),
@@ -216,6 +223,7 @@ mod tests {
                 last: id(4, 10),
             },
         };
+
         let mut buf = header.encode();
         assert_eq!(Header::decode(&buf).expect("known format"), Some(header));
         for bit in 0..SIZE * 8 {
@@ -223,6 +231,7 @@ mod tests {
             assert_eq!(Header::decode(&buf).expect("never a newer format"), None, "bit {bit}");
             buf[bit / 8] ^= 1 << (bit % 8);
         }
+
         assert_eq!(number_of("00000012.seg"), Some(12));
         assert_eq!(
             (number_of("12.seg"), number_of("+0000012.seg"), number_of("00000012.tmp")),

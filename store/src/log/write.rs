@@ -26,6 +26,7 @@ impl Log {
                 self.rotate(&mut flushed)?;
                 continue;
             }
+
             let frames: Vec<_> = (at..until)
                 .map(|i| {
                     let Draft { from, length, codec, .. } = self.batch.drafts[i];
@@ -34,16 +35,19 @@ impl Log {
                 .collect();
             let locations = self.ring.write(&mut self.batch.buf, &frames)?;
             flushed.bytes += (self.batch.end(until - 1) - from) as u64;
+
             let mut index = self.reader.index_mut();
             for (draft, location) in self.batch.drafts[at..until].iter().zip(locations) {
                 if let Some((first, last)) = draft.run {
                     index.add_run(first, last, location);
                 }
             }
+
             self.on_device = self.batch.drafts[until - 1].after;
             self.sealed = false;
             at = until;
         }
+
         self.batch.clear();
         self.ring.free(self.on_device.purged);
         let mut index = self.reader.index_mut();
@@ -61,6 +65,7 @@ impl Log {
         if let Some(purged) = purged.filter(|id| !self.batch.rewinds && is_there(id)) {
             log_state.purged = Some(purged);
         }
+
         self.ring.rotate(log_state)?;
         self.on_device = log_state;
         self.reader.index_mut().files = self.ring.files();

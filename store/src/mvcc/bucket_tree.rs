@@ -176,6 +176,7 @@ impl BucketTree {
         if !range.contains(start) {
             return None;
         }
+
         let from = |start: &Bytes, end| KeyRange { start: start.clone(), end };
         let unwanted = first_after(&self.root, start, &|some| !some.all(wanted)).map(|node| &node.start);
         Some(match unwanted.filter(|end| range.contains(end)) {
@@ -310,6 +311,7 @@ mod tests {
         let mut tree = BucketTree::default();
         let mut list = BTreeMap::from([(key(0), Bucket::default())]);
         tree.set(key(0), Bucket::default());
+
         for _ in 0..2_000 {
             let pinned = tree.clone();
             let pinned_live = tree.live_before(None);
@@ -330,6 +332,7 @@ mod tests {
             let holding = |number| list.range(..=key(number)).next_back().expect("the first bucket");
             let before = |end: &Bytes| list.range(..end.clone()).map(|(_, bucket)| bucket.live).sum::<u64>();
             assert_eq!(tree.live_before(Some(&key(to))), before(&key(to)));
+
             let whole = before(holding(to).0);
             let last = list.keys().rev().find(|start| before(start) + 5 <= whole);
             assert_eq!(tree.start_of_last(5, Some(&key(to))), last);

@@ -38,10 +38,12 @@ impl ChangeLog {
         if let Some(omitted) = self.omitted.last_mut().filter(|omitted| omitted.main == main) {
             return omitted.count(&change);
         }
+
         match self.kept.last_mut().filter(|last| last.main == main) {
             Some(last) => last.changes.push(change),
             None => self.kept.push(Changes { main, changes: vec![change] }),
         }
+
         if let Some(left) = self.left.checked_sub(bytes) {
             self.left = left;
         } else if let Some(Changes { changes, .. }) = self.kept.pop() {

@@ -37,6 +37,7 @@ impl<R: Read> StateView<'_, R> {
         let mut rows = 0;
         let mut bytes = 0;
         let mut revision_bytes = 0;
+
         self.each_change(Revision { main: from_main, sub: 0 }, self.revision, |row| {
             let main = row.at.main;
             match found.last_mut() {
@@ -49,9 +50,10 @@ impl<R: Read> StateView<'_, R> {
                     revision_bytes = 0;
                 }
             }
+
             let is_first = revision_bytes == 0;
-            rows = rows + 1;
-            bytes = bytes + row.record.len();
+            rows += 1;
+            bytes += row.record.len();
             revision_bytes += size_of::<ChangedKey>() + row.record.len();
             if revision_bytes > limits.revision_bytes_max && !is_first {
                 large = found.pop().map(|whole| whole.main);

@@ -176,12 +176,14 @@ fn writes_of(ops: &[Op]) -> Result<Writes, Invalid> {
             writes.deletes.insert(&delete.range);
         }
     }
+
     for op in ops {
         if let Op::Txn(txn) = op {
             let then = writes_of(&txn.success)?;
             writes.nest(then, writes_of(&txn.failure)?)?;
         }
     }
+
     for op in ops {
         if let Op::Put(put) = op {
             writes.put(&put.key)?;
@@ -247,11 +249,13 @@ mod tests {
             key: "k".into(),
             ..PutRequest::default()
         });
+
         let duplicate = vec![put_of("k".into()), put_of("k".into()), bad_put];
         let mut request = TxnRequest { compare: vec![empty], ..txn_of(duplicate) };
         assert_eq!(checked(&request), Err(Invalid::EmptyKey));
         request.compare.clear();
         assert_eq!(checked(&request), Err(Invalid::ValueProvided));
+
         request.success.pop();
         assert_eq!(checked(&request), Err(Invalid::DuplicateKey));
         request.failure = std::mem::take(&mut request.success);
@@ -271,11 +275,13 @@ mod tests {
                 Op::Txn(txn_of(vec![put_of(format!("p{leaf}")), delete]))
             })
             .collect();
+
         while level.len() > 1 {
             let mut pairs = level.into_iter();
             level =
                 std::iter::from_fn(|| Some(Op::Txn(txn_of(vec![pairs.next()?, pairs.next()?])))).collect();
         }
+
         for _ in 0..40 {
             level = vec![put_of(format!("chain{}", level.len())), Op::Txn(txn_of(level))];
             level.remove(0);

@@ -110,6 +110,7 @@ impl Passed {
         if let Some(known) = self.newest.get_mut(row.key) {
             return Some(std::mem::replace(known, row.at));
         }
+
         if row.growth() == 0 {
             if self.bytes >= PASSED_BYTES {
                 self.forget();
@@ -132,6 +133,7 @@ pub(crate) fn scrub<V: Read + Clone>(
     if passed.next != progress.next {
         passed.forget();
     }
+
     let view = rows.view().clone();
     let target = progress.target;
     let mut erased = 0;
@@ -140,6 +142,7 @@ pub(crate) fn scrub<V: Read + Clone>(
         rows.delete(Family::Rev, rev_row(at, tombstone));
         erased += 1;
     };
+
     let mut cursor = view.scan(history_span(progress.next, target))?;
     let mut looked_at = 0;
     let mut bytes = 0;
@@ -148,6 +151,7 @@ pub(crate) fn scrub<V: Read + Clone>(
             *passed = Passed { finished: target.max(0), ..Passed::default() };
             break Revision { main: target + 1, sub: 0 };
         };
+
         // Rows at the previous compaction revision are scanned again, but the versions they replaced are already
         // erased; only deletion markers remain.
         let since = if row.at.main == passed.finished { row.at.main } else { 0 };
@@ -159,14 +163,16 @@ pub(crate) fn scrub<V: Read + Clone>(
                 .filter(|older| older.is_live())
                 .map(|older| older.at),
         };
+
         if let Some(at) = replaced.filter(|at| at.main < target) {
             erase(row.key, at, false);
         }
         if row.tombstone && row.at.main < target {
             erase(row.key, row.at, true);
         }
-        looked_at = looked_at + 1;
-        bytes = bytes + row.record.len();
+
+        looked_at += 1;
+        bytes += row.record.len();
         if looked_at >= rows_max || bytes >= STEP_BYTES {
             break Revision { sub: row.at.sub.saturating_add(1), ..row.at };
         }

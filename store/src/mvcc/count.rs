@@ -29,6 +29,7 @@ impl<R: Read> StateView<'_, R> {
         if range.end == RangeEnd::Single {
             return self.scan(range, main, budget);
         }
+
         let now = self.count_now(range, budget)?;
         let scan_rows: u64 = self.changed_parts(range, main).map(|part| self.scan_cost(&part)).sum();
         if scan_rows == 0 {
@@ -37,6 +38,7 @@ impl<R: Read> StateView<'_, R> {
         if let Some(grown) = self.grown_since(range, main, scan_rows, budget)? {
             return Ok(now - grown);
         }
+
         self.changed_parts(range, main).try_fold(now, |count, part| {
             Ok(count - self.count_now(&part, budget)? + self.scan(&part, main, budget)?)
         })
@@ -62,6 +64,7 @@ impl<R: Read> StateView<'_, R> {
             (RangeEnd::Before(end), Some(next)) => next <= end,
             (RangeEnd::Before(_), None) | (RangeEnd::Single, _) => false,
         };
+
         match self.buckets.holding(last) {
             Some((start, bucket)) if ends_within && *start >= range.start && main == self.revision => {
                 let read = read.len() - read.partition_point(|key| key.as_ref() < &start[..]);
@@ -139,10 +142,12 @@ impl<R: Read> StateView<'_, R> {
         if self.revision.abs_diff(main) > rows_max {
             return Ok(None);
         }
+
         let mut cursor = self.rows.scan(history_span(Revision { main: main + 1, sub: 0 }, self.revision))?;
         let mut grown = 0;
         let mut rows = 0;
         let mut check = BudgetCheck::on(budget);
+
         while let Some(row) = HistoryRow::at(&cursor)? {
             check.row()?;
             rows += 1 + (row.record.len() / BYTES_AS_ROW) as u64;

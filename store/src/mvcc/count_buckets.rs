@@ -138,6 +138,7 @@ impl CountBuckets {
         if live > KEYS_MAX {
             self.overfull.insert(start.clone());
         }
+
         let last_delete = if by < 0 { main } else { bucket.last_delete };
         self.set(start, Bucket { live, changed: main, last_delete, deletes: deletes % DELETES_MAX });
         Ok(())
@@ -162,11 +163,13 @@ impl CountBuckets {
         let (mut start, mut bucket) = self.holding(&from)?;
         let mut erased = None;
         let mut work = 0;
+
         while let Some((next, more)) = self.tree.after(&start).map(|(next, more)| (next.clone(), more)) {
             if work >= MERGE_ROWS {
                 self.merge_from = start;
                 break;
             }
+
             work += 1;
             let live = bucket.live.saturating_add(more.live);
             if live >= KEYS_MERGE {
@@ -175,6 +178,7 @@ impl CountBuckets {
                 erased = None;
                 continue;
             }
+
             let mut probe = |start: &Bytes, live: u64| {
                 let erased = rows.erased_rows(newest_span(&self.tree.range_of(start)))?;
                 work += SEEK_ROWS + live + erased;
@@ -188,6 +192,7 @@ impl CountBuckets {
                 erased = Some(there);
                 continue;
             }
+
             bucket = Bucket {
                 live,
                 changed: bucket.changed.max(more.changed),
@@ -207,6 +212,7 @@ impl CountBuckets {
         if self.dirty.is_empty() && self.on_disk == Some(revision) {
             return false;
         }
+
         for start in std::mem::take(&mut self.dirty) {
             match self.tree.holding(&start).filter(|(found, _)| **found == start) {
                 None => rows.delete(Family::Idx, bucket_row(&start)),
@@ -236,11 +242,13 @@ impl CountBuckets {
         if start == at {
             return Ok(());
         }
+
         let mut before = 0;
         if bucket.live > 0 {
             let range = KeyRange { start: start.clone(), end: RangeEnd::Before(at.clone()) };
             each_key(rows, &range, |_| before += 1)?;
         }
+
         let behind = bucket.live.checked_sub(before).ok_or_else(|| miscounted(&start))?;
         self.set(start, Bucket { live: before, ..bucket });
         self.set(at, Bucket { live: behind, ..bucket });

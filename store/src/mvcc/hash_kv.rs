@@ -118,6 +118,7 @@ fn is_kept<R: Read>(rows: &R, key: &[u8], newest: Version, main: i64) -> Result<
     if newest.at.main < main || newest.row.create < main {
         return Ok(true);
     }
+
     let mut older = OlderVersions::at_or_below(rows, key, newest.at)?;
     while let Some(within) = older.here()?.filter(|version| version.at.main == main) {
         if !within.is_live() {

@@ -244,6 +244,7 @@ impl<R: Read> Then<'_, R> {
                 found => return Ok(found),
             }
         }
+
         let mut row = self.prefix.clone();
         rows::push_revision(&mut row, Revision { main: self.main, sub: i64::MAX });
         self.older.seek(&row)?;

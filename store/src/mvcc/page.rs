@@ -53,6 +53,7 @@ impl<R: Read> StateView<'_, R> {
         let mut found: Vec<(Bytes, Version)> = Vec::new();
         let mut live = self.live_keys(&request.range, main)?;
         let mut page = Page::default();
+
         while let Some(next) = live.next()? {
             if found.len() == keys_max {
                 page.more = true;
@@ -60,6 +61,7 @@ impl<R: Read> StateView<'_, R> {
             }
             found.push(next);
         }
+
         drop(live);
         let mut rest = &found[..];
         let mut together = 1;

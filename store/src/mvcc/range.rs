@@ -60,10 +60,12 @@ impl<R: Read> StateView<'_, R> {
             let count = Stopped::answer(self.count(&request.range, main, budget))?;
             return Ok(count.map(|count| RangeReply { count, ..reply }));
         }
+
         let Some((mut found, count)) = Stopped::answer(self.select(request, main, budget))? else {
             return Ok(None);
         };
         reply.count = count;
+
         let limit = limit_of(request);
         reply.more = found.len() > limit;
         found.truncate(limit);
@@ -103,6 +105,7 @@ impl<R: Read> StateView<'_, R> {
         let mut live = self.live_keys(tail.as_ref().unwrap_or(&request.range), main)?;
         let mut seen = 0;
         let mut check = BudgetCheck::on(budget);
+
         while let Some((key, version)) = live.next()? {
             check.row()?;
             seen += 1;
@@ -115,6 +118,7 @@ impl<R: Read> StateView<'_, R> {
                 break;
             }
         }
+
         drop(live);
         let ended_early = ends_early && best.found.len() == best.keep;
         let count = if ended_early && request.ends_at_limit() {
@@ -137,6 +141,7 @@ impl<R: Read> StateView<'_, R> {
         if *filter != RevisionFilter::default() || range.end == RangeEnd::Single {
             return None;
         }
+
         let start = self.buckets.start_of_last(keys as u64, range.end_key())?;
         let tail = KeyRange { start: start.clone(), end: range.end.clone() };
         // The bucket counts are only valid for the current revision.
@@ -154,10 +159,12 @@ impl<R: Read> StateView<'_, R> {
             let kvs = found.into_iter().map(|found| found.version.without_value(found.key));
             return Ok(Some(kvs.collect()));
         }
+
         // If the request sorts by value, all records have already been read; otherwise none have.
         if found.iter().all(|found| found.record.is_some()) {
             return Ok(Some(found.into_iter().filter_map(|found| found.record).collect()));
         }
+
         let mut kvs = Vec::with_capacity(found.len());
         let mut largest = 1;
         while kvs.len() < found.len() {
@@ -215,6 +222,7 @@ impl<'a> Best<'a> {
         {
             return Ok(());
         }
+
         self.bytes += key.bytes();
         if self.bytes > self.granted {
             if !(self.budget)(self.bytes - self.granted) {
@@ -222,6 +230,7 @@ impl<'a> Best<'a> {
             }
             self.granted = self.bytes;
         }
+
         self.found.push(key);
         if self.found.len() / 2 >= self.keep {
             self.trim();

@@ -27,6 +27,7 @@ fn add_verdicts<R: Read>(
     for compare in &txn.compare {
         all_hold = all_hold && holds(view, compare)?;
     }
+
     verdicts.push(all_hold);
     for op in branch(txn, all_hold) {
         if let Op::Txn(nested) = op {
@@ -63,6 +64,7 @@ fn matches<R: Read>(view: &StateView<'_, R>, compare: &Compare, version: &Versio
         CompareTarget::Lease(given) => version.row.lease.cmp(given),
         CompareTarget::Value(given) => record(view.rows, version)?.value.cmp(given),
     };
+
     Ok(match compare.result {
         CompareResult::Equal => order.is_eq(),
         CompareResult::NotEqual => order.is_ne(),

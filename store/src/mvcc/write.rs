@@ -78,12 +78,14 @@ impl<V: Read> WriteTxn<'_, V> {
         if old.is_none() && (put.ignore_value || put.ignore_lease) {
             return Err(Refusal::KeyNotFound.into());
         }
+
         let old_record = match &old {
             Some(version) if put.prev_kv || put.ignore_value => Some(record(&*self.rows, version)?),
             Some(_) | None => None,
         };
         let old_lease = old.map_or(LeaseId::NONE, |version| version.row.lease);
         let at = self.next;
+
         let kv = KeyValue {
             key: put.key.clone(),
             create_revision: old.map_or(at.main, |version| version.row.create),
@@ -95,9 +97,11 @@ impl<V: Read> WriteTxn<'_, V> {
             },
             lease: if put.ignore_lease { old_lease } else { put.lease },
         };
+
         if old.is_none() {
             self.buckets.grow(&kv.key, 1, at.main)?;
         }
+
         // Unless `ignore_value` is set, the value shares its buffer with the entry.
         let own_bytes = if put.ignore_value { kv.value.len() } else { 0 };
         self.write(kv, old, own_bytes)?;
@@ -171,6 +175,7 @@ impl<V: Read> WriteTxn<'_, V> {
         if at.sub > 0 {
             self.sink.relieve(self.rows)?;
         }
+
         self.next.sub += 1;
         let tombstone = kv.version == 0;
         let row = VersionRow { create: kv.create_revision, version: kv.version, lease: kv.lease };
@@ -179,16 +184,19 @@ impl<V: Read> WriteTxn<'_, V> {
             self.rows.put(Family::Idx, older_row(&kv.key, old.at), old.row.encode());
             self.rows.view().note_superseded(record_row(old.at));
         }
+
         if tombstone {
             self.rows.delete(Family::Idx, newest_row(&kv.key));
             self.rows.put(Family::Idx, older_row(&kv.key, at), row.encode());
         } else {
             self.rows.put(Family::Idx, newest_row(&kv.key), encode_newest(at, &row));
         }
+
         let old_lease = old.map_or(LeaseId::NONE, |old| old.row.lease);
         if old_lease != kv.lease {
             self.sink.moved(self.rows, LeaseMove { key: kv.key.clone(), from: old_lease, to: kv.lease });
         }
+
         kv.mod_revision = at.main;
         let kind = if tombstone { EventKind::Delete } else { EventKind::Put };
         let bytes = size_of::<ChangedKey>() + kv.key.len() + own_bytes;
@@ -212,6 +220,7 @@ pub(crate) fn take_back<V: Read>(
     } else {
         rows.delete(Family::Idx, newest_row(&key))
     }
+
     let replaced = OlderVersions::at_or_below(&*rows, &key, at)?.here()?.filter(Version::is_live);
     if let Some(replaced) = replaced {
         rows.delete(Family::Idx, older_row(&key, replaced.at));

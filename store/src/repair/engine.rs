@@ -47,6 +47,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
     if !engine.exists() {
         return Ok(EngineReport::empty());
     }
+
     RealDisk.create_dir(&stage).map_err(failed("create directory", &stage))?;
     let staged = stage.join("engine");
     files::stage(&engine, &staged)?;
@@ -55,6 +56,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
     let told = |text: &str, names: &Path| {
         engine_damage(&text.replace(&*names.to_string_lossy(), &engine.to_string_lossy()), &engine)
     };
+
     match Rocks::open_read_only(&staged) {
         // The first startup was interrupted, so the engine never contained any data.
         Err(_) if !staged.join("CURRENT").exists() && is_empty(&staged) => return Ok(EngineReport::empty()),
@@ -65,6 +67,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
         Err(other) => return Err(other.into()),
         Ok(_) => {}
     }
+
     let mut dropped: Vec<Dropped> = Vec::new();
     let mut readable = loop {
         let again = stage.join(format!("engine-{}", dropped.len()));
@@ -75,6 +78,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
             }
             opened => opened?,
         };
+
         if let List::New { without } = list {
             relisted = true;
             let known = |name: &String| dropped.iter().any(|table| table.name == *name);
@@ -82,6 +86,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
             let left_out: Vec<Damage> = left_out.filter(|damage| !damages.contains(damage)).collect();
             damages.extend(left_out);
         }
+
         let readable = rows::look(&rocks.view());
         let complaints = readable.complaints.iter().map(|text| told(text, &again));
         let complaints: Vec<Damage> = complaints.filter(|damage| !damages.contains(damage)).collect();
@@ -93,6 +98,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
             _ => break Readable { lost_keys: rows::unreadable_keys(&rocks.view())?, ..readable },
         }
     };
+
     readable.holes.extend(dropped.iter().map(|table| table.hole.clone()));
     readable.holes.sort_unstable_by_key(|hole| hole.after);
     Ok(EngineReport { readable, damages, relisted, dropped })
@@ -103,6 +109,7 @@ fn obstacle(rocks: &Rocks, readable: &Readable, damages: &[Damage]) -> Result<Op
     if readable.holes.last().is_none_or(|hole| hole.before.is_some()) {
         return Ok(None);
     }
+
     let tables = files::history_tables(rocks)?;
     Ok(damages.iter().find_map(|damage| {
         let name = damage.path.file_name()?.to_str()?;

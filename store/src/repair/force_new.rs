@@ -53,6 +53,7 @@ impl Examination {
                 }
             }
         }
+
         let read = newest
             .map_or_else(|| Ok((Members::default(), None)), |members| members::decode_with_witness(&members));
         read.map_err(|what| unfit(format!("{what}; a newer version may have written it")))
@@ -82,6 +83,7 @@ impl Examination {
                 "its data is damaged; `bramblectl repair --data-dir {dir}` shows what a repair would lose"
             )));
         }
+
         let mut members = self.members()?;
         let incarnation = members.recovered(self.chance());
         let others_had_quorum = members
@@ -91,6 +93,7 @@ impl Examination {
         let Some(own) = members.peers.remove(&self.ids.member) else {
             return Err(unfit(format!("{dir} has no record of a cluster with this member")));
         };
+
         // Use the current instance id. The recorded id may date from before the member lost its data, and would then
         // prevent the member from voting for itself.
         let instance = self.ids.instance;

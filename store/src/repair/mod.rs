@@ -228,15 +228,18 @@ impl Examination {
         let finished = replacement::finish_all(dir)?;
         let locked = locked.again(&*disk, dir)?;
         folders::restore_name(&dir.join("engine"))?;
+
         let mut damages = labels(&locked, dir);
         let ids = ids(&locked, dir)?;
         let place = LogPlace::look(disk.clone(), dir, ids, partition)?;
         let log = Salvage::read(&place.disk, &place.dir)?;
         damages.extend(log.damage().map(|fatal| log_damage(fatal, dir)));
+
         let engine = engine::look_at(dir);
         remove(&dir.join(EXAMINATION))?;
         let engine = engine?;
         damages.extend(disagreement(&log, &engine, dir));
+
         let mut findings = plan(&log, &engine)?;
         damages.extend(engine.damages);
         let dropped = engine.dropped;
@@ -244,6 +247,7 @@ impl Examination {
         if damages.iter().all(|damage| matches!(damage.part, Part::Format | Part::Identity)) {
             findings.source = RepairSource::Untouched;
         }
+
         findings.damages = damages;
         let lost_keys =
             if findings.source == RepairSource::Rows { engine.readable.lost_keys } else { Vec::new() };
@@ -320,10 +324,12 @@ impl Examination {
             }
             RepairSource::Engine | RepairSource::Log | RepairSource::Untouched => open()?,
         };
+
         let (mut writer, _) = store::open(engine)?;
         if let Some(replay) = &self.findings.replay {
             self.replay(&mut writer, replay)?;
         }
+
         let saved = writer.revision();
         if !self.findings.loss.is_none() || recovery.is_some_and(|recovery| recovery.raises_revision) {
             writer.raise_revision(self.above(saved)?)?;
@@ -331,6 +337,7 @@ impl Examination {
         if let Some(recovery) = recovery {
             writer.force_membership(recovery.membership.clone())?;
         }
+
         let applied = writer.applied();
         let revision = writer.revision();
         writer.prepare_flush()?;
@@ -454,6 +461,7 @@ fn disagreement(log: &Salvage, engine: &EngineReport, dir: &Path) -> Option<Dama
             "the log is empty although the engine has entries: log files are missing",
         ));
     }
+
     let gone = log.purged().map(|id| id.index) > applied.map(|id| id.index);
     gone.then(|| {
         damage(
@@ -484,6 +492,7 @@ fn plan(log: &Salvage, found: &EngineReport) -> Result<Findings, RepairError> {
     let all = log.follow(None);
     let reaches = all.as_ref().map(|range| *range.end());
     let whole = found.damages.is_empty() && (applied.is_some() || log.highest().is_none());
+
     // The last entry reachable by replaying the log on top of the engine's rows.
     let with_engine = log.follow(applied).map(|range| *range.end()).max(applied.map(|id| id.index));
     let source = match () {
@@ -493,6 +502,7 @@ fn plan(log: &Salvage, found: &EngineReport) -> Result<Findings, RepairError> {
         () if all.is_some() => RepairSource::Log,
         () => return Err(hopeless(log, engine)),
     };
+
     let base = if source == RepairSource::Log { None } else { applied };
     let replay = log.follow(base);
     let last = replay.as_ref().map(|range| *range.end()).max(base.map(|id| id.index));

@@ -74,6 +74,7 @@ pub(super) fn look<R: Read>(rows: &R) -> Readable {
         }
         Err(why) => found.complain(&why),
     }
+
     let nothing = |_: &[u8], _: &[u8]| Ok::<(), Fatal>(());
     for (table, name) in OWN_TABLES {
         if let Ok(Some(why)) = each_of(rows, table, nothing) {
@@ -81,11 +82,13 @@ pub(super) fn look<R: Read>(rows: &R) -> Readable {
             found.lost.push(name);
         }
     }
+
     for table in DERIVED_TABLES {
         if let Ok(Some(why)) = each_of(rows, table, nothing) {
             found.complain(&why);
         }
     }
+
     match history(rows, |_, _, _| Ok(())) {
         Ok(holes) => {
             for (hole, why) in holes {
@@ -110,6 +113,7 @@ pub(super) fn copy<R: Read, E: Engine>(rows: &R, to: &E) -> Result<(), Fatal> {
             out.put(Family::Idx, Bytes::copy_from_slice(row), Bytes::copy_from_slice(value))
         })?;
     }
+
     history(rows, |at, tombstone, record| {
         let unreadable =
             || Fatal::Inconsistent(format!("cannot decode the record of revision {}.{}", at.main, at.sub));
@@ -149,6 +153,7 @@ fn each_of<R: Read>(
         last = row.to_vec();
         reached = cursor.next();
     };
+
     let mut cursor = rows.cursor_in(Span::prefix(&[table]));
     let mut reached = cursor.seek_back(&[table + 1]);
     while reached.is_ok()
@@ -177,6 +182,7 @@ fn history<R: Read>(
             if let Err(why) = reached {
                 break why;
             }
+
             let Some((row, record)) = cursor.row() else { return Ok(holes) };
             let Some((at, tombstone)) = parse_rev_row(row) else {
                 return Err(Fatal::Inconsistent(format!("cannot decode history row {row:02x?}")));
@@ -186,6 +192,7 @@ fn history<R: Read>(
             last = at;
             reached = cursor.next();
         };
+
         let behind = readable_after(rows, last);
         holes.push((Hole { after, before: behind.map(|at| at.main) }, why));
         match behind {

@@ -35,6 +35,7 @@ pub(super) fn build_and_write<T, E: From<Fatal>>(
     writer.flusher().flush()?;
     drop(writer);
     sync(&**disk, &path)?;
+
     let path = dir.join("log");
     let (mut log, _) = Log::open(disk.clone(), &path, LogOptions::default())?;
     log.note_durable(BEGINS_BEHIND);

@@ -128,6 +128,7 @@ impl Hub {
         for (_, id) in &watchers {
             groups.add(&self.watchers[id].needs, *id);
         }
+
         let mut events = Events::of(view, window);
         let mut unsent = BTreeMap::new();
         for (group, numbers) in events.hits(&groups) {
@@ -135,6 +136,7 @@ impl Hub {
                 unsent.extend(self.deliver(*id, &mut events, &numbers)?.map(|why| (*id, why)));
             }
         }
+
         for (_, id) in watchers {
             match unsent.remove(&id) {
                 Some(Unsent::NoRoom(main)) => self.await_room(id, main),
@@ -165,6 +167,7 @@ impl Hub {
         let first = numbers.partition_point(|number| events.main(*number) < needed);
         let mut numbers = &numbers[first..];
         let mut unsent = None;
+
         if let Some(beyond) = numbers.get(events.fitting(numbers, prev_kv, self.revision_bytes_max)?) {
             let main = events.main(*beyond);
             if events.main(numbers[0]) == main {
@@ -174,6 +177,7 @@ impl Hub {
             numbers = &numbers[..numbers.partition_point(|number| events.main(*number) < main)];
             unsent = Some(Unsent::Later(main));
         }
+
         while !numbers.is_empty() {
             let slice = events.slice(numbers, prev_kv)?;
             let first = events.main(numbers[0]);
@@ -187,6 +191,7 @@ impl Hub {
                 self.queue(id, self.revision, What::Events(slice.events));
                 break;
             }
+
             // Retry with half as many changes, split at a revision boundary. In the worst case, nothing is sent.
             let middle = events.main(numbers[numbers.len() / 2]);
             let cut = if stream.queue().is_empty() { middle.max(first + 1) } else { middle };

@@ -101,6 +101,7 @@ impl<'a, H: History> Events<'a, H> {
         if let Some(slice) = made.get(numbers) {
             return Ok(slice.clone());
         }
+
         let mut events = Vec::with_capacity(numbers.len());
         let mut bytes = FIXED_BYTES;
         for number in numbers {
@@ -109,6 +110,7 @@ impl<'a, H: History> Events<'a, H> {
             let change = self.rows[*number].change;
             events.push(Event { kind: change.kind, kv: change.kv.clone(), prev_kv });
         }
+
         let slice = Slice { events: events.into(), bytes };
         let made = if prev_kv { &mut self.with_prev } else { &mut self.plain };
         made.insert(numbers.into(), slice.clone());

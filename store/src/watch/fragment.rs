@@ -27,6 +27,7 @@ pub fn fragments(events: &[Event], envelope_bytes: usize, bytes_max: usize) -> V
         }
         bytes += event_bytes;
     }
+
     if first < events.len() {
         pieces.push(Fragment { events: &events[first..], more: false });
     }

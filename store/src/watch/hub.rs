@@ -108,6 +108,7 @@ impl Hub {
         let needs = Needs::of(&spec);
         let bookmark_from = spec.start.max(shown);
         self.synced.add(&needs, id);
+
         let watcher = Watcher { stream, needs, bookmark_from, first, state: State::Synced, eventful: false };
         self.watchers.insert(id, watcher);
         let open = self.streams.entry(stream).or_default();
@@ -169,6 +170,7 @@ impl Hub {
         if revision < from {
             return;
         }
+
         let synced = self.watchers.iter().filter(|(_, watcher)| watcher.state == State::Synced);
         let needing = synced.map(|(id, watcher)| (*id, watcher.first.max(from)));
         let needing: Vec<_> = needing.filter(|(_, next)| *next <= revision).collect();
@@ -248,6 +250,7 @@ impl Hub {
             let blocked = stream.blocked.iter().any(|(_, other)| other == id);
             assert!(stream.watchers.contains(id), "a watcher is listed in its stream");
             assert_eq!(self.synced.contains(&watcher.needs, *id), watcher.state == State::Synced);
+
             match watcher.state {
                 State::Synced => assert!(!blocked, "a synced watcher is never blocked"),
                 State::Behind(next) => {
@@ -263,6 +266,7 @@ impl Hub {
             }
             counts.watchers += 1;
         }
+
         for (id, stream) in &self.streams {
             assert!(
                 stream.blocked.is_empty() || !stream.queue().is_empty() || self.unblocking.contains(id),
@@ -279,6 +283,7 @@ impl Hub {
         if self.synced.is_empty() {
             return Ok(());
         }
+
         let mut events = Events::of(view, std::slice::from_ref(whole));
         let mut found_no_room = Vec::new();
         let mut too_large = Vec::new();
@@ -289,17 +294,20 @@ impl Hub {
                 too_large.extend(started.map(|id| (*id, events.subs(&numbers))));
                 continue;
             }
+
             let slice = events.slice(&numbers, group.needs.prev_kv)?;
             for id in &group.members {
                 let watcher = self.watchers.get_mut(id).expect("every group member is a watcher");
                 if whole.main < watcher.first {
                     continue;
                 }
+
                 let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");
                 if !stream.fits(slice.bytes, &self.total, &self.options) {
                     found_no_room.push(*id);
                     continue;
                 }
+
                 let what = What::Events(slice.events.clone());
                 let header_revision = whole.main.max(watcher.bookmark_from);
                 stream.push(Delivery { watcher: Some(*id), header_revision, what }, &mut self.total);
@@ -307,10 +315,12 @@ impl Hub {
                 self.ready.insert(watcher.stream);
             }
         }
+
         for watcher in found_no_room {
             self.fall_behind(watcher, whole.main);
             self.await_room(watcher, whole.main);
         }
+
         for (watcher, subs) in too_large {
             self.fall_behind(watcher, whole.main);
             self.park(watcher, whole.main, subs);

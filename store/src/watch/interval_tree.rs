@@ -152,6 +152,7 @@ fn balance(mut node: Box<IntervalNode>) -> Box<IntervalNode> {
         node.left = node.left.take().map(|left| if lean(&left) < 0 { rotate_left(left) } else { left });
         return rotate_right(node);
     }
+
     if lean(&node) < -1 {
         node.right =
             node.right.take().map(|right| if lean(&right) > 0 { rotate_right(right) } else { right });
@@ -214,6 +215,7 @@ mod tests {
                     IntervalEnd::Before(random_key(&mut rng))
                 };
                 let interval = Interval { start: random_key(&mut rng), end, owner: rng.below(3) };
+
                 if rng.below(3) < 2 {
                     tree.insert(interval.clone());
                     list.push(interval);
@@ -222,12 +224,14 @@ mod tests {
                     tree.remove(&gone);
                     list.retain(|other| *other != gone);
                 }
+
                 list.sort();
                 list.dedup();
                 check(&tree.root);
                 let key = random_key(&mut rng);
                 let mut found = Vec::new();
                 tree.find(&key, &mut |owner| found.push(owner));
+
                 let around = |i: &&Interval| i.start <= key && i.end.is_above(&key);
                 let wanted: Vec<u64> = list.iter().filter(around).map(|i| i.owner).collect();
                 assert_eq!(found, wanted, "seed {seed} key {key:?}");

@@ -47,10 +47,12 @@ impl LargeRevision {
         if main < view.floor() {
             return Err(Refusal::Compacted { wanted: main, compacted: view.floor() }.into());
         }
+
         let changes = view.part_of_revision(Revision { main, sub: self.subs.start }, bytes_max)?;
         if changes.is_empty() && !self.is_read() {
             return Err(Fatal::Inconsistent(format!("changes of revision {main} are missing")).into());
         }
+
         let mut events = Vec::new();
         let mut bytes = 0;
         let end = self.subs.end;
@@ -155,6 +157,7 @@ impl Hub {
             });
             scan.next.sub = change.sub + 1;
         }
+
         if changes.is_empty() {
             self.end_scan(scan);
         } else {

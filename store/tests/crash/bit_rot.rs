@@ -48,11 +48,13 @@ fn closed_log() -> Closed {
     while log.fill_ahead(1 << 20).expect("the disk works") {}
     let mut state = State::default();
     let mut earlier = Vec::new();
+
     for round in 0..100u64 {
         // Leaves several frames in the newest segment, so that the rule for the end of the log applies there.
         if round >= 60 && (5..8).contains(&(log.usage().used_bytes % options.segment_bytes / 4096)) {
             break;
         }
+
         let id = LogId { term: 1 + round / 7, index: state.next() };
         let length = [10, 300, 5000][round as usize % 3];
         let entry = Entry { id, payload: Payload::Command(value(round, length).into()) };
@@ -63,10 +65,12 @@ fn closed_log() -> Closed {
             log.save_vote(vote);
             state.vote = Some(vote);
         }
+
         if round % 11 == 10 {
             state.entries.pop();
             log.truncate_after(state.last()).expect("it is there");
         }
+
         if round % 10 == 9 {
             let id = state.entries[state.entries.len().saturating_sub(18)].id;
             log.save_committed(id);
@@ -75,11 +79,13 @@ fn closed_log() -> Closed {
             state.committed = Some(id);
             state.purge(id);
         }
+
         log.flush().expect("the disk works");
         if round == 45 {
             earlier = files(&disk);
         }
     }
+
     log.seal().expect("the disk works");
     assert!(log.usage().epoch > 6, "the ring has not wrapped twice: {:?}", log.usage());
     let files = files(&disk);
@@ -125,6 +131,7 @@ fn a_flipped_bit_a_lost_sector_a_stale_or_swapped_block_is_never_served() {
         Ok(false) => harmless += 1,
         Err(wrong) => panic!("{what} at {at} of {}: {wrong}", path.display()),
     };
+
     for (file, (path, bytes)) in closed.files.iter().enumerate() {
         for at in (0..bytes.len()).step_by(SECTOR) {
             for _ in 0..3 {
@@ -135,6 +142,7 @@ fn a_flipped_bit_a_lost_sector_a_stale_or_swapped_block_is_never_served() {
             closed.disk.zero_sector(path, at as u64).expect("it is there");
             judge("a zeroed sector", path, at);
         }
+
         for at in (0..bytes.len()).step_by(4096) {
             let put = |block: &[u8]| {
                 let mut changed = bytes.clone();
@@ -145,6 +153,7 @@ fn a_flipped_bit_a_lost_sector_a_stale_or_swapped_block_is_never_served() {
                 put(&earlier[at..at + 4096]);
                 judge("a stale block", path, at);
             }
+
             let other = rng.below((bytes.len() / 4096) as u64) as usize * 4096;
             put(&bytes[other..other + 4096]);
             judge("a block from elsewhere", path, at);
@@ -182,17 +191,20 @@ fn without_a_seal_only_the_last_batch_can_be_taken_for_torn() {
     let (mut log, _) =
         Log::open(Arc::new(disk.clone()), Path::new(DIR), options.clone()).expect("an empty disk");
     let mut state = State::default();
+
     for index in 0..6 {
         let entry = Entry { id: LogId { term: 1, index }, payload: Payload::Command(vec![7; 100].into()) };
         log.append(std::slice::from_ref(&entry)).expect("it follows");
         state.entries.push(entry);
         log.flush().expect("the disk works");
     }
+
     let mut shorter = state.clone();
     shorter.entries.pop();
     let files = files(&disk);
     let closed = Closed { disk, options, state, files: files.clone(), earlier: files };
     let (path, _) = &closed.files[0];
+
     for frame in 1..=6u64 {
         closed.disk.flip_bit(path, frame * 4096 + 60, 0).expect("it is there");
         if frame < 6 {
@@ -222,6 +234,7 @@ fn the_last_frame_and_its_seal_swapped_are_not_torn() {
         .max_by_key(|(sequence, _)| *sequence)
         .expect("a log has frames")
         .1;
+
     let mut swapped = bytes.clone();
     for byte in 0..4096 {
         swapped.swap(last * 4096 + byte, (last - 1) * 4096 + byte);
@@ -239,6 +252,7 @@ fn a_file_cut_back_before_it_was_ever_full_is_refused() {
     let (mut log, _) =
         Log::open(Arc::new(disk.clone()), Path::new(DIR), options.clone()).expect("an empty disk");
     let mut state = State::default();
+
     for index in 0..90u64 {
         let length = [10, 300, 9000][index as usize % 3];
         let id = LogId { term: 1, index };
@@ -247,15 +261,18 @@ fn a_file_cut_back_before_it_was_ever_full_is_refused() {
         state.entries.push(entry);
         log.flush().expect("the disk works");
     }
+
     let files = files(&disk);
     let closed = Closed { disk, options, state, files: files.clone(), earlier: files };
     let (path, bytes) = &closed.files[0];
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("there are frames").next_multiple_of(4096);
     assert!(used > 400 << 10 && used < bytes.len() && bytes.len() < 1 << 20, "{used} of {}", bytes.len());
+
     for length in (4096..used).step_by(SECTOR).chain([used, used + 1, used + 4095]) {
         closed.disk.set_contents(path, &bytes[..length]).expect("it is there");
         assert_eq!(closed.judge(), Ok(true), "cut back to {length} of {used} used bytes");
     }
+
     for length in [used + 4096, used + 4097, bytes.len()] {
         closed.disk.set_contents(path, &bytes[..length]).expect("it is there");
         assert_eq!(closed.judge(), Ok(false), "cut back to {length} of {used} used bytes");
@@ -274,16 +291,19 @@ fn two_cuts_in_a_row_bring_no_torn_frame_back() {
         id: LogId { term: 1, index },
         payload: Payload::Command(text.into()),
     };
+
     let (mut log, _) = open();
     log.append(&[entry(0, "acknowledged")]).expect("it follows");
     log.flush().expect("the disk works");
     log.append(&[entry(1, "never acknowledged")]).expect("it follows");
     log.flush().expect("the disk works");
+
     let path = Path::new(DIR).join("00000000.seg");
     let padding = 2 * 4096 + SECTOR..3 * 4096;
     let mut bytes = disk.contents(&path).expect("it is there");
     bytes[padding.clone()].fill(0xee);
     disk.set_contents(&path, &bytes).expect("it is there");
+
     let (_, recovered) = open();
     assert_eq!((recovered.torn_frames, recovered.last), (1, Some(LogId { term: 1, index: 0 })));
     let mut bytes = disk.contents(&path).expect("it is there");
@@ -302,6 +322,7 @@ fn a_header_lost_with_its_first_frames_is_no_first_start() {
     let (mut log, _) =
         Log::open(Arc::new(disk.clone()), Path::new(DIR), options.clone()).expect("an empty disk");
     let mut lost = Vec::new();
+
     for index in 0..14 {
         let entry = Entry { id: LogId { term: 1, index }, payload: Payload::Blank };
         log.append(&[entry]).expect("it follows");
@@ -311,6 +332,7 @@ fn a_header_lost_with_its_first_frames_is_no_first_start() {
             lost.push((files(&disk), log.usage().segments - 1));
         }
     }
+
     assert_eq!(lost.iter().map(|(_, newest)| *newest).collect::<Vec<_>>(), [0, 1]);
     for (files, newest) in lost {
         let (path, bytes) = &files[newest as usize];
@@ -322,10 +344,12 @@ fn a_header_lost_with_its_first_frames_is_no_first_start() {
                 disk.open(path, Open::CreateNew).expect("a new file");
                 disk.set_contents(path, bytes).expect("it is there");
             }
+
             let mut broken = bytes.clone();
             broken[..(1 + gone) * 4096].fill(0);
             broken.rotate_left(moved * 4096);
             disk.set_contents(path, &broken).expect("it is there");
+
             let opened = Log::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
             let opened = opened.map(|(_, recovered)| recovered);
             assert!(

@@ -19,6 +19,7 @@ impl Run {
             log.fill_ahead(4096).is_ok(),
             log.seal().is_ok(),
         ];
+
         if answers == [false; 6] {
             Ok(())
         } else {
@@ -29,11 +30,13 @@ impl Run {
     pub(super) fn after_fault(&mut self) -> Result<(), Wrong> {
         self.coverage.faults += 1;
         self.faulty = false;
+
         // A failed read does no harm, since nothing was written.
         if self.log().flush().is_ok() {
             self.settle();
             return Ok(());
         }
+
         self.refuses_everything()?;
         self.coverage.reopens += 1;
         self.disk.cut();

@@ -139,6 +139,7 @@ impl Run {
             if self.rng.chance(30) {
                 self.disk.cut_at_call(Some(self.disk.calls() + 1 + self.rng.below(8)));
             }
+
             match self.open_log() {
                 Ok((log, recovered)) => {
                     self.disk.cut_at_call(None);
@@ -188,11 +189,13 @@ impl Run {
                 self.allowed.len() - 1
             ));
         };
+
         self.state = State { committed: found.committed, ..state };
         // The caller builds on this state, so it must stay.
         self.allowed = vec![self.state.clone()];
         self.requested = None;
         self.term = self.term.max(self.state.last().map_or(1, |id| id.term));
+
         let usage = log.usage();
         self.coverage.wraps = self.coverage.wraps.max(u64::from((usage.epoch - 1) / usage.segments));
         self.log = Some(log);
@@ -235,6 +238,7 @@ impl Run {
         if self.rng.chance(12) {
             self.disk.cut_at_call(Some(self.disk.calls() + 1 + self.rng.below(12)));
         }
+
         let before = self.disk.calls();
         let done = match self.rng.below(100) {
             0..35 => self.append(),
@@ -249,6 +253,7 @@ impl Run {
             94..97 => self.read_some()?,
             _ => return self.cut(),
         };
+
         match done {
             Ok(()) => Ok(()),
             Err(_) if !self.disk.powered() => self.after_cut(),
@@ -266,6 +271,7 @@ impl Run {
         if self.rng.chance(10) {
             self.term += 1;
         }
+
         let largest = self.log().entry_bytes_max();
         let next = self.state.next();
         let mut entries = Vec::new();
@@ -283,6 +289,7 @@ impl Run {
             };
             entries.push(Entry { id: LogId { term: self.term, index }, payload });
         }
+
         self.log().append(&entries)?;
         for entry in entries {
             self.state.entries.push(entry);
@@ -336,6 +343,7 @@ impl Run {
             Some(at) => Some(self.state.entries[at].id),
             None => self.state.purged,
         };
+
         self.log().truncate_after(last_kept)?;
         self.state.entries.truncate(kept);
         self.coverage.truncations += u64::from(cut > 0);
@@ -378,6 +386,7 @@ impl Run {
             self.log().note_durable(id);
             self.model_purge();
         }
+
         if let Some(id) = pick(&mut self.rng, &self.state.entries) {
             if self.requested.is_none_or(|requested| requested.index < id.index) {
                 self.requested = Some(id);
@@ -420,6 +429,7 @@ impl Run {
         if self.state.purged.is_some_and(|purged| purged.index > id.index) {
             return Ok(());
         }
+
         self.log().reset_to(id)?;
         self.state.entries.clear();
         self.state.purge(id);
@@ -437,6 +447,7 @@ impl Run {
             Ok(found) => found,
             Err(fatal) => return Ok(Err(fatal)),
         };
+
         let first = self.state.purged.map_or(0, |id| id.index + 1);
         let skip = from.max(first) - first;
         let there = (from.max(first)..to.min(next)).count();
@@ -445,6 +456,7 @@ impl Run {
             let ids: Vec<LogId> = found.iter().map(|e| e.id).collect();
             return Err(format!("read {from}..{to} gave {ids:?} of {there} after {:?}", self.state.purged));
         }
+
         for entry in &found {
             if self.log().term_of(entry.id.index) != Some(entry.id.term) {
                 return Err(format!("the term of {:?} is wrong", entry.id));
@@ -481,6 +493,7 @@ pub fn read_all(log: &Log, recovered: &Recovered) -> Result<State, Wrong> {
         next += more.len() as u64;
         entries.extend(more);
     }
+
     let vote = recovered.vote;
     let committed = recovered.committed;
     let purged = recovered.purged;

@@ -82,6 +82,7 @@ impl Coverage {
             ("kills", self.kills),
             ("an engine ahead of the log", self.engine_ahead),
         ];
+
         for (what, count) in counters {
             assert!(count > 0, "the runs never met: {what}");
         }

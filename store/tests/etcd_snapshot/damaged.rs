@@ -42,6 +42,7 @@ fn end_of(file: &[u8], random: &mut Rng) -> &'static str {
             return "refused";
         }
     };
+
     let (mut writer, reader) = store::open(engine).expect("what was imported opens");
     let hash = reader.view().hash();
     hash.map_err(|error| error.to_string()).expect("what was imported can be read");
@@ -54,6 +55,7 @@ fn damage(random: &mut Rng, file: &mut Vec<u8>) {
     if file.len() < 3 * PAGE {
         return;
     }
+
     let pages = file.len() / PAGE;
     let page = |random: &mut Rng| random.below(pages) * PAGE;
     match random.below(8) {
@@ -115,12 +117,14 @@ fn histories_that_cannot_be_are_refused() {
         };
         (name(at, false), bramble_store::codec::encode_key_value(&kv))
     };
+
     let gone = |key: &'static str, at: i64| {
         let kv = bramble_store::types::KeyValue { key: key.into(), ..Default::default() };
         (name(at, true), bramble_store::codec::encode_key_value(&kv))
     };
     let good = [record("a", 2, 2, 1), record("a", 3, 2, 2), gone("a", 4), record("a", 5, 5, 1)];
     imported(&file_with(&good), Given::default()).expect("a lawful one");
+
     let bad: [(&[_], &str); 8] = [
         (
             &[record("a", 2, 2, 1), record("a", 3, 3, 1)],
@@ -137,6 +141,7 @@ fn histories_that_cannot_be_are_refused() {
         (&[record("", 2, 2, 1)], "cannot decode the record"),
         (&[record("a", 2, 2, 1), gone("a", 2)], "duplicate or out of order"),
     ];
+
     for (records, text) in bad {
         match imported(&file_with(records), Given::default()) {
             Err(ImportError::Fatal(Fatal::Inconsistent(what))) => panic!("{what}"),

@@ -26,10 +26,12 @@ fn a_state_comes_back_with_its_history() {
         let view = reader.view();
         let file = file_of(EtcdExport::of(view.clone()));
         assert!(has_trailer(file.len() as u64));
+
         check_trailer(&&file[..]).expect("as it was written");
         let (done, engine) = imported(&file, Given::default()).expect("our own file");
         let (_, copy) = store::open(engine).expect("it opens");
         assert_same(&view, &copy.view());
+
         let count = |kind: &str, found: u64, wanted: usize| assert_eq!(found, wanted as u64, "{kind}");
         count("leases", done.leases, view.leases().expect("readable").len());
         count("users", done.users, view.users().expect("readable").len());
@@ -61,6 +63,7 @@ fn raised_revisions_leave_nothing_to_watch_from() {
         let raised = view.revision() + raise;
         assert_eq!((done.file_revision, done.revision, done.compacted), (view.revision(), raised, raised));
         assert_eq!((copy.view().revision(), copy.view().compacted()), (raised, raised));
+
         let history = copy.view().changes(view.revision(), 10);
         assert!(matches!(history, Err(ReadError::Refused(Refusal::Compacted { .. }))), "{history:?}");
         state::assert_same_keys(&view, &copy.view());

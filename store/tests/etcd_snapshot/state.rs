@@ -33,6 +33,7 @@ pub fn apply_as(writer: &mut Writer<Mem>, action: Action, origin: Origin) -> sto
         fence_term: None,
         action,
     };
+
     let id = LogId { term: 1, index };
     let entry = Entry { id, payload: Payload::Command(codec::encode(&command)) };
     writer.apply(&[entry]).expect("memory").answers.remove(0).outcome
@@ -48,6 +49,7 @@ pub fn random_state(random: &mut Rng, commands: usize) -> (Writer<Mem>, Reader<M
             writer.scrub(1 + random.below(30)).expect("memory");
         }
     }
+
     if random.one_in(2) {
         enable_auth(&mut writer);
     }
@@ -137,12 +139,14 @@ pub fn assert_same<V: Read>(one: &ReadView<V>, other: &ReadView<V>) {
         other.hash().expect("readable"),
         "leases, users, roles, history"
     );
+
     let floor = one.compacted().max(1);
     for main in floor..=one.revision() {
         assert_eq!(one.hash_kv(main).expect("readable"), other.hash_kv(main).expect("readable"));
         let all = RangeRequest { revision: main, ..RangeRequest::new(KeyRange::all()) };
         assert_eq!(one.range(&all).expect("readable"), other.range(&all).expect("readable"));
     }
+
     let changes = |view: &ReadView<V>| view.changes(floor, usize::MAX).expect("readable");
     assert_eq!(changes(one), changes(other));
     for lease in one.leases().expect("readable") {
@@ -165,6 +169,7 @@ pub fn write_and_delete_everything(writer: &mut Writer<Mem>, reader: &Reader<Mem
     if reader.view().auth().enabled {
         return;
     }
+
     let all = RangeRequest::new(KeyRange::all());
     for kv in reader.view().range(&all).expect("readable").kvs {
         let put = PutRequest { key: kv.key.clone(), value: "new".into(), ..PutRequest::default() };
@@ -175,9 +180,11 @@ pub fn write_and_delete_everything(writer: &mut Writer<Mem>, reader: &Reader<Mem
             (kv.version + 1, kv.create_revision)
         );
     }
+
     for lease in reader.view().leases().expect("readable") {
         apply(writer, Action::LeaseRevoke { id: lease.id }).expect("it is there");
     }
+
     let everything = DeleteRequest { range: KeyRange::all(), prev_kv: false };
     apply(writer, Action::Delete(everything)).expect("a delete");
     assert_eq!(reader.view().range(&all).expect("readable").count, 0);

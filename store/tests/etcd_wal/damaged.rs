@@ -38,6 +38,7 @@ fn end_of(made: &Made, files: &Files, what: &str) -> &'static str {
             return "refused";
         }
     };
+
     let expected = entries_before_damage(made, files)
         .unwrap_or_else(|| panic!("{what}: imported, though more than the tail is damaged"));
     let kept = made.held + done.replayed;
@@ -57,12 +58,14 @@ fn entries_before_damage(made: &Made, files: &Files) -> Option<u64> {
     let now = |name: &str| files.iter().find(|(other, _)| other == name).map(|(_, bytes)| &bytes[..]);
     let last = whole.len() - 1;
     let mut damaged_at = whole[last].1.len();
+
     for (at, (name, bytes)) in whole.iter().enumerate().skip(needed) {
         let found = now(name);
         if at < last {
             (found == Some(bytes)).then_some(())?;
             continue;
         }
+
         // Nothing reveals a missing file unless the one before it is full.
         let Some(found) = found else {
             damaged_at = 0;
@@ -83,6 +86,7 @@ fn damage(random: &mut Rng, files: &mut Files) -> String {
     let last = files.len() - 1;
     let (name, bytes) = &mut files[at];
     let place = random.below(bytes.len());
+
     match random.below(12) {
         0..=3 => {
             let bit = random.below(8);

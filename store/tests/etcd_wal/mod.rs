@@ -68,6 +68,7 @@ pub fn made(random: &mut Rng, behind: usize, leaders: Leaders) -> Made {
     } else {
         (writer, reader)
     };
+
     let before = random.below(20) as u64;
     let held = 5 + before;
     let database = database(&reader, held, &[OWN]);
@@ -77,6 +78,7 @@ pub fn made(random: &mut Rng, behind: usize, leaders: Leaders) -> Made {
     for index in 5..=held {
         log.entry(term, index, b"");
     }
+
     log.state(term, held);
     for index in held + 1..=held + behind as u64 {
         if random.one_in(25) {
@@ -85,6 +87,7 @@ pub fn made(random: &mut Rng, behind: usize, leaders: Leaders) -> Made {
         if leaders == Leaders::Several && random.one_in(25) {
             overtake(random, &mut log, &mut term, index);
         }
+
         let data = if random.one_in(12) {
             Vec::new()
         } else {
@@ -92,6 +95,7 @@ pub fn made(random: &mut Rng, behind: usize, leaders: Leaders) -> Made {
             let _ = apply(&mut writer, action.clone());
             request(&action)
         };
+
         log.entry(term, index, &data);
         hashes.push(reader.view().hash().expect("memory"));
         if random.one_in(4) {

@@ -47,6 +47,7 @@ fn a_cluster_members_log_must_name_the_commit_index() {
     assert_eq!(replayed(&log, &[OWN]), Ok(1), "alone, it agrees with itself");
     assert_refused(&log, &[OWN, u64::MAX], "entries 6 to 6 are in the log but not known to be committed");
     assert_refused(&log, &[], "not known to be committed");
+
     log.state(2, 6);
     assert_eq!(replayed(&log, &[OWN, u64::MAX]), Ok(1));
     let mut joined = begun();
@@ -61,18 +62,21 @@ fn database_and_log_belong_together() {
     behind.add_member(1, 1, OWN);
     behind.state(1, 1);
     assert_refused(&behind, &[OWN], "everything up to entry 5, but the log ends at entry 1");
+
     let mut ahead = Log::new(4, 9);
     ahead.entry(2, 10, b"");
     assert_refused(&ahead, &[OWN], "but the log starts at entry 10");
     let mut sent = begun();
     sent.record(SNAPSHOT, &snapshot(40, 2));
     assert_refused(&sent, &[OWN], "but the log continues from a snapshot at entry 40");
+
     let mut gap = begun();
     gap.entry(2, 7, &put("a"));
     assert_refused(&gap, &[OWN], "entry 7 follows entry 5");
     let mut replaced = begun();
     replaced.entry(3, 5, &put("a"));
     assert_refused(&replaced, &[OWN], "committed entry 5 is overwritten by another entry");
+
     let mut older = begun();
     older.entry(1, 6, b"");
     assert_refused(&older, &[OWN], "entry 6 of term 1 follows an entry of term 2");
@@ -87,10 +91,12 @@ fn files_are_one_log() {
         let error = imported(&empty(&[OWN]), files, Given::default()).map(|_| ()).expect_err(text);
         assert!(error.to_string().contains(text), "{error} instead of {text}");
     };
+
     let files = log.done();
     refused(&[], "there are no WAL files");
     refused(&[files[0].clone(), files[2].clone()], "a file between them is missing");
     refused(&[("0.wal".into(), files[0].1.clone())], "is not a WAL file name");
+
     let mut other = begun();
     other.entry(2, 6, &put("a"));
     other.cut();
@@ -129,6 +135,7 @@ fn requests_that_only_etcd_can_apply_are_refused() {
         with_header(8, &[number(1, 9_000_000_001), number(2, 4)].concat()),
         with_header(10, &number(2, OWN)),
     ];
+
     let refused = [
         (v2("PUT", "/1/keys/a"), "it is a request of the v2 API: PUT \"/1/keys/a\""),
         (v2("SYNC", ""), "it is a request of the v2 API: SYNC"),
@@ -148,11 +155,13 @@ fn requests_that_only_etcd_can_apply_are_refused() {
         ),
         (with_header(1103, &[bytes(1, b"al"), bytes(3, b"!")].concat()), "request type 1103 is malformed"),
     ];
+
     for data in passed {
         let mut log = begun();
         log.entry(2, 6, &data);
         assert_eq!(replayed(&log, &[OWN]), Ok(1), "{data:?}");
     }
+
     for (data, text) in refused {
         let mut log = begun();
         log.entry(2, 6, &data);

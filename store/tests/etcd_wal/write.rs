@@ -176,6 +176,7 @@ fn txn_of(txn: &TxnRequest) -> Vec<u8> {
         };
         bytes(field, &body)
     };
+
     let compare = |compare: &Compare| {
         let result = match compare.result {
             CompareResult::Equal => 0,
@@ -183,6 +184,7 @@ fn txn_of(txn: &TxnRequest) -> Vec<u8> {
             CompareResult::Less => 2,
             CompareResult::NotEqual => 3,
         };
+
         let (target, operand) = match &compare.target {
             CompareTarget::Version(version) => (0, number(4, *version as u64)),
             CompareTarget::Create(revision) => (1, number(5, *revision as u64)),
@@ -190,12 +192,14 @@ fn txn_of(txn: &TxnRequest) -> Vec<u8> {
             CompareTarget::Value(value) => (3, bytes(7, value)),
             CompareTarget::Lease(lease) => (4, number(8, lease.0 as u64)),
         };
+
         let (key, range_end) = compare.range.to_wire();
         bytes(
             1,
             &[number(1, result), number(2, target), bytes(3, &key), operand, bytes(64, &range_end)].concat(),
         )
     };
+
     let compares = txn.compare.iter().flat_map(compare);
     let branches =
         txn.success.iter().flat_map(|one| op(2, one)).chain(txn.failure.iter().flat_map(|one| op(3, one)));

@@ -16,6 +16,7 @@ fn a_thousand_damaged_images_are_refused() {
         let whole = image_of(reader.view());
         let (_, reader) = random_state(random, 150);
         let other = image_of(reader.view());
+
         for _ in 0..DAMAGED_OF_EACH {
             let mut file = whole.clone();
             damage(random, &mut file, &other);

@@ -20,6 +20,7 @@ fn small_state() -> store::Reader<Mem> {
             ..PutRequest::default()
         })
     };
+
     let root = || "root".to_owned();
     let actions = [
         Action::LeaseGrant { id: LeaseId(7), ttl_s: 60 },
@@ -39,6 +40,7 @@ fn small_state() -> store::Reader<Mem> {
         Action::Auth(AuthChange::UserGrantRole { user: root(), role: root() }),
         Action::Auth(AuthChange::Enable),
     ];
+
     for action in actions {
         apply(&mut writer, action).expect("possible");
     }
@@ -55,6 +57,7 @@ fn the_bytes_are_those_of_the_first_version() {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, hex.join("\n") + "\n").expect("written");
     }
+
     let golden = std::fs::read_to_string(&path).expect("a golden file");
     let golden: Vec<&str> = golden.lines().collect();
     assert_eq!(hex, golden);

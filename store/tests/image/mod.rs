@@ -77,6 +77,7 @@ fn raised_revisions_leave_nothing_to_watch_from() {
         let raised = view.revision() + raise;
         assert_eq!((done.file_revision, done.revision, done.compacted), (view.revision(), raised, raised));
         assert_eq!((copy.view().revision(), copy.view().compacted()), (raised, raised));
+
         let history = copy.view().changes(view.revision(), 10);
         assert!(matches!(history, Err(ReadError::Refused(Refusal::Compacted { .. }))), "{history:?}");
         while writer.scrub(50).expect("memory") != store::Scrub::Idle {}
@@ -101,10 +102,12 @@ fn keys_are_found_without_reading_the_rest() {
             crate::etcd_snapshot::state::apply(&mut writer, bramble_store::command::Action::Put(put))
                 .expect("a put");
         }
+
         let view = reader.view();
         let file = image_of(reader.view());
         let image = Image::open(&file[..]).expect("our own image");
         assert!(image.blocks() > 7, "{} blocks", image.blocks());
+
         for _ in 0..30 {
             let range = random_range(random);
             let wanted = view.range(&RangeRequest::new(range.clone())).expect("readable").kvs;
@@ -127,6 +130,7 @@ fn random_range(random: &mut Rng) -> KeyRange {
             _ => format!("registry/{:05}", random.below(20_000)).into(),
         }
     };
+
     let one = key();
     let other = key();
     match random.below(5) {

@@ -57,6 +57,7 @@ fn the_incarnation_survives_the_pieces() {
             &mut image,
         )
         .expect("its pieces");
+
         assert_eq!(Image::open(&image[..]).expect("an image").incarnation(), Some(77));
         let split = split_image_with_origin(&image[..], |origin, _| {
             assert_eq!(origin, Some(77));
@@ -78,20 +79,24 @@ fn later_images_share_the_pieces_without_changes() {
             apply(writer, Action::Put(put)).expect("a put");
             number
         };
+
         let compact = |writer: &mut Writer<Mem>, kept: i64| {
             let revision = reader.view().revision() - kept;
             apply(writer, Action::Compact { revision }).expect("compacted");
         };
         let old: BTreeSet<_> = (0..20_000).map(|_| put(&mut writer, random, 100_000)).collect();
         compact(&mut writer, 0);
+
         let (before, _) = cut(&image_of(reader.view())).expect("our own image");
         // A few keys change often, as in a cluster without work.
         let changed: BTreeSet<_> = (0..300).map(|_| put(&mut writer, random, 20)).collect();
         compact(&mut writer, 10);
+
         let image = image_of(reader.view());
         let after = cut(&image).expect("our own image");
         let known: BTreeSet<&Vec<u8>> = before.iter().collect();
         let new = after.0.iter().filter(|piece| !known.contains(piece)).count();
+
         // Each replaced version changes one piece. The new end of the history makes a few more.
         let replaced = old.intersection(&changed).count();
         assert!(before.len() > 50, "{} pieces", before.len());
@@ -116,6 +121,7 @@ fn damage_is_noticed() {
             }
             assert!(cut(&damaged).is_err(), "at {at}");
         }
+
         let whole = cut(&image).expect("our own image");
         let (mut pieces, about) = whole.clone();
         let last = pieces.pop().expect("some");

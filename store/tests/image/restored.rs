@@ -35,6 +35,7 @@ fn comes_to_the_same(file: &[u8]) {
     let (_, slow) = store::open(engine).expect("it opens");
     let Ok(Restored::Made(done, _)) = restored(file, &dir) else { panic!("our own image is restored") };
     assert_eq!(done, wanted);
+
     let engine = Rocks::open(&dir.join("engine"), RocksOptions::default()).expect("just made");
     let (mut writer, quick) = store::open(engine).expect("it opens");
     let all = RangeRequest::new(KeyRange::all());
@@ -61,10 +62,12 @@ fn a_restore_records_the_incarnation_that_it_replaces() {
     };
     let (mut writer, reader) = store::open(Mem::new()).expect("memory");
     apply(&mut writer, Action::LeaseGrant { id: LeaseId(7), ttl_s: 600 }).expect("a lease");
+
     let without = image_of(reader.view());
     writer.begin_membership(membership(5)).expect("memory");
     let of_5 = image_of(reader.view());
     comes_to_the_same(&of_5);
+
     // A foreign file makes the restore replace the store inside its directory.
     for in_place in [false, true] {
         let temp = tempfile::tempdir().expect("a directory");
@@ -74,13 +77,16 @@ fn a_restore_records_the_incarnation_that_it_replaces() {
             note::replaced_incarnation(&RealDisk, &dir)
         };
         assert_eq!(record(&without), None);
+
         if in_place {
             std::fs::write(dir.join("settings"), "").expect("a file");
         }
+
         assert_eq!(record(&of_5), Some(5));
         assert_eq!(record(&without), Some(5), "the store in between never ran");
         let ids = Ids { cluster: 1, member: 1, instance: 1 };
         drop(DataDir::open(Arc::new(RealDisk), &dir, ids).expect("restored"));
+
         let engine = Rocks::open(&dir.join("engine"), RocksOptions::default()).expect("restored");
         let (mut writer, reader) = store::open(engine).expect("it opens");
         writer.begin_membership(membership(6)).expect("written");
@@ -111,6 +117,7 @@ fn a_large_state_is_restored_in_parts() {
             };
             apply(&mut writer, action).expect("possible");
         }
+
         let file = image_of(reader.view());
         assert!(Image::open(&file[..]).expect("our own image").blocks() > 15);
         comes_to_the_same(&file);
@@ -124,6 +131,7 @@ fn damaged_images_are_not_restored() {
         let whole = image_of(reader.view());
         let other = image_of(random_state(random, 150).1.view());
         let temp = tempfile::tempdir().expect("a directory");
+
         for number in 0..25 {
             let mut file = whole.clone();
             damage(random, &mut file, &other);
@@ -148,11 +156,13 @@ fn a_key_that_is_not_its_records_is_refused() {
             };
             apply(&mut writer, Action::Put(put)).expect("a put");
         }
+
         let value = engine.view().get(Family::Idx, b"ka").expect("memory");
         assert!(value.is_some(), "the newest version of a");
         engine
             .write(Batch { changes: vec![Change { family: Family::Idx, key: "kb".into(), value }] })
             .expect("memory");
+
         let (_, lying) = store::open(engine).expect("memory");
         let temp = tempfile::tempdir().expect("a directory");
         let refused =

@@ -53,6 +53,7 @@ impl Random {
                     .iter()
                     .flat_map(|(name, has)| has.iter().map(move |has| (name, has)))
                     .collect();
+
                 if there.is_empty() || self.one_in(5) {
                     AuthChange::RoleRevokePermission { role, range: self.range_of_keys() }
                 } else {
@@ -114,6 +115,7 @@ impl Random {
                 no_password: false,
             });
         }
+
         changes.push(AuthChange::UserGrantRole { user: text("root"), role: text("root") });
         for name in ["some", "more"] {
             changes.push(AuthChange::RoleAdd { name: text(name) });

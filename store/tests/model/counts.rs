@@ -45,23 +45,28 @@ fn counts_are_exact_whatever_was_flushed() {
         let (mut writer, mut reader) = store::open(engine.clone()).expect("opens");
         let mut log = Vec::new();
         let mut past = vec![BTreeSet::new(); 2];
+
         for index in 0..120 {
             let next = entry(index, change(&mut random));
             let applied = writer.apply(std::slice::from_ref(&next)).expect("applies");
             log.push(next);
             let mut keys: BTreeSet<Bytes> = past.last().expect("some").clone();
+
             for change in applied.changes.iter().flat_map(|of| &of.changes) {
                 match change.kind {
                     EventKind::Put => keys.insert(change.kv.key.clone()),
                     EventKind::Delete => keys.remove(&change.kv.key),
                 };
             }
+
             if !applied.changes.is_empty() {
                 past.push(keys);
             }
+
             for _ in 0..3 {
                 check(&mut random, &reader.view(), &past);
             }
+
             match random.below(12) {
                 0 => writer.prepare_flush().expect("prepares"),
                 1 => {
@@ -76,6 +81,7 @@ fn counts_are_exact_whatever_was_flushed() {
                 _ => {}
             }
         }
+
         writer.prepare_flush().expect("prepares");
         let fences = rows_of(&engine.view(), Family::Idx, b"f");
         let live = past.last().expect("some").len();
@@ -91,6 +97,7 @@ fn check<V: bramble_store::engine::Read>(
     let main = past.len() as i64 - 1;
     let revision = if random.one_in(2) { 0 } else { 1 + random.below(main as u64) as i64 };
     let detail = if random.one_in(2) { Detail::CountOnly } else { Detail::KeysOnly };
+
     // Pages within one bucket, and pages that end in the bucket in which they begin.
     let limit_max = if random.one_in(2) { 20 } else { 900 };
     let request = RangeRequest {
@@ -99,10 +106,12 @@ fn check<V: bramble_store::engine::Read>(
         limit: 1 + random.below(limit_max) as i64,
         ..RangeRequest::new(some_range(random))
     };
+
     let then = &past[if revision == 0 { main } else { revision } as usize];
     let expected = then.iter().filter(|key| request.range.contains(key)).count() as i64;
     let reply = view.range(&request).expect("reads");
     assert_eq!(reply.count, expected, "{request:?}");
+
     if detail == Detail::KeysOnly {
         assert_eq!(reply.kvs.len() as i64, expected.min(request.limit));
         assert_eq!(reply.more, expected > request.limit);

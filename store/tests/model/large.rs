@@ -76,26 +76,31 @@ fn a_cut_after_any_batch_leaves_the_state_before_or_after_the_entry() {
         let mut group = [entry(index, txn(vec![put(1)])), entry(index + 1, action)];
         let Entry { payload: Payload::Command(command), .. } = &mut group[1] else { unreachable!() };
         *command = codec::with_ended(&[UNUSED_LEASE], command);
+
         let [before, after] = [1, 2].map(|entries| {
             let engine = start.survivor();
             opened(&engine, usize::MAX).apply(&group[..entries]).expect("applies");
             rows(&engine)
         });
+
         for batches in 0.. {
             let engine = start.survivor();
             let mut writer = opened(&engine, 1 << 20);
             engine.flush_behind(batches);
             writer.apply(&group).expect("applies");
             assert!(rows(&engine) == after, "batches do not change the result");
+
             let cut = engine.survivor();
             if !is_unfinished(&cut) {
                 assert!(batches > 2 && rows(&cut) == after, "it took {batches} batches");
                 break;
             }
+
             // The power fails again while the next start takes the part back.
             cut.flush_behind(0);
             drop(opened(&cut, 1 << 20));
             cut.crash();
+
             let mut writer = opened(&cut, 1 << 20);
             assert!(rows(&cut) == before, "after {batches} batches");
             writer.apply(&group[1..]).expect("applies");

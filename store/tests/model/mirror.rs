@@ -67,6 +67,7 @@ fn both_engines_hold_the_same_rows() {
         let (mut rocks, mut writer, mut reader) = open_rocks(folder.path());
         let mut log = Vec::new();
         let mut replayed = 0;
+
         for _ in 0..300 {
             let main = reader.view().revision();
             match random.below(20) {
@@ -104,6 +105,7 @@ fn both_engines_hold_the_same_rows() {
                     log.extend(next);
                 }
             }
+
             if random.one_in(20) {
                 assert_eq!(rows(&rocks.view()), rows(&mem.view()));
             }

@@ -57,6 +57,7 @@ fn entry_of(index: u64, origin: Origin, fenced: bool, action: Action) -> Entry {
         fence_term: fenced.then_some(id.term),
         action,
     };
+
     let bytes = codec::encode(&command);
     assert_eq!(codec::decode(bytes.clone()).expect("decodes"), command);
     Entry { id, payload: Payload::Command(bytes) }
@@ -121,6 +122,7 @@ impl World {
                 outcomes.push(Ok(store::Reply::None));
                 continue;
             }
+
             let admin = self.random.one_in(self.admin_one_in);
             let action = if admin {
                 self.random.admin_action(&self.model.admin_model)
@@ -135,11 +137,13 @@ impl World {
             outcomes.push(outcome);
             group.push(entry_of(index, origin, fenced, action));
         }
+
         // Small limits make groups and entries take several batches, as large ones do.
         self.writer.limit_batches(self.random.pick(&[0, 1_000, usize::MAX]));
         let applied = self.writer.apply(&group).expect("applies");
         let answers: Vec<_> = applied.answers.into_iter().map(|answer| answer.outcome).collect();
         assert_eq!(answers, outcomes);
+
         let changes: Vec<_> = applied
             .changes
             .iter()
@@ -149,6 +153,7 @@ impl World {
                     .map(|change| (Revision { main: of.main, sub: change.sub }, change.kv.clone()))
             })
             .collect();
+
         let expected: Vec<_> = self.model.history[before..].iter().map(|r| (r.at, r.kv.clone())).collect();
         assert_eq!(changes, expected);
         assert_eq!(applied.auth, std::mem::take(&mut self.model.admin_model.effects));
@@ -199,6 +204,7 @@ impl World {
         if self.random.one_in(2) {
             self.engine.crash();
         }
+
         (self.writer, self.reader) = store::open(self.engine.clone()).expect("opens");
         let from = self.writer.applied().map_or(0, |applied| applied.index as usize + 1);
         for group in self.log[from..].chunks(1 + self.random.below(9) as usize) {
@@ -235,6 +241,7 @@ impl World {
             0 => Ok((self.model.hash_kv(main), main)),
             _ => Ok((self.model.hash_kv(at), at)),
         };
+
         assert_eq!(plain(view.hash_kv(at)), expected);
         self.read_history();
         for id in [1, 2, 3, -4].map(LeaseId) {
@@ -242,6 +249,7 @@ impl World {
             assert_eq!(view.lease_keys(id).expect("reads"), self.model.on_lease(id), "keys on {id:?}");
             self.read_keys_within(id);
         }
+
         let leases = view.leases().expect("reads");
         assert_eq!(leases.len(), self.model.leases.len());
         assert_eq!(view.leases_within(&|_| true).expect("reads"), Some(leases.clone()));
@@ -271,16 +279,19 @@ impl World {
         assert_eq!((view.auth().enabled, view.auth().revision), (admin_model.on, admin_model.revision()));
         let mut users = admin_model.users.clone();
         users.sort_by(|a, b| a.name.cmp(&b.name));
+
         let users = users.into_iter().map(|UserModel { name, password, no_password, roles }| {
             let roles = roles.into_iter().collect();
             User { name, password, no_password, roles }
         });
         assert_eq!(view.users().expect("reads"), users.collect::<Vec<_>>());
+
         let mut roles = admin_model.roles.clone();
         roles.sort_by(|a, b| a.0.cmp(&b.0));
         let roles = roles.into_iter().map(|(name, permissions)| Role { name, permissions });
         assert_eq!(view.roles().expect("reads"), roles.collect::<Vec<_>>());
         assert_eq!(view.alarms(), admin_model.alarms.iter().copied().collect::<Vec<_>>());
+
         for member in 1..3 {
             assert_eq!(view.over_quota(member), admin_model.by_quota.contains(&member));
         }
@@ -312,6 +323,7 @@ impl World {
             assert_eq!(plain(view.changes(from, rows_max)), Err(refusal));
             return;
         }
+
         let found = view.changes(from, rows_max).expect("reads");
         let found: Vec<_> = found
             .iter()
@@ -321,11 +333,13 @@ impl World {
                     .map(|change| (Revision { main: of.main, sub: change.sub }, change.kv.clone()))
             })
             .collect();
+
         let all: Vec<_> =
             self.model.history.iter().filter(|r| from <= r.at.main).map(|r| (r.at, r.kv.clone())).collect();
         assert_eq!(found, all[..found.len()]);
         let whole = all.get(found.len()).is_none_or(|next| next.0.sub == 0);
         assert!(whole && found.len() >= rows_max.min(all.len()), "{found:?} of {all:?}");
+
         for (at, kv) in found {
             let before = Some(at.main - 1).filter(|main| *main >= self.model.floor);
             let expected = before.and_then(|main| self.model.get(&kv.key, main));
@@ -381,6 +395,7 @@ fn users_may_do_what_the_model_lets_them() {
         world.read();
         reached.borrow_mut().iter_mut().zip(world.reached).for_each(|(all, one)| *all += one);
     });
+
     let reached = reached.into_inner();
     println!("done, denied, too old, changed, no space, corrupt: {reached:?}");
     assert!(reached.iter().all(|times| *times > 1_000), "{reached:?}");

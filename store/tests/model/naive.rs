@@ -169,6 +169,7 @@ impl Naive {
         if (put.ignore_value || put.ignore_lease) && old.is_none() {
             return Err(Refusal::KeyNotFound);
         }
+
         let was = old.clone().unwrap_or(KeyValue { create_revision: main, ..KeyValue::default() });
         let kv = KeyValue {
             key: put.key.clone(),
@@ -197,26 +198,31 @@ impl Naive {
         if wanted > self.main {
             return Err(Refusal::Future { wanted, current: self.main });
         }
+
         let main = if wanted <= 0 { self.main } else { wanted };
         if main < self.floor {
             return Err(Refusal::Compacted { wanted, compacted: self.floor });
         }
+
         let mut kvs = self.live(&request.range, main);
         let count = kvs.len() as i64;
         if request.detail == Detail::CountOnly {
             return Ok(RangeReply { revision: self.main, count, ..RangeReply::default() });
         }
+
         let limit = if request.limit <= 0 { usize::MAX - 1 } else { request.limit as usize };
         let f = request.filter;
         if request.order == SortOrder::None && f == RevisionFilter::default() {
             kvs.truncate(limit + 1);
         }
+
         kvs.retain(|kv| {
             (f.min_mod == 0 || kv.mod_revision >= f.min_mod)
                 && (f.max_mod == 0 || kv.mod_revision <= f.max_mod)
                 && (f.min_create == 0 || kv.create_revision >= f.min_create)
                 && (f.max_create == 0 || kv.create_revision <= f.max_create)
         });
+
         kvs.sort_by(|a, b| {
             let order = match request.target {
                 SortTarget::Key => a.key.cmp(&b.key),
@@ -227,6 +233,7 @@ impl Naive {
             };
             if request.order == SortOrder::Descend { order.reverse() } else { order }
         });
+
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if request.detail == Detail::KeysOnly {
@@ -296,6 +303,7 @@ impl Naive {
             let newest = self.newest(&record.kv.key, main).map(|newest| newest.at);
             record.live && newest == Some(record.at) && !deleted(&record.kv.key, main)
         };
+
         let keeps_any = self.history.iter().any(|record| kept(record, main));
         let kept_at = if keeps_any { main } else { self.floor };
         let mut bytes = b"key".to_vec();
@@ -321,6 +329,7 @@ fn matches(compare: &Compare, kv: &KeyValue) -> bool {
         CompareTarget::Value(given) => kv.value.cmp(given),
         CompareTarget::Lease(given) => kv.lease.cmp(given),
     };
+
     match compare.result {
         CompareResult::Equal => order.is_eq(),
         CompareResult::NotEqual => order.is_ne(),

@@ -50,16 +50,19 @@ impl World {
             keys_max: 1,
             bytes_max: 0,
         };
+
         let mut read = Vec::new();
         loop {
             request.keys_max = 1 + self.random.below(40) as usize;
             request.bytes_max = self.random.below(4000) as usize;
             let page = plain(self.reader.view().page(&request)).expect("not compacted");
             assert!(page.kvs.len() <= request.keys_max);
+
             let values: Vec<_> = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).collect();
             let to_the_last: usize = values[..values.len().saturating_sub(1)].iter().sum();
             assert!(to_the_last <= request.bytes_max, "{to_the_last} of {}", request.bytes_max);
             assert!(page.bytes >= values.iter().sum());
+
             let last = page.kvs.last().map(|kv| kv.key.clone());
             read.extend(page.kvs);
             match last {
@@ -78,6 +81,7 @@ fn pages_are_together_the_range() {
         for _ in 0..200 {
             world.write();
         }
+
         for _ in 0..5 {
             let now = world.reader.view().revision();
             let start = world.key();
@@ -87,6 +91,7 @@ fn pages_are_together_the_range() {
                 1 => KeyRange::single(start),
                 _ => KeyRange { start, end: RangeEnd::Before(end) },
             };
+
             let detail = world.random.pick(&[Detail::Full, Detail::KeysOnly]);
             let revision = now - world.random.below(50) as i64;
             let range = RangeRequest { revision, detail, ..RangeRequest::new(range) };
@@ -102,6 +107,7 @@ fn a_page_of_a_compacted_or_future_revision_is_refused() {
     for _ in 0..20 {
         world.write();
     }
+
     let now = world.reader.view().revision();
     world.apply(Action::Compact { revision: now });
     let at = |revision| PageRequest {
@@ -111,11 +117,13 @@ fn a_page_of_a_compacted_or_future_revision_is_refused() {
         keys_max: 5,
         bytes_max: 1000,
     };
+
     let view = world.reader.view();
     let before = now - 1;
     let after = now + 1;
     let compacted = bramble_store::error::Refusal::Compacted { wanted: before, compacted: now };
     assert_eq!(plain(view.page(&at(before))), Err(compacted));
+
     let future = bramble_store::error::Refusal::Future { wanted: after, current: now };
     assert_eq!(plain(view.page(&at(after))), Err(future));
     assert_eq!(plain(view.page(&at(now))).expect("reads").kvs.len(), 5);

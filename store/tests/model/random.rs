@@ -80,6 +80,7 @@ impl Random {
             min_create: bound(8),
             max_create: bound(8),
         };
+
         RangeRequest {
             range: self.range_of_keys(),
             limit: self.pick(&[0, 0, 1, 2, 3, 5, -1, i64::MAX, i64::MIN]),
@@ -124,6 +125,7 @@ impl Random {
             3 => CompareTarget::Value(self.value()),
             _ => CompareTarget::Lease(self.lease()),
         };
+
         let result = self.pick(&[
             CompareResult::Equal,
             CompareResult::Greater,

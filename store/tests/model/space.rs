@@ -81,6 +81,7 @@ fn a_few_changes_in_a_large_base_do_not_rewrite_it() {
     (0..25_000).for_each(|at| world.put(format!("/base/{at}"), 6_000));
     world.flush();
     let before = world.written_once_idle();
+
     for _ in 0..20 {
         (0..1_000).for_each(|at| world.put(format!("/busy/{at}"), 500));
         for _ in 0..5 {
@@ -104,10 +105,12 @@ fn the_space_of_erased_values_is_freed_without_further_writes() {
             world.put(format!("/large/{at}"), 250_000);
         }
     }
+
     world.flush();
     assert!(world.writer.flusher().size().total_bytes > 55 * MB);
     world.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix("/large/"), prev_kv: false }));
     world.compact();
+
     let files = world.writer.flusher().size().total_bytes;
     let live = 40_000 * 212;
     assert!(files < 2 * live, "{files} bytes of files for {live} bytes of keys and values");

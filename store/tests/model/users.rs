@@ -74,18 +74,21 @@ impl AdminModel {
                     | Action::LeaseRevoke { .. }
             )
         };
+
         if raised(AlarmKind::Corrupt) && (!admin(action) || matches!(action, Action::Compact { .. })) {
             return Err(Refusal::Corrupt);
         }
         if raised(AlarmKind::NoSpace) && may_put(action) {
             return Err(Refusal::NoSpace);
         }
+
         let nobody = origin.user.is_empty() && origin.auth_revision == 0;
         let upkeep =
             matches!(action, Action::Compact { .. } | Action::Alarm(_) | Action::LeaseCheckpoint { .. });
         if !self.on || (nobody && (fenced || upkeep)) {
             return Ok(());
         }
+
         match action {
             Action::Auth(AuthChange::Authenticate { .. }) => Ok(()),
             Action::LeaseGrant { .. } if origin.user.is_empty() => Err(Refusal::UserEmpty),
@@ -127,6 +130,7 @@ impl AdminModel {
         };
         let of_roles = self.roles.iter().filter(|(name, _)| user_named.roles.contains(name));
         let permissions: Vec<&Permission> = of_roles.flat_map(|(_, permissions)| permissions).collect();
+
         let allowed = |key: &[u8]| {
             permissions.iter().any(|permission| {
                 let kind = match permission.kind {
@@ -137,6 +141,7 @@ impl AdminModel {
                 kind && permission.range.contains(key)
             })
         };
+
         if range.is_empty() {
             return allowed(&range.start);
         }
@@ -239,6 +244,7 @@ impl AdminModel {
                 if !possible {
                     return Err(Refusal::InvalidAuthManagement);
                 }
+
                 let permissions = permissions?;
                 let first = permissions.iter_mut().find(|has| has.range.start == granted.range.start);
                 match first.filter(|first| first.range == granted.range) {
@@ -272,6 +278,7 @@ impl AdminModel {
         if token.is_empty() {
             return Ok(String::new());
         }
+
         let user = user.to_owned();
         let token = format!("{token}.{index}");
         self.effects.push(AuthEffect::TokenAssigned { user, token: token.clone() });
@@ -335,6 +342,7 @@ fn may_put(action: &Action) -> bool {
             Op::Range(_) | Op::Delete(_) => false,
         })
     }
+
     match action {
         Action::Put(_) | Action::LeaseGrant { .. } => true,
         Action::Txn(txn) => puts(txn),

@@ -85,6 +85,7 @@ impl World {
         let (applied, work) = ReadWork::of(|| self.writer().apply(&next).expect("applies"));
         let changes: Vec<_> = applied.changes.into_iter().flat_map(|whole| whole.changes).collect();
         check(&action, work, changes.len());
+
         for ChangedKey { kind, kv, .. } in changes {
             match kind {
                 EventKind::Put => self.live.insert(kv.key),
@@ -139,6 +140,7 @@ impl World {
         let ascending = self.random.one_in(2);
         let keys: Vec<_> = (0..4_000).map(|_| self.new_key(prefix, ascending)).collect();
         self.put_all(&keys, lease);
+
         match self.random.below(3) {
             0 => drop(
                 self.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix(prefix), prev_kv: false })),
@@ -178,6 +180,7 @@ impl World {
                 limit: 1,
                 ..RangeRequest::new(KeyRange::prefix(prefix.clone()))
             };
+
             let success = vec![put(&key, lease), Op::Range(oldest)];
             self.apply(Action::Txn(TxnRequest { success, ..TxnRequest::default() }));
             self.apply(Action::LeaseRevoke { id: lease });
@@ -201,6 +204,7 @@ impl World {
         if revision <= view.compacted() {
             return;
         }
+
         self.apply(Action::Compact { revision });
         loop {
             let (step, work) = ReadWork::of(|| self.writer().scrub(200).expect("erases"));
@@ -217,6 +221,7 @@ impl World {
         self.swap(&other, put(&other, LeaseId::NONE));
         let earlier = self.reader().view().revision();
         self.swap(&other, put(&other, LeaseId::NONE));
+
         let ranges =
             PREFIXES.map(KeyRange::prefix).into_iter().chain([KeyRange::all(), KeyRange::single(HOT_KEY)]);
         for (range, revision) in ranges.flat_map(|range| [(range.clone(), 0), (range, earlier)]) {
@@ -230,6 +235,7 @@ impl World {
             assert_eq!(found(self.read(last)), (count, keys.last().cloned().into_iter().collect()));
             assert_eq!(self.read(RangeRequest { detail: Detail::CountOnly, ..page }).count, count);
         }
+
         let view = self.reader().view();
         let quiet =
             || view.unchanged_through(&KeyRange::single("/a/never"), view.compacted().max(1)).expect("reads");
@@ -266,6 +272,7 @@ fn the_last_of_many_keys_costs_little_work_and_any_first_little_memory() {
     let keys: Vec<_> = (0..20_000).map(|_| world.new_key("/a/", false)).collect();
     world.put_all(&keys, LeaseId::NONE);
     world.look_around();
+
     for target in
         [SortTarget::Key, SortTarget::Create, SortTarget::Mod, SortTarget::Version, SortTarget::Value]
     {
@@ -337,6 +344,7 @@ fn markers_that_readers_keep_meeting_are_dropped() {
     let keys: Vec<_> = (0..3_000).map(|_| world.new_key("/a/", true)).collect();
     world.put_all(&keys, lease);
     world.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix("/a/"), prev_kv: false }));
+
     let flusher = world.writer().flusher();
     assert_eq!(flusher.wasteful_parts().expect("looks"), [], "nobody has met them yet");
     let mut erased_rows = Vec::new();

@@ -62,6 +62,7 @@ fn a_cut_at_any_time_leaves_one_of_the_two_states() {
             assert_eq!(after(&mem), old, "nothing has been replaced yet");
             Ok(())
         });
+
         let image =
             Image::open(Meanwhile { file: &file, happens: RefCell::new(happens) }).expect("our own image");
         member.writer.install(&image, &member.home).expect("a whole image");
@@ -84,6 +85,7 @@ fn is_refused(random: &mut Rng, mut member: Member, file: &[u8]) -> Member {
         0 => damaged.truncate(at),
         _ => damaged[at] ^= 1 << random.below(8),
     }
+
     let happens = Box::new(move || {
         reads = reads.checked_sub(1).ok_or_else(|| io::Error::other("the card is gone"))?;
         Ok(())
@@ -92,6 +94,7 @@ fn is_refused(random: &mut Rng, mut member: Member, file: &[u8]) -> Member {
         Err(refused) => refused.into(),
         Ok(image) => member.writer.install(&image, &member.home).expect_err("it is damaged"),
     };
+
     assert!(matches!(refused, InstallError::Load(_)), "{refused}");
     assert_eq!((hash(&member.reader.view()), member.writer.applied()), (old, applied));
     member
@@ -159,6 +162,7 @@ mod on_disk {
                 assert_eq!(after(dir), old, "nothing has been replaced yet");
                 Ok(())
             });
+
             let image = Image::open(Meanwhile { file: &file, happens: RefCell::new(happens) });
             let image = image.expect("our own image");
             let before = member.reader.view();
@@ -166,6 +170,7 @@ mod on_disk {
             assert!(*kills.borrow() > 10, "{} kills", kills.borrow());
             assert_eq!(names(dir), ["engine", "engine-received-1"], "a view of the old one lives");
             assert_eq!(after(dir), new);
+
             drop(before);
             assert_eq!(names(dir), ["engine-received-1"]);
             assert_eq!(after(dir), new);

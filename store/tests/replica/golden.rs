@@ -32,9 +32,11 @@ fn the_bytes_are_those_of_the_first_version() {
             action,
         }))
     }));
+
     for (index, payload) in (0..).zip(payloads) {
         member.apply(&[Entry { id: LogId { term: 2, index }, payload }]);
     }
+
     let file = image_of(&member);
     let contents: &[u8] = &[
         1, // format
@@ -45,6 +47,7 @@ fn the_bytes_are_those_of_the_first_version() {
         1, 0xac, 2, 2, // CORRUPT, asked for
         1, 5, b'3', b'.', b'5', b'.', b'0', // a downgrade
     ];
+
     let length = contents.len() as u8;
     let head = [0x81, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, length, 0, 0, 0, length];
     let block = &file[BEGINS_AT..][..20 + contents.len()];

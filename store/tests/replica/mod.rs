@@ -79,6 +79,7 @@ fn again_and_again(random: &mut Rng, home: EngineHome) {
     let mut sender = Member::new(EngineHome::mem(Mem::new()));
     let mut member = Member::new(home);
     let mut files = Vec::new();
+
     for _ in 0..3 {
         sender.live(random, &mut log, 40);
         files.push(image_of(&sender));
@@ -86,6 +87,7 @@ fn again_and_again(random: &mut Rng, home: EngineHome) {
         member.writer.install(&image, &member.home).expect("a newer one");
         sender.assert_same(&member);
     }
+
     let before = member.reader.view().hash().expect("readable");
     let older = Image::open(&files[0][..]).expect("our own image");
     let refused = member.writer.install(&older, &member.home).expect_err("it is behind");

@@ -31,6 +31,7 @@ pub fn run(script: &mut Script, name: &str, args: &Args) -> Result<String, Failu
         let out = script.apply(Action::Auth(change))?;
         return Ok(format!("auth_revision={}\n{out}", script.reader.view().auth().revision));
     }
+
     match name {
         "auth" => auth(script),
         "credentials" => {
@@ -141,6 +142,7 @@ fn auth(script: &Script) -> Result<String, Failure> {
         let password = if user.no_password { "no password".to_owned() } else { text(&user.password) };
         writeln!(out, "user {} ({password}): {}", user.name, user.roles.join(" "))?;
     }
+
     for role in view.roles()? {
         writeln!(out, "role {}", role.name)?;
         for Permission { kind, range } in role.permissions {

@@ -17,6 +17,7 @@ pub fn record(kv: &KeyValue) -> String {
         kv.mod_revision,
         kv.version
     );
+
     if kv.lease != LeaseId::NONE {
         let _ = write!(out, " lease={}", kv.lease.0);
     }

@@ -51,6 +51,7 @@ fn scripts() {
         files(&here).iter().filter(|path| path.is_dir()).flat_map(|path| files(path)).collect();
     paths.sort();
     assert!(paths.len() >= 17, "scripts are missing: {paths:?}");
+
     for path in paths {
         eprintln!("{}", path.display());
         goldenscript::run(&mut Script::new(), &path).expect("the script runs");
@@ -99,6 +100,7 @@ impl Script {
             fence_term,
             action,
         };
+
         let entry = Entry { id, payload: Payload::Command(codec::encode(&command)) };
         let applied = self.writer.apply(std::slice::from_ref(&entry))?;
         self.log.push(entry);
@@ -106,6 +108,7 @@ impl Script {
         for answer in applied.answers {
             reply(&mut out, &answer.outcome?);
         }
+
         history(&mut out, &applied.changes);
         admin::effects(&mut out, &applied.auth);
         Ok(out)
@@ -163,6 +166,7 @@ impl goldenscript::Runner for Script {
                 other => other.to_string(),
             })
             .collect();
+
         let args = Args::new(words.iter().map(String::as_str).collect());
         let mut out = String::new();
         match command.name.as_str() {
@@ -208,6 +212,7 @@ impl goldenscript::Runner for Script {
                         writeln!(out, "{} ttl={ttl_s} left={remaining_s}", id.0)?;
                     }
                 }
+
                 for key in view.lease_keys(id)? {
                     writeln!(out, "  {}", text(&key))?;
                 }

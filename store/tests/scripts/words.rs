@@ -155,6 +155,7 @@ fn compare(words: &str) -> Result<Compare, Failure> {
         "value" => CompareTarget::Value(Bytes::copy_from_slice(given.as_bytes())),
         _ => return Err(format!("unknown field {field}").into()),
     };
+
     let result = match *relation {
         "=" => CompareResult::Equal,
         ">" => CompareResult::Greater,

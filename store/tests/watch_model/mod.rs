@@ -182,6 +182,7 @@ impl World<'_> {
             assert!(seen.next < self.past.floor, "seed {}: ended without reason", self.seed);
             return;
         }
+
         seen.ended = true;
         let spec = WatchSpec { start: seen.next, ..seen.spec.clone() };
         self.open(any_stream(random), spec);
@@ -203,9 +204,11 @@ impl World<'_> {
             "seed {}: not named",
             self.seed
         );
+
         for delivery in self.hub.take(stream, random.below(600)) {
             self.receive(stream, delivery);
         }
+
         if !self.hub.has_queued(stream) {
             self.named.remove(&stream);
         }
@@ -242,6 +245,7 @@ impl World<'_> {
             if watcher.is_some_and(|one| one != *id) {
                 continue;
             }
+
             assert_eq!(
                 seen.unseen(&self.past, rev),
                 None,
@@ -249,6 +253,7 @@ impl World<'_> {
             );
             assert!(seen.spec.start <= rev, "seed {seed} {id:?}: progress before its start");
             assert!(seen.told <= rev, "seed {seed} {id:?}: progress {rev} went back");
+
             seen.next = seen.next.max(rev + 1);
             seen.progress = rev;
             seen.told = rev;
@@ -264,6 +269,7 @@ impl World<'_> {
             "seed {seed} {id:?}: the header went back from {} to {header}",
             seen.told
         );
+
         seen.told = header;
         for whole in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
             let main = whole[0].kv.mod_revision;
@@ -288,26 +294,31 @@ impl World<'_> {
                 .publish(&self.past.view(self.past.revision()), &[changes])
                 .expect("the model cannot fail");
         }
+
         self.hub.missed(self.past.revision());
         for round in 0.. {
             assert!(round < 10_000, "seed {seed}: never comes to rest");
             let more =
                 self.hub.catch_up(&self.past.view(self.past.revision())).expect("the model cannot fail");
             let mut took = false;
+
             for stream in (0..STREAMS).map(StreamId) {
                 for delivery in self.hub.take(stream, 700) {
                     took = true;
                     self.receive(stream, delivery);
                 }
             }
+
             if !more && !took {
                 break;
             }
         }
+
         for (id, seen) in self.seen.iter().filter(|(_, seen)| !seen.ended) {
             let missing = seen.unseen(&self.past, self.past.revision());
             assert_eq!(missing, None, "seed {seed} {id:?}: never came");
         }
+
         let counts = self.hub.counts();
         assert_eq!((counts.behind, counts.queued, counts.queued_bytes), (0, 0, 0), "seed {seed}");
         assert_eq!(counts.watchers, self.seen.values().filter(|seen| !seen.ended).count(), "seed {seed}");
@@ -341,6 +352,7 @@ fn check_whole(seed: u64, past: &Past, seen: &Seen, events: &[Event], coverage: 
         wanted.retain(|change| !superseded(change, past.of(main)));
         coverage.squashed += 1;
     }
+
     let got: Vec<_> = events.iter().map(|event| (event.kind, &event.kv)).collect();
     let want: Vec<_> = wanted.iter().map(|change| (change.kind, &change.kv)).collect();
     assert_eq!(got, want, "seed {seed} {:?}: revision {main} not whole", seen.spec);
@@ -369,6 +381,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
         step_bytes_max: 1000,
         step_watchers_max: 1 + random.below(4),
     };
+
     let mut world = World {
         seed,
         past: Past::new(),
@@ -378,6 +391,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
         named: BTreeSet::new(),
         coverage,
     };
+
     for _ in 0..180 {
         world.step(&mut random);
     }
@@ -391,6 +405,7 @@ fn every_promise_by_seed() {
     for seed in first..first + SEEDS {
         run(seed, &mut coverage);
     }
+
     println!("{SEEDS} seeds from {first} on: {coverage:?}");
     let Coverage { events, fell_behind, lost_feeds, compacted, progress, refused_progress, .. } = coverage;
     let Coverage { ticks, prev, prev_compacted, batches, squashed, resumed, .. } = coverage;

@@ -46,12 +46,14 @@ impl Past {
             if keys.get(&key).is_some_and(|kv| kv.mod_revision == main) {
                 continue; // put in this write already
             }
+
             let old = keys.remove(&key);
             let kv = KeyValue { key: key.clone(), mod_revision: main, ..KeyValue::default() };
             if old.is_some() && random.one_in(3) {
                 changes.push(ChangedKey { sub: changes.len() as i64, kind: EventKind::Delete, kv });
                 continue;
             }
+
             let kv = KeyValue {
                 create_revision: old.as_ref().map_or(main, |kv| kv.create_revision),
                 version: 1 + old.map_or(0, |kv| kv.version),
@@ -62,6 +64,7 @@ impl Past {
             changes.push(ChangedKey { sub: changes.len() as i64, kind: EventKind::Put, kv: kv.clone() });
             keys.insert(key, kv);
         }
+
         self.states.push(keys);
         self.all.push(Changes { main, changes: changes.clone() });
         Changes { main, changes }

@@ -10,6 +10,7 @@ fn history_comes_in_whole_revisions_with_the_newest_revision_in_the_header() {
     for _ in 0..10 {
         world.put("a"); // 2 ..= 11
     }
+
     world.watch(A, on(KeyRange::all(), 3));
     world.catch_up();
     let received = world.take(A);
@@ -17,6 +18,7 @@ fn history_comes_in_whole_revisions_with_the_newest_revision_in_the_header() {
         received.iter().map(revisions).collect::<Vec<_>>(),
         [vec![3, 4, 5, 6], vec![7, 8, 9, 10], vec![11]]
     );
+
     assert!(received.iter().all(|delivery| delivery.header_revision == 11));
     world.put("a");
     assert_eq!(world.received(A), [12], "and then it is live");
@@ -29,6 +31,7 @@ fn a_watch_can_start_at_the_compacted_revision_and_not_below() {
     world.delete("a"); // 3
     world.put("b"); // 4
     world.past.floor = 3;
+
     let early = world.watch(A, WatchSpec { prev_kv: true, ..on(KeyRange::all(), 2) });
     let at_floor = world.watch(A, WatchSpec { prev_kv: true, ..on(KeyRange::all(), 3) });
     world.catch_up();
@@ -36,6 +39,7 @@ fn a_watch_can_start_at_the_compacted_revision_and_not_below() {
     let compacted = Delivery { watcher: Some(early), header_revision: 0, what: What::Compacted { floor: 3 } };
     assert_eq!(received[0], compacted);
     assert_eq!((received[1].watcher, revisions(&received[1])), (Some(at_floor), vec![3, 4]));
+
     let deleted = &events(&received[1])[0];
     assert_eq!((deleted.kind, &deleted.prev_kv), (EventKind::Delete, &None));
     assert!(!world.hub.cancel(early), "it is gone");
@@ -64,11 +68,13 @@ fn a_full_queue_means_behind_and_costs_one_number() {
     for _ in 0..1000 {
         world.put("a");
     }
+
     let counts = world.hub.counts();
     assert_eq!((counts.watchers, counts.behind), (1, 1));
     assert!(counts.queued_bytes <= 1000);
     assert_eq!(world.catch_up(), 1, "nothing is read while the queue is full");
     assert_eq!(*world.past.rows_read.borrow(), 0);
+
     let mut received = Vec::new();
     while received.last() != Some(&1001) {
         received.extend(world.received(A));
@@ -86,6 +92,7 @@ fn slow_clients_do_not_take_memory_or_slow_the_others() {
     for stream in 0..1000 {
         world.watch(StreamId(stream), key("a"));
     }
+
     let reading = StreamId(5000);
     world.watch(reading, key("a"));
     let value = vec![b'x'; 1024];
@@ -95,6 +102,7 @@ fn slow_clients_do_not_take_memory_or_slow_the_others() {
         world.hub.publish(&world.past, &[changes]).expect("the model cannot fail");
         received += world.received(reading).len();
     }
+
     assert_eq!(received, 20_000, "never behind");
     let counts = world.hub.counts();
     assert_eq!((counts.behind, counts), (1000, world.hub.recount()));
@@ -112,14 +120,17 @@ fn slow_clients_that_begin_in_the_past_do_not_take_memory() {
         let changes = world.past.change(EventKind::Put, b"a", &[b'x'; 1000]);
         assert_eq!(changes.main, main);
     }
+
     world.hub.missed(400);
     for stream in 0..200 {
         world.watch(StreamId(stream), on(KeyRange::single("a"), 2));
         world.catch_up();
     }
+
     let counts = world.hub.counts();
     assert_eq!((counts.behind, counts), (200, world.hub.recount()));
     assert!(counts.queued_bytes <= options.total_bytes_max + 200 * options.stream_bytes_min, "{counts:?}");
+
     // Each read makes room for more events, up to the last one.
     let mut received = Vec::new();
     while received.last() != Some(&400) {
@@ -152,6 +163,7 @@ fn a_gap_in_the_feed_puts_watchers_behind_and_loses_nothing() {
     world.put("a"); // 5
     assert_eq!(world.hub.counts().behind, 1);
     assert_eq!(world.take(A), []);
+
     world.catch_up();
     assert_eq!(world.received(A), [2, 4, 5]);
     world.past.put("a"); // 6
@@ -189,9 +201,11 @@ fn many_behind_cost_one_scan() {
     for _ in 0..1000 {
         world.put("a");
     }
+
     for stream in 0..200 {
         world.watch(StreamId(stream), on(KeyRange::single("a"), 2 + stream as i64));
     }
+
     world.catch_up();
     for stream in 0..200 {
         assert_eq!(world.received(StreamId(stream)), (2 + stream as i64..=1001).collect::<Vec<_>>());
@@ -207,6 +221,7 @@ fn new_watchers_do_not_delay_older_ones() {
     for _ in 0..500 {
         world.put("a");
     }
+
     world.watch(A, on(KeyRange::single("a"), 2));
     for step in 0..100 {
         assert!(step < 60, "starved");

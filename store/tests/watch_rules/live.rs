@@ -33,10 +33,12 @@ fn ranges_of_every_kind_find_their_keys() {
         KeyRange::all(),
         KeyRange { start: "b".into(), end: before("a") },
     ];
+
     let streams: Vec<_> = (0..specs.len() as u64).map(StreamId).collect();
     for (stream, range) in streams.iter().zip(specs) {
         world.watch(*stream, on(range, 0));
     }
+
     for name in ["a", "b", "bb", "c"] {
         world.put(name); // revisions 2, 3, 4, 5
     }
@@ -54,11 +56,13 @@ fn watchers_share_events_and_previous_values_are_read_once() {
         world.watch(StreamId(stream), WatchSpec { prev_kv: true, ..on(KeyRange::prefix("a"), 0) });
         world.watch(StreamId(stream), key("a"));
     }
+
     world.put("a");
     assert_eq!(*world.past.looked_up.borrow(), [Bytes::from("a")]);
     let first = world.take(StreamId(0));
     let last = world.take(StreamId(99));
     assert_eq!(first.len(), 3);
+
     for (one, other) in first.iter().zip(&last) {
         assert!(Arc::ptr_eq(&events(one), &events(other)));
     }
@@ -72,6 +76,7 @@ fn a_created_key_has_nothing_before_and_is_not_looked_up() {
     world.watch(A, WatchSpec { prev_kv: true, ..key("a") });
     world.put("a");
     assert!(world.past.looked_up.borrow().is_empty());
+
     world.delete("a");
     world.put("a");
     let received = world.take(A);
@@ -116,11 +121,13 @@ fn ten_thousand_watchers_on_other_keys() {
         world.watch(StreamId(n), on(KeyRange::single(name.clone()), 0));
         world.watch(StreamId(n), WatchSpec { prev_kv: true, ..on(KeyRange::prefix(name + "/"), 0) });
     }
+
     let began = std::time::Instant::now();
     for main in 2..=100_001 {
         let changes = put_at(main, "/registry/pods/02500x", b"value");
         world.hub.publish(&world.past, &[changes]).expect("the model cannot fail");
     }
+
     println!("100,000 publishes past 10,000 watchers: {:?}", began.elapsed());
     assert_eq!((world.hub.revision(), world.hub.counts().queued, world.hub.ready()), (100_001, 0, vec![]));
     assert!(world.past.looked_up.borrow().is_empty());

@@ -25,11 +25,13 @@ fn progress_queues_behind_events_and_only_if_all_are_synced() {
     world.put("a");
     world.put("b");
     assert!(world.hub.progress(A));
+
     world.put("a");
     let received = world.take(A);
     assert_eq!(revisions(&received[0]), [2]);
     assert_eq!(received[1], Delivery { watcher: None, header_revision: 3, what: What::Progress });
     assert_eq!(revisions(&received[2]), [4]);
+
     let old = world.watch(A, on(KeyRange::single("b"), 2));
     assert!(!world.hub.progress(A), "one is behind");
     assert_eq!(world.take(A), []);
@@ -58,6 +60,7 @@ fn periodic_progress_skips_one_tick_after_events() {
     let id = world.watch(A, key("a"));
     assert!(world.hub.tick_progress(id));
     assert_eq!(world.take(A), [Delivery { watcher: Some(id), header_revision: 1, what: What::Progress }]);
+
     world.put("a");
     assert!(!world.hub.tick_progress(id));
     assert!(world.hub.tick_progress(id));
@@ -93,6 +96,7 @@ fn a_watch_from_now_on_starts_after_what_the_client_has_seen() {
     let shown = world.past.put("a");
     world.hub.watch(A, key("a"), shown.main);
     assert!(!world.hub.progress(A), "a progress notification for revision 1 to a client that knows 2");
+
     world.hub.publish(&world.past, &[shown]).expect("the model cannot fail");
     assert_eq!(world.take(A), []);
     assert!(world.hub.progress(A));

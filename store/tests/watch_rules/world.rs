@@ -58,6 +58,7 @@ impl Past {
                 ..KeyValue::default()
             },
         };
+
         let whole = Changes { main, changes: vec![ChangedKey { sub: 0, kind, kv }] };
         self.all.push(whole.clone());
         whole

@@ -46,11 +46,13 @@ impl Curl {
     fn command(&self, request: &Request) -> Command {
         let mut command = Command::new(&self.program);
         command.args(["--silent", "--show-error", "--http1.1", "--no-buffer", "--include", "--path-as-is"]);
+
         // Without "100 Continue" and without curl's default content type.
         command.args(["--header", "Expect:", "--header", "Content-Type: application/json"]);
         if let Some([authority, cert, key]) = &request.tls {
             command.arg("--cacert").arg(authority).arg("--cert").arg(cert).arg("--key").arg(key);
         }
+
         command.args(request.headers.iter().flat_map(|header| ["--header", header]));
         match request.method.as_str() {
             "HEAD" => command.arg("--head"),
@@ -67,10 +69,12 @@ impl Curl {
         if request.body.is_some() {
             command.args(["--data-binary", "@-"]).stdin(Stdio::piped());
         }
+
         let mut child = command.spawn().expect("curl runs");
         if let (Some(body), Some(mut stdin)) = (&request.body, child.stdin.take()) {
             stdin.write_all(body.as_bytes()).expect("curl reads its input");
         }
+
         let output = child.wait_with_output().expect("curl ends");
         let complaint = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "curl {request:?}: {complaint}");
@@ -85,11 +89,13 @@ impl Curl {
         } else {
             command.args(["--data-binary", request.body.as_deref().unwrap_or_default()])
         };
+
         let mut child = command.spawn().expect("curl runs");
         let mut input = child.stdin.take();
         if let (Some(input), Some(body)) = (&mut input, &request.body) {
             writeln!(input, "{body}").expect("curl reads its input");
         }
+
         let output = BufReader::new(child.stdout.take().expect("asked for"));
         let (sender, lines) = channel();
         // The thread ends with curl's output.

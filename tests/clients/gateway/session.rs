@@ -150,6 +150,7 @@ pub fn steps(script: &str, generation: Generation) -> Vec<Step> {
             request: Line::parse(text),
             own: own.take(),
         };
+
         steps.push(match word {
             "with" => {
                 headers.push(rest.to_string());
@@ -255,6 +256,7 @@ impl Session {
             let request = bramble_proto::etcdserverpb::MemberListRequest::default();
             wire.cluster().member_list(request).await.expect("a member list").into_inner().header
         });
+
         let header = header.expect("a header");
         for (id, name) in [(header.cluster_id, "CLUSTER"), (header.member_id, "MEMBER")] {
             self.ids.insert(id.to_string(), name);
@@ -310,6 +312,7 @@ impl Session {
             Some(head) if first => self.plain(head, Compare::All),
             _ => String::new(),
         };
+
         for text in texts {
             answer_text += &format!("{}\n", self.body(&text, Compare::All));
         }
@@ -364,6 +367,7 @@ impl Session {
         if several {
             return body.lines().map(|line| self.body(line, compare) + "\n").collect();
         }
+
         match serde_json::from_str::<Value>(body) {
             Ok(mut value) => {
                 self.generation.remove_foreign_fields(&mut value);
@@ -381,6 +385,7 @@ impl Session {
         let runs = seconds("TTL")
             .zip(seconds("grantedTTL"))
             .is_some_and(|(left, granted)| (1..=granted).contains(&left));
+
         match value {
             Value::Object(fields) => fields
                 .into_iter()

@@ -28,6 +28,7 @@ impl FullWatches {
                     own.entry(event.kv.modified).or_default().push(event.clone());
                 }
             }
+
             full_watches.stretches.extend(own.keys().next_back().map(|last| (first, *last)));
             for (revision, events) in own {
                 full_watches.seen.entry(revision).or_insert(events);

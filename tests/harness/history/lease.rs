@@ -56,6 +56,7 @@ pub fn check(history: &History, log: &Log, bounds: Bounds) -> Vec<Violation> {
     for index in 0..history.calls.len() {
         lives.take_call(index);
     }
+
     lives.take_log();
     let late = LeasePresence::of(history, log);
     for (lease, life) in &lives.lives {
@@ -80,6 +81,7 @@ impl Leases<'_> {
         let began = call.began;
         let ended = call.ended;
         let second = self.history.second;
+
         match (&call.request, &call.outcome) {
             (Request::Grant { lease, .. }, Outcome::Answered(answer)) => {
                 let Body::Granted(ttl_s) = answer.body else { return };
@@ -122,6 +124,7 @@ impl Leases<'_> {
             _ => None,
         };
         let leases: BTreeSet<i64> = ops(&call.request).filter_map(on).collect();
+
         match &call.outcome {
             Outcome::Answered(answer) if changed(answer) => {
                 let revision = answer.revision;
@@ -171,6 +174,7 @@ fn early(history: &History, lease: i64, life: &LeaseRecord) -> Option<Violation>
         let before = life.refreshed.iter().filter(move |(_, began, _)| *began <= gone);
         before.max_by_key(|(_, began, _)| *began).filter(|(_, began, _)| began + life.ttl > gone)
     };
+
     if let Some((revision, seen, true)) = life.ended
         && life.ttl > 0
         && let Some((call, began, _)) = refreshed(seen)
@@ -181,10 +185,12 @@ fn early(history: &History, lease: i64, life: &LeaseRecord) -> Option<Violation>
         );
         return Some(text::violation(Property::Early, history, *call, &what));
     }
+
     life.missing.iter().find_map(|missing| {
         let call = &history.calls[*missing];
         let revoked = life.revoke_began.is_some_and(|began| began <= call.ended);
         let granted = life.granted_ended.is_some_and(|granted| granted < call.began);
+
         // The renewals that were answered before this call began must last until it ended.
         let alive = life
             .refreshed
@@ -203,6 +209,7 @@ fn after_end(history: &History, lease: i64, life: &LeaseRecord) -> Vec<Violation
     let gone_at =
         life.revoked.map(|(_, ended)| ended).into_iter().chain(certain.map(|(_, seen, _)| seen)).min();
     let mut violations = Vec::new();
+
     for (call, began, ended) in &life.refreshed {
         if gone_at.is_some_and(|gone| gone < *began) {
             let what = format!("lease {lease} was renewed after its end");
@@ -212,11 +219,13 @@ fn after_end(history: &History, lease: i64, life: &LeaseRecord) -> Vec<Violation
             violations.push(text::violation(Property::Renewed, history, *call, &what));
         }
     }
+
     // The revision in the answer to a revocation is the one that deletes the keys, or the current one if
     // there are none.
     let revisions =
         life.revoked.map(|(revision, _)| revision).into_iter().chain(certain.map(|(revision, ..)| revision));
     let gone_revision = revisions.min().unwrap_or(i64::MAX);
+
     for (call, revision) in &life.attached {
         let early = life.granted_began.is_none_or(|granted| granted > history.calls[*call].ended);
         if *revision > gone_revision || early {
@@ -267,6 +276,7 @@ impl LeasePresence {
             let answer = call.answer().filter(|_| !stale)?;
             Some((u64::try_from(answer.revision).ok()?, i64::try_from(call.began).ok()?))
         });
+
         let mut state = super::model::State::default();
         for event in log.changes().iter().flat_map(|change| &change.events) {
             state.follow(event);
@@ -288,6 +298,7 @@ impl LeasePresence {
         if life.maybe_longer || life.ttl == 0 {
             return None;
         }
+
         let due = |ended: Time| due(history, ended + life.ttl, life.ttl, bounds);
         // A renewal that is still open may have taken effect up to that moment.
         let before = |seen: Time| {
@@ -299,6 +310,7 @@ impl LeasePresence {
         let late = seen
             .filter_map(|seen| Some((seen, due(before(seen)?))))
             .find(|(seen, due)| *seen > *due + bounds.late);
+
         late.map(|(seen, due)| {
             let what = format!(
                 "lease {lease} of {} s should have ended at {due}, and at {} at the latest, but was there at {seen}\n{}",

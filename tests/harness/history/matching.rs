@@ -26,6 +26,7 @@ impl Matching {
             self.taken.insert(*free, revision);
             return true;
         }
+
         for call in candidates {
             let holder = self.taken.get(&call).copied();
             if tried.insert(call) && holder.is_some_and(|holder| self.augment(holder, tried)) {

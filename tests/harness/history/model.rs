@@ -57,6 +57,7 @@ impl State {
                 None => return false,
             },
         };
+
         match compare.relation {
             Relation::Equal => order.is_eq(),
             Relation::Greater => order.is_gt(),
@@ -123,6 +124,7 @@ impl State {
             version: prev.as_ref().map_or(0, |prev| prev.version) + 1,
             lease: put.lease,
         };
+
         let event = Event { kv, delete: false, prev: prev.clone() };
         self.follow(&event);
         events.push(event);
@@ -179,6 +181,7 @@ impl State {
                 self.attached.remove(&old);
             }
         }
+
         if lease != 0 {
             self.attached.entry(lease).or_default().insert(key.clone());
         }

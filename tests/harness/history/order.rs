@@ -40,6 +40,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let known = Highest::of(answers.chain(messages.map(|message| (message.at, message.revision))));
     let floors = Floors::of(history);
     let mut violations = Vec::new();
+
     for (index, call) in history.calls.iter().enumerate() {
         let low = known.before(call.began);
         let (wrong, and) = match &call.outcome {
@@ -51,9 +52,11 @@ pub fn check(history: &History) -> Vec<Violation> {
             Outcome::Refused(Refusal::Future) => (no_future(&call.request, low), None),
             Outcome::Refused(_) | Outcome::Unknown => (None, None),
         };
+
         for (property, what) in wrong.into_iter().chain(and) {
             violations.push(text::violation(property, history, index, &what));
         }
+
         if violations.len() >= VIOLATIONS_MAX {
             break;
         }
@@ -110,11 +113,13 @@ impl Floors {
                 _ => None,
             })
         };
+
         let mut asked = BTreeMap::new();
         for (call, revision, _) in compactions() {
             let first = asked.entry(revision).or_insert(call.began);
             *first = call.began.min(*first);
         }
+
         Floors {
             asked,
             may: Highest::of(compactions().map(|(call, revision, _)| (call.began, revision))),
@@ -145,6 +150,7 @@ impl Floors {
             Request::Compact(_) => asked <= floor,
             _ => asked < floor,
         };
+
         if erased {
             return Some((Property::Compaction, format!("{asked} was compacted: {floor} had been before")));
         }

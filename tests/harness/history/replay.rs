@@ -154,15 +154,18 @@ impl<'a> Replay<'a> {
             log: Log::default(),
             violations: Vec::new(),
         };
+
         for index in 0..history.calls.len() {
             replay.index(index);
         }
+
         for (revision, events) in &replay.full_watches.seen {
             for event in events.iter().filter(|event| event.kv.lease != 0) {
                 let last = replay.attached_last.entry(event.kv.lease).or_default();
                 *last = (*last).max(*revision);
             }
         }
+
         replay.turns.sort_unstable_by_key(|(revision, makes, index)| (*revision, !makes, *index));
         replay.seen = when_seen(history, &replay.full_watches);
         replay
@@ -176,6 +179,7 @@ impl<'a> Replay<'a> {
                 _ => answer.revision,
             };
             self.turns.push((revision, changed(answer), index));
+
             for op in ran(&call.request, answer) {
                 if let Op::Put(put) = op
                     && put.lease != 0
@@ -195,6 +199,7 @@ impl<'a> Replay<'a> {
                     Op::Range(_) => {}
                 }
             }
+
             if deletes {
                 self.deletes.push(index);
             }
@@ -227,10 +232,12 @@ impl<'a> Replay<'a> {
                 return false;
             }
         }
+
         let (makers, readers) = now.split_at(now.partition_point(|turn| turn.1));
         if revision > 1 && !self.make(revision, makers, readers) {
             return false;
         }
+
         for (.., call) in readers {
             if self.maker(revision) != Some(*call) {
                 self.read(*call);
@@ -253,6 +260,7 @@ impl<'a> Replay<'a> {
             self.wrong(Property::Revisions, *second, &format!("revision {revision} is also that of {other}"));
             return false;
         }
+
         let revoke = readers.iter().map(|turn| turn.2).find(|call| self.revokes(*call, revision));
         let (events, cause, began) = match makers.first().map(|turn| turn.2).or(revoke) {
             Some(call) => {
@@ -268,6 +276,7 @@ impl<'a> Replay<'a> {
                 None => return false,
             },
         };
+
         let seen = usize::try_from(revision).ok().and_then(|index| self.seen.get(index)).copied();
         self.log.changes.push(Change { revision, events, cause, began, seen: seen.unwrap_or(NEVER) });
         true
@@ -292,6 +301,7 @@ impl<'a> Replay<'a> {
             self.wrong_at(Property::Revisions, known, &what);
             return None;
         };
+
         let candidates = self.candidates(revision, &events, known);
         let lease = self.lease_of(revision, &events);
         let whole = lease.filter(|lease| {
@@ -299,6 +309,7 @@ impl<'a> Replay<'a> {
             keys.is_some_and(|keys| keys.iter().eq(events.iter().map(|event| &event.kv.key)))
         });
         let first = candidates.iter().map(|call| self.history.calls[*call].began).min();
+
         let cause = match (whole, lease) {
             (Some(lease), _) => Cause::LeaseEnd { lease, asked: !candidates.is_empty() },
             (None, _) if self.matching.place(revision, candidates) => Cause::Unknown,
@@ -311,11 +322,13 @@ impl<'a> Replay<'a> {
                 return None;
             }
         };
+
         let with_prev = |mut event: Event| {
             event.prev = self.state.get(&event.kv.key).cloned();
             self.state.follow(&event);
             event
         };
+
         // Several candidates leave it open which one made the revision, and an expiry has no call.
         let began = first.filter(|_| cause == Cause::Unknown).unwrap_or(0);
         Some((events.into_iter().map(with_prev).collect(), cause, began))
@@ -330,6 +343,7 @@ impl<'a> Replay<'a> {
         };
         let few = few.cloned().unwrap_or_default();
         let history = self.history;
+
         let fits = |call: &usize| {
             let call = &history.calls[*call];
             if call.began > known || (put.is_none() && !may_delete(&call.request, events)) {
@@ -364,9 +378,11 @@ impl<'a> Replay<'a> {
             self.wrong(Property::Answers, index, &what);
             return;
         }
+
         if !matches!(request, Request::Op(_) | Request::Txn(_)) {
             return;
         }
+
         let ran = self.state.run(request, answer.revision);
         self.state.undo(&ran.events);
         if !ran.events.is_empty() {
@@ -426,6 +442,7 @@ fn when_seen(history: &History, full_watches: &FullWatches) -> Vec<Time> {
     let answers = history.calls.iter().filter_map(|call| Some((call.answer()?.revision, call.ended)));
     let messages = history.watches.iter().flat_map(|watch| &watch.messages);
     let proven: Vec<(i64, Time)> = answers.chain(messages.filter_map(proven)).collect();
+
     // A history has no more revisions than calls and events, but a wrong header may name any number.
     let mut seen = vec![NEVER; history.calls.len() + full_watches.seen.len() + 2];
     for (revision, at) in proven {
@@ -433,6 +450,7 @@ fn when_seen(history: &History, full_watches: &FullWatches) -> Vec<Time> {
             *slot = (*slot).min(at);
         }
     }
+
     for index in (1..seen.len()).rev() {
         seen[index - 1] = seen[index - 1].min(seen[index]);
     }

@@ -99,6 +99,7 @@ impl<'a> Store<'a> {
             deletes: Vec::new(),
             optional: Vec::new(),
         };
+
         for (index, call) in history.calls.iter().enumerate().filter(|(_, call)| searched(call)) {
             if let Request::Grant { lease, .. } = call.request {
                 store.deletes.push(store.items.len());
@@ -126,6 +127,7 @@ impl<'a> Store<'a> {
         let request = &self.history.calls[index].request;
         let mut deletes = matches!(request, Request::Revoke(_));
         let mut puts = false;
+
         for op in ops(request) {
             match op {
                 Op::Put(put) => {
@@ -136,6 +138,7 @@ impl<'a> Store<'a> {
                 Op::Range(_) => {}
             }
         }
+
         if deletes {
             self.deletes.push(item);
         }
@@ -166,6 +169,7 @@ impl<'a> Store<'a> {
         if let (Request::Op(Op::Range(range)), super::Body::Op(answer)) = (request, &answer.body) {
             return if at.state.range(range) == *answer { Step::Same } else { Step::No };
         }
+
         let mut state = at.state.clone();
         let ran = state.run(request, at.revision + 1);
         if !agrees(&answer.body, &ran) || ran.events.is_empty() == makes {
@@ -184,6 +188,7 @@ impl<'a> Store<'a> {
         if events.is_empty() {
             return Step::Same;
         }
+
         // The events that watches saw save the search a choice. Other checkers verify them.
         if self.full_watches.at(revision).is_some_and(|seen| !same(seen, &events)) {
             return Step::No;
@@ -199,6 +204,7 @@ impl<'a> Store<'a> {
         let tail =
             |items: &[usize]| items.iter().map(|item| format!("    {}\n", line(item))).collect::<String>();
         let end = placed.len().saturating_sub(6);
+
         let keys: std::collections::BTreeSet<&Bytes> = next
             .iter()
             .filter_map(|item| match self.items[*item] {
@@ -213,6 +219,7 @@ impl<'a> Store<'a> {
                 Op::Range(_) | Op::Delete { .. } => None,
             })
             .collect();
+
         let kvs: Vec<String> = keys.into_iter().filter_map(|key| at.state.get(key)).map(text::kv).collect();
         Violation::new(
             Property::Linearizable,
@@ -255,10 +262,12 @@ impl Model for Store<'_> {
         if self.claimed.contains(&revision) || revision > self.last || self.full_watches.excludes(revision) {
             return Vec::new();
         }
+
         let Some(seen) = self.full_watches.at(revision) else { return self.optional.clone() };
         if let Some(put) = seen.iter().find(|event| !event.delete) {
             return self.puts.get(&(put.kv.key.clone(), put.kv.value.clone())).cloned().unwrap_or_default();
         }
+
         let may = |item: &usize| match self.items[*item] {
             Item::Call(call) => may_delete(&self.history.calls[call].request, seen),
             Item::LeaseEnd { lease, .. } => at.state.attached(lease).is_some(),

@@ -101,6 +101,7 @@ pub fn search<M: Model>(
     for (place, call) in order.iter().enumerate() {
         rank[*call] = place;
     }
+
     let mut search = Search {
         model,
         calls,
@@ -124,11 +125,13 @@ impl<M: Model> Search<'_, M> {
         let mut state = self.model.start();
         let mut choices: Vec<Choice<M::State>> = Vec::new();
         let mut looked = 0;
+
         loop {
             let mut fits = self.advance(&state);
             if self.must_placed == must {
                 return Ok(std::mem::take(&mut self.placed));
             }
+
             if fits.len() == 1
                 && let Some((call, next)) = fits.pop()
             {
@@ -136,15 +139,18 @@ impl<M: Model> Search<'_, M> {
                 state = next;
                 continue;
             }
+
             if fits.is_empty() {
                 self.remember(&state);
             } else {
                 choices.push(Choice { placed: self.placed.len(), rest: fits });
             }
+
             looked += 1;
             if looked > states_max {
                 return Err(Failed::GaveUp(looked));
             }
+
             match self.next_choice(&mut choices) {
                 Some(next) => state = next,
                 None => {
@@ -172,9 +178,11 @@ impl<M: Model> Search<'_, M> {
                     Step::To(states) => fits.extend(states.into_iter().map(|state| (call, state))),
                 }
             }
+
             if placed_one {
                 continue;
             }
+
             for call in self.model.optional(state) {
                 if !self.is_placed[call]
                     && self.calls[call].began <= first_end
@@ -183,6 +191,7 @@ impl<M: Model> Search<'_, M> {
                     fits.extend(states.into_iter().map(|state| (call, state)));
                 }
             }
+
             fits.sort_by_key(|(call, _)| {
                 (self.calls[*call].must, Reverse(self.calls[*call].ended), Reverse(*call))
             });
@@ -195,6 +204,7 @@ impl<M: Model> Search<'_, M> {
         while self.order.get(self.floor).is_some_and(|call| self.is_placed[*call]) {
             self.floor += 1;
         }
+
         let mut first_end = Time::MAX;
         let mut candidates = Vec::new();
         for call in &self.order[self.floor..] {

@@ -42,6 +42,7 @@ impl<'a> Index<'a> {
             revokes: HashMap::new(),
             values_seen: values_seen(history),
         };
+
         for (number, call) in history.calls.iter().enumerate().filter(|(_, call)| searched(call)) {
             index.take(number, call);
         }
@@ -62,6 +63,7 @@ impl<'a> Index<'a> {
             }
             Request::Op(_) | Request::Compact(_) | Request::KeepAlive(_) => {}
         }
+
         for op in ops(&call.request) {
             match op {
                 Op::Put(Put { key, .. })
@@ -70,6 +72,7 @@ impl<'a> Index<'a> {
                 Op::Range(_) | Op::Delete { .. } => self.wide.push(number),
             }
         }
+
         // This also adds keys that a read found though nobody put them.
         let Some(Answer { body: Body::Op(OpAnswer::Range { kvs, .. }), .. }) = call.answer() else { return };
         kvs.iter().for_each(|kv| self.points.entry(&kv.key).or_default().push(number));
@@ -119,6 +122,7 @@ fn one(history: &History, key: &Bytes, index: &Index<'_>, states_max: usize) -> 
             let end = placed.len().saturating_sub(6);
             let before: String = placed[end..].iter().map(line).collect();
             let next: String = next.iter().map(line).collect();
+
             Some(Violation::new(
                 Property::Linearizable,
                 format!(
@@ -192,6 +196,7 @@ impl Register {
                 key_calls.push(KeyCall { call: Some(number), open, effects });
             }
         }
+
         let optional = (0..key_calls.len()).filter(|index| !key_calls[*index].open.must).collect();
         let mut ends = HashMap::new();
         for lease in leases {
@@ -290,6 +295,7 @@ fn holds(compare: &Compare, cell: Option<&Cell>) -> bool {
             None => return false,
         },
     };
+
     match compare.relation {
         Relation::Equal => order.is_eq(),
         Relation::Greater => order.is_gt(),
@@ -317,6 +323,7 @@ impl Effect {
         if self.guards.iter().any(|(compare, expected)| holds(compare, start.as_ref()) != *expected) {
             return None;
         }
+
         let mut cell = start.clone();
         for (seen, action) in &self.steps {
             let fits = match seen {
@@ -328,6 +335,7 @@ impl Effect {
             if !fits {
                 return None;
             }
+
             match action {
                 Action::Nothing => {}
                 Action::Put(value, lease) => {

@@ -140,6 +140,7 @@ fn atomic(view: &View<'_>) -> Option<String> {
     let mut counts: HashMap<i64, usize> = HashMap::new();
     let mut group = 0;
     let mut open = false;
+
     for message in &view.watch.messages {
         let What::Events { events, more } = &message.what else {
             if open {
@@ -150,12 +151,14 @@ fn atomic(view: &View<'_>) -> Option<String> {
             }
             continue;
         };
+
         if *more && !view.watch.fragment {
             return Some(format!(
                 "a message at revision {} came in fragments that were not requested",
                 message.revision
             ));
         }
+
         for event in events {
             let revision = event.kv.modified;
             *counts.entry(revision).or_default() += 1;
@@ -169,6 +172,7 @@ fn atomic(view: &View<'_>) -> Option<String> {
         open = *more;
         group += usize::from(!more);
     }
+
     // The connection may have ended before the rest of the last message came.
     let broken = |revision: &i64| open && group_of.get(revision) == Some(&group);
     let short = counts
@@ -272,6 +276,7 @@ fn compacted(view: &View<'_>) -> Option<String> {
     {
         return Some(format!("it continues although {floor} was compacted"));
     }
+
     let mut reached = view.first - 1;
     for message in &view.watch.messages {
         match &message.what {
@@ -307,12 +312,14 @@ fn header(view: &View<'_>) -> Option<String> {
         if revision < highest {
             return Some(format!("a header of revision {revision} came after one of {highest}"));
         }
+
         highest = revision;
         if let What::Events { events, .. } = &message.what
             && let Some(ahead) = events.iter().find(|event| event.kv.modified > revision)
         {
             return Some(format!("a header of revision {revision} came with {}", text::event(ahead)));
         }
+
         let began = view.log.at(revision).map_or(0, |change| change.began);
         if revision > view.log.last() || began > message.at {
             return Some(format!(

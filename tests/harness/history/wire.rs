@@ -139,12 +139,14 @@ fn compare(compare: &Compare) -> pb::Compare {
         Target::Lease(given) => (CompareTarget::Lease, TargetUnion::Lease(*given)),
         Target::Value(given) => (CompareTarget::Value, TargetUnion::Value(given.clone())),
     };
+
     let result = match compare.relation {
         Relation::Equal => CompareResult::Equal,
         Relation::Greater => CompareResult::Greater,
         Relation::Less => CompareResult::Less,
         Relation::NotEqual => CompareResult::NotEqual,
     };
+
     pb::Compare {
         key: compare.key.clone(),
         target: target.into(),

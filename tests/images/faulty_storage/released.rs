@@ -79,6 +79,7 @@ async fn answer(
         "PROPFIND" => properties(&client, path, header("depth") != "0").await,
         other => panic!("{other}"),
     };
+
     answer.unwrap_or_else(|error| match error.kind {
         BackendErrorKind::NotFound => (StatusCode::NOT_FOUND, Bytes::new()),
         BackendErrorKind::Transient => (StatusCode::SERVICE_UNAVAILABLE, Bytes::new()),
@@ -96,6 +97,7 @@ async fn properties(
     if with_contents {
         entries.extend(client.list(path).await?);
     }
+
     let response = |Entry { name, bytes, modified, .. }: &Entry| {
         let href = format!("/{path}{name}");
         let kind = if href.ends_with('/') { "<collection/>" } else { "" };
@@ -116,6 +118,7 @@ async fn the_last_release_loses_a_backup_in_these_runs() {
         return;
     };
     let released = Released { program, faketime };
+
     for seed in 1..=10 {
         let mut world = World::new(seed, Duration::from_millis(5));
         // It knows no histories, so a copy would make this too easy.

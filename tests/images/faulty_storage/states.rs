@@ -41,27 +41,32 @@ fn make(which: u8) -> Vec<State> {
         let payload = Payload::Command(codec::encode(&command));
         writer.apply(&[Entry { id: LogId { term: 1, index }, payload }]).expect("memory");
     };
+
     let state = |step: usize| {
         let id = LeaseId(5);
         let revision = reader.view().revision();
         let value = vec![step as u8 + if step < SHARED { 0 } else { 100 * which }; 30_000].into();
         let put = PutRequest { key: format!("k{}", step % 3).into(), value, ..PutRequest::default() };
+
         match step % 8 {
             3 => apply(Action::LeaseGrant { id, ttl_s: 60 }),
             7 => apply(Action::LeaseRevoke { id }),
             5 => apply(Action::Compact { revision }),
             _ => {}
         }
+
         // Some states differ from the one before only by the lease.
         if step % 8 != 7 {
             apply(Action::Put(put));
         }
+
         // Without a time of its own, a backup is dated by its sender's clock.
         let label = Label { made_at_s: 0, cluster: 7, member: 9, version: "1.2.3".into() };
         let mut export = ImageExport::of(reader.view(), label);
         let mut image = Vec::new();
         let mut pieces = 0;
         export.write_to(&mut image).expect("memory");
+
         let count = |_| {
             pieces += 1;
             Ok::<_, ImageError>(())

@@ -99,6 +99,7 @@ impl State {
             modified: Some(*modified),
             md5: (self.kind == Kind::ObjectsWithMd5).then(|| Md5::digest(bytes).into()),
         };
+
         let mut entries: Vec<_> = inside.map(entry).collect();
         entries.dedup_by(|a, b| a.name == b.name);
         entries
@@ -170,6 +171,7 @@ impl Client {
             let state = self.state();
             (state.begun, state.delay_max)
         };
+
         if !most.is_zero() {
             let after_ms = (begun.elapsed() + delay.min(most)).as_millis() as u64 + 1;
             sleep_until(
@@ -192,6 +194,7 @@ impl Client {
         let bit = if what.starts_with("put") { 2 } else { 4 };
         let [there, back] =
             [if fault == Fault::Late { 100 } else { percent }, percent].map(|slow| delay(&mut rng, slow));
+
         // A task of its own, so that a request under way takes effect even if its client crashes.
         let served = tokio::spawn(async move {
             client.wait(there).await;
@@ -203,6 +206,7 @@ impl Client {
             let takes_effect = !matches!(fault, Fault::Refused | Fault::Failed);
             takes_effect.then(|| effect(&mut state, &mut passed)).flatten()
         });
+
         let answer = if fault == Fault::Late { None } else { served.await.expect("no panic") };
         self.wait(back).await;
         match fault {

@@ -126,6 +126,7 @@ impl World {
             if self.percent(20) {
                 self.rot().await;
             }
+
             let senders = SENDERS.into_iter().filter(|number| *number != COPY || self.has_copy);
             let chosen: Vec<_> = senders.chain(PRUNERS).filter(|_| self.percent(65)).collect();
             let clients = chosen.into_iter().map(|number| self.act(program, number).boxed_local());
@@ -133,6 +134,7 @@ impl World {
                 sleep(self.span()).await;
                 self.change_a_clock();
             };
+
             let midway = async {
                 sleep(self.span()).await;
                 self.check().await
@@ -151,6 +153,7 @@ impl World {
         let mut state = self.storage.state();
         state.faults = *rng.pick(&[0, 2, 5, 10, 25]);
         state.is_full = rng.percent(8);
+
         // Like two boards with one schedule, whose backups want the same name.
         if rng.percent(30) {
             let mut steps = self.steps.borrow_mut();
@@ -181,6 +184,7 @@ impl World {
                 }
             }
         }
+
         let restored = self.restore_all().await;
         self.reported
             .borrow_mut()
@@ -221,6 +225,7 @@ impl World {
             recipients: self.is_encrypted.then(|| EXAMPLE_RECIPIENT.to_owned()).into_iter().collect(),
             keep: self.keep.clone(),
         };
+
         let saved = |made_at_s| {
             let reported = Reported { store, step, made_at_s };
             self.storage.state().trace.push(format!("client {number}: {reported:?}"));
@@ -265,6 +270,7 @@ impl World {
                 None => return Err(format!("{reported:?} was saved and is to be kept, but is gone")),
             }
         }
+
         for reported in &reported {
             let later = [0, 1].into_iter().filter(|store| reported.is_of(*store)).flat_map(states);
             let mut later = later.filter(|state| state.revision >= reported.state().revision);
@@ -284,6 +290,7 @@ impl World {
             let (made_at_s, revision) = path.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
             Some((revision.parse().ok()?, made_at_s.parse().ok()?))
         });
+
         // Within a revision the order is the repository's, so all others may be newer.
         let newer: BTreeSet<(i64, u64)> = all.filter(|other| other.0 >= own.0 && *other != own).collect();
         let times: Vec<_> = newer.iter().rev().chain([&own]).map(|(_, made_at_s)| *made_at_s).collect();
@@ -302,6 +309,7 @@ impl World {
             state.skews_s = [0; CLIENTS];
         }
         sleep(Duration::from_secs(10 * DAY_S as u64)).await;
+
         for (store, number) in [(0, SENDERS[0]), (1, COPY)].into_iter().take(1 + usize::from(self.has_copy)) {
             let before = self.reported();
             self.save(program, number, false).await;
@@ -317,10 +325,12 @@ impl World {
                 ));
             }
         }
+
         for _ in 0..2 {
             sleep(Duration::from_secs(DAY_S as u64 + 60)).await;
             program.prune(&self.storage, self.keep.clone(), false).await;
         }
+
         self.check().await?;
         let files = self.storage.state().files.clone();
         let manifests = files.iter().filter(|(path, _)| path.ends_with(".json"));

@@ -124,6 +124,7 @@ impl Site {
         if self.boards.len() > 2 {
             self.machines.kill(absent);
         }
+
         for flag in flags {
             until("the rotation advances", || {
                 let printed = self

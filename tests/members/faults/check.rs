@@ -58,6 +58,7 @@ impl Sample {
             assert_eq!(page["verdict"]["text"] == "All is well", problems.is_empty(), "{page:#}");
             problems.iter().map(|problem| Finding::read(problem, "check", "text")).collect()
         });
+
         let facts = terminal.doctor().into_iter().filter(|fact| fact["state"] != "ok");
         Sample {
             begun,
@@ -98,6 +99,7 @@ pub fn run(row: &Row) {
     let terminals = rig.terminals.clone();
     let stop = AtomicBool::new(false);
     let mut all_is_well = Vec::new();
+
     let outages: Vec<Outage> = scope(|scope| {
         let stop = &stop;
         let client = |(board, terminal)| scope.spawn(move || work(board, terminal, stop));
@@ -108,6 +110,7 @@ pub fn run(row: &Row) {
         drop(stop);
         clients.into_iter().flat_map(|client| client.join().expect("no panic")).collect()
     });
+
     for at in all_is_well {
         let denied = outages.iter().find(|outage| outage.from + DETECTION < at && at < outage.to);
         if let Some(Outage { board, from, .. }) = denied {
@@ -149,6 +152,7 @@ fn observe(row: &Row, rig: &Rig) -> Vec<Instant> {
             let is_said = |word: &&&str| finding.text.contains(**word) || finding.advice.contains(**word);
             assert_eq!(DESTRUCTIVE.iter().chain(row.never).find(is_said), None, "{finding:#?}");
         }
+
         let lack = samples.iter().enumerate().find_map(|(at, sample)| {
             Some(format!("on b{at}, {}: {sample:#?}", lacks(row, rig, at, sample)?))
         });
@@ -170,15 +174,18 @@ fn lacks(row: &Row, rig: &Rig, at: usize, sample: &Sample) -> Option<String> {
     {
         return Some(format!("the doctor does not say {reason:?}"));
     }
+
     if matches!(victim, Victim::Gone(_)) {
         return None;
     }
+
     let Some(page) = &sample.page else { return Some("there is no page".to_owned()) };
     // A member without a leader gives no number.
     let may_not_know = at == rig.victim && row.tolerates == Some(0) && row.cause.is_some();
     if row.tolerates.is_some() && row.tolerates != sample.tolerates.or(may_not_know.then_some(0)) {
         return Some(format!("the page does not tolerate {:?} failures", row.tolerates));
     }
+
     let Some(cause) = row.cause else {
         let is_healthy = page.iter().chain(&sample.doctor).all(|it| BUSY_HOST.contains(&it.check.as_str()))
             && rig.terminals[at].put("k", "v");
@@ -189,12 +196,14 @@ fn lacks(row: &Row, rig: &Rig, at: usize, sample: &Sample) -> Option<String> {
     if matches!(victim, Victim::RefusesClients(_)) {
         return None;
     }
+
     if find(&sample.doctor, cause, &name).is_none() {
         return Some(format!("the doctor lacks {cause:?}"));
     }
     if sample.tolerates == Some(0) && !sample.doctor.iter().any(|it| it.check == "quorum") {
         return Some("the doctor does not say that no member may fail".to_owned());
     }
+
     // The figures and errors after the colon change from one report to the next.
     let headline = found.text.split(": ").next().unwrap_or_default();
     let status = rig.terminals[at].status();

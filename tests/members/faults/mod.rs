@@ -139,6 +139,7 @@ fn page_and_doctor_name_each_fault() {
     if !tools::require_namespaces() {
         return;
     }
+
     let wanted = std::env::var("BRAMBLE_FAULT").unwrap_or_default();
     let rows = Mutex::new(ROWS.iter().filter(|row| row.name.contains(&wanted)));
     let next = || rows.lock().expect("no panic").next();

@@ -78,6 +78,7 @@ impl Rig {
         if build == Build::ClientTls {
             tools::faketime()?;
         }
+
         let boards = Machines::new(count)?;
         let disks: Vec<_> = (0..count).map(|_| SmallDisk::mount(DISK_BYTES)).collect();
         let terminal = |at: usize| Terminal {
@@ -85,6 +86,7 @@ impl Rig {
             home: disks[at].path().to_owned(),
             variables: Vec::new(),
         };
+
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut rig = Rig {
             terminals: (0..count).map(terminal).collect(),
@@ -96,6 +98,7 @@ impl Rig {
             folder,
             background: Vec::new(),
         };
+
         for at in 0..count {
             let dir = rig.data_dir(at);
             let flags = rig.prepare(build, at);
@@ -165,6 +168,7 @@ impl Rig {
                 "--listen-peer-urls={scheme}://{host}:2380 --initial-advertise-peer-urls={scheme}://{host}:2380"
             )
         };
+
         let client = |scheme: &str| {
             format!(
                 "--listen-client-urls={scheme}://0.0.0.0:2379 --advertise-client-urls={scheme}://{host}:2379"
@@ -174,6 +178,7 @@ impl Rig {
             let member = |at| format!("b{at}=http://{}:2380", self.boards.networks.host(at));
             format!("--initial-cluster={}", (0..count).map(member).collect::<Vec<_>>().join(","))
         };
+
         let plain = format!("{} {}", peer("http"), client("http"));
         let all = members(count);
         match build {
@@ -210,6 +215,7 @@ impl Rig {
             ("ETCDCTL_CERT", text(&client_cert)),
             ("ETCDCTL_KEY", text(&client_key)),
         ];
+
         let own = text(&self.certificate(at));
         let authority = text(&authority);
         format!("--cert-file={own} --key-file={own} --trusted-ca-file={authority} --client-cert-auth")

@@ -35,6 +35,7 @@ pub async fn recover(world: &mut World) {
             world.outside.insert(who);
         }
     }
+
     resume(world, all);
     turn_some_on(world);
     begins(world).await;
@@ -47,6 +48,7 @@ pub async fn restore(world: &mut World) {
     let (_, reader) = all[newest].machine.replayed().expect("it has the newest data");
     let mut image = Vec::new();
     ImageExport::of(reader.view(), Label::default()).write_to(&mut image).expect("an image in memory");
+
     let founders = world.plan.members;
     let surely = world.rng.below(founders as u64) as usize;
     let percent = 50 * world.rng.below(3);
@@ -56,6 +58,7 @@ pub async fn restore(world: &mut World) {
             world.outside.insert(who);
             continue;
         }
+
         supervisor.begin_anew((0..founders).collect(), false);
         // Founders without data wait only so long for one that they know nothing of.
         supervisor.pause = Duration::from_millis(if who == surely { 0 } else { world.rng.below(4000) });
@@ -65,12 +68,15 @@ pub async fn restore(world: &mut World) {
             world.shared.invariants.hit("restored on some founders");
         }
     }
+
     if founders > 1 && percent == 100 {
         world.shared.invariants.hit("restored on all founders");
     }
+
     world.net.mend();
     resume(world, all);
     begins(world).await;
+
     // Founders refuse to begin beside members of the old cluster.
     if world.shared.registry.clients().len() == founders {
         turn_some_on(world);
@@ -84,10 +90,12 @@ async fn halt(world: &mut World) -> Option<(Vec<Supervisor>, usize)> {
     if invariants.revision() < 2 && !world.wiped {
         return None;
     }
+
     world.shared.registry.quorum.store(0, Ordering::SeqCst);
     world.orders.clear();
     let mut all = std::mem::take(&mut world.supervisors).join_all().await;
     all.sort_by_key(|supervisor| supervisor.machine.number());
+
     let machines = all.iter().map(|supervisor| &supervisor.machine).filter(|machine| !machine.left_behind);
     let lasts = machines.filter_map(|machine| Some((machine.replayed()?.0.applied()?, machine.number())));
     let (last, newest) = lasts.max().expect("a machine with data");
@@ -99,6 +107,7 @@ async fn halt(world: &mut World) -> Option<(Vec<Supervisor>, usize)> {
     world.outside.clear();
     world.wiped = false;
     world.suspect.clear();
+
     let machines = all.len();
     all.iter_mut().for_each(|supervisor| supervisor.after_disaster(machines));
     Some((all, newest))

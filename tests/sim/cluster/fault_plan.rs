@@ -121,6 +121,7 @@ impl FaultPlan {
         let copies = on();
         let grows = on();
         let members = if rng.chance(75) { 3 } else { 4 + rng.below(2) as usize };
+
         FaultPlan {
             members: if grows { 1 } else { members },
             faults: 3 + rng.below(9) + if grows { 4 } else { 0 },
@@ -184,6 +185,7 @@ impl FaultPlan {
         let shapes = [Shape::One, Shape::Halves, Shape::OneWay, Shape::Bridge, Shape::Flapping];
         let shape = shapes[rng.below(5) as usize];
         let one = |fault| ClusterFault::One(who, fault);
+
         let kinds = [
             (self.cuts, one(Fault::Cut)),
             (self.cuts, one(Fault::CutAtCall(calls))),
@@ -244,6 +246,7 @@ impl Shape {
                 place(from) != 0 && place(to) != 0 && half(place(from)) != half(place(to))
             }
         };
+
         let all = (0..machines).flat_map(|from| (0..machines).map(move |to| (from, to)));
         let ways = all.filter(|(from, to)| from != to && is_cut(*from, *to)).collect();
         let flapping = matches!(self, Shape::Flapping).then(|| Duration::from_millis(50 + rng.below(3000)));

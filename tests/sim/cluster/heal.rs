@@ -40,6 +40,7 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     if world.plan.witness {
         witnessed::end_faults(world);
     }
+
     shared.invariants.set_preempt_percent(0);
     shared.invariants.leader_elected();
     shared.registry.end_faults();
@@ -52,6 +53,7 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
             members.remove(&who);
         }
     }
+
     // A single member has nobody to tell that the change is finished, and serves only after it is.
     // The end of a change is in no message either if the only follower gets it with a snapshot.
     let is_applied = || {
@@ -60,11 +62,13 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     };
     let settled = || members.len() == 1 || world.net.raft.is_settled() || world.plan.witness && is_applied();
     until(&shared.invariants, "changes of voters are finished", ALIKE, settled).await;
+
     let members = only_members(world).await;
     follows_moves(world, &members).await;
     if world.plan.witness {
         witnessed::heal(world).await;
     }
+
     watchers_know(world, &members, watchers).await;
     shared.registry.stop_clients();
     while let Some(ended) = clients.join_next().await {
@@ -72,8 +76,10 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
             shared.invariants.violated(format_args!("a client panicked: {panicked}"));
         }
     }
+
     alike(world, &members).await;
     world.order_all(Order::End);
+
     // A machine that was left behind may be waiting at its start.
     world.orders.clear();
     while let Some(ended) = world.supervisors.join_next().await {
@@ -131,6 +137,7 @@ async fn serves(world: &World, who: usize) -> bool {
             None if !world.member_machines().await.contains(&who) => return false,
             None => "it does not run".to_owned(),
         };
+
         if begun.elapsed() > SERVED {
             shared.invariants.violated(format_args!(
                 "member {who} does not serve {SERVED:?} after the last fault: {problem}"
@@ -184,6 +191,7 @@ async fn watchers_know(world: &World, members: &BTreeSet<usize>, watchers: usize
         let Some(client) = clients.get(key % clients.len().max(1)) else { continue };
         writes(shared, client, format!("k{key:02}")).await;
     }
+
     let notified = || {
         let history = shared.recorder.history();
         (0..watchers).all(|number| history.positions.get(&number).is_some_and(|next| *next > before))
@@ -201,9 +209,11 @@ async fn alike(world: &World, members: &BTreeSet<usize>) {
         for client in clients.values() {
             states.insert(state(client).await);
         }
+
         if clients.keys().eq(members) && states.len() == 1 && !states.contains(&None) {
             break;
         }
+
         if begun.elapsed() > ALIKE {
             shared
                 .invariants

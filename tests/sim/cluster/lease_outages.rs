@@ -62,6 +62,7 @@ async fn live_through(
             // The entry is committed, but its caller does not wait for it.
             let _ =
                 tokio::time::timeout(Duration::from_secs(1), client.lease_revoke(&caller, LeaseId(1))).await;
+
             // Clients give up a lease whose renewals get no response.
             while Instant::now() + TTL / 3 < ends_at {
                 if client.lease_keep_alive(&caller, regular).await?.body == 0 {

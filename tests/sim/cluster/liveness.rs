@@ -139,6 +139,7 @@ fn choose(world: &mut World) -> Option<BTreeSet<usize>> {
     {
         machines.push((if Some(who) == leader { 0 } else { 1 + world.network.rng.below(1000) }, who));
     }
+
     machines.sort_unstable();
     let voters: BTreeSet<usize> = voter_sets(world).into_iter().flatten().collect();
     let mut chosen: BTreeSet<usize> =
@@ -192,6 +193,7 @@ pub async fn serves(world: &World, who: usize, needs_space: bool) {
                 let op = op();
                 attempts.push(async move { ask(shared, PROBER + who, &client, op, PATIENCE).await });
             }
+
             let is_answered = async {
                 while let Some(outcome) = attempts.next().await {
                     match outcome {
@@ -202,11 +204,13 @@ pub async fn serves(world: &World, who: usize, needs_space: bool) {
                 }
                 std::future::pending().await
             };
+
             if timeout(RETRY_EVERY, is_answered).await.is_ok() {
                 return;
             }
         }
     };
+
     // Many open writes of one key would have more orders than the checker can try.
     let write = || put(shared, format!("served{}", shared.invariants.moment()));
     let read = || Op::Range(RangeRequest::new(KeyRange::single("k00")), Consistency::Linearizable);

@@ -98,6 +98,7 @@ impl Net {
             narrow: BTreeSet::new(),
             addresses: Addresses::default(),
         };
+
         Arc::new(Net {
             state: Mutex::new(state),
             raft: RaftInvariants::default(),
@@ -226,6 +227,7 @@ impl Net {
         if !lives || is_closed && !state.is_repaired(from.at, to) {
             return None;
         }
+
         let most = state.conditions.delay_ms;
         // Mostly short, rarely very long.
         let ms = match state.rng.below(100) {
@@ -278,6 +280,7 @@ impl Net {
         if !self.carry(from, to, Direction::Out).await {
             return std::future::pending().await;
         }
+
         let Some((inbox, there)) = self.inbox(to) else {
             return Err(PeerError::Unreachable("no member listens there".into()));
         };
@@ -292,6 +295,7 @@ impl Net {
                 }
             });
         }
+
         // The member goes on with the request even if nobody waits for the answer any more.
         let answer = tokio::spawn(inbox.ask(question)).await;
         match answer {

@@ -72,18 +72,21 @@ pub async fn inject(world: &mut World) {
         (names, NetworkFault::StaleNames),
         (names, NetworkFault::SlowNames),
     ];
+
     let Some((true, fault)) = kinds.get(world.network.rng.below(12) as usize).copied() else { return };
     if matches!(fault, NetworkFault::Move | NetworkFault::MoveAll | NetworkFault::Swap)
         && !world.all_know_all().await
     {
         return;
     }
+
     let invariants = &world.shared.invariants;
     let machines = world.orders.len();
     let rng = &mut world.network.rng;
     let one = rng.below(machines as u64) as usize;
     let all = (0..machines).collect::<Vec<_>>();
     invariants.note(format_args!("next: {fault:?} at m{one}"));
+
     let restarted = match fault {
         NetworkFault::Firewall => {
             invariants.hit("firewall");

@@ -83,6 +83,7 @@ impl RaftInvariants {
             }
             _ => Ok(()),
         };
+
         drop(seen);
         if let Err(what) = looked {
             invariants.violated(format_args!("{what}"));
@@ -102,12 +103,14 @@ impl Seen {
                 return Err(format!("{leader:x} and {:x} lead in term {}", vote.node, vote.term));
             }
         }
+
         for entry in &append.entries {
             let id = entry.id.unwrap_or_default();
             let hash = hash(entry);
             if *self.entries.entry((id.index, id.term)).or_insert(hash) != hash {
                 return Err(format!("two entries are {id:?}"));
             }
+
             // A new leader's entries overwrite these, which were never committed.
             self.memberships.retain(|index, (term, _)| *index < id.index || *term >= id.term);
             if let Some(Payload::Membership(bytes)) = &entry.payload {

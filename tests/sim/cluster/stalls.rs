@@ -32,6 +32,7 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
     let mut world = World::begin(seed, verbose, FaultPlan::fair(SYNC_MS), Rng::new(seed));
     world.shared.invariants.takes_longer(time);
     sleep(SETTLED).await;
+
     let led = world.net.raft.terms();
     let end = Instant::now() + time;
     while Instant::now() < end {
@@ -47,10 +48,12 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
             sleep(Duration::from_millis(rng.below(1400))).await;
         }
     }
+
     let needless = world.net.raft.terms() - led;
     if needless > 0 {
         world.shared.invariants.violated(format_args!("{needless} elections without failed members"));
     }
+
     super::lease_outages::check(&world, &mut rng).await;
     world.order_all(Order::End);
     while world.supervisors.join_next().await.is_some() {}

@@ -26,6 +26,7 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
         return Err(PeerError::Unreachable(format!("no way to m{to}")));
     };
     sleep(delay).await;
+
     let Some((inbox, there)) = net.inbox(to) else {
         return Err(PeerError::Unreachable("no member listens there".into()));
     };
@@ -42,6 +43,7 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
             breaks(&broken).await;
         }
     });
+
     let answers = inbox.talk(arriving(asked).boxed());
     tokio::spawn(async move {
         if carry(&back, (there, from.at, Direction::Back), answers, &say, Ok).await.is_err() {
@@ -78,6 +80,7 @@ async fn carry<T, S>(
             net.invariants.hit("stream broke off");
             return Err(Broken);
         }
+
         let delay = way(net, link).await.ok_or(Broken)?;
         last = last.max(Instant::now() + delay);
         if into.send((last, sent(word))).await.is_err() {

@@ -175,6 +175,7 @@ impl Supervisor {
             } else {
                 self.live(&life).await
             };
+
             self.shared.invariants.note(format_args!("member {number} ends: {ended:?}"));
             self.shared.registry.remove(number);
             self.end(life, ended).await;
@@ -199,15 +200,18 @@ impl Supervisor {
                 self.obey_while_off(order)?;
                 continue;
             }
+
             if self.orders.is_closed() {
                 return None;
             }
+
             count_recovery(&self.shared.invariants, &self.machine);
             self.doomed = None;
             if self.cuts && self.rng.chance(10) {
                 self.doom();
                 self.machine.disk.cut_at_call(Some(self.machine.disk.calls() + 1 + self.rng.below(40)));
             }
+
             let started = tokio::select! {
                 biased;
                 started = self.machine.start() => started,
@@ -218,10 +222,12 @@ impl Supervisor {
                     return None;
                 }
             };
+
             match started {
                 Ok(life) => return Some(life),
                 Err(error) => self.not_started(&error),
             }
+
             while let Ok(order) = self.orders.try_recv() {
                 self.obey_while_off(order)?;
             }
@@ -273,6 +279,7 @@ impl Supervisor {
         invariants.note(format_args!("member {} does not start: {error}", machine.number()));
         machine.unplug();
         invariants.stopped(machine.number());
+
         if !machine.disk.powered() {
             invariants.hit("power cut during a start");
             machine.disk.power_on();
@@ -304,6 +311,7 @@ impl Supervisor {
         if !is_behind {
             self.shared.registry.add(self.machine.number(), life, self.machine.log_options());
         }
+
         loop {
             let order = tokio::select! {
                 biased;
@@ -312,6 +320,7 @@ impl Supervisor {
                 () = self.shared.registry.stop_old_cluster.notified(), if is_outside => Some(Order::Off),
                 _ = left_behind::write(life.node.client(), &invariants), if is_behind => continue,
             };
+
             let ended = match order {
                 None => Some(Ended::Halted),
                 Some(Order::Off) => self.obey_while_off(Order::Off).map(|()| Ended::Cut),
@@ -336,6 +345,7 @@ impl Supervisor {
                 }
                 Some(Order::Do(fault)) => self.inject(fault),
             };
+
             if let Some(ended) = ended {
                 return ended;
             }
@@ -366,6 +376,7 @@ impl Supervisor {
             *alone && members.peers.len() > 1 || members.peers.values().any(started_later)
         };
         let memberships = self.shared.invariants.memberships();
+
         // A witness knows a start once its floor covers the membership. Without a witness, only the founder of two members
         // gets a copy back.
         let floors: Vec<_> = net.witness.machine().records.values().map(|record| record.floor).collect();
@@ -386,18 +397,22 @@ impl Supervisor {
             behind.on = behind.awaited;
             return Ended::Killed;
         }
+
         if self.retires && why.contains(REMOVED) {
             invariants.hit("removed member ended");
             return Ended::Removed;
         }
+
         let may_have_wrong_ids = self.wiped && self.machine.setup.as_ref().is_some_and(Setup::has_moved);
         if (self.put_back || may_have_wrong_ids) && why.contains(OUTDATED) {
             return Ended::Killed;
         }
+
         let doomed = self.doomed.is_some_and(|until| Instant::now() < until);
         if !doomed || why.contains("differs from the majority's") {
             invariants.violated(format_args!("member {number} ended without a fault: {why}"));
         }
+
         let powered = self.machine.disk.powered();
         invariants.hit(if powered {
             "failed write or sync ended the member"
@@ -414,6 +429,7 @@ impl Supervisor {
         self.machine.disk.cut_at_call(None);
         self.machine.disk.fail_at_call(0, DiskFault::Io);
         self.machine.set_free_bytes(u64::MAX);
+
         let mut latency = self.machine.latency.lock().expect("one thread runs at a time");
         latency.sync_ms = latency.sync_ms.min(20);
         latency.stall = None;
@@ -425,6 +441,7 @@ impl Supervisor {
         if fault.kills() {
             self.doom();
         }
+
         let machine = &self.machine;
         let invariants = &self.shared.invariants;
         match fault {
@@ -434,6 +451,7 @@ impl Supervisor {
             Fault::FlushBehind(_) | Fault::FlushThenCut(..) => invariants.hit("engine flushed by itself"),
             _ => {}
         }
+
         match fault {
             Fault::Cut => return Some(Ended::Cut),
             Fault::Kill => return Some(Ended::Killed),
@@ -461,6 +479,7 @@ impl Supervisor {
         if let (Ended::Wiped | Ended::PutBack, Some(setup)) = (ended, &self.machine.setup) {
             setup.net.witness.machine().silence(setup.number);
         }
+
         match ended {
             Ended::Cut | Ended::Halted => self.machine.end(life, true).await,
             Ended::Killed => self.machine.end(life, false).await,

@@ -73,6 +73,7 @@ pub async fn exchange(net: Arc<Net>, from: End, request: Request) -> Result<Repl
         if !net.carry(from, WITNESS, Direction::Out).await {
             return None;
         }
+
         let Some(there) = net.witness.machine().end else {
             return Some(Err(WitnessError::Unreachable("connection refused".into())));
         };
@@ -88,6 +89,7 @@ pub async fn exchange(net: Arc<Net>, from: End, request: Request) -> Result<Repl
         }
         net.carry(there, from.at, Direction::Back).await.then(|| response.map_err(WitnessError::Denied))
     });
+
     match delivered.await {
         Ok(Some(response)) => response,
         _ => std::future::pending().await,
@@ -103,6 +105,7 @@ fn execute(net: &Net, from: End, request: Request) -> Option<(Result<Reply, Deni
     if let WitnessAction::Admit { .. } = request.action {
         machine.records.entry(request.id).or_default();
     }
+
     let Some(before) = machine.records.remove(&request.id) else {
         return Some((Err(Denial::NoRecord), false));
     };
@@ -110,10 +113,12 @@ fn execute(net: &Net, from: End, request: Request) -> Option<(Result<Reply, Deni
     if request.action != WitnessAction::Forget {
         machine.records.insert(request.id, record);
     }
+
     drop(machine);
     if record.is_stale {
         net.invariants.violated(format_args!("m{} takes the witness's record for a stale copy", from.at));
     }
+
     let event = match (request.action, response.is_ok_and(|reply| reply.granted)) {
         (WitnessAction::Vote { is_pre_vote: false, .. }, true) => "witness voted",
         (WitnessAction::Vote { .. }, false) if record.promise.is_some() => {
@@ -129,6 +134,7 @@ fn execute(net: &Net, from: End, request: Request) -> Option<(Result<Reply, Deni
         }
         _ => return Some((response, record != before)),
     };
+
     net.invariants.hit(event);
     net.invariants.note(format_args!("{event}: m{} {:?}: {record:?}", from.at, request.action));
     Some((response, record != before))

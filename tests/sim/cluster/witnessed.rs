@@ -83,6 +83,7 @@ async fn change(world: &mut World, fault: WitnessFault) -> Option<Result<(), Wit
         WitnessFault::Remove => client.remove_witness(&anyone).await,
         _ => client.add_witness(&anyone, "witness", &token).await,
     };
+
     world.shared.invariants.note(format_args!("{fault:?} of the witness: {changed:?}"));
     if let Ok(changed) = &changed {
         world.shared.invariants.hit(match (&changed.added, &changed.removed) {
@@ -139,6 +140,7 @@ async fn relapse(world: &mut World, away: usize) {
     net.cut(isolated(world, away), None);
     sleep(Duration::from_millis(1500 + world.rng.below(1500) + 3 * round_trip_ms)).await;
     net.cut(BTreeSet::new(), None);
+
     let revision = world.shared.invariants.revision();
     let has_caught_up =
         || world.shared.registry.clients().get(&away).is_some_and(|it| it.header().revision >= revision);
@@ -147,10 +149,12 @@ async fn relapse(world: &mut World, away: usize) {
             sleep(Duration::from_millis(10)).await;
         }
     };
+
     let _ = timeout(Duration::from_secs(3), caught_up).await;
     sleep(Duration::from_millis(world.rng.below(250 + round_trip_ms))).await;
     let released = || timeout(Duration::from_millis(800 + round_trip_ms), net.witness.released.notified());
     let split = links(away, [holder]);
+
     match world.rng.below(4) {
         // The other member lacks what the holder has committed just before the release.
         0 | 1 => {
@@ -178,6 +182,7 @@ async fn relapse(world: &mut World, away: usize) {
             net.cut(split, None);
         }
     }
+
     world.shared.invariants.hit("second fault as a member returned");
     sleep(Duration::from_millis(1000 + world.rng.below(3000))).await;
     net.cut(BTreeSet::new(), None);
@@ -239,11 +244,13 @@ pub async fn check_liveness(world: &mut World) -> bool {
     let ([a, b], Some(_)) = (&running[..], record(world)) else { return false };
     let (stays, goes) = if world.rng.chance(50) { (*a, *b) } else { (*b, *a) };
     let begun = Instant::now();
+
     if liveness::calm(world, &BTreeSet::from([stays])).await && !world.suspect.contains(&stays) {
         set_power(world, true);
         world.net.cut(isolated(world, goes), None);
         world.net.repair(BTreeSet::from([stays, WITNESS]));
         world.shared.invariants.note(format_args!("m{goes} is gone; m{stays} and the witness are repaired"));
+
         let within = RESUMES + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
         let could = can_continue(world, stays);
         match timeout(within, liveness::serves(world, stays, false)).await {

@@ -80,16 +80,19 @@ async fn run(seed: u64, mut plan: FaultPlan, rng: Rng, longer: Duration, verbose
     if distance_ms > 0 {
         world.shared.invariants.hit("long round trips");
     }
+
     world.shared.invariants.takes_longer(longer);
     world.shared.recorder.history().leaderless_s = longer.as_secs();
     if world.plan.witness {
         witnessed::begin(&mut world).await;
     }
+
     let (clients, watchers) = spawn_clients(&world.shared, &mut world.rng, seed, world.plan.slow_watchers);
     world.chaos().await;
     if !(world.plan.witness && world.rng.chance(70) && witnessed::check_liveness(&mut world).await) {
         liveness::check(&mut world).await;
     }
+
     heal::heal(&mut world, clients, watchers).await;
     check_history(&world.shared, &[(0, NEVER)]);
     world.shared.invariants.report();
@@ -112,9 +115,11 @@ impl World {
             // So that no member's clock is faster than the one that the lease checks use.
             invariants.set_clock_rate(1000 + CLOCKS_OFF as u32);
         }
+
         if plan.members == 1 {
             invariants.hit("started with one member");
         }
+
         let net = Net::new(seed, plan.conditions, invariants);
         let supervisors = JoinSet::new();
         let orders = Vec::new();
@@ -131,6 +136,7 @@ impl World {
             suspect: BTreeSet::new(),
             network: NetworkFaults::none(),
         };
+
         for number in 0..world.plan.members {
             world.add_machine(number, (0..world.plan.members).collect(), false);
         }
@@ -146,6 +152,7 @@ impl World {
         if self.plan.wrong_clocks {
             machine.clock_rate = (1000 - CLOCKS_OFF + rng.below(2 * CLOCKS_OFF + 1)) as u32;
         }
+
         let (sender, orders) = unbounded_channel();
         let supervisor = Supervisor::new(machine, self.shared.clone(), orders, rng, self.plan.cuts);
         self.supervisors.spawn(supervisor.run());
@@ -166,6 +173,7 @@ impl World {
         sleep(Duration::from_millis(self.rng.below(5000))).await;
         // People copy a card before they add members. Chance alone rarely does that and then puts this copy back.
         let copies_first = self.plan.copies && self.plan.members == 1 && self.seed.is_multiple_of(2);
+
         // The same holds for a copy from before a restart in a world with a witness.
         let copied = (self.plan.copies && self.plan.witness).then(|| self.rng.below(2) as usize);
         for number in 0..self.plan.faults {
@@ -179,6 +187,7 @@ impl World {
                     _ => fault,
                 },
             };
+
             self.shared.invariants.note(format_args!("next: {fault:?}"));
             self.inject(fault).await;
             sleep(Duration::from_millis(100 + self.rng.below(3500))).await;
@@ -271,6 +280,7 @@ impl World {
             {
                 return false;
             }
+
             if !client.status(&Caller::default()).await.is_ok_and(|status| !status.body.learner) {
                 return false;
             }
@@ -294,6 +304,7 @@ impl World {
         if self.plan.members > 1 || who > 0 {
             return;
         }
+
         self.net.mend();
         let is_back = async {
             // Until the supervisor has its turn, the member with the old disk would answer.
@@ -334,6 +345,7 @@ impl World {
         let asked = client.add_member(&anyone, vec![self.net.url(new)], false);
         let added = timeout(PATIENCE, asked).await;
         self.shared.invariants.note(format_args!("m{new} is added: {added:?}"));
+
         if !matches!(added, Ok(Err(Error::Members(_) | Error::NotNow(_)))) {
             self.shared.invariants.hit("member added");
             self.outside.iter().for_each(|who| self.order(*who, Order::Off));
@@ -353,6 +365,7 @@ impl World {
         let Some(client) = self.shared.registry.client(&mut self.rng) else { return };
         self.order(who, Order::Retire);
         self.suspect.insert(who);
+
         let removed = timeout(PATIENCE, client.remove_member(&Caller::default(), id)).await;
         self.shared.invariants.note(format_args!("m{who} is removed: {removed:?}"));
         if let Ok(Ok(_)) = removed {

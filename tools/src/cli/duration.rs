@@ -40,6 +40,7 @@ fn parse_as_go(text: &str) -> Result<Duration, DurationError> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
+
     let mut rest = text;
     let mut seconds = 0.0;
     while !rest.is_empty() {
@@ -51,6 +52,7 @@ fn parse_as_go(text: &str) -> Result<Duration, DurationError> {
         if name.is_empty() {
             return Err(DurationError::MissingUnit(text.into()));
         }
+
         let unit = UNITS.iter().find(|(unit, _)| *unit == name);
         let (_, scale) =
             unit.ok_or_else(|| DurationError::UnknownUnit { unit: name.into(), text: text.into() })?;
@@ -75,6 +77,7 @@ pub fn text(span: Duration) -> String {
         1_000_000..1_000_000_000 => (6, "ms"),
         _ => (9, "s"),
     };
+
     let scale = 10_u128.pow(digits);
     let nanos = nanos - u128::from(minutes) * 60_000_000_000;
     let width = digits as usize;
@@ -103,6 +106,7 @@ mod tests {
         {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
         }
+
         for text in ["", "s", "5x", "-1s", "1s2", "1..5s", "1e99h"] {
             assert!(parse(text).is_err(), "{text}");
         }
@@ -117,6 +121,7 @@ mod tests {
             (2_300_000, "2.3ms"),
             (1_000_000_001, "1.000000001s"),
         ];
+
         for (nanos, written) in texts {
             assert_eq!(text(Duration::from_nanos(nanos)), written);
         }

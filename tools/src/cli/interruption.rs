@@ -77,6 +77,7 @@ impl Interruption {
         let seen = reading.clone();
         let mut progress = Progress::with_length(what, bytes);
         let mut work = tokio::task::spawn_blocking(move || work(&reading));
+
         loop {
             tokio::select! {
                 done = &mut work => {

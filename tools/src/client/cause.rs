@@ -119,6 +119,7 @@ impl Validity {
                 until: validity.not_after.to_system_time(),
             })
         });
+
         periods.reduce(|one, other| Validity {
             from: one.from.max(other.from),
             until: one.until.min(other.until),
@@ -179,6 +180,7 @@ fn of_alert(alert: AlertDescription, own: Option<Validity>, now: SystemTime) -> 
             | Alert::UnsupportedCertificate
             | Alert::AccessDenied
     );
+
     match (alert, own) {
         (Alert::NoApplicationProtocol, _) => Cause::NoHttp2,
         (Alert::CertificateRequired, _) | (Alert::BadCertificate, None) => Cause::CertificateRequired,
@@ -199,6 +201,7 @@ pub fn reason(status: &Status) -> String {
     if let Some(cause) = sources(source).find_map(|error| error.downcast_ref::<Cause>()) {
         return format!("the connection was lost, and reconnecting failed: {cause}");
     }
+
     let is_timeout = |error: &(dyn Error + 'static)| {
         error.is::<tonic::TimeoutExpired>() || error.downcast_ref().is_some_and(hyper::Error::is_timeout)
     };

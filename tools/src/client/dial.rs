@@ -119,6 +119,7 @@ impl Dialer {
                 None => greet_in_plaintext(socket).await,
             }
         });
+
         // If only one side uses TLS, the server may close the connection silently or wait for more bytes, so a second
         // connection probes for this mismatch. The probe's result is used only if the first connection fails, since a
         // port may serve both protocols.
@@ -126,12 +127,14 @@ impl Dialer {
             sleep(left / 2).await;
             self.mismatch().await
         }));
+
         let greeted = timeout_at(deadline, async {
             tokio::select! {
                 greeted = &mut greeting => greeted,
                 () = &mut mismatch => greeting.await,
             }
         });
+
         match greeted.await {
             Ok(Err(Cause::Closed)) => {
                 Err(timeout_at(deadline, self.mismatch()).await.ok().flatten().unwrap_or(Cause::Closed))
@@ -162,6 +165,7 @@ impl Dialer {
         if self.tls.is_some() {
             return greet_in_plaintext(socket).await.ok().map(|_| Cause::Plaintext);
         }
+
         let tls = Tls::new(
             ServerName::try_from("localhost").ok()?,
             Arc::new(bramble_tls::Servers::unverified()),

@@ -71,11 +71,13 @@ pub async fn fetch(
     if let Some(token) = token {
         request.metadata_mut().insert("token", token);
     }
+
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(PART_BYTES_MAX);
     let mut parts = answered(SILENCE_MAX, client.snapshot(request)).await.map_err(refused)?.into_inner();
     let fetched = ScratchFile::beside(dir, ".importing")?;
     let mut progress = None;
     let mut got = 0;
+
     loop {
         let part = tokio::time::timeout(SILENCE_MAX, parts.message()).await;
         let part = part.map_err(|_| DownloadError::Silent { endpoint: endpoint.into(), got })?;

@@ -57,6 +57,7 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
     if cacert.is_some() || cert.is_some() || !insecure_transport || *insecure_skip_tls_verify {
         return Ok(());
     }
+
     let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let usual = ["default.bramble".into(), layout::SERVICE_DIR.into()];
     let dirs = named.into_iter().chain(layout::in_working_directory()).chain(usual);
@@ -84,6 +85,7 @@ fn choose(
     if running.is_some() || found.is_empty() {
         return Ok(running);
     }
+
     let default = probe();
     if default == DefaultEndpoint::Plaintext {
         return Ok(None);
@@ -91,6 +93,7 @@ fn choose(
     if let Some(socket) = found.iter().find(|member| **member == LocalMember::Socket) {
         return Ok(Some(socket));
     }
+
     // A member in a container may be running even though its PID is not visible to this process.
     let readable = found.iter().find(|member| matches!(member, LocalMember::Secure { .. }));
     let closed = found.iter().find_map(|member| match member {
@@ -134,6 +137,7 @@ fn probe() -> DefaultEndpoint {
         let mut first = [0];
         stream.read_exact(&mut first).map(|()| first)
     };
+
     match first_byte() {
         Ok([b'H']) => DefaultEndpoint::Plaintext,
         Ok(_) => DefaultEndpoint::Tls,
@@ -162,6 +166,7 @@ mod tests {
             (vec![closed()], Tls, Err(NeedsSudo("b".into()))),
             (vec![closed(), ClosedSocket], Nothing, Err(NeedsSudo(SOCKET.into()))),
         ];
+
         for (found, default, expected) in cases {
             assert_eq!(
                 choose(&found, || default).map(|member| member.cloned()),

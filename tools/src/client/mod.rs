@@ -207,6 +207,7 @@ impl Connection {
             .http2_keep_alive_interval(self.keepalive_time.max(KEEPALIVE_MIN))
             .keep_alive_timeout(self.keepalive_timeout);
         let mut tls = None;
+
         let address = match url.strip_prefix("unix://") {
             Some(path) => MemberAddress::Unix(path.into()),
             None => {

@@ -35,6 +35,7 @@ pub(super) async fn exchange(mut socket: Box<dyn Socket>) -> io::Result<FirstByt
     let _ = socket.flush().await;
     let mut first = [0; 4];
     socket.read_exact(&mut first).await?;
+
     Ok(match first {
         [0, _, _, SETTINGS] => {
             FirstBytes::Http2(Greeted { socket, read: Cursor::new(first), sent: MAGIC.len() })

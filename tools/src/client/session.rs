@@ -236,6 +236,7 @@ async fn reach(
     let mut causes: Vec<Option<Cause>> = endpoints.iter().map(|_| None).collect();
     let mut untried = VecDeque::from_iter(0..endpoints.len());
     let mut attempts = FuturesUnordered::new();
+
     let attempt = |at: usize, pause: Duration| async move {
         let dialer = connection.dialer(&endpoints[at])?;
         if !pause.is_zero() {
@@ -243,12 +244,14 @@ async fn reach(
         }
         Ok::<_, ConnectError>((at, dialer.channel(deadline).await))
     };
+
     loop {
         attempts.extend(untried.pop_front().map(|at| attempt(at, Duration::ZERO)));
         let ended = tokio::select! {
             ended = attempts.next() => ended,
             () = sleep(head_start), if !untried.is_empty() => continue,
         };
+
         let (at, cause) = match ended {
             Some(Ok((at, Ok(channel)))) => return Ok((endpoints[at].clone(), channel)),
             Some(Ok((at, Err(cause)))) => (at, cause),
@@ -256,9 +259,11 @@ async fn reach(
             Some(Err(error)) => return Err(CallFailure::arguments(error)),
             None => return Err(CallFailure::new(code, unreached(endpoints, causes))),
         };
+
         if cause.is_transient() && begun.elapsed() + PAUSE < retries_for {
             attempts.push(attempt(at, PAUSE));
         }
+
         // The last attempt may have timed out before it could reveal the real cause.
         if causes[at].is_none() || !cause.is_timeout() {
             causes[at] = Some(cause);

@@ -64,6 +64,7 @@ pub(crate) async fn combine(
             (Ok(other), Some(_)) => survey.foreign.push((endpoint, other.cluster)),
         }
     }
+
     // The endpoints may all be on the minority side of a partition.
     if let Some(facts) =
         survey.facts.as_mut().filter(|facts| facts.observer.is_none() || assess(facts).leader.is_none())
@@ -134,6 +135,7 @@ pub(crate) async fn facts_over(session: &Session) -> Result<ClusterReport, Surve
         endpoint: session.endpoint().into(),
         reason: why.to_string(),
     };
+
     match session.with_deadline(session.diagnosis().facts(session.request(FactsRequest {}))).await {
         Ok(answer) => serde_json::from_slice(&answer.json).map_err(|error| failed(&error)),
         Err(RequestError::Refused { code: Code::Unimplemented, .. }) => {
@@ -151,6 +153,7 @@ async fn by_status(session: &Session) -> Result<Facts, RequestError> {
     let list = session.request(MemberListRequest { linearizable: false });
     let listed = session.with_deadline(session.cluster().member_list(list)).await?.members;
     let header = status.header.unwrap_or_default();
+
     let member = |member: Member| MemberFacts {
         id: member.id,
         has_started: !member.name.is_empty(),
@@ -161,6 +164,7 @@ async fn by_status(session: &Session) -> Result<Facts, RequestError> {
         report: (member.id == header.member_id).then(|| report_of(&status)),
         ..MemberFacts::default()
     };
+
     let mut members: Vec<_> = listed.into_iter().map(member).collect();
     members.sort_by(|one, other| one.name.cmp(&other.name));
     let alarms = status.errors.iter().filter_map(|error| alarm(error)).collect();

@@ -45,6 +45,7 @@ impl Backups {
             if let Some(why) = check["error"].as_str() {
                 return Some(format!("{when} failed: {why}"));
             }
+
             let how = if check["restored"] == true {
                 "restored"
             } else {
@@ -131,6 +132,7 @@ mod tests {
             (r#""clock_is_set": false"#, "no backup yet; the member's clock was never set"),
             (r#""clock_is_set": true"#, "no backup yet; the first backup is in progress"),
         ];
+
         for (part, line) in cases {
             assert_eq!(lines(&format!(r#"{{"schedule": "@daily", "last": null, {part}}}"#)), [line]);
         }

@@ -38,6 +38,7 @@ fn with_value(arg: Arg) -> Arg {
     if !matches!(arg.get_action(), ArgAction::SetTrue) {
         return arg;
     }
+
     arg.action(ArgAction::Set)
         .value_parser(parse_bool)
         .num_args(0..=1)
@@ -81,6 +82,7 @@ fn wrong_variable(error: &clap::Error) -> Option<String> {
     if value.is_empty() || std::env::var_os(&variable)? != *value {
         return None;
     }
+
     let form = match error.get(ContextKind::ValidValue) {
         Some(ContextValue::Strings(known)) if !known.is_empty() => known.join(", "),
         _ if std::error::Error::source(error)?.to_string().starts_with("time: ") => {
@@ -172,6 +174,7 @@ fn is_etcdctl_command() -> bool {
         "completion",
         "man",
     ];
+
     // Commands may be abbreviated.
     let words = std::env::args().skip(1).filter(|word| !word.is_empty());
     let first = words.into_iter().find_map(|word| {
@@ -209,6 +212,7 @@ mod tests {
             ),
             (&["x", "gett"], "unknown command \"gett\" for \"bramblectl\""),
         ];
+
         for (words, said) in wrong {
             assert_eq!(complaint_about(words), (CallFailure::ERROR, said.to_string()));
         }
@@ -229,6 +233,7 @@ mod tests {
             let command = Verb::augment_subcommands(Command::new("bramblectl").infer_subcommands(true));
             with_etcdctl_flags(command).try_get_matches_from(words)
         };
+
         for (word, is_known) in [("leave", true), ("li", true), ("le", false), ("leav", false)] {
             // The word elsewhere on the line does not count.
             let parsed = parse(&["x", "member", word]);

@@ -60,9 +60,11 @@ impl EtcdutlFlags {
                 }
             }
         }
+
         if members.len() < 2 {
             return Ok(None);
         }
+
         let name = self.name.as_str();
         let Some(own) = members.remove(name) else {
             return Err(wrong(format!(
@@ -76,6 +78,7 @@ impl EtcdutlFlags {
                 "--initial-advertise-peer-urls must be {own}, as for {name} in --initial-cluster"
             )));
         }
+
         let token = self.initial_cluster_token.as_deref().unwrap_or("etcd-cluster").replace('\n', " ");
         Ok(Some(RestoredCluster {
             token,
@@ -93,6 +96,7 @@ impl EtcdutlFlags {
             let text = "--mark-compacted needs a revision bump: remove it, or set --bump-revision above 0";
             return Err(Failure { code: USAGE_ERROR, text: text.into() });
         }
+
         if let Some(wal_dir) = self.wal_dir.as_deref().filter(|dir| !dir.is_empty()) {
             eprintln!(
                 "Warning: --wal-dir {wal_dir} is not used: the log is created in {}",

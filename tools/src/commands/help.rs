@@ -32,10 +32,12 @@ pub fn with_command_groups(program: Command) -> Command {
             |name: &&str| Some(rest.remove(rest.iter().position(|command| command.get_name() == *name)?));
         groups.push((heading, names.iter().filter_map(take).collect()));
     }
+
     groups.push((REST, rest));
     let header = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
     let mut list = String::new();
+
     for (heading, commands) in groups {
         let _ = writeln!(list, "{header}{heading}:{header:#}");
         for command in commands {
@@ -46,6 +48,7 @@ pub fn with_command_groups(program: Command) -> Command {
         }
         list.push('\n');
     }
+
     let usage = format!("{literal}{}{literal:#} [OPTIONS] <COMMAND>", program.get_name());
     program
         .override_usage(usage)

@@ -123,6 +123,7 @@ fn import(
         let options = ImportOptions { given, skip_hash_check: true };
         return Ok(build_from_file(converted.path(), dir, options, source)?);
     }
+
     if file.is_dir() {
         Ok(build_from_member(file, dir, given, source)?)
     } else {
@@ -155,6 +156,7 @@ fn no_import_needed(file: &Path, data_dir: &Path) -> Option<String> {
             format!("{shown} is already a Bramble data directory: start the server with `bramble --data-dir {shown}`")
         });
     }
+
     (FileKind::of(file) == FileKind::Image).then(|| {
         let dir = data_dir.display();
         format!("{shown} is a Bramble image: restore it with `bramblectl snapshot restore {shown} --data-dir {dir}`")
@@ -174,12 +176,14 @@ impl report::Report for ImportReport {
                 format!("  revision {file_revision}, bumped to {revision}; earlier history is compacted")
             },
         ];
+
         if self.imported.replayed > 0 {
             lines.push(format!("  replayed {} entries from etcd's write-ahead log", self.imported.replayed));
         }
         if self.imported.auth_enabled {
             lines.push("  authentication is enabled, with the imported users and passwords".into());
         }
+
         lines.extend(self.left_out().map(|what| format!("  not imported: {what}")));
         lines.extend(next_steps(&self.data_dir, &self.old));
         lines.join("\n") + "\n"

@@ -82,6 +82,7 @@ impl Dump {
                 print_gap(behind, next - 1, output, &mut out)?;
             }
         }
+
         out.flush()?;
         match log.damage() {
             None => Ok(None),
@@ -121,6 +122,7 @@ impl Dump {
                 Err(_) => return ("Unknown", Vec::new()),
             },
         };
+
         let mut writes = Vec::new();
         match &command.action {
             Action::Put(put) => self.put(put, &mut writes),
@@ -177,6 +179,7 @@ fn text(writes: &KeyWrite) -> String {
         RangeEnd::Before(end) => drop(write!(text, " up to {} (exclusive)", printable(end))),
         RangeEnd::Open => text.push_str(" and all later keys"),
     }
+
     if let Some(value) = &writes.value {
         let _ = write!(text, " = {}", printable(value));
     }
@@ -191,6 +194,7 @@ fn to_json(writes: &KeyWrite) -> Value {
         RangeEnd::Before(end) => drop(fields.insert("end".into(), text_or_base64(end))),
         RangeEnd::Open => drop(fields.insert("end".into(), Value::Null)),
     }
+
     if let Some(value) = &writes.value {
         fields.insert("value".into(), text_or_base64(value));
     }

@@ -51,6 +51,7 @@ impl PageArguments {
             if connections.len() >= CONNECTIONS_MAX {
                 connections.join_next().await;
             }
+
             let (socket, _) = listener.accept().await?;
             let session = session.clone();
             let service = service_fn(move |request| relay(session.clone(), request));

@@ -70,6 +70,7 @@ impl Recover {
         let loss = voting.map(|witness| former_witness::describe_loss(witness, &cluster, newest));
         let mut report =
             RecoveryReport { data_dir, log_partition, cluster, newest, alone: None, witness: loss };
+
         if single {
             if !yes {
                 report.witness.iter().for_each(|loss| eprintln!("{loss}"));
@@ -101,6 +102,7 @@ fn confirm(name: &str, dir: &Path) -> Result<(), Failure> {
         "This turns member {name} ({}) into a single-member cluster. To confirm, type its name: ",
         dir.display()
     );
+
     io::stderr().flush()?;
     let mut typed = String::new();
     io::stdin().read_line(&mut typed)?;
@@ -120,6 +122,7 @@ impl RecoveryReport {
             line(out, "This is the only member of its cluster, so no recovery is needed: start it.");
             return;
         }
+
         line(
             out,
             &format!(
@@ -127,6 +130,7 @@ impl RecoveryReport {
                 others.join(", ")
             ),
         );
+
         line(
             out,
             "If quorum is lost permanently, run this command on each surviving member. Choose the one with the highest",
@@ -145,6 +149,7 @@ impl RecoveryReport {
             out,
             "Wipe the lost members before they start again: move their data directories away. If a majority of",
         );
+
         line(
             out,
             "them restarts while this member is down, they will serve clients without this member's writes.",
@@ -154,6 +159,7 @@ impl RecoveryReport {
             "Start this member with its old flags. Then add the other members back one at a time, each with an \
              empty data directory:",
         );
+
         if self.cluster.makes_certificates {
             // A member that has lost its data has also lost its certificate, and needs an invitation to obtain a new
             // one.
@@ -161,6 +167,7 @@ impl RecoveryReport {
             line(out, "  there  the printed command, followed by that member's old flags");
             return;
         }
+
         let own = self.cluster.members.peers.get(&self.cluster.own);
         let own = own.map_or_else(String::new, |own| initial(&self.cluster.name(), own));
         for (name, peer) in self.cluster.others() {
@@ -198,6 +205,7 @@ impl report::Report for RecoveryReport {
         let newest =
             self.newest.map_or("no entry".to_owned(), |id| format!("term {}, entry {}", id.term, id.index));
         line(&mut out, &format!("{dir}: member {name}, last log entry: {newest}"));
+
         match &self.alone {
             None => self.before(&mut out),
             Some((kept_at, revision)) => {
@@ -218,6 +226,7 @@ impl report::Report for RecoveryReport {
             .iter()
             .map(|(id, peer)| json!({ "id": format!("{id:x}"), "name": peer.name, "peer_urls": peer.peer_urls }))
             .collect();
+
         json!({
             "data_dir": self.data_dir,
             "member": format!("{:x}", self.cluster.own),

@@ -137,6 +137,7 @@ impl report::Report for ReportWithKeys {
                 ),
             );
         }
+
         self.lost_keys
             .iter()
             .take(SHOWN_MAX)
@@ -198,6 +199,7 @@ impl report::Report for RepairReport {
                         },
                     );
                 }
+
                 let kept_at = repaired.kept_at.display();
                 let only = if findings.loss.is_none() { "" } else { ", the only copy of the lost data" };
                 line(&mut out, &format!("The damaged files are in {kept_at}{only}."));
@@ -262,11 +264,13 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
                 "status` on the other member says that it must wait for this one, repair this member and recover it.",
             );
         }
+
         if cluster.others_are_a_majority() {
             line(
                 out,
                 &format!("If the other members ({others}) are healthy, rebuild this member from them:"),
             );
+
             let partition =
                 if log_partition.is_some() { " Also give it an empty log partition." } else { "" };
             line(out, &format!("  1. Move {dir} away. Keep it until the member works again.{partition}"));
@@ -289,6 +293,7 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
             line(out, "member back. On the other member, with its server stopped, run:");
             line(out, "  bramblectl recover --data-dir DIR --single");
         }
+
         line(
             out,
             "A repaired member would diverge from its peers. Repair it only if all other members are permanently lost.",
@@ -299,6 +304,7 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
             "If the cluster has other healthy members, do not repair this one: it would diverge from them.",
         );
     }
+
     let on = log_partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
     line(
         out,
@@ -332,6 +338,7 @@ fn describe(out: &mut String, findings: &Findings, tense: &str) {
         let range = bytes.map_or(String::new(), |(from, to)| format!(" bytes {from}..{to}"));
         line(out, &format!("  {}: {}{range}: {what}", part_name(*part), path.display()));
     }
+
     if findings.source == RepairSource::Untouched {
         return line(out, &format!("  log and engine are intact: nothing {tense} lost"));
     }
@@ -339,6 +346,7 @@ fn describe(out: &mut String, findings: &Findings, tense: &str) {
         let applied = applied.map_or("no entry".into(), |id| format!("entry {}", id.index));
         line(out, &format!("  the engine ends at {applied}, revision {revision}"));
     }
+
     let source = match findings.source {
         RepairSource::Engine | RepairSource::Untouched => "the engine's current state",
         RepairSource::Log => "the log alone, which is complete from the first entry",
@@ -348,10 +356,12 @@ fn describe(out: &mut String, findings: &Findings, tense: &str) {
         Some(range) => format!(", entries {} of the log", span(range)),
         None => String::new(),
     };
+
     line(out, &format!("  recovered from: {source}{replay}"));
     for lost in losses(&findings.loss) {
         line(out, &format!("  {tense} lost: {lost}"));
     }
+
     if findings.loss.is_none() {
         line(out, &format!("  nothing {tense} lost"));
     }
@@ -369,12 +379,14 @@ fn losses(loss: &Loss) -> Vec<String> {
     if loss.maybe_more {
         lost.push("any further entries at the end of the log (number unknown)".into());
     }
+
     for hole in &loss.holes {
         lost.push(match hole.before {
             Some(before) => format!("changes between revision {} and revision {before}", hole.after),
             None => format!("changes after revision {}", hole.after),
         });
     }
+
     lost.extend(loss.tables.iter().map(|table| format!("some {table}")));
     if loss.list {
         lost.push("the contents of any missing engine files: the engine's file list was damaged".into());
@@ -403,6 +415,7 @@ fn findings_json(findings: &Findings) -> Value {
             json!({ "part": part_name(*part), "path": path, "from": from, "to": to, "what": what })
         })
         .collect();
+
     let source = match source {
         RepairSource::Untouched => "untouched",
         RepairSource::Engine => "engine",
@@ -411,6 +424,7 @@ fn findings_json(findings: &Findings) -> Value {
     };
     let holes: Vec<Value> =
         loss.holes.iter().map(|hole| json!({ "after": hole.after, "before": hole.before })).collect();
+
     json!({
         "damages": damages,
         "source": source,

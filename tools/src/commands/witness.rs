@@ -45,6 +45,7 @@ impl WitnessVerb {
                 WitnessVerb::Remove => service.remove(session.request(RemoveWitnessRequest {})).await,
             }
         };
+
         let answer = tokio::time::timeout(TIMEOUT, call)
             .await
             .map_err(|_| CallFailure::from(RequestError::Deadline))?;

@@ -1,5 +1,4 @@
 //! A [`PartFile`] whose errors name the file and give advice.
-use std::fs::{self};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -90,6 +89,8 @@ fn failed(call: &'static str, path: &Path, source: io::Error) -> AtomicFileError
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -99,11 +100,13 @@ mod tests {
         for name in [".a.db.x1Y2z3.part", ".a.db.mine.txt.part", ".b.db.x1Y2z3.part"] {
             fs::write(dir.path().join(name), "half").expect("written");
         }
+
         let mut first = AtomicFile::create(&path).expect("made");
         let second = AtomicFile::create(&path).expect("made");
         first.write_all(b"whole").expect("written");
         let parts = [&first, &second].map(|target| target.part().to_owned());
         assert!(parts.iter().all(|part| part.exists()), "two at once leave each other alone");
+
         first.finish().expect("finished");
         drop(second);
         let mut left: Vec<_> =

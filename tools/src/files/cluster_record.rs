@@ -78,6 +78,7 @@ mod tests {
             },
             makes_certificates: false,
         };
+
         assert!(cluster(&[&[1, 2, 3]]).others_are_a_majority());
         assert!(!cluster(&[&[1, 2]]).others_are_a_majority());
         assert!(!cluster(&[&[1]]).others_are_a_majority());

@@ -43,6 +43,7 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
     let is_quorum = |voters: &BTreeSet<u64>| {
         2 * [cluster.own, witness.id].iter().filter(|id| voters.contains(id)).count() > voters.len()
     };
+
     let record = match ask(witness, WitnessAction::Read) {
         Ok(record) if record.accepts(cluster.own, last) && cluster.members.voters.iter().all(is_quorum) => {
             return format!(
@@ -60,6 +61,7 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
             );
         }
     };
+
     match record.promise.filter(|promise| promise.holder != cluster.own) {
         Some(promise) => {
             let holder =
@@ -69,6 +71,7 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
                 .unwrap_or_default()
                 .as_secs()
                 .saturating_sub(promise.since_s);
+
             format!(
                 "According to the witness at {address}, {holder} began to write alone {} ago. A recovery from {name} \
                  loses the writes that {holder} has acknowledged since then. {holder} may still be serving: make sure that \

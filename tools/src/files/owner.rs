@@ -66,10 +66,12 @@ mod tests {
                 "run the tests as root",
             );
         }
+
         assert!(Owner::of(dir.path()).is_none(), "it is root's");
         lchown(dir.path(), Some(1234), Some(1235)).expect("this is root");
         let link = dir.path().with_extension("link");
         std::os::unix::fs::symlink(dir.path(), &link).expect("made");
+
         let owner = Owner::of(&link).expect("it belongs to another user");
         // A restore puts another directory in its place.
         fs::remove_dir(dir.path()).expect("empty");

@@ -41,6 +41,7 @@ impl ScratchFile {
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             std::fs::create_dir_all(parent).map_err(failed)?;
         }
+
         let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = opened.map_err(failed)?;
         match file.try_lock() {
@@ -48,6 +49,7 @@ impl ScratchFile {
             Err(TryLockError::WouldBlock) => return Err(ScratchFileError::InUse { path }),
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
+
         let scratch = ScratchFile { path, file };
         scratch.file.set_len(0).map_err(|source| scratch.failed(source))?;
         Ok(scratch)

@@ -187,6 +187,7 @@ impl Unpacker<'_> {
         let mut file = NamedTempFile::new_in(self.folder).map_err(UnpackError::Write)?;
         let mut input = head.chain(input);
         let mut chunk = vec![0; CHUNK_BYTES];
+
         while file.stream_position()? <= bytes_max {
             self.reading.go_on()?;
             match input.read(&mut chunk)? {
@@ -194,6 +195,7 @@ impl Unpacker<'_> {
                 bytes => file.write_all(&chunk[..bytes]).map_err(UnpackError::Write)?,
             }
         }
+
         Err(UnpackError::Write(io::Error::other(format!(
             "it holds more than the {} that it may use",
             human(bytes_max)

@@ -63,12 +63,14 @@ pub fn convert(
     let monitor = reading.clone();
     database.db.progress_handler(STEPS, Some(move || monitor.go_on().is_err()));
     check(&database, from)?;
+
     let revisions = database.db.query_row(REVISIONS, [], |row| Ok((row.get(0)?, row.get(1)?)));
     let (newest, compacted): (i64, i64) = revisions.map_err(failed)?;
     let revision = newest.max(compacted);
     let floor = if history { compacted } else { revision };
     let into = ScratchFile::beside(dir, ".converting")?;
     let mut converted = EtcdFile::begin(&into, floor, history)?;
+
     for rows in [KEYS, CHANGES] {
         let mut statement = database.db.prepare(rows).map_err(failed)?;
         let mut rows = statement.query([floor]).map_err(failed)?;
@@ -79,10 +81,12 @@ pub fn convert(
             converted.add(row)?;
         }
     }
+
     if converted.puts == 0 {
         let text = format!("{} has no keys: it is not the database of a cluster", from.display());
         return Err(Failure::new(text));
     }
+
     converted.finish(revision)?;
     database.close()?;
     Ok(into)
@@ -100,6 +104,7 @@ fn check(database: &OpenDatabase, path: &Path) -> Result<(), Failure> {
             path.display()
         )));
     }
+
     let found: String =
         database.db.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0)).map_err(failed)?;
     if found == "ok" {
@@ -133,6 +138,7 @@ impl KineRow {
         let mut key = bytes(1)?;
         let mut value = bytes(6)?;
         let mut version = None;
+
         if key == COMPACTION_OF_KUBERNETES.as_bytes() {
             let text = String::from_utf8_lossy(&value).into_owned();
             // Older kine releases stored only the version number.
@@ -141,6 +147,7 @@ impl KineRow {
             value = noted.into();
             version = counted.parse::<i64>().ok();
         }
+
         Ok(KineRow {
             revision: row.get(0)?,
             key,
@@ -191,6 +198,7 @@ impl<'a> EtcdFile<'a> {
                 "kine row {revision} with the key {key} is invalid: the key is empty, or the revision is not positive"
             )));
         }
+
         let before = self.live.as_ref().and_then(|live| live.get(&row.key)).copied();
         let kv = if !row.deleted {
             self.put(&mut row, before)
@@ -200,6 +208,7 @@ impl<'a> EtcdFile<'a> {
         } else {
             KeyValue { key: row.key.clone().into(), ..KeyValue::default() }
         };
+
         if let Some(live) = &mut self.live {
             if row.deleted {
                 live.remove(&row.key)
@@ -221,6 +230,7 @@ impl<'a> EtcdFile<'a> {
             }
             None => (revision, 1),
         };
+
         KeyValue {
             key: row.key.clone().into(),
             create_revision,
@@ -258,15 +268,18 @@ impl<'a> EtcdFile<'a> {
         if revision > self.last {
             self.record(revision, false, b"")?;
         }
+
         self.pages.end_bucket("key");
         for id in std::mem::take(&mut self.leases) {
             let lease = Lease { id: LeaseId(id), ttl_s: id % NEXT_LEASE, remaining_s: 0 };
             self.pages.put(&id.to_be_bytes(), &encode_lease(&lease))?;
         }
+
         self.pages.end_bucket("lease");
         if self.floor > 0 {
             self.pages.put(b"finishedCompactRev", &name(self.floor, false))?;
         }
+
         self.pages.end_bucket("meta");
         let (pages, layout) = self.pages.finish();
         self.into.write(&pages)?;

@@ -41,6 +41,7 @@ pub fn export<S: Source>(image: &Image<S>, from: &Path, target: &AtomicFile) -> 
     let damaged = |source| ImageFileError::Image { path: from.to_owned(), source };
     let failed = |error: rusqlite::Error| Failure::new(format!("cannot write the database: {error}"));
     let mut leases = HashMap::new();
+
     // Reading the whole image also verifies it.
     let walked = image.walk(|item| {
         if let Item::Row { table: Table::Leases, value, .. } = item {
@@ -48,6 +49,7 @@ pub fn export<S: Source>(image: &Image<S>, from: &Path, target: &AtomicFile) -> 
         }
         Ok::<(), ImageError>(())
     });
+
     walked.map_err(damaged)?;
     let Totals { users, roles, .. } = image.ended().totals;
     if users + roles > 0 {
@@ -55,6 +57,7 @@ pub fn export<S: Source>(image: &Image<S>, from: &Path, target: &AtomicFile) -> 
             "Warning: kine does not support users and roles; {users} users and {roles} roles were not exported"
         );
     }
+
     let mut database = NewDatabase::begin(target.part(), image.head().revision).map_err(failed)?;
     let mut keys = image.live_keys(KeyRange::all());
     while let Some(kv) = keys.next_kv().map_err(damaged)? {
@@ -62,6 +65,7 @@ pub fn export<S: Source>(image: &Image<S>, from: &Path, target: &AtomicFile) -> 
         let ttl_s = leases.get(&kv.lease).copied().unwrap_or(0);
         database.add(&kv, ttl_s).map_err(failed)?;
     }
+
     let raised = database.newest().checked_add(LEAP);
     let raised = raised.ok_or_else(|| Failure::new("cannot bump the image's revision: it would overflow"))?;
     database.finish(raised, raised).map_err(failed)

@@ -47,6 +47,7 @@ pub async fn list(connection: &Connection, endpoint: &str, dir: &Path) -> Result
             listed.path().display()
         ))
     };
+
     let mut database = NewDatabase::begin(listed.path(), revision).map_err(failed)?;
     let mut progress = Progress::without_length(format!("reading {endpoint}"));
     for (begin, end) in RANGES {
@@ -58,6 +59,7 @@ pub async fn list(connection: &Connection, endpoint: &str, dir: &Path) -> Result
             let request = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
             let RangeResponse { kvs, more, .. } = kine.range(request).await?;
             next = kvs.last().filter(|_| more).map(|last| [&last.key[..], b"\0"].concat());
+
             // kine also lists its internal compaction row, which has no version.
             for kv in kvs.into_iter().filter(|kv| kv.key != COMPACTION || kv.version > 0) {
                 progress.add((kv.key.len() + kv.value.len()) as u64);
@@ -66,6 +68,7 @@ pub async fn list(connection: &Connection, endpoint: &str, dir: &Path) -> Result
             }
         }
     }
+
     // The compaction row needs an ID that no key uses.
     let newest = database.newest();
     database.finish(0, newest).map_err(failed)?;

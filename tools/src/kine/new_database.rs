@@ -40,6 +40,7 @@ impl NewDatabase {
             key = COMPACTION_OF_KUBERNETES.as_bytes();
             value = &counted[..];
         }
+
         let mut insert = self.db.prepare_cached(KEY)?;
         let mut add =
             |revision: i64| insert.execute(params![revision, key, created, create_revision, ttl_s, value]);

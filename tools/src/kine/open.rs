@@ -91,6 +91,7 @@ impl OpenDatabase {
                 path.display()
             );
         }
+
         let failed = |error: rusqlite::Error| unreadable(path, &error);
         let read = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let log = length(&beside(path, "-wal")) > 0;
@@ -103,12 +104,15 @@ impl OpenDatabase {
                 Connection::open_with_flags(unchanging(path), read | OpenFlags::SQLITE_OPEN_URI)
             }
         };
+
         let db = db.map_err(failed)?;
         if !locked {
             db.execute_batch("PRAGMA locking_mode = EXCLUSIVE").map_err(failed)?;
         }
+
         // Otherwise SQLite may remove the log when it closes the database.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).map_err(failed)?;
+
         // One read transaction gives all later queries a consistent snapshot.
         db.execute_batch("BEGIN").map_err(failed)?;
         Ok(OpenDatabase { db, path: path.to_owned(), locked })

@@ -82,6 +82,7 @@ pub(super) fn cut(
         // The receiver is dropped early only after an error, and reports that error itself.
         if seen.insert(id) { new.blocking_send((id, piece)).map_err(|_| None) } else { Ok(()) }
     });
+
     let (metadata, origin) = split.map_err(|error: Option<ImageError>| {
         Failure::new(error.map(|error| format!("the image cannot be read: {error}")).unwrap_or_default())
     })?;

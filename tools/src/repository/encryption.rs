@@ -38,6 +38,7 @@ impl Recipients {
             if is_private(word) {
                 return Err(private_key());
             }
+
             match word.starts_with("age1") {
                 true => all.push(word.to_owned()),
                 // Never prompt for the passphrase: a typo would make the backup unreadable.
@@ -58,6 +59,7 @@ impl Recipients {
                 }
             }
         }
+
         if all.is_empty() && passphrase.is_none() {
             return if words.is_empty() {
                 Ok(None)
@@ -66,6 +68,7 @@ impl Recipients {
                 Err(Failure::new("--encrypt-to contains no public key; generate one with age-keygen"))
             };
         }
+
         all.sort();
         all.dedup();
         let keys = all.iter().map(|key| public_key(key)).collect::<Result<_, _>>()?;
@@ -101,6 +104,7 @@ fn public_key(text: &str) -> Result<Box<dyn age::Recipient + Send + Sync>, Failu
     if let Ok(key) = text.parse::<age::x25519::Recipient>() {
         return Ok(Box::new(key));
     }
+
     // The text may be a private key, so error messages must not include it.
     let key = text.parse::<age::pq::Recipient>();
     Ok(Box::new(key.map_err(|_| {
@@ -159,6 +163,7 @@ impl Identities {
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
         };
+
         if keys.is_empty() {
             Err(failed("the file contains no private key".into()))
         } else {

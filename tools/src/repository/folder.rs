@@ -297,12 +297,14 @@ impl ClusterFolder {
             Some(checksum) => self.storage.trusts(&file.entry, &checksum.md5) && !self.is_sampled(file),
             None => key.is_none() || self.storage.verification == Verification::Size,
         };
+
         if known == Some(false) {
             return Ok(false);
         }
         if file.has_expected_size() && (known.is_some() || is_trusted) {
             return Ok(true);
         }
+
         let matches = |stored: &Bytes| match (file.checksum, key) {
             (Some(checksum), _) => checksum == Checksum::of(stored),
             (None, Some(key)) => unpack(stored, file.id, key, None).is_some(),

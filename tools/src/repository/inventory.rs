@@ -29,6 +29,7 @@ impl Backup {
         let listing = &folder.list().await?;
         let key = manifest.plain_key();
         let need = Requirement::of(&manifest, key.as_ref());
+
         let check = |id| async move {
             let file = folder.first_intact(listing.files(id, need), need).await;
             // If the storage takes the mark, it is only this file that it cannot read.
@@ -37,11 +38,13 @@ impl Backup {
             }
             file.map(|file| file.map(|file| file.entry.bytes).ok_or(id))
         };
+
         let found: Vec<_> =
             stream::iter(manifest.pieces.clone()).map(check).buffered(CONCURRENCY).try_collect().await?;
         for name in folder.damaged().iter().filter(|name| !listing.marks.contains_key(*name)) {
             let _ = folder.mark(name).await;
         }
+
         let bytes = found.iter().copied().sum::<Result<u64, _>>().map_err(|id| {
             Failure::new(format!(
                 "the backup of {} lacks {} of its {} pieces: {}; save again to upload them",

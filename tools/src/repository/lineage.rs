@@ -96,12 +96,14 @@ pub(super) fn lineages<'a>(backups: &'a [Backup], name: Option<&str>) -> Vec<Vec
     if let Some(name) = name {
         return tip_named(backups, name).map(history).into_iter().collect();
     }
+
     let mut lineages: Vec<_> = tips.iter().copied().map(history).collect();
     for backup in &all {
         if !lineages.iter().flatten().any(|other| other.folder == backup.folder) {
             lineages.push(history(backup));
         }
     }
+
     while let Some((later, earlier)) = replacement(&lineages) {
         let replaced = std::mem::take(&mut lineages[earlier]);
         lineages[later].extend(replaced);

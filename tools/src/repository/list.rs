@@ -207,11 +207,13 @@ impl BackupList {
             ([], Some(name)) => return Err(self.ambiguity_error(url, &format!("has no history {name}"))),
             _ => return Err(self.ambiguity_error(url, "has backups of several clusters or histories")),
         };
+
         let is_wanted = |backup: &&Backup| {
             let at_s = choice.at.map(|at| at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs()));
             at_s.is_none_or(|at_s| backup.made_at_s <= at_s)
                 && choice.revision.is_none_or(|at| backup.revision <= at)
         };
+
         backups.iter().copied().find(is_wanted).ok_or_else(|| {
             let oldest = backups[backups.len() - 1];
             Failure::new(format!(
@@ -259,6 +261,7 @@ impl BackupList {
             lineage::lineages(&self.0, None).into_iter().map(|backups| backups[0]).collect();
         // An empty store is most likely that of a blank card.
         newest.sort_by_key(|backup| (backup.keys() == Some(0), std::cmp::Reverse(*backup)));
+
         let line = |backup: &&Backup| {
             let keys = backup
                 .summary

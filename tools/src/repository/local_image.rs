@@ -92,6 +92,7 @@ impl LocalImage {
             .folder
             .take()
             .map_or_else(|| create(&self.scratch).or_else(|_| create(&std::env::temp_dir())), Ok);
+
         let failed = |error| {
             Failure::new(format!(
                 "cannot create a directory in {}: {error}; set TMPDIR",

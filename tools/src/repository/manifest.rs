@@ -101,6 +101,7 @@ impl Manifest {
             Some(recipients) => recipients.encrypt(&secrets)?,
             None => secrets,
         };
+
         Ok(Manifest {
             format: FORMAT,
             made_at_s: ended.label.made_at_s,
@@ -148,15 +149,18 @@ impl Manifest {
         if bytes.is_empty() {
             return Err(ManifestError::Empty);
         }
+
         let damaged = |why: &dyn std::fmt::Display| {
             let ids = String::from_utf8_lossy(bytes).split('"').filter_map(PieceId::parse).collect();
             ManifestError::Damaged(why.to_string(), ids)
         };
+
         // A newer format may have different fields.
         let Format { format } = serde_json::from_slice(bytes).map_err(|error| damaged(&error))?;
         if format > FORMAT {
             return Err(ManifestError::Newer(format));
         }
+
         let manifest: Manifest = serde_json::from_slice(bytes).map_err(|error| damaged(&error))?;
         let is_intact = match format {
             FORMAT => manifest.checksum == manifest.checksum(),
@@ -225,6 +229,7 @@ impl Manifest {
                 return Err(Failure::new(format!("{backup_url} is encrypted: {next}")));
             }
         };
+
         let (key, rest) = bytes.split_first_chunk().ok_or_else(damaged)?;
         let content = rest.first_chunk().map(|content| u32::from_be_bytes(*content)).or(self.content);
         let origin =

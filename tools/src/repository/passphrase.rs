@@ -44,10 +44,12 @@ pub(super) async fn add_key(recipients: &mut Recipients, folder: &ClusterFolder)
             return recipients.add_locked(&key.to_public().to_string(), locked);
         }
     }
+
     let key = age::x25519::Identity::generate();
     let mut lock = age::scrypt::Recipient::new(passphrase);
     lock.set_work_factor(WORK_FACTOR);
     let locked = age::encrypt_and_armor(&lock, key.to_string().expose_secret().as_bytes())?;
+
     // This file may be replaced, because no backup depends on it. Not every server can rename over an existing file.
     let replace = || async {
         let _ = storage.remove(&path).await;

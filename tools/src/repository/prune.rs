@@ -96,16 +96,19 @@ impl ClusterFolder {
             (None, Some(name)) => lineage::tip_named(&backups, name).into_iter().collect(),
             (None, None) => tips.clone(),
         };
+
         let keep = |tip: &&Backup| kept(&lineage::ancestors(&backups, tip), &options.retention, is_complete);
         let keep: BTreeSet<_> =
             tips.iter().chain(&newest).flat_map(keep).filter(|backup| !is_empty(backup)).collect();
         let mut expired = BTreeSet::new();
         let mut refusal = Ok(());
+
         for tip in newest {
             let mut older: Vec<_> = lineage::ancestors(&backups, tip)
                 .into_iter()
                 .filter(|backup| !keep.contains(backup))
                 .collect();
+
             // Images from any cluster may share this directory, so the prune that follows a save keeps backups that
             // record no timeline history.
             if options.before.is_some()
@@ -114,6 +117,7 @@ impl ClusterFolder {
             {
                 older.retain(|backup| backup.history().is_some() || is_empty(backup));
             }
+
             let is_opaque =
                 read[tip].as_ref().is_ok_and(|manifest| manifest.encrypted && !manifest.has_checksums());
             if is_opaque && !older.is_empty() && self.storage.verification != Verification::Size {
@@ -130,6 +134,7 @@ impl ClusterFolder {
                 }
             }
         }
+
         // Remove manifests before pieces: a manifest without its pieces would be listed as a valid backup.
         for backup in expired {
             self.remove_all([backup.path()], options).await?;
@@ -152,6 +157,7 @@ impl ClusterFolder {
             Some(_) => "another prune has marked one of its pieces".to_owned(),
             None => self.missing_piece_error(listing, id, need).text,
         };
+
         Err(Failure::new(format!(
             "the backup of {} is not intact, so no older backup was removed: {why}; save again",
             backup.made_at()

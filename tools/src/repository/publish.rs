@@ -28,11 +28,13 @@ impl ClusterFolder {
             listing.backups.iter().filter(|(backup, entry)| backup.revision <= revision && entry.bytes > 0);
         let mut earlier: Vec<_> = listed.map(|(backup, _)| backup).collect();
         earlier.sort_by_key(|backup| std::cmp::Reverse(backup.rank()));
+
         let mut parent: Option<(Backup, Arc<Manifest>)> = None;
         for backup in earlier.into_iter().take(PARENTS_MAX) {
             if parent.as_ref().is_some_and(|(parent, _)| parent.revision > backup.revision) {
                 break;
             }
+
             let Some(Ok(manifest)) = self.manifest_if_readable(backup).await? else { continue };
             let backup = backup.clone().described_by(Some(&manifest));
             let is_own = history
@@ -65,6 +67,7 @@ impl ClusterFolder {
                 "the system clock is not set, and backups are identified by their time; set the clock first",
             )
         })?;
+
         let attempt = || async {
             let (backup, claim) = self.claim(made_at_s, revision).await?;
             self.storage.create_verified(&backup.path(), &manifest.encode(backup.made_at_s).into()).await?;
@@ -90,6 +93,7 @@ impl ClusterFolder {
         while taken.contains(&backup.name()) {
             backup.made_at_s += 1;
         }
+
         let claim = self.storage.touch(&self.mark_path(&backup.name())).await?;
         // If two writers claim the same name concurrently, at least one of them sees the other's claim.
         if claims().await?.iter().filter(|name| **name == backup.name()).count() != 1 {

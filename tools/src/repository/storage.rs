@@ -190,6 +190,7 @@ impl Storage {
             }
             before = Some(bytes);
         }
+
         let why =
             "repeated downloads return different contents; check the server and any proxy in front of it";
         Err(self.error(path, BackendErrorKind::Transient, why))
@@ -208,15 +209,18 @@ impl Storage {
             sleep_until(*due).await;
             *due = Instant::now() + Duration::from_secs_f64(bytes.len() as f64 / rate.get() as f64);
         }
+
         if !self.backend.renames() {
             return self.backend.put(path, bytes.clone()).await.map(|()| false).map_err(self.at(path));
         }
+
         let part = format!("{path}.{}{PART}", self.nonce());
         let created = self.create_through(&part, path, bytes).await;
         if created.is_err() {
             // Free the space now. If this fails, a later prune removes the file.
             let _ = self.backend.remove(&part).await;
         }
+
         created.map(|()| true).map_err(|error| match error.kind {
             // A prune has removed the temporary file.
             BackendErrorKind::NotFound => self.error(path, BackendErrorKind::Transient, &error.text),
@@ -241,6 +245,7 @@ impl Storage {
         if self.create(path, bytes).await? {
             return Ok(());
         }
+
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         let entry = self.list(folder).await?.into_iter().find(|entry| entry.name == name);
         let is_stored = match entry.filter(|entry| entry.bytes == bytes.len() as u64) {

@@ -69,18 +69,21 @@ impl ClusterFolder {
             marked = marks.buffer_unordered(CONCURRENCY).try_collect().await;
             listing.marks = self.marks().await?;
         }
+
         let is_due = |file: &&PieceFile| match listing.marks.get(&file.entry.name) {
             Some(marks) => marks.iter().any(is_old),
             None => options.dry_run && options.grace.is_zero(),
         };
         let (mut due, waiting): (Vec<_>, Vec<_>) = unused.into_iter().partition(is_due);
         report.marked += waiting.len();
+
         if !options.dry_run && !due.is_empty() {
             // Reread the manifests: any save that did not see these deletion markers has written its manifest by now.
             let backups = self.backups().await?.into_iter().map(|(backup, _)| backup);
             let needed = Needed::by(&self.all_manifests(backups).await?);
             due.retain(|file| !needed.has(file));
         }
+
         report.removed.pieces +=
             self.remove_all(due.iter().map(|file| self.piece_path(&file.entry.name)), options).await?;
         let marks = due.iter().filter_map(|file| listing.marks.get(&file.entry.name)).flatten();
@@ -102,6 +105,7 @@ impl ClusterFolder {
                     || is_passed && !self.storage.is_recent(mark, GRACE)
             }
         };
+
         let marks =
             listing.marks.iter().flat_map(|(target, marks)| marks.iter().map(move |mark| (target, mark)));
         marks

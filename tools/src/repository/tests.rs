@@ -40,6 +40,7 @@ impl Store {
                 lease: LeaseId::NONE,
                 ..PutRequest::default()
             };
+
             let command = Command {
                 request: RequestId { member: 7, counter: index },
                 origin: CommandOrigin::default(),
@@ -146,10 +147,12 @@ async fn encrypted_backups_need_the_private_key() {
     let other = dir.path().join("other.txt");
     fs::write(&key, format!("# a comment\r\n{}\r\n", identity.to_string().expose_secret())).expect("written");
     fs::write(&other, age::pq::Identity::generate().to_string().expose_secret()).expect("written");
+
     let public = vec![identity.to_public().to_string()];
     let recipients = || Recipients::read(&public).expect("a public key");
     let image = store.image();
     save(&storage, CLUSTER, Cursor::new(image.clone()), recipients()).await.expect("saved");
+
     let again = save(&storage, CLUSTER, Cursor::new(image.clone()), recipients()).await.expect("saved");
     assert!(again.unchanged, "the pieces keep their names: {again:?}");
     for name in pieces(&dir) {
@@ -175,6 +178,7 @@ async fn errors_name_the_missing_or_damaged_piece() {
     let mut store = Store::new();
     store.put(0..2000);
     save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved");
+
     let folder = dir.path().join("backups").join(CLUSTER.folder()).join("pieces");
     let name = pieces(&dir).pop_last().expect("some");
     let whole = fs::read(folder.join(&name)).expect("there");
@@ -185,18 +189,22 @@ async fn errors_name_the_missing_or_damaged_piece() {
         let failure = fetched(&storage, Choice::default(), None).await.expect_err("damaged").text;
         assert!(failure.contains(&name), "{failure}");
     }
+
     fs::write(folder.join(&name), &whole).expect("written");
     let reader = ClusterFolder::of(&storage, CLUSTER);
     let listing = reader.list().await.expect("listed");
     fs::remove_file(folder.join(&name)).expect("there");
+
     // A file that disappears after the listing is missing, not damaged.
     let all: Vec<_> = listing.pieces.keys().copied().collect();
     let missing_pieces =
         reader.missing_pieces(&listing, &all, folder::Requirement::Checksum).await.expect("read");
     let failure = reader.missing_piece_error(&listing, missing_pieces[0], folder::Requirement::Checksum).text;
     assert!(failure.contains("is missing"), "{failure}");
+
     let failure = fetched(&storage, Choice::default(), None).await.expect_err("removed").text;
     assert!(failure.contains(&name[..32]) && failure.contains("lifecycle rule"), "{failure}");
+
     // The next backup puts it back, for the older ones too.
     let saved = save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved");
     assert!(saved.unchanged && saved.pieces.0 == 1, "{saved:?}");
@@ -231,10 +239,12 @@ async fn prune_removes_old_backups_and_keeps_shared_pieces() {
     let before = files(&cluster);
     let all = prune(&storage, &own, &keep, true).await.expect("looked at");
     assert_eq!((all, files(&cluster) == before), (Pruned { backups: 2, pieces: 0 }, true), "a dry run");
+
     // However old a piece is, it is only marked at first.
     make_old(&cluster);
     assert_eq!(prune(&storage, &own, &keep, false).await.expect("removed"), Pruned { backups: 2, pieces: 0 });
     assert_eq!(prune(&storage, &own, &keep, false).await.expect("too early"), Pruned::default());
+
     fs::write(cluster.join("pieces/0123.part"), "half").expect("written");
     make_old(&cluster);
     let pruned = prune(&storage, &own, &keep, false).await.expect("removed");
@@ -269,6 +279,7 @@ async fn an_encrypted_image_of_unknown_origin_leaks_nothing() {
     let public = [classic_key().to_public().to_string()];
     let checksum = Image::open(&image[..]).expect("an image").ended().content;
     let mut ids = Vec::new();
+
     for (dir, storage) in [folder(), folder()] {
         let unknown = SavedCluster { incarnation: 0, ..CLUSTER };
         let recipients = Recipients::read(&public);
@@ -299,6 +310,7 @@ async fn a_keyless_check_marks_damage_for_the_next_save_to_repair() {
     bytes[100] ^= 1;
     fs::write(&path, bytes).expect("written");
     assert_eq!(again().await.expect("saved").pieces.0, 0, "the size is right");
+
     let failure = backup.inventory(&storage).await.expect_err("damaged").text;
     assert!(failure.contains(&format!("{name} is damaged")), "{failure}");
     assert_eq!(again().await.expect("saved").pieces.0, 1);
@@ -314,10 +326,12 @@ async fn the_pieces_of_a_damaged_manifest_stay_with_it() {
     let path = dir.path().join("backups").join(backup.path());
     let before = pieces(&dir);
     fs::write(&path, fs::read_to_string(&path).expect("written") + "x").expect("written");
+
     let mut options = PruneOptions::new("1".parse().expect("a rule"));
     options.grace = std::time::Duration::ZERO;
     ClusterFolder::of(&storage, CLUSTER).free(&options).await.expect("listed");
     assert_eq!(pieces(&dir), before);
+
     fs::remove_file(path).expect("there");
     ClusterFolder::of(&storage, CLUSTER).free(&options).await.expect("listed");
     assert_eq!(pieces(&dir), BTreeSet::new());
@@ -352,6 +366,7 @@ fn urls_are_parsed_or_rejected() {
     ] {
         assert!(Storage::open(good).is_ok(), "{good}");
     }
+
     for (wrong, part) in [
         ("https://pi:secret@nas/x", "BRAMBLE_BACKUP_PASSWORD"),
         ("s3:///path", "no bucket"),

@@ -127,6 +127,7 @@ impl ClusterFolder {
         let same = parent.as_ref().filter(|(backup, manifest)| {
             manifest.has_checksums() && manifest.holds(&metadata.0, &pieces) && !backup.is_from_future(now_s)
         });
+
         let backup = match same {
             Some((backup, _)) => backup.clone(),
             None => {
@@ -139,6 +140,7 @@ impl ClusterFolder {
                 backup
             }
         };
+
         let warnings =
             self.remove_damaged(&listing, &pieces).await.into_iter().chain(listing.warning(now_s)).collect();
         let unchanged = same.is_some();
@@ -171,6 +173,7 @@ impl ClusterFolder {
                 .missing_pieces(&listing, &manifest.pieces, Requirement::Checksum)
                 .await
                 .is_ok_and(|ids| ids.is_empty());
+
         let saved = Saved {
             backup,
             unchanged: true,
@@ -216,15 +219,17 @@ impl ClusterFolder {
             }
             Ok::<_, Failure>(Some(packed.len() as u64))
         };
+
         let mut progress = Progress::without_length(format!("saving to {}", self.storage.url()));
         let mut results = ReceiverStream::new(pieces).map(send).buffer_unordered(CONCURRENCY);
         let mut count = 0;
         let mut sent = 0;
+
         while let Some(result) = results.next().await {
             if let Some(bytes) = result? {
                 progress.add(bytes);
-                count = count + 1;
-                sent = sent + bytes;
+                count += 1;
+                sent += bytes;
             }
         }
         Ok((count, sent))
@@ -257,6 +262,7 @@ impl ClusterFolder {
                 return Ok(self.store(id, &stored).await?);
             }
         }
+
         Err(Failure::new(format!(
             "{}; save again",
             self.missing_piece_error(listing, id, Requirement::Checksum).text
@@ -270,10 +276,12 @@ impl ClusterFolder {
             // The listed size may be wrong, so confirm the damage by downloading the file.
             let _ = self.is_intact(file, Requirement::Any(None)).await;
         }
+
         let mut removed = 0;
         for name in self.damaged() {
             removed += usize::from(self.storage.remove(&self.piece_path(&name)).await.is_ok());
         }
+
         (removed > 0).then(|| {
             format!("{removed} stored pieces were damaged and have been replaced; check the backup storage")
         })

@@ -33,6 +33,7 @@ fn member(dir: &Path, snapshot: &Path, members: &[u64]) {
     };
     let file = std::fs::read(snapshot).expect("a file");
     write("member/snap/db", &database(&file, 4, members));
+
     let mut log = Log::new(0, 0);
     (1..=4).for_each(|index| log.entry(2, index, b""));
     log.state(2, 4);
@@ -76,14 +77,17 @@ pub fn samples() {
     let dir = path("bramble");
     let copy = path("copy");
     snapshot(&temp.path().join("source"), file.as_ref());
+
     let place = temp.path().to_string_lossy().into_owned();
     let shown = (&place[..], "/var/lib");
     in_the_manual("import", &session(&["import", &file, "--data-dir", &dir], 0, shown));
     in_the_manual("not-empty", &session(&["import", &file, "--data-dir", &dir], 1, shown));
+
     let json = ["import", &file, "--data-dir", &copy, "--keep-revisions", "-o", "json"];
     in_the_manual("import-json", &session(&json, 0, shown));
     let inside = tempfile::tempdir().expect("a directory");
     member_samples(inside.path(), file.as_ref());
+
     let mut damaged = std::fs::read(&file).expect("a file");
     damaged[9_000] ^= 1;
     std::fs::write(&file, damaged).expect("a file");
@@ -106,6 +110,7 @@ fn files_of_bramble_are_not_imported() {
         .expect("new")
         .close()
         .expect("the disk works");
+
     for (source, command) in [
         (&image, format!("bramblectl snapshot restore {image} --data-dir {new}")),
         (&store, format!("bramble --data-dir {store}")),
@@ -129,11 +134,13 @@ fn an_import_by_root_belongs_to_the_owner_of_the_directory() {
     if chown(&dir, Some(OWNER), Some(OWNER)).is_err() {
         return crate::skip::skip("changing the owner of a directory needs root", "run the tests as root");
     }
+
     let output =
         crate::manual::run(&["import", &file.to_string_lossy(), "--data-dir", &dir.to_string_lossy()]);
     assert!(output.status.success(), "{output:?}");
     let mut folders = vec![dir];
     let mut files = 0;
+
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).expect("a directory") {
             let path = entry.expect("an entry").path();

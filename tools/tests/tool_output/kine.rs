@@ -47,14 +47,17 @@ fn an_old_database_keeps_what_it_knows() {
     let file = temp.path().join("100%?.db");
     let dir = temp.path().join("kept");
     database(&file, &[TABLE, ROWS].concat());
+
     let source = file.to_string_lossy();
     let target = format!("{}/", dir.display());
     let output = run(&["import", &source, "--data-dir", &target, "--keep-revisions", "-o", "json"]);
     assert!(output.status.success(), "{output:?}");
+
     let told: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let numbers = ["revision", "compacted", "keys", "versions", "leases"].map(|name| told[name].as_i64());
     assert_eq!(numbers, [30, 20, 6, 10, 1].map(Some), "{told}");
     let store = Embedded::open(&dir, EmbeddedOptions::default()).expect("an imported directory");
+
     for (key, value, create, modified, version, lease) in [
         ("compact_rev_key", "20", 27, 27, 1, 0),
         ("/lost", "found", 26, 26, 1, 0),
@@ -68,6 +71,7 @@ fn an_old_database_keeps_what_it_knows() {
         let numbers = (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
         assert_eq!(numbers, (create, modified, version, LeaseId(lease)), "{key}");
     }
+
     let mut left: Vec<_> = std::fs::read_dir(temp.path()).expect("a directory").flatten().collect();
     left.retain(|entry| ![&file, &dir].contains(&&entry.path()));
     assert!(left.is_empty(), "{left:?}");
@@ -86,15 +90,18 @@ fn what_is_no_database_of_k3s_is_refused() {
     database(&other, "CREATE TABLE notes (text)");
     let (_empty, empty) = place("state.db");
     database(&empty, TABLE);
+
     let (_damaged, damaged) = place("state.db");
     let many: String = (100..400)
         .map(|n| format!("INSERT INTO kine VALUES ({n}, '/{n}', 1, 0, 0, 0, 0, 'x', '');"))
         .collect();
     database(&damaged, &[TABLE, ROWS, &many].concat());
+
     let mut bytes = std::fs::read(&damaged).expect("a file");
     let last = bytes.len() - 4_096;
     bytes[last..].fill(0);
     std::fs::write(&damaged, bytes).expect("a file");
+
     let (microk8s, yaml) = place("cluster.yaml");
     std::fs::write(yaml, "").expect("a file");
     for (source, expected) in [

@@ -15,6 +15,7 @@ fn made(dir: &Path) {
     };
     let success = vec![put("lamp/hall"), put("lamp/stairs")];
     store.txn(TxnRequest { success, ..TxnRequest::default() }).expect("the disk works");
+
     let range = KeyRange::prefix("lamp/");
     store.delete_with(DeleteRequest { range, prev_kv: false }).expect("the disk works");
     store.close().expect("the disk works");

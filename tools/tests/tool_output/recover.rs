@@ -22,6 +22,7 @@ pub fn made(dir: &Path, members: u64, scheme: &str) {
         peer_urls: vec![format!("{scheme}://10.0.0.{number}:2380")],
         ..Peer::default()
     };
+
     let all = Members {
         voters: vec![(1..=members).collect::<BTreeSet<_>>()],
         peers: (1..=members).map(|number| (number, peer(number))).collect(),
@@ -29,6 +30,7 @@ pub fn made(dir: &Path, members: u64, scheme: &str) {
     let (mut log, _) = Log::open(disk, &dir.join("log"), LogOptions::default()).expect("a log");
     let mut entries =
         vec![Entry { id: LogId { term: 1, index: 0 }, payload: Payload::Membership(members::encode(&all)) }];
+
     for index in 1..=5 {
         let value = format!("value {index}").into();
         let put = PutRequest { key: "lamp/hall".into(), value, ..PutRequest::default() };
@@ -42,6 +44,7 @@ pub fn made(dir: &Path, members: u64, scheme: &str) {
         let payload = Payload::Command(codec::encode(&command));
         entries.push(Entry { id: LogId { term: 2, index }, payload });
     }
+
     // Each entry has a frame of its own.
     for entry in entries {
         log.append(&[entry]).and_then(|()| log.flush().map(drop)).expect("the disk works");
@@ -58,10 +61,12 @@ pub fn samples() {
     let shown = (&dir[..], "/var/lib/bramble");
     let look = ["recover", "--data-dir", &dir];
     in_the_manual("recover", &session(&look, 0, shown));
+
     // Standard input is empty, so the confirmation fails.
     let refused = run(&[&look[..], &["--single"]].concat());
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(1) && why.contains("nothing was changed"), "{why}");
+
     in_the_manual("recover-single", &session(&[&look[..], &["--single", "--yes"]].concat(), 0, shown));
     let again = run(&look);
     let said = String::from_utf8_lossy(&again.stdout).into_owned();
@@ -76,6 +81,7 @@ fn members_with_an_authority_of_their_own_come_back_by_invitation() {
     let authority = temp.path().join("fixtures/cluster/authority.pem");
     std::fs::create_dir_all(authority.parent().expect("a folder")).expect("made");
     std::fs::write(authority, "").expect("written");
+
     let output = run(&["recover", "--data-dir", &temp.path().to_string_lossy(), "--single", "--yes"]);
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(

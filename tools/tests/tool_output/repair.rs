@@ -53,17 +53,20 @@ pub fn samples() {
     made(&dir);
     in_the_manual("whole", &session(&dir, &[], 0));
     assert_eq!(check(&dir, 0), session(&dir, &[], 0).replace("repair", "check"));
+
     flip(&dir.join("log/00000000.seg"), "value 9 ");
     let before = std::fs::read(dir.join("log/00000000.seg")).expect("a file");
     in_the_manual("check", &check(&dir, 3));
     assert!(std::fs::read(dir.join("log/00000000.seg")).expect("a file") == before, "it changes nothing");
     assert_eq!(session(&dir, &[], 3), check(&dir, 3).replacen("check", "repair", 1));
+
     in_the_manual("json", &session(&dir, &["-o", "json"], 3));
     in_the_manual("repaired", &session(&dir, &["--accept-loss"], 0));
     assert_eq!(run(&dir, &[]).status.code(), Some(0));
     let store = Embedded::open(&dir, EmbeddedOptions::default()).expect("it opens");
     assert_eq!(store.get("lamp/08").expect("readable").expect("it was whole").value, "value 8 ");
     assert!(store.get("lamp/09").expect("readable").is_none(), "it is lost");
+
     // A directory in use is refused without a look at it.
     let refused = run(&dir, &["--accept-loss"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -90,12 +93,14 @@ fn a_member_that_has_others_is_not_repaired() {
     assert!(!lone.contains("other") && lone.contains("cp -a /var/lib/bramble COPY"), "{lone}");
     let of_two = damaged_member(2, |_| ());
     assert!(of_two.contains("bramblectl recover --data-dir DIR --single"), "{of_two}");
+
     let of_three = damaged_member(3, |_| ());
     let move_away = of_three.find("Move /var/lib/bramble away");
     let repair = of_three.find("--accept-loss");
     assert!(move_away.is_some() && move_away < repair, "{of_three}");
     assert!(of_three.contains("Repair it only if all other members are permanently lost"), "{of_three}");
     assert!(!of_three.contains("member invite"), "{of_three}");
+
     let invited = damaged_member(3, |dir| {
         let folder = dir.join("fixtures/cluster");
         std::fs::create_dir_all(&folder).expect("made");

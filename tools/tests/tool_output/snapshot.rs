@@ -28,6 +28,7 @@ fn images(dir: &Path, one: &str, other: &str) {
     for lamp in ["hall", "kitchen", "stairs"] {
         store.put(format!("lamp/{lamp}"), "off").expect("the disk works");
     }
+
     store.put("lamp/hall", "on").expect("the disk works");
     store.delete("lamp/stairs").expect("the disk works");
     save(&store, one, 1_792_300_000);
@@ -43,6 +44,7 @@ pub fn samples() {
     let tuesday = path("tuesday.image");
     let dir = path("bramble");
     images(&temp.path().join("source"), &monday, &tuesday);
+
     let place = temp.path().to_string_lossy().into_owned();
     let shown = |name: &str, arguments: &[&str], code: i32| {
         in_the_manual(name, &session(arguments, code, (&place[..], "/var/lib")));
@@ -58,6 +60,7 @@ pub fn samples() {
     shown("image-restore", &["snapshot", "restore", &monday, "--data-dir", &dir], 0);
     shown("image-restore-again", &["snapshot", "restore", &tuesday, "--data-dir", &dir], 0);
     shown("image-if-empty", &["snapshot", "restore", &monday, "--data-dir", &dir, "--if-empty"], 0);
+
     let json =
         ["snapshot", "restore", &monday, "--data-dir", &path("copy"), "--keep-revisions", "-o", "json"];
     shown("image-restore-json", &json, 0);
@@ -93,10 +96,12 @@ fn in_json(monday: &str, to: &str) {
     let keys =
         json!([{ "key": "lamp/hall", "mod_revision": 5 }, { "key": "lamp/kitchen", "mod_revision": 3 }]);
     assert_eq!(Value::from(lines(&["keys", monday])), keys);
+
     let hall = json!({
         "key": "lamp/hall", "value": "on", "create_revision": 2, "mod_revision": 5, "version": 2, "lease": 0
     });
     assert_eq!(lines(&["cat", monday, "lamp/hall"]), std::slice::from_ref(&hall));
+
     let history = lines(&["history", monday, "lamp/hall", "--values"]);
     assert!(history.len() == 2 && history[1] == hall, "{history:?}");
     let told = lines(&["export", monday, "--to", to, "--prefix", "lamp/h"]);

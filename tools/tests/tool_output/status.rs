@@ -57,6 +57,7 @@ fn cluster() -> Facts {
         links: vec![Link { to: ids[2], failure: Some(failure), ..Link::default() }],
         ..MemberReport::default()
     };
+
     report.resources.data.used = 9_437_184;
     let member = |(id, number)| MemberFacts {
         id,
@@ -66,6 +67,7 @@ fn cluster() -> Facts {
         report: (id != ids[2]).then(|| report.clone()),
         ..MemberFacts::default()
     };
+
     Facts {
         observer: Some(ids[0]),
         members: ids.into_iter().zip(1..).map(member).collect(),

@@ -19,11 +19,12 @@ impl Hybrid {
             unreachable!("made for this kind only")
         };
         let mut seconds = 0.0;
+
         while left > 0 {
             let block = offset / preset.block_bytes;
             let within = offset % preset.block_bytes;
             let bytes = left.min(preset.block_bytes - within);
-            if bytes < preset.page_bytes || within % preset.page_bytes != 0 {
+            if bytes < preset.page_bytes || !within.is_multiple_of(preset.page_bytes) {
                 seconds += small_s + self.log_pages(preset, wear, block, offset, bytes, log_pages);
             } else {
                 seconds += self.in_place(preset, wear, block, within, bytes, open_max);
@@ -50,13 +51,16 @@ impl Hybrid {
             wear.nand_bytes += preset.page_bytes;
             self.used += 1;
         }
+
         if self.used < log_pages {
             return 0.0;
         }
+
         // Merges the block of the oldest logged page with all its logged pages.
         let (oldest, _) = self.log[0];
         let all = self.log.len();
         self.log.retain(|(block, _)| *block != oldest);
+
         let kept = self.log.len() as f64 / all as f64;
         self.used = (self.used as f64 * kept) as u64;
         merge(preset, wear, 0)

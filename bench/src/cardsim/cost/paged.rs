@@ -46,6 +46,7 @@ impl Paged {
             position: 0,
             buffered_bytes: 0,
         };
+
         for unit in 0..(units as f64 * filled) as u64 {
             paged.place(preset, wear, Some(unit));
         }
@@ -63,6 +64,7 @@ impl Paged {
         for unit in touched {
             seconds += self.place(preset, wear, Some(unit % self.units));
         }
+
         // Without a cache, the write must be on the flash before the answer, so the rest of the page is wasted.
         let page = preset.page_bytes / UNIT;
         let padding = if preset.flush_s.is_some() { 0 } else { (page - count % page) % page };
@@ -73,6 +75,7 @@ impl Paged {
                 seconds += self.place(preset, wear, None);
             }
         }
+
         if length < SMALL {
             self.buffered_bytes += (count + padding) * UNIT;
         }
@@ -94,6 +97,7 @@ impl Paged {
                 seconds += self.clean(preset, wear);
             }
         }
+
         if let Some(unit) = unit {
             if let Some(before) = self.map.insert(unit, self.current) {
                 self.valid[before] -= 1;
@@ -101,6 +105,7 @@ impl Paged {
             self.valid[self.current] += 1;
             self.held[self.current].push(unit);
         }
+
         self.position += 1;
         wear.nand_bytes += UNIT;
         seconds
@@ -119,6 +124,7 @@ impl Paged {
             for unit in &live {
                 self.map.remove(unit);
             }
+
             self.valid[block] = 0;
             self.free.insert(0, block);
             wear.erases += 1;

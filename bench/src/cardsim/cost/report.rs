@@ -93,6 +93,7 @@ impl fmt::Display for Report {
         let ms = |seconds: f64| seconds * 1e3;
         writeln!(f, "requests      {} writes, {} flushes", self.writes(), self.flushes)?;
         writeln!(f, "host          {:.2} MB", mb(self.host_bytes))?;
+
         let Wear { nand_bytes, padding_bytes, erases } = self.wear;
         writeln!(
             f,
@@ -100,6 +101,7 @@ impl fmt::Display for Report {
             mb(nand_bytes),
             mb(padding_bytes)
         )?;
+
         writeln!(f, "amplification {:.1}", self.amplification())?;
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|part| ms(self.quantile_s(part)));
         write!(

@@ -101,6 +101,7 @@ impl Client {
         if self.asks == RequestSet::PutsAlone {
             return self.put(writer.key, writer.value_bytes, 0).await;
         }
+
         let expected = match *revision {
             Some(known) => known,
             None => self.get(writer.key).await?.map_or(0, |kv| kv.mod_revision),
@@ -112,6 +113,7 @@ impl Client {
             target_union: Some(TargetUnion::ModRevision(expected)),
             ..same(writer.key)
         };
+
         // Unknown until the answer comes: a write without an answer may still have happened.
         *revision = None;
         *revision = Some(self.swap(is, put).await?);
@@ -144,6 +146,7 @@ impl Client {
             None => self.get(COMPACT_KEY).await?.map_or(0, |kv| kv.version),
         };
         *version = None;
+
         let value = revision.unwrap_or_default().to_string();
         let put =
             PutRequest { key: COMPACT_KEY.into(), value: value.clone().into(), ..PutRequest::default() };
@@ -152,6 +155,7 @@ impl Client {
             target_union: Some(TargetUnion::Version(expected)),
             ..same(COMPACT_KEY)
         };
+
         let now = self.swap(is, put).await?;
         *version = Some(expected + 1);
         if let Some(before) = revision.replace(now) {
@@ -179,6 +183,7 @@ impl Client {
             limit: 1,
             ..RangeRequest::default()
         };
+
         let now = self.kv.range(one).await?.into_inner().header.map_or(0, |header| header.revision);
         let list = RangeRequest {
             key: key.into(),
@@ -209,6 +214,7 @@ impl Client {
             success: op(Op::RequestPut(put)),
             failure: op(Op::RequestRange(get)),
         };
+
         let answer = self.kv.txn(txn).await?.into_inner();
         if !answer.succeeded {
             let found = read_again(&answer.responses);

@@ -93,9 +93,11 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
         let client = Client::new(channel.clone(), plan, rng.number());
         to.spawn(times.keep(Interval::of(every_s, &mut rng), client, task));
     };
+
     for writer in &WRITERS {
         begin_one(&mut writers, &channels[0], writer.every_s, Task::Renew { writer, revision: None });
     }
+
     begin_one(&mut writers, &channels[0], EVENT_EVERY_S, Task::Event { nth: 0 });
     begin_one(&mut readers, &channels[0], HEALTH_EVERY_S, Task::Health);
     if plan.asks == RequestSet::All {
@@ -106,6 +108,7 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
             Task::Compact { version: None, revision: None },
         );
         begin_one(&mut readers, &channels[0], STATUS_EVERY_S, Task::Status);
+
         for (nth, resource) in RESOURCES.iter().enumerate() {
             let channel = &channels[nth % channels.len()];
             let (ask, asked) = mpsc::channel(1);
@@ -116,11 +119,13 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
             begin_one(&mut readers, channel, CHECK_EVERY_S, Task::Check { resource });
         }
     }
+
     let wrote = gather(writers).await?;
     let read = gather(readers).await?;
     // Waits for the events of the last writes.
     tokio::time::sleep(SETTLE).await;
     drop(stop);
+
     let events = gather(watchers).await?;
     let writes = Summary::of(&wrote, &events, plan.measured);
     let nothing = Tally::default();

@@ -216,6 +216,7 @@ mod tests {
             let others = RESOURCES.iter().filter(|other| other.name != one.name);
             assert!(!others.map(|other| other.key(0)).any(|key| inside(&key)), "{}", one.name);
         }
+
         let keys: u64 = RESOURCES.iter().map(|resource| resource.objects).sum();
         let bytes: u64 =
             RESOURCES.iter().map(|resource| resource.objects * resource.value_bytes as u64).sum();

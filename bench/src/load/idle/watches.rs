@@ -30,11 +30,13 @@ pub async fn follow(
         progress_notify: true,
         ..WatchCreateRequest::default()
     };
+
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     ask.send(request).await.map_err(|_| Status::internal("the watch request channel is closed"))?;
     let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut responses = client.watch(Request::new(ReceiverStream::new(asked))).await?.into_inner();
     responses.message().await?;
+
     Ok(async move {
         let mut tally = Tally::default();
         loop {
@@ -42,12 +44,14 @@ pub async fn follow(
                 _ = stopped.changed() => return tally,
                 message = responses.message() => message,
             };
+
             match message {
                 Ok(Some(response)) if response.canceled => tally.failed(tonic::Code::Aborted),
                 Ok(Some(response)) => response.events.iter().for_each(|event| late(&mut tally, event)),
                 Ok(None) => tally.failed(tonic::Code::Unavailable),
                 Err(status) => tally.failed(status.code()),
             }
+
             if !tally.is_well() {
                 return tally;
             }

@@ -92,6 +92,7 @@ impl ApiServer {
             success: vec![pb::RequestOp { request: Some(change) }],
             failure: Vec::new(),
         };
+
         let answer = self.tally.write(self.kv.txn(txn)).await?;
         self.revision = answer.header.map_or(0, |header| header.revision);
         answer

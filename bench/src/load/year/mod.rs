@@ -55,12 +55,15 @@ impl Year {
         for number in 0..SECRETS {
             year.put_secret(number).await?;
         }
+
         for number in 0..LASTING_PODS {
             year.api.put(format!("{PODS}default/web-{}", suffix(number)), 4_000, 0).await?;
         }
+
         for prefix in WATCHED {
             year.api.watch(prefix).await?;
         }
+
         year.compact_to = year.api.revision;
         for _ in 0..=LIFE_DAYS {
             year.day().await?;
@@ -78,15 +81,18 @@ impl Year {
         let day = self.day;
         let lease = self.day as i64;
         self.api.grant(lease).await?;
+
         for job in 0..JOBS {
             self.job(&suffix((day, job)), lease).await?;
             for node in 0..NODES {
                 self.api.put(format!("/registry/leases/kube-node-lease/node-{node}"), 500, 0).await?;
             }
         }
+
         for number in 0..NAMESPACE_OBJECTS {
             self.api.put(format!("{}{}", namespace(day), suffix(number)), 1_000, 0).await?;
         }
+
         if let Some(old) = day.checked_sub(LIFE_DAYS).filter(|old| *old > 0) {
             // At full speed there is no time for a lease to expire.
             self.api.revoke(old as i64).await?;
@@ -94,9 +100,11 @@ impl Year {
                 self.api.delete(key).await?;
             }
         }
+
         for turn in 0..ROTATED_SECRETS {
             self.put_secret((day * ROTATED_SECRETS + turn) * 7 % SECRETS).await?;
         }
+
         self.check().await?;
         let now = self.api.revision;
         self.api.compact(std::mem::replace(&mut self.compact_to, now)).await
@@ -136,6 +144,7 @@ impl Year {
             self.api.count("/registry/configmaps/").await? as u64,
             self.api.count("/registry/secrets/").await? as u64,
         ];
+
         let wrong =
             || Status::data_loss(format!("day {}: {found:?} objects instead of {expected:?}", self.day));
         (found == expected).then_some(()).ok_or_else(wrong)

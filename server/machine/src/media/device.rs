@@ -59,6 +59,7 @@ impl BlockDevice {
                 None => break,
             }
         }
+
         let partition = text(&folder, "partition").and_then(|_| {
             let start = text(&folder, "start")?.parse::<u64>().ok()?;
             Some((name(&folder)?, start * SECTOR_BYTES))
@@ -66,6 +67,7 @@ impl BlockDevice {
         if partition.is_some() {
             folder.pop();
         }
+
         let claim = |file: &str| text(&folder, file).as_deref() == Some("1");
         Some(BlockDevice {
             name: name(&folder)?,
@@ -247,6 +249,7 @@ pub(super) mod tests {
             let sys = kernel(&files, "8:0", folder);
             BlockDevice::find(sys.path(), (8, 0)).unwrap_or_else(|| panic!("{name} is there")).hint()
         };
+
         let still = [("queue/rotational", "0"), ("removable", "0"), ("size", "8")];
         assert_eq!(hint("devices/pci/ata1/block/sda", &still), Some(Hint::Ssd));
         assert_eq!(hint("devices/pci/nvme0/nvme0n1", &still), Some(Hint::Ssd));

@@ -216,11 +216,13 @@ pub fn choose(flag: Option<Media>, remembered: Option<&Remembered>, device: Opti
     if let Some(media) = flag {
         return Choice { kind: media, source: MediaSource::Flag, probe: false };
     }
+
     // If the data directory was copied to another card, the stored result describes the old card.
     let identity = device.map_or("", |device| &device.identity);
     if let Some(remembered) = remembered.filter(|remembered| remembered.device == identity) {
         return Choice { kind: remembered.media, source: MediaSource::Probe, probe: false };
     }
+
     match device.and_then(BlockDevice::hint) {
         Some(device::Hint::Ssd) => Choice { kind: Media::Ssd, source: MediaSource::Kernel, probe: false },
         Some(device::Hint::Mmc) => Choice { kind: Media::Emmc, source: MediaSource::Kernel, probe: true },
@@ -257,6 +259,7 @@ mod tests {
                 choice(Media::SdBasic, MediaSource::Probe, false),
             ),
         ];
+
         for (flag, note, device, expected) in cases {
             assert_eq!(choose(flag, note, device), expected);
         }

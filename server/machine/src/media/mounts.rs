@@ -102,6 +102,7 @@ broken line
             (root.without_barriers(), root.journals_data()),
             (Some("nobarrier"), Some("data=journal"))
         );
+
         let data = Mount::find(MOUNTINFO, (179, 3)).expect("mounted");
         assert_eq!((data.without_barriers(), data.journals_data()), (None, None));
         let boot = Mount::find(MOUNTINFO, (179, 4)).expect("mounted");

@@ -40,6 +40,7 @@ impl Others {
         if quiet || a_minute < MINUTE_BYTES || others <= TIMES_OWN * own {
             return None;
         }
+
         self.said_at = Some(now);
         Some(format!(
             "other programs wrote {:.1} MB to this card in the last {seconds} s (Bramble wrote {:.1} MB), which \
@@ -71,6 +72,7 @@ mod tests {
             said.contains("18.0 MB") && said.contains("Bramble wrote 2.0 MB") && said.contains("60 s"),
             "{said}"
         );
+
         assert_eq!(minute(&mut others, 180, 620 * MB, 2 * MB), None, "said already");
         let next_day = 120 + 24 * 3600;
         assert_eq!(minute(&mut others, next_day - 60, 10_000_000 * MB, 2 * MB), None);

@@ -67,6 +67,7 @@ fn measure(disk: &dyn Disk, clock: &dyn Clock, path: &Path) -> io::Result<Measur
     for offset in (0..FILE_BYTES).step_by(LARGE as usize) {
         scratch.write(offset, LARGE)?;
     }
+
     Ok(Measured {
         large_in_row: scratch.series(in_row(LARGE), LARGE)?,
         page_in_row: scratch.series(in_row(PAGE), PAGE)?,
@@ -132,6 +133,7 @@ impl Scratch<'_> {
                 break;
             }
         }
+
         took.sort_unstable();
         // Use the lower median, because noise such as stalls can only make writes slower.
         Ok(took[(took.len() - 1) / 2])

@@ -102,15 +102,18 @@ mod tests {
             large_in_row: us(5),
             flush: us(6),
         };
+
         let disk = SimDisk::new(1);
         let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         assert_eq!(Remembered::read(&disk, dir).expect("nothing there"), None);
+
         for media in Media::ALL {
             let found = Remembered { media, device: "mmcblk0 1b534d".into(), measured };
             found.write(&disk, dir).expect("written");
             assert_eq!(Remembered::read(&disk, dir).expect("whole"), Some(found));
         }
+
         note::write(&disk, dir, note::MEDIA, "kind floppy\n").expect("written");
         let error = Remembered::read(&disk, dir).expect_err("unknown").to_string();
         assert!(error.contains("/data/MEDIA") && error.contains("names a device profile"), "{error}");

@@ -49,6 +49,7 @@ pub fn checks(
             ]
         }
     });
+
     let partition = device.filter(|device| device.partition.is_some());
     let alignment = partition.map(|device| (Check::Alignment, misaligned(media, device)));
     of_mount.into_iter().flatten().chain(alignment).collect()
@@ -64,6 +65,7 @@ fn without_barriers(mount: &Mount, device: Option<&BlockDevice>) -> Option<Strin
     if device.is_some_and(|device| !device.cached) {
         return None;
     }
+
     let Mount { point, file_system, .. } = mount;
     mount.without_barriers().map(|option| {
         let on = mount_option(option, "barrier=1");
@@ -105,6 +107,7 @@ fn misaligned(media: Media, device: &BlockDevice) -> Option<String> {
     if start.is_multiple_of(unit) {
         return None;
     }
+
     let name = &device.name;
     let kind = media.word();
     let kib = unit >> 10;

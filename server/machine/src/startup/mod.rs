@@ -202,6 +202,7 @@ fn decide_member(situation: &Situation) -> StartVerdict {
             && !own.was_recovered_from(peer.incarnation)
             && (is_successor || can_serve(peer, peers))
     };
+
     match peers.iter().find(blocks) {
         Some(rival) if rival.incarnation.was_recovered_from(own) && rival.phase == PeerPhase::Serving => {
             StartVerdict::Excluded(format!(

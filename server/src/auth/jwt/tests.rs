@@ -64,6 +64,7 @@ fn every_method_signs_and_checks_and_understands_others() {
             assert_eq!(jwt.claim(&token), alice(), "{name}");
             assert_eq!(jwt.claim(&foreign(name)), alice(), "{name}, signed elsewhere");
         }
+
         if let Some(public) = public {
             let checking = open(method, Some(public), None);
             assert_eq!(checking.sign("alice", 7), None, "{name}: no private key");
@@ -101,6 +102,7 @@ fn keys_that_do_not_fit_are_named() {
         (settings(EdDSA, Some("p256.pub"), None), "Ed25519"),
         (settings(RS256, Some("other-rsa.pub"), Some("rsa.pkcs1.key")), "do not match"),
     ];
+
     for (settings, part) in wrong {
         let text = Jwt::open(&settings).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(text.starts_with("--auth-token: ") && text.contains(part), "{settings:?}: {text}");
@@ -139,9 +141,11 @@ fn a_token_with_anything_wrong_is_worth_nothing() {
         json!({"revision": 7}),
         json!(["alice", 7]),
     ];
+
     for claims in bad_claims {
         assert_eq!(jwt.claim(&made(&jwt, &header, &claims)), None, "{claims}");
     }
+
     for method in ["HS256", "RS384", "PS256", "ES256", "EdDSA"] {
         assert_eq!(jwt.claim(&foreign(method)), None, "{method}, when RS256 is configured");
     }
@@ -157,6 +161,7 @@ fn a_token_cannot_choose_how_it_is_checked() {
     let claims = part(&json!({"username": "root", "revision": 7}));
     let none = part(&json!({"alg": "none", "typ": "JWT"}));
     assert_eq!(jwt.claim(&format!("{none}.{claims}.")), None);
+
     let public = std::fs::read(file("rsa.pub")).expect("the public key");
     let secret = EncodingKey::from_secret(&public);
     let claims = json!({"username": "root", "revision": 7});
@@ -176,6 +181,7 @@ fn no_change_of_a_token_goes_unnoticed() {
         assert!(jwt.claim(&changed).is_none() || same_bits(&token, &changed), "{at}: {changed}");
         assert_eq!(jwt.claim(&token[..at]), None, "cut at {at}");
     }
+
     for none in ["", ".", "..", "...", "a.b.c", "abcdefghijklmnop.12"] {
         assert_eq!(jwt.claim(none), None, "{none}");
     }

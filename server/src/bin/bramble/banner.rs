@@ -49,6 +49,7 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
     } else {
         String::new()
     };
+
     let invitation = (setup.is_init && !is_service).then(|| node.invite_first(FIRST_MACHINES, FIRST_TTL));
     let join = match invitation {
         Some(Ok(Some(invitation))) => format!(
@@ -57,11 +58,13 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
         ),
         _ => format!("To add a board:\n    {ctl} member invite"),
     };
+
     let later = if setup.runs_as_service {
         "To continue as a service, press Ctrl-C and run:\n    sudo systemctl enable --now bramble"
     } else {
         "Later starts with this data directory keep these settings."
     };
+
     format!(
         "
   Bramble {} serves etcd's API at {}

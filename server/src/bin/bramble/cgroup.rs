@@ -22,6 +22,7 @@ fn apply_limit(config: &mut Config, limit: Option<u64>) -> Option<Notice> {
     if ceiling >= resident_max(config.profile) as u64 {
         return None;
     }
+
     config.memory_max_bytes = Some(ceiling.max(MEMORY_MIN_BYTES));
     let mib = |bytes: u64| bytes >> 20;
     Some(if ceiling < MEMORY_MIN_BYTES {
@@ -58,6 +59,7 @@ mod tests {
         assert_eq!(of(u64::MAX >> 20, Profile::Default).0, None);
         assert_eq!(of(1024, Profile::Default).0, Some(768));
         assert!(matches!(of(128, Profile::Pi), (Some(96), Some(Notice::Info(_)))));
+
         let (ceiling, notice) = of(64, Profile::Pi);
         assert_eq!(ceiling, Some(80));
         assert!(matches!(notice, Some(Notice::Warn(text)) if text.contains("107 MiB or more")));

@@ -56,6 +56,7 @@ fn summary(config: &Config) -> String {
     } else {
         format!("other members at {}", urls(&config.cluster.listen))
     };
+
     format!(
         "the configuration is valid: {} would serve clients at {} and {members}, with its data in {}\n",
         config.name,

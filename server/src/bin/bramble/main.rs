@@ -128,13 +128,16 @@ fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
         eprint!("{}", logging::error_line(&config.log, &why));
         return ExitCode::FAILURE;
     }
+
     if let Err(error) = logging::begin(&config.log) {
         eprint!("{}", logging::error_line(&config.log, &error.to_string()));
         return ExitCode::FAILURE;
     }
+
     info!(version = version::BRAMBLE, etcd = version::ETCD_SERVER, name = config.name, "starting bramble");
     notices.iter().for_each(Notice::log);
     fail_without_threads(config);
+
     // This runtime handles signals and timers, and accepts connections. The connections are served on separate threads.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(1).thread_name("main").enable_all().build() {
@@ -142,6 +145,7 @@ fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
         Err(error) => fail(config, &format!("cannot start threads: {error}"), FAILED),
     };
     let ended = runtime.block_on(live(config));
+
     // The remaining tasks need not finish.
     runtime.shutdown_background();
     match ended {
@@ -193,6 +197,7 @@ async fn live(config: &Settings) -> Result<Stop, LaunchError> {
         stop = stops.next() => stop,
         never = serve(config, &node) => match never {},
     };
+
     notify(NotifyState::Stopping);
     info!(signal = stop.name(), "stopping");
     tokio::select! {
@@ -212,10 +217,12 @@ async fn serve(config: &Settings, node: &Node) -> std::convert::Infallible {
         // `ready` returns immediately on a failed member, so yield to let the caller exit the process.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     let addrs = node.client_addrs();
     let listening: Vec<String> = config.listen_client.iter().map(ToString::to_string).collect();
     info!(addresses = ?addrs, urls = listening.join(","), data_dir = %config.data_dir.display(), "ready to serve client requests");
     notify(NotifyState::Ready);
+
     let is_watched = std::io::stdout().is_terminal() && config.log.format != Some(LogFormat::Json);
     match config.secure() {
         Some(setup) if is_watched || setup.is_init => {

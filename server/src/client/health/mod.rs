@@ -48,6 +48,7 @@ impl Services {
         if let Some((_, facts)) = latest.as_ref().filter(|(ended, _)| *ended > arrived) {
             return Ok(facts.clone());
         }
+
         self.replica.alive()?;
         let own = self.replica.ids.member;
         let others = self.replica.raft.members().peers.into_keys().filter(|id| *id != own);
@@ -73,6 +74,7 @@ impl Services {
             member.error = report.as_ref().err().map(ToString::to_string);
             member.report = report.ok();
         }
+
         facts.ongoing_s = self.diagnosis.ongoing_s(&facts);
         *latest = Some((Instant::now(), facts.clone()));
         Ok(facts)
@@ -109,6 +111,7 @@ impl Services {
                 peer.name.clone_from(&listed.name);
             }
         }
+
         let names = Names::of(&agreed, (own, &config.name));
         let members = agreed.peers.iter().map(|(&id, peer)| MemberFacts {
             id,
@@ -123,6 +126,7 @@ impl Services {
             client_urls: peer.client_urls.clone(),
             ..MemberFacts::default()
         });
+
         let (mut itself, mut members): (Vec<_>, Vec<_>) = members.partition(|member| member.id == own);
         // A member that has just joined does not appear in its own copy of the membership yet.
         let unlisted = || MemberFacts {
@@ -131,6 +135,7 @@ impl Services {
             seat: Seat::Joining,
             ..MemberFacts::default()
         };
+
         members.push(MemberFacts {
             client_urls: cluster.advertised_client_urls(),
             report: Some(health::own_report(cluster)),
@@ -138,6 +143,7 @@ impl Services {
             ..itself.pop().unwrap_or_else(unlisted)
         });
         members.sort_by(|one, other| one.name.cmp(&other.name));
+
         let alarms = view.as_ref().map(alarms).unwrap_or_default();
         Facts {
             cluster: replica.ids.cluster,

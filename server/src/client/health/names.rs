@@ -22,6 +22,7 @@ impl Names {
         };
         let names: BTreeMap<u64, String> = members.peers.iter().map(named).collect();
         let is_unique = |name: &String| names.values().filter(|other| *other == name).count() == 1;
+
         let told = |(id, name): (&u64, &String)| {
             let short: String = name.chars().take(NAME_CHARS_MAX).collect();
             let told = match (name.is_empty(), is_unique(name)) {

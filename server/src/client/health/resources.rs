@@ -60,6 +60,7 @@ impl Sensors {
         let throttled =
             self.marks.front().map(|mark| mark.throttling.held_back(&sensors.look())).unwrap_or_default();
         let (used, limit) = open_descriptors();
+
         Resources {
             device: self.device(services),
             data: Usage {
@@ -89,6 +90,7 @@ impl Sensors {
             let count = all.count.saturating_sub(before.count);
             (count >= RECENT_FLUSHES_MIN).then(|| (all.sum_seconds - before.sum_seconds) / count as f64)
         };
+
         let settings = self.settings.iter().flat_map(DeviceSettings::checks);
         DeviceFacts {
             media: if media.source == MediaSource::Default {

@@ -69,6 +69,7 @@ pub(crate) async fn resolve_placement(
     if !etcd.has_others() || config.cluster.forced {
         return Ok(founder(etcd));
     }
+
     let dir = config.data_dir.clone();
     let Some(EtcdPeer { urls, is_learner }) = etcd.peers.get(&etcd.member).cloned() else {
         return Err(JoinError::NoEtcdMember { dir });
@@ -84,6 +85,7 @@ pub(crate) async fn resolve_placement(
     let others = etcd.others();
     let identity = startup.identity();
     let mut warn_at = Instant::now() + election;
+
     loop {
         let own = pb::EtcdLog {
             cluster: etcd.cluster,
@@ -94,12 +96,14 @@ pub(crate) async fn resolve_placement(
             learner: is_learner,
             vote: etcd.vote,
         };
+
         startup.set_etcd_log(own);
         let replies =
             join_all(others.iter().map(|urls| request_log(urls, own, &identity, net, election))).await;
         let mut logs = Vec::new();
         let mut running = Vec::new();
         let mut missing = Vec::new();
+
         for (urls, reply) in others.iter().map(|urls| urls.join(",")).zip(replies) {
             match reply {
                 ElectionReply::Log(theirs) => match mismatch(&own, &theirs) {
@@ -110,14 +114,17 @@ pub(crate) async fn resolve_placement(
                 ElectionReply::Unavailable(why) => missing.push(format!("{urls}: {why}")),
             }
         }
+
         running.extend(startup.heard().identity.map(|theirs| (theirs, "another member".to_owned())));
         running.retain(|(theirs, _)| !is_empty_founder(theirs));
+
         // A member that joined without data does not know which data seeded the cluster.
         if let Some((theirs, peer_name)) =
             running.into_iter().min_by_key(|(theirs, _)| theirs.restored.is_none())
         {
             return join_running_cluster(config, etcd, own.restored, &theirs, peer_name);
         }
+
         match decide(&own, &voters, &logs) {
             ElectionStep::Found => {
                 tracing::info!(
@@ -135,11 +142,13 @@ pub(crate) async fn resolve_placement(
             }
             ElectionStep::Wait => {}
         }
+
         if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
             let missing = missing.join("; ");
             let term = own.term;
             let index = own.index;
+
             match absent_candidate(&own, &logs) {
                 Some(candidate) => tracing::warn!(
                     candidate = format!("{candidate:x}"),
@@ -188,6 +197,7 @@ pub(crate) async fn check_founder(
         };
         (theirs.cluster == etcd.cluster && theirs.members.iter().any(is_awaited)).then(|| peer.urls.join(","))
     });
+
     match join_all(requests).await.into_iter().flatten().next() {
         Some(peer_name) => {
             Err(JoinError::BegunWithoutEtcdData { dir: config.data_dir.clone(), who: peer_name })
@@ -228,16 +238,19 @@ fn decide(own: &pb::EtcdLog, voters: &BTreeSet<u64>, others: &[pb::EtcdLog]) -> 
     if own.vote != 0 {
         return ElectionStep::Wait;
     }
+
     let rank = |log: &pb::EtcdLog| (log.term, log.index, log.member);
     let mut lower: Vec<_> = others.iter().filter(|log| rank(log) < rank(own)).collect();
     // Votes only go to higher-ranked members, so one pass in descending order finds all votes delegated to this member.
     lower.sort_by_key(|log| std::cmp::Reverse(rank(log)));
+
     let mut votes = BTreeSet::from([own.member]);
     for log in lower {
         if votes.contains(&log.vote) {
             votes.insert(log.member);
         }
     }
+
     // A learner still votes: a newer log may have promoted it.
     if !own.learner && 2 * votes.intersection(voters).count() > voters.len() {
         return ElectionStep::Found;
@@ -259,6 +272,7 @@ async fn request_log(
         Ok(_) => {}
         Err(error) => return ElectionReply::Unavailable(error.to_string()),
     }
+
     match call::request(&to, PeerRequest::Identify(identity.clone()), within, net).await {
         Ok(PeerResponse::Identity(theirs)) if theirs.at.is_some() => ElectionReply::InCluster(theirs),
         Ok(_) => ElectionReply::Unavailable("it is starting, or has no etcd data".to_owned()),
@@ -282,6 +296,7 @@ fn join_running_cluster(
     else {
         return Err(JoinError::BegunWithoutEtcdData { dir: config.data_dir.clone(), who: peer_name });
     };
+
     // At bootstrap, the founder had everything that etcd had committed. A higher revision therefore means that etcd has
     // run since then.
     if own.committed_revision > data.revision {
@@ -318,6 +333,7 @@ mod tests {
         ] {
             assert_eq!(decide(&own, &(1..=voters).collect(), &others), step, "{what}");
         }
+
         let voted = log(3, 2, 10, 2);
         assert_eq!(decide(&voted, &(1..=3).collect(), &[log(1, 2, 9, 3)]), ElectionStep::Wait);
         let promoted = learner(log(2, 2, 9, 0));
@@ -345,6 +361,7 @@ mod tests {
             let mut random = |below: u64| rng.below(below);
             let mut logs: Vec<_> = voters.iter().map(|id| log(*id, 2 + random(2), random(3), 0)).collect();
             let mut founders = BTreeSet::new();
+
             // Replies are lost at random at first, but not in the last three rounds.
             for turn in 0..35 {
                 let at = if turn < 20 { random(5) as usize } else { turn % 5 };
@@ -357,6 +374,7 @@ mod tests {
                     _ => {}
                 }
             }
+
             assert_eq!(founders.len(), 1, "seed {seed}");
             let founder = logs[*founders.first().expect("one")];
             let older = logs.iter().filter(|log| (log.term, log.index) <= (founder.term, founder.index));

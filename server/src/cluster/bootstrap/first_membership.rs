@@ -28,11 +28,13 @@ pub(crate) async fn bootstrap_membership(
     if !is_founding_member(config, own) {
         return None;
     }
+
     let others = first.peers.iter().filter(|(id, _)| **id != own.member);
     let checks = others.map(|(_, peer)| has_other_instance(&peer.peer_urls, own, net, within));
     if !join_all(checks).await.contains(&true) {
         return Some(first);
     }
+
     tracing::warn!(
         "this member lost the data that its peers have recorded for it; waiting for a quorum to re-admit it. If \
          quorum is permanently lost, run `bramblectl recover` on the member with the newest data"
@@ -69,6 +71,7 @@ pub(crate) fn first_members(config: &Config, alone: Members, without_data: &[Str
     if config.cluster.initial.len() < 2 {
         return alone;
     }
+
     let peer = |member: &InitialMember| {
         let id = ids::member_id(&member.peer_urls, &config.initial_cluster_token);
         let joining = without_data.contains(&member.name);

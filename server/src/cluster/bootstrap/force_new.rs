@@ -34,6 +34,7 @@ pub(crate) fn force_new_cluster(
         let next = writer.applied().map_or(0, |applied| applied.index + 1);
         writer.apply(&log.read(next..last.index + 1, BATCH_BYTES)?)?;
     }
+
     let (known, witness) =
         writer.membership().and_then(|row| members::decode_with_witness(&row).ok()).unwrap_or_default();
     let alone = first_membership::sole_membership(
@@ -43,6 +44,7 @@ pub(crate) fn force_new_cluster(
         &config.advertise_client,
         known.recovered(random),
     );
+
     writer.force_membership(members::encode(&alone))?;
     writer.prepare_flush()?;
     writer.flusher().flush()?;

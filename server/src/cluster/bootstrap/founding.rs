@@ -64,9 +64,11 @@ pub(crate) async fn resolve_placement(
             None => Ok(placement_from_flags(config)),
         };
     }
+
     let own = startup.identity();
     let started = Instant::now();
     let mut warned_at = Duration::ZERO;
+
     // This flag stays set across rounds, because a peer that reported data still has that data if it stops responding.
     let mut any_has_data = own.has_data;
     loop {
@@ -80,6 +82,7 @@ pub(crate) async fn resolve_placement(
         let members = members.chain(heard.identity.map(|theirs| (theirs, "another member".to_owned())));
         let mut unavailable = Vec::new();
         let is_within_wait = started.elapsed() < election * PEER_WAIT_ELECTIONS;
+
         // Only a founding member that had the restored data can report the data's summary, so prefer such a reply.
         match members.min_by_key(|(theirs, _)| theirs.restored.is_none()) {
             Some((theirs, _))
@@ -87,21 +90,25 @@ pub(crate) async fn resolve_placement(
             Some((theirs, who)) => return join_or_found_with(config, &theirs, own.restored, &who),
             None => {}
         }
+
         for (other, reply) in &replies {
             any_has_data |= matches!(reply, FounderState::Bootstrapping(Some(_)) | FounderState::Starting);
             if let FounderState::Unavailable(why) = reply {
                 unavailable.push(format!("{} ({}): {why}", other.name, other.peer_urls.join(",")));
             }
         }
+
         any_has_data |= heard.has_data;
         if !any_has_data && (unavailable.is_empty() || !is_within_wait) {
             return Ok(placement_from_flags(config));
         }
+
         if let Some(data) = own.restored
             && let Some(restoration) = compare_restored_data(config, data, &replies)?
         {
             return Ok(Placement { restoration: Some(restoration), ..placement_from_flags(config) });
         }
+
         if started.elapsed() >= warned_at + WARN_INTERVAL {
             warned_at = started.elapsed();
             let silent = unavailable.join("; ");
@@ -223,6 +230,7 @@ pub(crate) fn join_existing(
             urls: config.advertise_peer.join(","),
         });
     };
+
     let place = Placement { is_from_peers: true, ..Placement::new(members.cluster, row.id) };
     tracing::info!(
         member = format!("{:x}", row.id),

@@ -40,6 +40,7 @@ pub(crate) async fn resolve_placement(
     {
         return etcd_election::resolve_placement(etcd.clone(), config, disk, net, startup, election).await;
     }
+
     match (stored, startup) {
         (Some(Ids { cluster, member, .. }), _) => {
             let restoration = Restoration::noted(disk, &config.data_dir);
@@ -95,9 +96,11 @@ pub(crate) async fn redeem_invitation(
              valid; create a new one with `bramblectl member invite`"
         ),
     };
+
     if let Some(startup) = startup {
         net.listen(startup.inbox());
     }
+
     // Restarting the inviting member invalidates its invitations, but a machine that is already a member does not need
     // one. Retry with this machine's own certificate. If the cluster's CA did not sign that certificate, no member
     // would accept it later anyway.
@@ -113,6 +116,7 @@ pub(crate) async fn redeem_invitation(
             None => None,
         },
     };
+
     match known.filter(|members| find_own_placement(config, members).is_ok()) {
         Some(members) => Ok(Some((initial_members(config, members), Bytes::new()))),
         None => Err(JoinError::NotInvited { address: invitation.address.clone(), reason }),
@@ -135,6 +139,7 @@ async fn fetch_placement(config: &Config, net: &dyn PeerNet) -> Result<Placement
     if config.others().next().is_none() {
         return Err(JoinError::Nobody { reasons: "the flag lists no other member".into() });
     }
+
     while started.elapsed() < JOIN_TIMEOUT {
         reasons.clear();
         for other in config.others() {

@@ -33,6 +33,7 @@ pub(crate) async fn check_token(config: &Config, own: &Situation, net: &dyn Peer
     let is_predecessor = theirs.incarnation != 0
         && [theirs.incarnation, !theirs.incarnation].contains(&own.incarnation.replaces);
     let is_other_incarnation = own.incarnation.agreed().is_some_and(|id| id != theirs.incarnation);
+
     match own.state {
         _ if is_predecessor => TokenState::Related,
         DirectoryState::Member(ids) if members.members.iter().any(|row| row.instance == ids.instance) => {

@@ -72,6 +72,7 @@ impl StartingMember<'_> {
         } else {
             Incarnation::new(random, None)
         };
+
         let without_data = self.place.restoration.as_ref().map_or(&[][..], |agreed| &agreed.without_data);
         let alone = first_membership::sole_membership(config, ids, starts, self.client_urls, incarnation);
         let first = match &self.place.etcd {
@@ -79,6 +80,7 @@ impl StartingMember<'_> {
             Some(_) => alone,
             None => first_membership::first_members(config, alone, without_data),
         };
+
         // If this member lost the election that chooses whose etcd data seeds the cluster, its RESTORED file lists only
         // this member, possibly under an earlier name.
         let lost_election = self.place.etcd.is_some() && !without_data.is_empty();
@@ -90,6 +92,7 @@ impl StartingMember<'_> {
             }
             write_imported_membership(writer, &first)?;
         }
+
         let is_new = writer.applied().is_none() && recovered.last.is_none() && recovered.vote.is_none();
         let mut joined = note::read(disk, dir, note::JOINED).map_or(true, |note| note.is_some());
         let first = if is_new && !joined {
@@ -97,14 +100,17 @@ impl StartingMember<'_> {
         } else {
             None
         };
+
         if is_new && first.is_none() || is_superseded {
             note::write(disk, dir, note::JOINED, "")?;
             joined = true;
         }
+
         let since = self.since.unwrap_or(SinceLastStart::Reboot);
         // If the data files were replaced, they are probably stale now. Wait longer, so that peers can reach this member.
         let peer_wait = self.election
             * if since == SinceLastStart::FilesReplaced { REPLACED_FILES_WAIT_ELECTIONS } else { 1 };
+
         // A member with a new data directory already waited for peers before it created the directory.
         let skips_peer_wait = is_imported
             || !self.place.is_stored
@@ -154,6 +160,7 @@ fn write_imported_membership(writer: &mut Writer<AnyEngine>, first: &Members) ->
         }
         None => writer.begin_membership(members::encode(first))?,
     }
+
     // Flush now, because this membership cannot be recovered from the log, and a retry would generate a different
     // incarnation.
     writer.prepare_flush()?;

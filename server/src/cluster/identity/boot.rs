@@ -88,6 +88,7 @@ mod tests {
         fs::create_dir(&dir).expect("a directory");
         record(&dir);
         assert_eq!(since_last_start(&dir), SinceLastStart::Reboot, "it was never started");
+
         fs::write(dir.join(START), "1").expect("written");
         record(&dir);
         assert_eq!(since_last_start(&dir), SinceLastStart::Unchanged);
@@ -95,12 +96,14 @@ mod tests {
         let recorded_at = note.metadata().and_then(|note| note.modified()).expect("a time");
         note.set_modified(recorded_at - SHORT_STOP).expect("set");
         assert_eq!(since_last_start(&dir), SinceLastStart::Reboot, "it was stopped for long");
+
         refresh(&dir);
         assert_eq!(since_last_start(&dir), SinceLastStart::Unchanged);
         fs::create_dir(&copy).expect("a directory");
         for name in [START, BOOT] {
             fs::copy(dir.join(name), copy.join(name)).expect("copied");
         }
+
         assert_eq!(since_last_start(&copy), SinceLastStart::FilesReplaced);
         let boot = fs::read_to_string(dir.join(BOOT)).expect("a note");
         fs::write(dir.join(BOOT), boot.replacen(&boot[..8], "00000000", 1)).expect("written");

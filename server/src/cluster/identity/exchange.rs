@@ -51,6 +51,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         if targets.is_empty() {
             continue;
         }
+
         let own = own_identity(&cluster).await;
         // Skip members whose addition is not committed yet: they would conclude that they were removed.
         let targets: Vec<_> = targets.into_iter().filter(|other| lists_member(&own, other)).collect();
@@ -71,6 +72,7 @@ pub(super) fn unresponsive_peers(cluster: &Cluster, known: &Members) -> Vec<Addr
         // This member has joined, but has not heard from a leader yet.
         return cluster.config.others().map(call::address).collect();
     }
+
     let raft = &cluster.replica.raft;
     let within = cluster.replica.timing.heartbeat * MISSED_HEARTBEATS;
     let leads = cluster.replica.leads();
@@ -78,6 +80,7 @@ pub(super) fn unresponsive_peers(cluster: &Cluster, known: &Members) -> Vec<Addr
     if !leads && raft.hears_a_leader(within) {
         return Vec::new();
     }
+
     let is_heard = |id: &u64| {
         let within = within + round_trips.get(id).map_or(Duration::ZERO, |trip| *trip * 2);
         *id == cluster.replica.ids.member || leads && raft.heard_of(within.as_millis() as u64).contains(id)
@@ -137,6 +140,7 @@ pub(crate) async fn own_identity(cluster: &Cluster) -> pb::Identity {
         (None, (known, Some(at))) => (known, at, 0),
         (None, _) => return pb::Identity::default(),
     };
+
     let members = known.peers.iter().map(|(id, peer)| row(*id, peer, &known)).collect();
     pb::Identity {
         members: Some(pb::Members { cluster: replica.ids.cluster, members, ..pb::Members::default() }),
@@ -174,6 +178,7 @@ fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict
         may_be_early_copy: cluster.may_be_early_copy(),
         is_blank: cluster.is_blank(),
     };
+
     let verdict = check_identity(&own, theirs);
     let Some(why) = explain(verdict, config, who) else { return verdict };
     match verdict {
@@ -214,6 +219,7 @@ fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
         "Its data remains in {dir}. To add it again, run `bramblectl member add {name} --peer-urls={urls}` on a \
          member, then start this member, which moves its old data to a subdirectory"
     );
+
     Some(match verdict {
         Verdict::Same | Verdict::Unregistered => return None,
         Verdict::Removed => format!(
@@ -259,6 +265,7 @@ pub(crate) fn sole_voter_check(
             if received.is_none() && startup.heard().is_known {
                 received = startup.wait_for_identity(CONTACTED_WAIT).await;
             }
+
             let Some(theirs) = received else { return Ok(()) };
             let own = LocalIdentity {
                 ids,
@@ -271,10 +278,12 @@ pub(crate) fn sole_voter_check(
                 may_be_early_copy: false,
                 is_blank: false,
             };
+
             let verdict = check_identity(&own, &theirs);
             if verdict == Verdict::Outdated {
                 outdated::mark_stale(&*disk, &config, ids, &theirs).map_err(|error| error.to_string())?;
             }
+
             // Do not log a conflict with a different cluster here. The peer will send its identity again, and the
             // conflict is logged then.
             let why =

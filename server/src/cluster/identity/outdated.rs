@@ -46,6 +46,7 @@ pub(crate) fn apply_note(disk: &dyn Disk, config: &mut Config) -> Result<(), Dat
         }
         return Ok(());
     }
+
     let outdated = body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("data ")?, 16).ok());
     if member_ids(disk, dir).is_some_and(|own| Some(own.instance) == outdated) {
         let aside = set_aside(disk, dir)?;
@@ -55,6 +56,7 @@ pub(crate) fn apply_note(disk: &dyn Disk, config: &mut Config) -> Result<(), Dat
             aside.display()
         );
     }
+
     let member = |line: &str| {
         let (name, urls) = line.strip_prefix("member ")?.split_once(' ')?;
         Some(InitialMember { name: name.into(), peer_urls: urls.split(',').map(str::to_owned).collect() })
@@ -78,6 +80,7 @@ mod tests {
         disk.create_dir(&config.data_dir).expect("a directory");
         apply_note(&disk, &mut config).expect("nothing was noted");
         assert!(!config.cluster.joining);
+
         let row = |id, urls: &[&str]| pb::PeerRow {
             id,
             name: format!("{id:x}"),
@@ -89,6 +92,7 @@ mod tests {
             members: Some(pb::Members { members, ..pb::Members::default() }),
             ..pb::Identity::default()
         };
+
         mark_stale(&disk, &config, Ids { cluster: 1, member: 2, instance: 3 }, &theirs).expect("noted");
         apply_note(&disk, &mut config).expect("read");
         let peer_urls = vec!["http://b".to_owned(), "http://c".to_owned()];

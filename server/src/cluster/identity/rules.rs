@@ -106,6 +106,7 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
     if has_derived_ids && theirs.current && by_url(own.urls, members).is_some_and(has_other_ids) {
         return Verdict::Outdated;
     }
+
     let lineage = lineage(own, theirs, members);
     let (record, row) = record(own, members);
     let is_at_own_url = row.is_some_and(|row| is_at(row, own.urls));
@@ -113,6 +114,7 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
     let has_same_ids = members.cluster == own.ids.cluster;
     let is_recorded = own.is_recorded();
     let is_sole_voter = is_recorded && own.members.voters == [BTreeSet::from([own.ids.member])];
+
     // A member reports its revision only together with a committed membership.
     let is_committed = theirs.current || theirs.revision > 0;
     let lacks_entry = match own.at {
@@ -125,12 +127,14 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
     if record == Listing::Known {
         return Verdict::Same;
     }
+
     let has_run_here = is_at_own_url && row.is_some_and(|row| row.instance != 0);
     let is_replaced = theirs.current && has_run_here && has_run_on_majority(own, members);
     let is_founder = own.members.peers.len() == 1 && own.members.incarnation().is_original();
     let founded_duplicate =
         is_recorded && is_founder && has_same_ids && is_at_own_url && own.is_at_first_address;
     let shares_address = own.members.peers.values().any(|peer| by_url(&peer.peer_urls, members).is_some());
+
     match (lineage, record) {
         (Lineage::Same, _) if !theirs.current || is_recorded && at < own.at => Verdict::Same,
         (Lineage::Same, Listing::Absent) => Verdict::Removed,
@@ -164,11 +168,13 @@ fn lineage(own: &LocalIdentity<'_>, theirs: &pb::Identity, members: &pb::Members
     let is_shared = |row: &pb::PeerRow| {
         row.instance != 0 && own.members.peers.get(&row.id).is_some_and(|peer| peer.instance == row.instance)
     };
+
     // If there is no incarnation, two memberships belong to the same cluster if they share a member instance. A joining
     // member does not know any instances yet.
     let shares_instance = ours.agreed().is_none() && members.members.iter().any(is_shared);
     let is_same = other.id == ours.id || shares_instance || ours.agreed().is_none() && !own.is_recorded();
     let is_earlier = ours.was_recovered_from(other) || ours.was_restored_from(other);
+
     if other.was_recovered_from(ours) || shares_instance && other.replaces == Incarnation::UNKNOWN {
         Lineage::Recovered
     } else if is_same && members.cluster == own.ids.cluster {
@@ -262,6 +268,7 @@ mod tests {
             ..pb::PeerRow::default()
         };
         let members = instances.iter().map(row).collect();
+
         pb::Identity {
             members: Some(pb::Members { cluster: 1, members, ..pb::Members::default() }),
             incarnation: incarnation.id,
@@ -321,6 +328,7 @@ mod tests {
         assert_eq!(judged(&own, &peer_identity(FIRST, 10, &[(8, 80)])), Verdict::Same, "before it was added");
         let unsure = pb::Identity { current: false, ..peer_identity(FIRST, 30, &[(8, 80)]) };
         assert_eq!(judged(&own, &unsure), Verdict::Same, "nobody leads");
+
         let early = members(Incarnation::default(), &[(7, 70), (8, 80)]);
         assert_eq!(
             judged(&early, &peer_identity(FIRST, 30, &[(8, 80)])),
@@ -332,12 +340,14 @@ mod tests {
             Verdict::ForeignCluster,
             "nothing is the same"
         );
+
         let anew = Incarnation { id: 6, replaces: 0 };
         assert_eq!(
             judged(&own, &peer_identity(anew, 30, &[(8, 81)])),
             Verdict::ForeignCluster,
             "that one began anew"
         );
+
         let recovered = Incarnation { id: 6, replaces: 5 };
         assert_eq!(judged(&own, &peer_identity(recovered, 30, &[(8, 80)])), Verdict::Excluded);
         assert_eq!(
@@ -361,6 +371,7 @@ mod tests {
             Verdict::Same,
             "they began without it"
         );
+
         let recovered = Incarnation { id: 6, replaces: 5 };
         let own = members(FIRST, &[(7, 70), (8, 80)]);
         assert_eq!(
@@ -378,6 +389,7 @@ mod tests {
         let theirs = restored(&[(7, 71), (8, 81), (9, 91)]);
         assert_eq!(judged(&own, &theirs), Verdict::Outdated);
         assert_eq!(judged_if(&own, &theirs, |own| own.has_leader = true), Verdict::ForeignCluster);
+
         for (theirs, why) in [
             (pb::Identity { current: false, ..theirs.clone() }, "they have no leader either"),
             (pb::Identity { replaces: Incarnation::UNKNOWN, ..theirs.clone() }, "they have no record"),
@@ -387,6 +399,7 @@ mod tests {
         ] {
             assert_eq!(judged(&own, &theirs), Verdict::ForeignCluster, "{why}");
         }
+
         let drill = restored(&[(17, 71), (18, 81), (19, 91)]);
         assert_eq!(
             judged_at(17, &own, &drill, |_| {}),
@@ -423,12 +436,14 @@ mod tests {
             Verdict::Removed,
             "that address is another member's"
         );
+
         let unrelated = peer_identity(Incarnation::new(6, None), 30, &[(7, 71), (8, 81), (9, 91)]);
         for own in
             [&own, &members(FIRST, &[(7, 70)]), &members(FIRST, &[(7, 69), (8, 80)]), &Members::default()]
         {
             assert_eq!(judged(own, &with_other_ids(unrelated.clone())), Verdict::ForeignCluster);
         }
+
         // Clusters that were founded with the default peer URL have the same ids.
         let moved = judged_if(&members(FIRST, &[(7, 70)]), &unrelated, |own| own.is_at_first_address = false);
         assert_eq!(moved, Verdict::ForeignCluster);
@@ -443,6 +458,7 @@ mod tests {
         };
         assert_eq!(blank(7, &cluster), Verdict::Unregistered, "its ids are right");
         assert_eq!(blank(8, &cluster), Verdict::Outdated, "two members have swapped addresses");
+
         let moved = with_other_ids(cluster);
         assert_eq!(blank(7, &moved), Verdict::Outdated);
         assert_eq!(blank(9, &moved), Verdict::ForeignCluster, "nobody is expected at this address");
@@ -466,6 +482,7 @@ mod tests {
             Verdict::Same,
             "it may have sent that and never flushed it"
         );
+
         assert_eq!(judged(&alone, &leaderless(20, 50)), Verdict::Same, "it has that membership");
         let among_others = members(FIRST, &[(7, 70), (8, 80), (9, 90)]);
         assert_eq!(judged(&among_others, &leaderless(30, 50)), Verdict::Same, "it was only away");
@@ -481,12 +498,15 @@ mod tests {
             Verdict::Same,
             "that was before"
         );
+
         let mut elsewhere = peer_identity(FIRST, 30, &[(7, 71), (8, 80)]);
         elsewhere.members.as_mut().expect("some").members[0].peer_urls = url(9);
         assert_eq!(judged(&own, &elsewhere), Verdict::Duplicate);
+
         // The member has lost its data: its log still records the old instance.
         let joins = members(FIRST, &[(7, 69), (8, 80)]);
         assert_eq!(judged(&joins, &peer_identity(FIRST, 30, &[(7, 69), (8, 80)])), Verdict::Unregistered);
+
         // The data is a copy that was made before the log recorded its instance.
         let begins = members(FIRST, &[(7, 0), (8, 0)]);
         let started = |at: u64| {
@@ -496,6 +516,7 @@ mod tests {
             rows[0].peer_urls = url(at);
             peer_identity
         };
+
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new("/data")).expect("a directory");
         let starts = Starts::next(&disk, Path::new("/data"), 1).expect("noted");
@@ -513,8 +534,10 @@ mod tests {
             };
             check_identity(&own, &theirs)
         };
+
         assert_eq!(judged_copy(started(7)), Verdict::Outdated);
         assert_eq!(judged_copy(started(9)), Verdict::Duplicate);
+
         // The member was removed, and added again with another id.
         assert_eq!(judged(&own, &peer_identity(FIRST, 30, &[(8, 80), (9, 0)])), Verdict::Removed);
         let mut again = peer_identity(FIRST, 30, &[(8, 80), (9, 0)]);

@@ -61,6 +61,7 @@ fn own_members(data: &str) -> Members {
         "of-3" | "of-3-v1" => &[(7, 70), (8, 80), (9, 90)],
         _ => &[(7, 70)],
     };
+
     let incarnation = match data {
         "early" | "of-3-v1" | "sole-v1" => Incarnation::default(),
         "blank" => Incarnation { id: 99, replaces: 0 },
@@ -87,6 +88,7 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
         "replaced" => vec![row(8, 81, 8), row(9, 91, 9)],
         _ => vec![row(38, 81, 38), row(39, 91, 39)],
     };
+
     match record {
         "known" => rows.push(pb::PeerRow { start: starts.now(), ..row(7, 70, machine) }),
         "later-start" => rows.push(pb::PeerRow { start: 3 << 32, ..row(7, 70, machine) }),
@@ -97,6 +99,7 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
         "neighbour" => rows[0].peer_urls = url(machine),
         _ => {}
     }
+
     let (incarnation, replaces) = match incarnation {
         "ours" => (OURS, 0),
         "none" => (0, 0),
@@ -106,6 +109,7 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
         "unrecorded" => (6, Incarnation::UNKNOWN),
         _ => (EARLIER, Incarnation::UNKNOWN),
     };
+
     let cluster = if cluster == "same-id" { IDS.cluster } else { 2 };
     let index = 20 + u64::from(entry == "newer") - u64::from(entry == "older");
     let revision = if revision == "near" { 900 } else { 1_000_000_900 };
@@ -118,6 +122,7 @@ fn verdict(case: &[&str], starts: &Starts) -> Verdict {
         revision: if membership == "logged" { 0 } else { revision },
         ..pb::Identity::default()
     };
+
     let at = (!["blank", "empty"].contains(&data)).then_some(LogId { term: 2, index: 20 });
     let members = &own_members(data);
     let urls = &url(address);
@@ -149,6 +154,7 @@ fn lines(case: &mut Vec<&'static str>, starts: &Starts) -> Vec<String> {
             None => branches.push(((*value).to_owned(), below)),
         }
     }
+
     let branch = |(values, below): &(String, Vec<String>)| -> Vec<String> {
         below.iter().map(|line| format!("{values}: {line}")).collect()
     };
@@ -170,6 +176,7 @@ fn every_verdict_is_the_one_in_the_table() {
     if std::env::var_os("BRAMBLE_REGENERATE").is_some() {
         std::fs::write(&path, found.join("\n") + "\n").expect("the table is written");
     }
+
     let pinned = std::fs::read_to_string(&path).expect("the table");
     for (found, pinned) in found.iter().zip(pinned.lines()) {
         assert_eq!(found, pinned);

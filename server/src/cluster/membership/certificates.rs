@@ -42,6 +42,7 @@ pub(crate) async fn issue(
     if pki.registry.records().len() >= RECORDS_MAX {
         return Err(CertificateError::TooMany(RECORDS_MAX));
     }
+
     let members = cluster.replica.raft.members();
     let others = members.peers.iter().filter(|(id, _)| **id != cluster.replica.ids.member);
     let others = others.flat_map(|(_, peer)| peer.client_urls.clone());
@@ -52,6 +53,7 @@ pub(crate) async fn issue(
     if endpoints.is_empty() {
         return Err(CertificateError::NoEndpoint);
     }
+
     let (record, certificate) = pki.sign(order, cluster.environment.entropy.next_u64())?;
     // A certificate that was never handed out must not be listed as valid.
     let withdrawn = vec![record.clone().into_revoked()];
@@ -97,6 +99,7 @@ pub(crate) async fn revoke(
     if records.is_empty() {
         return Err(CertificateError::NotFound(serial_or_name.to_owned()));
     }
+
     for record in &mut records {
         record.revoked = true;
         info!(name = record.name, serial = format!("{:x}", record.serial), "revoking a client certificate");

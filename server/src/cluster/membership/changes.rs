@@ -53,6 +53,7 @@ pub(crate) async fn change(cluster: &Cluster, requested: MemberChange) -> Result
                 _ => Outcome::NotLeader,
             }
         };
+
         match outcome {
             Outcome::Done => return Ok(()),
             Outcome::NotLeader => sleep(RETRY_PAUSE).await,
@@ -108,6 +109,7 @@ async fn add_row(cluster: &Cluster, row: pb::PeerRow) -> Result<u64, Error> {
              --listen-peer-urls"
         );
     }
+
     let token = &cluster.config.initial_cluster_token;
     let id = ids::added_member_id(&peer_urls, token, cluster.environment.calendar.now_s());
     let row = pb::PeerRow { id, peer_urls, ..row };
@@ -130,11 +132,13 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
     {
         return Outcome::NotLeader;
     }
+
     let members = cluster.replica.raft.members();
     let changes = match plan(cluster, &members, requested) {
         Ok(changes) => changes,
         Err(refused) => return outcome(refused),
     };
+
     let made = async {
         if let MemberChange::Witness(new) = requested {
             cluster.replica.raft.set_witness(witness_rules::from_row(new)).await?;
@@ -144,6 +148,7 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
         }
         Ok(())
     };
+
     match made.await {
         Ok(()) => Outcome::Done,
         Err(ChangeError::Refused(why)) => {
@@ -161,10 +166,12 @@ async fn is_reachable_process(cluster: &Cluster, new: &pb::PeerRow) -> bool {
     if new.id == cluster.replica.ids.member {
         return announced == Process::of(&members::own_row(cluster));
     }
+
     // `plan` rejects changes to a member that does not exist.
     if cluster.replica.raft.peer(new.id).is_none() {
         return true;
     }
+
     let to = cluster.contacts.book().address(new.id);
     let route = hello::probe_member(cluster, to).await;
     route.is_some_and(|route| route.process.is_none_or(|reached| reached == announced))
@@ -238,6 +245,7 @@ fn plan_announcement(new: &pb::PeerRow, found: Peer, votes: bool) -> Vec<Change>
     let peer_urls = if new.peer_urls.is_empty() { &found.peer_urls } else { &new.peer_urls }.clone();
     let updated =
         Peer { instance: new.instance, name, peer_urls, client_urls, start: new.start, ..found.clone() };
+
     if found.instance == new.instance && !start::may_follow(new.start, found.start) {
         tracing::warn!(
             member = format!("{:x}", new.id),
@@ -245,12 +253,15 @@ fn plan_announcement(new: &pb::PeerRow, found: Peer, votes: bool) -> Vec<Change>
         );
         return Vec::new();
     }
+
     if found.instance == 0 || found.instance == new.instance {
         return if updated == found { Vec::new() } else { vec![Change::Update(new.id, updated)] };
     }
+
     tracing::warn!(member = format!("{:x}", new.id), "a member lost its data and is rejoining");
     let joining = votes || found.joining;
     let renewed = Change::Renew(new.id, Peer { joining, ..updated });
+
     // Demote the old instance first, so that the new instance is never mistaken for the one that voted.
     let demoted = votes.then_some(Change::Demote(new.id, Peer { joining, ..found }));
     demoted.into_iter().chain([renewed]).collect()

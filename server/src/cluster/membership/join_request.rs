@@ -53,6 +53,7 @@ pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<PeerResp
     else {
         return Err(JoinRefusal::InvalidInvitation);
     };
+
     // A member that lost its data, including its certificate, rejoins by invitation. Its URLs are already in the
     // membership.
     if found == InvitationUse::Unused
@@ -62,6 +63,7 @@ pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<PeerResp
         cluster.invitations.release(secret, &join.peer_urls);
         return Err(JoinRefusal::MemberAdd(error));
     }
+
     let members = changes::linearizable_members(cluster).await;
     let members = members.ok_or(JoinRefusal::NoLeader)?;
     let authority = cluster.config.cluster.tls.as_ref().and_then(PeerTls::authority).unwrap_or_default();

@@ -43,21 +43,25 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             if members.voters.len() > 1 {
                 finish_joint_change(&cluster).await;
             }
+
             if cluster.replica.raft.witness().is_some()
                 && let Err(error) = cluster.replica.raft.reseat_witness().await
             {
                 tracing::debug!(%error, "cannot restore the witness's vote yet");
             }
+
             versions::negotiate(&cluster, &members).await;
             promote(&cluster, &members).await;
             replace_unreachable_voter(&cluster, &members, CHECK_INTERVAL * led_for).await;
             clear_orphaned_alarms(&cluster, &members, CHECK_INTERVAL * led_for).await;
         }
+
         versions::prepare_downgrade(&cluster).await;
         // Without a leader, the announcement would only time out. A member that was removed or has lost its data never
         // hears from a leader.
         let is_identity_recorded =
             is_identity_recorded(&cluster, &members) && is_start_recorded(&cluster, &members);
+
         // A member that runs on a copy of the data directory made just after bootstrap still has a leader on record,
         // but must not announce itself to that leader as a new instance.
         let has_leader_contact = cluster.replica.leads() || cluster.replica.raft.has_heard_a_leader();
@@ -66,6 +70,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         if has_leader && members.peers.len() > 1 && (!is_identity_recorded || moved_to.is_some()) {
             announce(&cluster, moved_to).await;
         }
+
         // After the first check, the only task in a single-member cluster is to detect a downgrade.
         let when_single = if led_for > 1 { SINGLE_MEMBER_INTERVAL } else { CHECK_INTERVAL };
         cluster.replica.raft.sleep_between_rounds(CHECK_INTERVAL, when_single).await;
@@ -120,6 +125,7 @@ pub(crate) fn is_joining(cluster: &Cluster) -> bool {
         let is_listed = members.peers.get(&member).is_some_and(|own| [0, instance].contains(&own.instance));
         !is_listed || members.votes(member) && !members.is_voter(member)
     };
+
     let applied = cluster.replica.view().ok().and_then(|view| rows::committed(&view));
     awaits_promotion(&cluster.replica.raft.members())
         || applied.as_ref().is_some_and(awaits_promotion)
@@ -154,6 +160,7 @@ async fn promote(cluster: &Cluster, members: &Members) {
         let wanted = (peer.joining || lacking) && !members.is_voter(**id) && peer.instance != 0;
         wanted && active.contains(id) && changes::in_sync(cluster, **id)
     };
+
     if let Some((id, peer)) = members.peers.iter().find(ready) {
         let promoted = Peer { joining: false, ..peer.clone() };
         match cluster.replica.raft.change(Change::Promote(*id, promoted)).await {
@@ -173,6 +180,7 @@ async fn replace_unreachable_voter(cluster: &Cluster, members: &Members, led_for
     if after.is_zero() || led_for < after {
         return;
     }
+
     let active = cluster.replica.raft.heard_of(after.as_millis() as u64);
     let silent = members.peers.keys().find(|id| members.is_voter(**id) && !active.contains(id));
     let spare = members

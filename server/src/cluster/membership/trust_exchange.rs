@@ -322,6 +322,7 @@ fn message(pki: &Pki, keys: Option<AuthoritySet>) -> pb::ClientCertificates {
         keys,
         old_clients: pki.old_connections(),
     };
+
     pb::ClientCertificates {
         records: pki.registry.records().into_iter().map(row).collect(),
         wants_authority: false,

@@ -42,9 +42,11 @@ pub(crate) async fn negotiate(cluster: &Cluster, members: &Members) {
     } else {
         common_version(cluster, members).await.map_or(current, |version| version.max(current))
     };
+
     if wanted == current {
         return;
     }
+
     // Founding members that were restored together may have recorded different predecessor incarnations. Any of these
     // is valid; the leader uses its own.
     let random = cluster.environment.entropy.next_u64();
@@ -52,6 +54,7 @@ pub(crate) async fn negotiate(cluster: &Cluster, members: &Members) {
         Some(replaced) => Incarnation::restored(random, Some(replaced)),
         None => Incarnation::new(random, None),
     };
+
     match cluster.replica.raft.change(Change::Speak(wanted, incarnation)).await {
         Ok(()) => tracing::info!("the cluster's state version is now {wanted}"),
         Err(error) => tracing::debug!(%error, "cannot change the cluster's state version yet"),
@@ -64,6 +67,7 @@ async fn common_version(cluster: &Cluster, members: &Members) -> Option<u32> {
     if !members.peers.keys().all(|id| active.contains(id)) {
         return None;
     }
+
     let others = members.peers.keys().filter(|id| **id != cluster.replica.ids.member);
     let requests = others.map(async |id| {
         cluster

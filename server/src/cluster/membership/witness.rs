@@ -60,11 +60,13 @@ pub(crate) async fn add(
         cluster: cluster.replica.ids.cluster,
         incarnation,
     };
+
     if let Err(error) = ask(net(cluster), &witness, admit, WITNESS_TIMEOUT).await {
         let member = cluster.config.name.clone();
         let reason = with_remedy(&error);
         return Err(WitnessChangeError::Unusable { member, address: witness.address, reason });
     }
+
     if let Err(error) = check_members(cluster, &members, Some(&witness)).await {
         forget(net(cluster), Some(witness)).await;
         return Err(error);

@@ -100,6 +100,7 @@ impl EtcdCluster {
             vote,
             ..
         } = self;
+
         let own =
             format!("log {cluster:x} {member:x} {term} {index} {committed_revision} {is_restored} {vote:x}");
         let peer = |(id, peer): (&u64, &EtcdPeer)| {
@@ -143,6 +144,7 @@ fn parse(own: &str, peers: &[String]) -> Option<EtcdCluster> {
         return None;
     };
     let mut found = BTreeMap::new();
+
     for line in peers {
         let ["peer", peer, is_learner, urls] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else {
             return None;
@@ -150,6 +152,7 @@ fn parse(own: &str, peers: &[String]) -> Option<EtcdCluster> {
         let urls = urls.split(',').map(str::to_owned).collect();
         found.insert(id(peer)?, EtcdPeer { urls, is_learner: is_learner.parse().ok()? });
     }
+
     Some(EtcdCluster {
         cluster: id(cluster)?,
         member: id(member)?,
@@ -175,6 +178,7 @@ mod tests {
         let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
         assert_eq!(EtcdCluster::noted(&disk, dir).expect("no note"), None);
+
         let last = LogId { term: 12, index: 34 };
         let etcd = EtcdCluster {
             cluster: 0xab,

@@ -27,6 +27,7 @@ impl EtcdHandover {
         if self.is_done.load(Ordering::Relaxed) {
             return None;
         }
+
         let members = members();
         let (voting, others): (Vec<_>, Vec<_>) =
             members.peers.iter().partition(|(id, _)| members.is_voter(**id));

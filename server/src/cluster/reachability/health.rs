@@ -42,6 +42,7 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     } else {
         leader.and(own.read_error.clone())
     };
+
     MemberReport {
         version: version::BRAMBLE.to_owned(),
         election: Some(ElectionFacts {
@@ -137,12 +138,14 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
         Some(pb::Contact { member, ago_ms: u64::try_from(ago?.as_millis()).unwrap_or(u64::MAX) })
     };
     let Resources { device, data, .. } = cluster.health.lock().resources.clone();
+
     // A peer with a full disk must not count on a member that has withdrawn.
     let free_bytes = if cluster.replica.raft.is_withdrawn() {
         Ok(0)
     } else {
         cluster.environment.disk.free_bytes(&cluster.config.data_dir)
     };
+
     pb::Condition {
         version: version::BRAMBLE.to_owned(),
         media: device.media,
@@ -166,6 +169,7 @@ pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullRep
     {
         return Err(PeerCallError::KnownUnreachable(why.to_owned()));
     }
+
     let ask = async |ask| cluster.replica.raft.ask(id, ask, cluster.contacts.unreachable_after).await;
     let answer = match ask(PeerRequest::Report(pb::GetReport {})).await? {
         PeerResponse::Declined(declined) if declined.reason() == Reason::Unknown => {
@@ -173,6 +177,7 @@ pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullRep
         }
         answer => answer,
     };
+
     match answer {
         PeerResponse::Report(report) => Ok(serde_json::from_slice(&report.json).unwrap_or_default()),
         PeerResponse::Condition(condition) => Ok(report_of(condition).into()),
@@ -200,6 +205,7 @@ fn report_of(condition: pb::Condition) -> MemberReport {
             .filter(|free| *free < u64::MAX && !condition.version.is_empty()),
         ..Resources::default()
     };
+
     MemberReport {
         version: condition.version,
         applied: condition.applied,

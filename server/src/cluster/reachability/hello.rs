@@ -44,6 +44,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     // A round does not wait for the responses of the previous one. Each of these futures has a timeout.
     let mut pending: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     let mut better_since = None;
+
     while cluster.replica.alive().is_ok() {
         let members = cluster.replica.raft.members();
         let now = Instant::now();
@@ -54,18 +55,22 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             contacts.record_hello();
             continue;
         }
+
         let (current, alternatives, connectivity) = {
             let mut book = contacts.book();
             configured_urls(cluster).for_each(|urls| book.hint(urls, now));
             (book.start_round(now), book.alternatives(now), book.connectivity())
         };
         pending.extend(current.into_iter().map(|to| probe_member(cluster, to).map(drop).boxed()));
+
         let explore = |to| async move { drop(probe(cluster, contacts.routes.direct(), &to).await) }.boxed();
         pending.extend(alternatives.into_iter().map(explore));
+
         // Followers run this timer too, so that a follower that has just become leader can transfer leadership again
         // without another delay.
         let better = connectivity.better_leader(&members.voters, cluster.replica.ids.member);
         better_since = better.map(|_| better_since.unwrap_or(now));
+
         if let Some(better) = better
             && better_since.is_some_and(|since| now >= since + TRANSFER_DELAY)
             && cluster.replica.leads()
@@ -73,6 +78,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             better_since = None;
             pending.push(leadership::transfer_to_better_connected(&cluster.replica, better).boxed());
         }
+
         let answers = async {
             while pending.next().await.is_some() {}
             std::future::pending().await
@@ -128,6 +134,7 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         let answer = net.ask(to, question, contacts.unreachable_after).await;
         answer.map(|answer| answer.say)
     };
+
     let response = match ask(PeerRequest::Hello(build_hello(cluster, to.id))).await? {
         // An earlier version of Bramble rejects a hello before it checks the recipient id. Retry with a request that
         // this earlier version supports, so that the id is checked.
@@ -136,6 +143,7 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         }
         response => response,
     };
+
     let hello = match response {
         Some(PeerResponse::Hello(hello)) => hello,
         Some(PeerResponse::Declined(declined))
@@ -145,6 +153,7 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         }
         _ => pb::Hello::default(),
     };
+
     let (id, process) = hello.sender.as_ref().map_or((to.id, None), |row| (row.id, Some(Process::of(row))));
     let now = Instant::now();
     contacts.change(|book| {
@@ -155,6 +164,7 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         );
         book.record_reports(&hello, now);
     });
+
     // The process whose start id is in the membership is the original, regardless of its address.
     let recorded = || cluster.replica.raft.peer(cluster.replica.ids.member);
     if !hello.twin_at.is_empty() && recorded().is_none_or(|own| own.start != cluster.starts.now()) {
@@ -182,6 +192,7 @@ pub(crate) fn answer(cluster: &Cluster, greeting: &Greeting, hello: &pb::Hello) 
     let ids = cluster.replica.ids;
     let now = Instant::now();
     let mut twin_at = None;
+
     if let Some(sender) = hello.sender.as_ref().filter(|_| greeting.cluster == ids.cluster) {
         let mut book = contacts.book();
         book.record_reports(hello, now);
@@ -190,6 +201,7 @@ pub(crate) fn answer(cluster: &Cluster, greeting: &Greeting, hello: &pb::Hello) 
             contacts.wake.notify_one();
         }
     }
+
     if let Err(declined) = check(ids, greeting) {
         return unheard(declined);
     }

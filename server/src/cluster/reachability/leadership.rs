@@ -15,6 +15,7 @@ pub(crate) async fn resign(replica: &Replica, reason: &'static str) {
     if !replica.leads() || replica.failure.tripped() {
         return;
     }
+
     let members = replica.raft.members();
     let active = replica.raft.heard_of(2 * replica.timing.election.as_millis() as u64);
     let candidates = members.peers.keys().filter(|id| members.is_voter(**id) && **id != replica.ids.member);
@@ -70,6 +71,7 @@ async fn transfer(replica: &Replica, target: u64, reason: &'static str) -> Resul
     // and may be stopping permanently, so it completes the membership change first.
     let _ = timeout(time_limit, replica.raft.finish_change()).await;
     replica.raft.hand_over(target, reason).await;
+
     let deadline = Instant::now() + time_limit;
     let mut seen = replica.raft.standing();
     while seen.leader != Some(target) {

@@ -188,6 +188,7 @@ impl AddressBook {
             Some(route) if route.urls == probe.urls && route.process == probe.process => true,
             _ => probe.process.is_some_and(|process| self.has_moved(id, process, now)),
         };
+
         if let Some(contact) = self.contacts.get_mut(&id).filter(|_| is_accepted && is_newest) {
             if contact.round_trips.is_empty() {
                 // Entry points of etcd's container images wait for these words.
@@ -196,9 +197,11 @@ impl AddressBook {
                     "established TCP streaming connection with remote peer"
                 );
             }
+
             if contact.round_trips.len() == ROUND_TRIPS_KEPT {
                 contact.round_trips.pop_front();
             }
+
             contact.round_trips.push_back(probe.round_trip);
             contact.heard_at = Some(now);
             contact.route = Some(probe);
@@ -229,11 +232,13 @@ impl AddressBook {
         if let Some(contact) = self.contacts.get_mut(&sender.id).filter(|_| !is_other_process) {
             contact.stranded_at = Some(hello.stranded_at.clone()).filter(|addresses| !addresses.is_empty());
         }
+
         for row in hello.reach.iter().flat_map(|reach| &reach.reached).chain([sender]) {
             if row.id != self.own_id && !row.peer_urls.is_empty() && row.peer_urls != self.recorded(row.id) {
                 self.insert_hint(&row.peer_urls, now);
             }
         }
+
         for reach in hello.reach.iter().filter(|_| !is_other_process) {
             let at = now.checked_sub(Duration::from_millis(reach.age_ms));
             if let Some((contact, at)) = self.contacts.get_mut(&reach.member).zip(at)
@@ -434,6 +439,7 @@ mod tests {
             let now = started + silent_for;
             book.start_round(started);
             book.update(members("b"), now);
+
             let reached = third_reaches.map(|process| row(2, process, "b")).into_iter().collect();
             let reach = vec![pb::Reach { member: 3, reached, ..pb::Reach::default() }];
             book.record_reports(

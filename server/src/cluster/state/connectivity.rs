@@ -37,6 +37,7 @@ impl Connectivity {
         if is_clique(&all) || all.len() > VOTERS_MAX {
             return all.into_iter().collect();
         }
+
         let subset = |bits: u32| (0..all.len()).filter(|at| bits >> at & 1 == 1).map(|at| all[at]).collect();
         let is_majority = |some: &[u64]| {
             voters.iter().all(|set| 2 * some.iter().filter(|id| set.contains(id)).count() > set.len())
@@ -81,6 +82,7 @@ mod tests {
             ("the followers cannot dial each other", 3, &[(2, 3), (3, 2)], None),
             ("two members, one direction", 2, &[(2, 1)], None),
         ];
+
         for (case, count, blocked, expected) in cases {
             let (connectivity, voters) = without(count, blocked);
             assert_eq!(connectivity.better_leader(&voters, 1), expected, "{case}");

@@ -55,6 +55,7 @@ impl Contacts {
             [Some(replica.raft.members()), replica.view().ok().and_then(|view| rows::committed(&view))];
         let is_elsewhere =
             |members: &Members| members.peers.get(&own).is_some_and(|peer| peer.peer_urls != own_urls);
+
         Contacts {
             is_move_confirmed: AtomicBool::new(false),
             has_moved: AtomicBool::new(memberships.iter().flatten().any(is_elsewhere)),

@@ -87,6 +87,7 @@ impl IncomingImage {
             file.write_at(at, block.slice(0, filled.next_multiple_of(ALIGN)))?;
             file.sync()
         });
+
         written.await.ok_or_else(|| io::Error::other("writing the snapshot file panicked"))??;
         self.written += filled as u64;
         Ok(())

@@ -107,12 +107,14 @@ mod tests {
         assert_eq!(open.redeem(7, &one, second), Some(InvitationUse::Unused));
         assert_eq!(open.redeem(7, &one, second), Some(InvitationUse::Used), "its answer may have been lost");
         assert_eq!(open.redeem(7, &other, second), None, "one machine");
+
         open.release(7, &one);
         assert_eq!(open.redeem(7, &other, second), Some(InvitationUse::Unused));
         assert_eq!(open.redeem(7, &other, 10 * second), None, "too late");
         for secret in 0..=INVITATIONS_MAX as u128 {
             open.add(secret, 1, 10 * second);
         }
+
         assert_eq!(
             (open.redeem(0, &one, second), open.redeem(1, &one, second)),
             (None, Some(InvitationUse::Unused)),

@@ -15,6 +15,7 @@ pub(crate) fn list(cluster: &Cluster, view: &View) -> Result<Vec<Member>, NotNow
     let members =
         members::decode(row).map_err(|what| cluster.replica.failed(&Fatal::Unknown { what: what.into() }))?;
     let mut list = Vec::new();
+
     for (id, peer) in &members.peers {
         // This member's name and client URLs may have changed at its last start, and the membership may not reflect
         // that yet.

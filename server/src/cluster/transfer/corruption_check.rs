@@ -39,6 +39,7 @@ pub(crate) async fn hash_at(cluster: &Arc<Cluster>, revision: i64) -> Option<pb:
         }
         Some(())
     };
+
     tokio::time::timeout(cluster.replica.timing.election * CATCH_UP_ELECTIONS, reached).await.ok()??;
     let view = cluster.replica.view().ok()?;
     let compacted = view.compacted();
@@ -74,11 +75,13 @@ async fn compare(cluster: &Arc<Cluster>) {
         };
         Some((*id, hashed?))
     });
+
     let hashes: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
     let Some(own) = hashes.iter().find(|(id, _)| *id == cluster.replica.ids.member).map(|(_, own)| *own)
     else {
         return;
     };
+
     // Hashes are comparable only at the same compaction revision. Members at a different compaction revision are
     // compared in the next round.
     let comparable: Vec<_> =
@@ -96,10 +99,12 @@ async fn handle_hashes(
     if hashes.windows(2).all(|pair| pair[0].1.hash == pair[1].1.hash) {
         return tracing::debug!(revision, members = hashes.len(), "members have the same history");
     }
+
     let mut voters: BTreeMap<u32, usize> = BTreeMap::new();
     for (_, hashed) in hashes.iter().filter(|(id, _)| is_voter(*id)) {
         *voters.entry(hashed.hash).or_default() += 1;
     }
+
     let all = cluster.replica.raft.members().peers.keys().filter(|id| is_voter(**id)).count();
     let Some((majority_hash, _)) = voters.iter().find(|(_, count)| **count > all / 2) else {
         tracing::error!(
@@ -107,6 +112,7 @@ async fn handle_hashes(
             ?hashes,
             "data corruption detected: history hashes differ and none has a majority; raising the CORRUPT alarm"
         );
+
         let raise = Action::Alarm(AlarmChange::Activate {
             member: cluster.replica.ids.member,
             kind: AlarmKind::Corrupt,
@@ -114,12 +120,14 @@ async fn handle_hashes(
         let _ = cluster.replica.propose_own(raise).await;
         return;
     };
+
     for (id, _) in hashes.iter().filter(|(_, hashed)| hashed.hash != *majority_hash) {
         tracing::error!(
             revision,
             member = format!("{id:x}"),
             "data corruption detected: a member's history hash differs from the majority's"
         );
+
         if *id == cluster.replica.ids.member {
             stop_as_corrupt(cluster, revision)
         } else {

@@ -42,6 +42,7 @@ pub(crate) fn snapshot_source(
         let revision = view.revision();
         let last = view.applied();
         tracing::info!(revision, "sending a snapshot to a member that is too far behind");
+
         let label = label.clone();
         let scans = scans.clone();
         let parts = move || {
@@ -97,6 +98,7 @@ pub(crate) async fn begin(cluster: Arc<Cluster>, mut parts: ImageParts) -> (Answ
         Some(partial) => Ok(partial),
         None => begin_file(&cluster, first.image).await,
     };
+
     match incoming {
         Ok(incoming) => {
             let progress = pb::ImageTaken { vote: None, bytes: incoming.bytes() };
@@ -151,6 +153,7 @@ async fn receive(
         }
         file.add(&part.bytes).await?;
     }
+
     let (position, image) = open_and_verify(cluster, file.stored(pace(cluster)).await?).await?;
     let vote = cluster.replica.raft.install(vote, &position, image).await?;
     IncomingImage::remove(&cluster.environment, &cluster.config.data_dir).await?;

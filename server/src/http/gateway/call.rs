@@ -52,6 +52,7 @@ impl Answers {
             if let Some(message) = take_message(&mut self.buffer) {
                 return Ok(Some(message));
             }
+
             match self.body.frame().await {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.add(data),

@@ -35,6 +35,7 @@ impl Malformed {
         if error.to_string().starts_with("recursion limit exceeded") {
             return Malformed::new("etcdserver: too many operations in txn request");
         }
+
         let at = format!(" at line {} column {}", error.line(), error.column());
         let text = error.to_string();
         let what = text.strip_suffix(&at).unwrap_or(&text);
@@ -106,6 +107,7 @@ mod tests {
         ] {
             assert_eq!(words(json), text);
         }
+
         let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(60), "}]}".repeat(60));
         assert_eq!(words(&deep), "etcdserver: too many operations in txn request");
         let depth = |count| {

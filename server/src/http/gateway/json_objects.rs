@@ -141,6 +141,7 @@ impl JsonObjects {
         if self.seen == 0 {
             self.taken = None;
         }
+
         loop {
             if let Some(value) = self.complete()? {
                 if let Some(taken) = &mut self.taken {
@@ -149,9 +150,11 @@ impl JsonObjects {
                 }
                 return Ok(Some(value));
             }
+
             if self.buffer.len() > self.bytes_max {
                 return Err(End::TooLong { at_least: self.bytes_max + 1 });
             }
+
             match self.piece().await? {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
@@ -169,6 +172,7 @@ impl JsonObjects {
         if !self.buffer.is_empty() {
             self.whole_until.get_or_insert_with(|| Instant::now() + OBJECT_TIME);
         }
+
         let until = self.whole_until.or_else(|| Some(Instant::now() + self.patience?));
         match until {
             None => Ok(self.body.frame().await),
@@ -205,6 +209,7 @@ impl JsonObjects {
                 }
             }
         }
+
         let end = self.scan.find_end(&self.buffer[self.seen..]);
         let Some(end) = end else {
             self.seen = self.buffer.len();
@@ -362,6 +367,7 @@ mod tests {
             });
             Body::from_stream(slowly)
         };
+
         for patience in [None, Some(Duration::from_secs(30))] {
             let begun = Instant::now();
             let mut objects = JsonObjects::new(drop_by_drop(), 1 << 20, patience, BodyMemory::new(64));
@@ -369,6 +375,7 @@ mod tests {
             // The first byte comes after 20 s.
             assert_eq!(begun.elapsed(), Duration::from_secs(20) + OBJECT_TIME);
         }
+
         // Between objects there is no hurry.
         let rare = futures_util::StreamExt::then(tokio_stream::iter(0..3), |_| async {
             tokio::time::sleep(10 * OBJECT_TIME).await;

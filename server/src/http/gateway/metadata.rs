@@ -69,6 +69,7 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
         if name == header::AUTHORIZATION {
             metadata.append(header::AUTHORIZATION, value.clone());
         }
+
         let Some(plain) = name.as_str().strip_prefix(PREFIX) else { continue };
         if RESERVED.contains(&plain) || plain.starts_with("grpc-") {
             continue;
@@ -150,6 +151,7 @@ mod tests {
             ("token", "not so"),
         ]))
         .expect("metadata");
+
         let mut names: Vec<_> = metadata.keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
         assert_eq!(names, ["authorization", "grpcgateway-accept", "hasleader", "token", "x-bin", "y-bin"]);
@@ -184,6 +186,7 @@ mod tests {
         ] {
             assert_eq!(asked(text).expect(text), Some(wanted));
         }
+
         assert_eq!(requested_timeout(&HeaderMap::new()).expect("none"), None);
         for text in ["1", "S", "1x", "-1S", "1.5S", "99999999999999999999S"] {
             let refusal = asked(text).expect_err(text);

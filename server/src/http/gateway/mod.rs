@@ -97,6 +97,7 @@ pub fn routes(rpc: Front, sizes: Sizes, pool: BlockingPool) -> Router {
             route.paths.iter().map(move |path| (*path, Target { route, streams }))
         })
         .collect();
+
     let message_bytes_max = sizes.message_bytes_max;
     let body_bytes_max = message_bytes_max.saturating_mul(JSON_PER_MESSAGE);
     let memory = BodyMemory::new(sizes.bodies_bytes.max(body_bytes_max) / 1024);
@@ -175,6 +176,7 @@ impl Gateway {
         let mut answers = self.call(route, context, stream::iter([Ok(message)])).await?;
         let message = answers.next().await?.ok_or_else(|| Status::internal("empty response"))?;
         answers.next().await?;
+
         // Dropping the response stream releases the message's memory.
         drop(answers);
         let message_bytes = message.len();
@@ -197,6 +199,7 @@ impl Gateway {
             let message = self.message(route, &context, body).await?;
             self.call(route, context, stream::iter([Ok(message)])).await?
         };
+
         let mut lines = Lines { route, answers, deadline, pool: self.pool.clone() };
         // Wait for the first message before sending the HTTP status, because only then is it known whether the RPC
         // failed.
@@ -246,6 +249,7 @@ impl Gateway {
             Some(json) => Some(from_json(route, json, &pool).await?.map_err(refused)?),
             None => None,
         };
+
         let rest = stream::unfold(Some(objects), move |objects| {
             let pool = pool.clone();
             async move {

@@ -53,6 +53,7 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, request: Request) -> Response
         Ok(upgrade) => upgrade,
         Err(refusal) => return refusal.into_response(),
     };
+
     let upgrade = upgrade
         .max_message_size(MESSAGE_BYTES_MAX)
         .max_frame_size(MESSAGE_BYTES_MAX)
@@ -66,6 +67,7 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, request: Request) -> Response
         *request.uri_mut() = parts.uri;
         *request.headers_mut() = headers;
         *request.extensions_mut() = parts.extensions;
+
         let own = permit.clone();
         let answer = async move { PermitBody::new(gateway.answer(request).await.into_body(), own) };
         let lines = pin!(stream::once(answer).flat_map(PermitBody::into_data_stream));

@@ -40,6 +40,7 @@ impl AuthorityFilter {
             (FramePart::Payload(bytes), Some((_, payload))) => payload.extend(bytes),
             (part, _) => part.write(output),
         }
+
         let Some((head, payload)) =
             self.request.take_if(|(head, payload)| payload.len() == head.payload_bytes)
         else {
@@ -66,6 +67,7 @@ fn corrected(flags: u8, payload: &[u8]) -> Option<Vec<u8>> {
     if flags & END_HEADERS == 0 {
         return None;
     }
+
     let padded = flags & PADDED != 0;
     let begin = usize::from(padded) + if flags & PRIORITY != 0 { 5 } else { 0 };
     let padding = if padded { usize::from(*payload.first()?) } else { 0 };
@@ -75,6 +77,7 @@ fn corrected(flags: u8, payload: &[u8]) -> Option<Vec<u8>> {
     if Authority::try_from(field.text.as_slice()).is_ok() {
         return None;
     }
+
     let name: Vec<u8> = field.text.iter().map(|byte| if is_harmless(*byte) { *byte } else { b'-' }).collect();
     let mut corrected = payload[..begin].to_vec();
     corrected.extend(&block[..field.begin]);
@@ -118,10 +121,12 @@ fn find_authority(block: &[u8]) -> Option<Field> {
             // Literal field without indexing.
             _ => 4,
         };
+
         let name = integer(block, &mut at, prefix)?;
         if name == 0 {
             string(block, &mut at)?;
         }
+
         let begin = at;
         let value = string(block, &mut at)?;
         // The first entry of the static table.
@@ -154,6 +159,7 @@ fn integer(block: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
     if value < full {
         return Some(value);
     }
+
     for shift in [0, 7, 14] {
         let byte = usize::from(*block.get(*at)?);
         *at += 1;
@@ -171,6 +177,7 @@ fn put_integer(into: &mut Vec<u8>, prefix: u32, high: u8, mut value: usize) {
         into.push(high | value as u8);
         return;
     }
+
     into.push(high | full as u8);
     value -= full;
     while value >= 0x80 {
@@ -210,6 +217,7 @@ mod tests {
                 None => part.write(&mut output),
             });
         }
+
         let goes_on = filter.is_some();
         if let Some(filter) = filter {
             filter.finish(&mut output);
@@ -234,6 +242,7 @@ mod tests {
             ]
             .concat()
         };
+
         for step in [1, 7, 4096] {
             let expected = (connection(&allowed), true);
             assert_eq!(through(&connection(&forbidden), step), expected, "steps of {step}");

@@ -143,17 +143,20 @@ impl<S> ClientStream<S> {
         if let Some(read) = &mut self.read_while_blocked {
             *read += bytes.len();
         }
+
         let rest = self.protocol.read(bytes);
         let corrects = self.authority.is_some();
         if corrects {
             self.corrected.extend(&bytes[..bytes.len() - rest.len()]);
         }
+
         if self.protocol != Protocol::Http2 {
             if self.protocol == Protocol::Other && self.authority.take().is_some() {
                 self.corrected.extend(rest);
             }
             return;
         }
+
         let now = Instant::now();
         self.incoming.read(rest, |part| {
             if let FramePart::Head(head) = part {
@@ -162,6 +165,7 @@ impl<S> ClientStream<S> {
                     self.last_stream = self.last_stream.max(head.stream);
                 }
             }
+
             match self.authority.as_mut().map(|filter| filter.take(part, &mut self.corrected)) {
                 Some(true) => {}
                 Some(false) => self.authority = None,
@@ -169,10 +173,12 @@ impl<S> ClientStream<S> {
                 None => {}
             }
         });
+
         if corrects && self.authority.is_none() {
             // h2 reads the rest of this frame header from the socket.
             self.corrected.extend(self.incoming.partial_head());
         }
+
         if matches!(self.end, End::Open)
             && let Some(why) = self.guard.violation(now, &self.share)
         {
@@ -193,6 +199,7 @@ impl<S> ClientStream<S> {
         if self.protocol != Protocol::Http2 {
             return;
         }
+
         for piece in pieces {
             let piece = &piece[..bytes.min(piece.len())];
             bytes -= piece.len();
@@ -259,12 +266,14 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
         if self.read_while_blocked.is_some_and(|read| read >= READ_WHILE_BLOCKED_MAX) {
             return self.wait_for_write(context);
         }
+
         ready!(self.guard.poll_turn(context));
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
         if polled.is_pending() {
             self.guard.paused();
         }
+
         let Some(first_bytes) = &mut self.first_bytes else { return polled };
         first_bytes.received += buffer.filled().len() - before;
         if first_bytes.received >= PREFACE.len() {
@@ -322,9 +331,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
             }
             ready!(this.poll_goaway(context))?;
         }
+
         if matches!(this.end, End::Linger(_)) {
             return this.poll_linger(context);
         }
+
         loop {
             let ready = &this.corrected[this.given..];
             if !ready.is_empty() {
@@ -333,6 +344,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
                 this.given += bytes;
                 return Poll::Ready(Ok(()));
             }
+
             this.corrected = Vec::new();
             this.given = 0;
             if this.authority.is_none() {
@@ -360,6 +372,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
             // The client ignores all data after a GOAWAY that closes the connection.
             End::Linger(_) => return Poll::Ready(Ok(bytes.len())),
         };
+
         let written = Pin::new(&mut this.stream).poll_write(context, bytes);
         if let Poll::Ready(Ok(written)) = written {
             this.sent(std::iter::once(bytes), written);
@@ -377,6 +390,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
             let first = slices.iter().find(|slice| !slice.is_empty());
             return Pin::new(this).poll_write(context, first.map_or(&[], |slice| slice));
         }
+
         this.first_bytes = None;
         let written = Pin::new(&mut this.stream).poll_write_vectored(context, slices);
         if let Poll::Ready(Ok(written)) = written {

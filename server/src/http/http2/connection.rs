@@ -120,6 +120,7 @@ where
                     respond,
                 )));
             }
+
             if abandoned == ABANDONED_MAX {
                 handler.share().refuse(Exceeded::Resets, ABANDONED_MAX);
                 connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
@@ -158,6 +159,7 @@ impl Keepalive {
         if has_read && std::mem::take(&mut self.awaits_response) {
             self.timer.as_mut().reset(Instant::now() + self.settings.ping_interval);
         }
+
         while self.timer.as_mut().poll(context).is_ready() {
             if std::mem::replace(&mut self.awaits_response, true) {
                 return true;

@@ -88,10 +88,12 @@ impl FrameReader {
                 seen(FramePart::Payload(payload));
                 continue;
             }
+
             let (head, rest) = piece.split_at((HEAD_BYTES - self.head_len).min(piece.len()));
             self.head[self.head_len..self.head_len + head.len()].copy_from_slice(head);
             self.head_len += head.len();
             piece = rest;
+
             if self.head_len == HEAD_BYTES {
                 let head = Head::parse(self.head);
                 self.head_len = 0;
@@ -144,6 +146,7 @@ mod tests {
         let mut bytes = frames.map(|(kind, stream, payload)| frame(kind, stream, payload)).concat();
         // The highest bit of a stream's number means nothing.
         bytes[5] |= 0x80;
+
         let heads =
             frames.map(|(kind, stream, payload_bytes)| Head { payload_bytes, kind, flags: 1, stream });
         for piece in 1..=bytes.len() {

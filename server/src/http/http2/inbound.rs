@@ -105,6 +105,7 @@ impl<'a> Inbound<'a> {
                     data.bytes.extend_from_slice(&chunk);
                 }
             }
+
             // The task itself is about to poll its work.
             if let Some(reader) = data.reader.take().filter(|reader| !reader.will_wake(context.waker())) {
                 reader.wake();

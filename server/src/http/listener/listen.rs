@@ -124,12 +124,14 @@ impl Listeners {
             (Role::Metrics, &config.listen_metrics),
         ];
         let mut bound = Vec::new();
+
         for (role, (url, tls_optional)) in
             roles.into_iter().flat_map(|(role, urls)| merged(urls).map(move |url| (role, url)))
         {
             if url.tls && config.client_tls.is_none() {
                 return Err(ListenError::NoCertificate { url: url.to_string() });
             }
+
             let sockets = socket::open(url, config.reuse_port, absent)
                 .map_err(|source| ListenError::Bind { url: url.to_string(), source })?;
             bound.extend(sockets.into_iter().map(|socket| Bound {
@@ -139,6 +141,7 @@ impl Listeners {
                 role,
             }));
         }
+
         let limits = Http2Settings {
             streams_max: config
                 .streams_max
@@ -148,6 +151,7 @@ impl Listeners {
             client_ping_interval_min: config.keepalive_min,
             stream_window: Memory::within(config.profile, config.memory_max_bytes).stream_window(),
         };
+
         let http_apart = !config.listen_client_http.is_empty();
         Ok(Listeners {
             bound,
@@ -213,6 +217,7 @@ impl Listeners {
         let limits = ConnectionLimits::new(budget, None);
         let http = unavailable::routes(reason);
         let mut listeners = Vec::new();
+
         // A TLS listener that has not yet received its certificate from the cluster cannot respond.
         for bound in self.bound.iter().filter(|bound| !bound.tls || self.identity.is_some()) {
             let context = ConnectionContext {
@@ -224,6 +229,7 @@ impl Listeners {
             };
             listeners.push(Listener { socket: bound.socket.share()?, context });
         }
+
         let stop = CancellationToken::new();
         let workers = Workers::start(&mut WorkerThreads::default())?;
         workers.acceptor().spawn(serve::run(listeners, self.limits, workers, stop.clone()));
@@ -249,6 +255,7 @@ impl Listeners {
         if self.identity.is_none() && self.bound.iter().any(|bound| bound.tls) {
             return Err(io::Error::other("a TLS listener has no certificate"));
         }
+
         let workers = if self.bound.is_empty() { Workers::none() } else { Workers::start(threads)? };
         let limits = |budget: Arc<Budget>, descriptors| {
             let advice = if budget.limit(Kind::Connections).all < descriptors {
@@ -258,6 +265,7 @@ impl Listeners {
             };
             ConnectionLimits::new(budget, Some(advice))
         };
+
         let clients = limits(apps.budget, self.descriptors.clients);
         // Probes have their own budget, so clients cannot starve them.
         let own_budget = |most| Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, most));
@@ -265,6 +273,7 @@ impl Listeners {
         let overflow = ConnectionLimits::new(own_budget(descriptors::PROBES), None);
         let mut listeners = Vec::new();
         let access = Arc::new(apps.access);
+
         for bound in self.bound {
             let (rpc, http) = match bound.role {
                 Role::Client if self.http_apart => (Some(apps.rpc.clone()), serve::not_found()),
@@ -314,6 +323,7 @@ pub(crate) fn check(config: &Config) -> Vec<ListenError> {
             None => Ok(()),
         },
     };
+
     let failed = |url: &ListenUrl| {
         let source = has(url).err()?;
         Some(ListenError::Bind { url: url.to_string(), source })

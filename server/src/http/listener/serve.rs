@@ -127,6 +127,7 @@ pub(super) async fn run(
     for Listener { socket, context } in listeners {
         loops.spawn(accept(server.clone(), workers.clone(), socket, context));
     }
+
     loops.close();
     loops.wait().await;
     server.connections.close();
@@ -140,6 +141,7 @@ async fn accept(server: Arc<Server>, workers: Arc<Workers>, socket: Socket, cont
         Socket::Unix(listener, file) => (None, UnixListener::from_std(listener).ok(), Some(file)),
     };
     let mut warned: Option<Instant> = None;
+
     loop {
         let accepted = tokio::select! {
             () = server.stop.cancelled() => return,
@@ -276,6 +278,7 @@ where
         // Offering only HTTP/1.1 makes a gRPC client fail before the expensive part of the handshake.
         Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];
     }
+
     let handshake =
         tokio::time::timeout(FIRST_BYTES, TlsAcceptor::from(config).accept(stream).into_fallible());
     let stream = tokio::select! {
@@ -294,6 +297,7 @@ where
             Err(_) => return counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?} for TLS")),
         },
     };
+
     let peer = identity.peer_name(stream.get_ref().1);
     let session = identity.session(stream.get_ref().1, remote);
     let revoked = session.as_ref().map(|session| session.closed.clone()).unwrap_or_default();
@@ -351,6 +355,7 @@ async fn serve_http<S>(
             None => {}
         }
     });
+
     let grace_period = async {
         server.stop.cancelled().await;
         tokio::time::sleep(GRACE).await;
@@ -411,6 +416,7 @@ where
             Ok::<_, std::convert::Infallible>(response)
         }
     });
+
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(PROBE_HEADER).keep_alive(false);
     let _ = tokio::time::timeout(PROBE, builder.serve_connection(TokioIo::new(stream), service)).await;

@@ -83,10 +83,12 @@ pub(super) fn open_tcp(addr: SocketAddr, reuse_port: bool, absent: &[IpAddr]) ->
         // Linux applies this option to IPv6 sockets, too.
         sockopt::set_ip_freebind(&socket, true)?;
     }
+
     if addr.is_ipv6() {
         // IPv4 clients use a separate listener, so their addresses are not reported as IPv4-mapped.
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
+
     // TCP keepalive detects a dead client after a minute instead of the default two hours.
     sockopt::set_socket_keepalive(&socket, true)?;
     sockopt::set_tcp_keepidle(&socket, std::time::Duration::from_secs(30))?;
@@ -109,6 +111,7 @@ fn open_unix(path: &Path) -> io::Result<Socket> {
         }
         std::fs::remove_file(path)?;
     }
+
     let listener = UnixListener::bind(path)?;
     listener.set_nonblocking(true)?;
     Ok(Socket::Unix(listener, SocketFile(Some(path.to_owned()))))

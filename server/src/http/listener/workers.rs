@@ -149,6 +149,7 @@ mod tests {
         let tracker = TaskTracker::new();
         let stay = CancellationToken::new();
         let (told, threads) = mpsc::channel();
+
         for _ in 0..2 * workers.workers.len() {
             let told = told.clone();
             let stay = stay.clone();
@@ -157,6 +158,7 @@ mod tests {
                 stay.cancelled().await;
             });
         }
+
         let mut on: Vec<_> =
             threads.iter().take(2 * workers.workers.len()).map(|id| format!("{id:?}")).collect();
         on.sort();

@@ -73,6 +73,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
                 Poll::Pending => break Poll::Pending,
             }
         };
+
         self.gathered.drain(..sent);
         if self.gathered.is_empty() {
             // An idle connection keeps no buffer.
@@ -97,6 +98,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
             slices.iter().for_each(|slice| self.gathered.extend_from_slice(slice));
             return Poll::Ready(Ok(bytes));
         }
+
         while !self.gathered.is_empty() {
             let together = [&[IoSlice::new(&self.gathered)], slices].concat();
             let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, &together))?;
@@ -180,6 +182,7 @@ mod tests {
             assert_eq!(arrived(&mut client), 3000 + GATHERED_MAX, "more than is gathered");
             stream.write_all(b"the end").await
         };
+
         coalescer.run(pin!(connection)).await.expect("written");
         assert_eq!(arrived(&mut client), 7);
         stream.write_all(b"taken over").await.expect("written");
@@ -199,6 +202,7 @@ mod tests {
             }
             stream.shutdown().await
         };
+
         let mut received = Vec::new();
         let sent = pin!(sent);
         let (sent, read) = tokio::join!(coalescer.run(sent), client.read_to_end(&mut received));

@@ -41,6 +41,7 @@ async fn vars(client: &Client) -> Response {
         ("memstats", memstats(&status)),
         ("raft.status", raft_status(client).await),
     ];
+
     let lines = vars.map(|(name, value)| format!("{}: {value}", json!(name)));
     let mut response = Response::new(format!("{{\n{}\n}}\n", lines.join(",\n")).into());
     let json = HeaderValue::from_static("application/json; charset=utf-8");
@@ -56,6 +57,7 @@ fn memstats(status: &str) -> Value {
         kib.unwrap_or(0) * 1024
     };
     let heap = bytes("RssAnon");
+
     json!({
         "Alloc": heap,
         "HeapAlloc": heap,
@@ -79,6 +81,7 @@ async fn raft_status(client: &Client) -> Value {
         (false, 0) => "StateCandidate",
         (false, _) => "StateFollower",
     };
+
     let commit = status.committed_index;
     // A leader reports only its own progress.
     let progress = if leads {
@@ -86,6 +89,7 @@ async fn raft_status(client: &Client) -> Value {
     } else {
         json!({})
     };
+
     json!({
         "id": hex(id),
         "term": answer.header.raft_term,

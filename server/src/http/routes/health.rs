@@ -37,6 +37,7 @@ pub fn probes(client: Client) -> Router {
             router = router.route(&path, answering(&client, probe, std::slice::from_ref(check)));
         }
     }
+
     let health = any(move |method: Method, uri: Uri| {
         let client = client.clone();
         async move {
@@ -166,6 +167,7 @@ async fn run(client: &Client, probe: Probe, checks: &[Check], query: &Query) -> 
             }
         }
     }
+
     let unknown: Vec<_> = query
         .exclude
         .iter()
@@ -210,6 +212,7 @@ async fn find_problem(client: &Client, query: &Query) -> Option<String> {
     if !query.serializable && status.leader == 0 {
         return Some("RAFT NO LEADER".to_owned());
     }
+
     let consistency = if query.serializable { Consistency::Serializable } else { Consistency::Linearizable };
     let refused = || {
         (!query.serializable && client.is_joining())

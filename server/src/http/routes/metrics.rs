@@ -54,6 +54,7 @@ impl Scraper {
             self.counts.refused.fetch_add(1, Ordering::Relaxed);
             return text(StatusCode::SERVICE_UNAVAILABLE, "too many scrapes are waiting, try again\n");
         }
+
         let Ok(_turn) = self.turn.acquire().await else {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping\n");
         };

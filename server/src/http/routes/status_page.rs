@@ -36,6 +36,7 @@ pub(crate) fn routes(overview: &Arc<Overview>, gate: Option<&Client>) -> Router 
         let gate = gate.clone().filter(|_| request.extensions().get() != Some(&CertificateRole::Metrics));
         let refusal = get_only(request.method());
         let caller = caller(&request);
+
         async move {
             match refusal {
                 Some(refusal) => refusal,
@@ -96,6 +97,7 @@ fn policy(page: &str) -> String {
             page.split_once(&begin).and_then(|(_, rest)| rest.split_once(&end)).map_or("", |(it, _)| it);
         STANDARD.encode(ring::digest::digest(&ring::digest::SHA256, inside.as_bytes()))
     };
+
     format!(
         "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; img-src data:; connect-src 'self'; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'",

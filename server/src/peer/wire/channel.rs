@@ -61,6 +61,7 @@ impl PeerChannel {
             }
             return PeerChannel::start(socket, std::future::pending(), end, settings).await;
         }
+
         let checked = settings.tls.clone().map(|tls| (tls.until_rotated(), tls));
         let config = match &settings.tls {
             Some(tls) => tls.client(end.pin)?,
@@ -105,6 +106,7 @@ impl PeerChannel {
             .await
             .map_err(|error| status.closed().map_or_else(|| bramble_tls::explain(&error), str::to_owned))
             .map_err(DialError::Transport)?;
+
         let socket = status.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -112,6 +114,7 @@ impl PeerChannel {
                 reason = revoked => socket.close(&reason.to_string()),
             }
         });
+
         let client = PeerClient::with_origin(Http2Sender(sender), uri.clone())
             .max_decoding_message_size(settings.message_bytes_max)
             .max_encoding_message_size(usize::MAX);

@@ -108,12 +108,14 @@ impl Destinations {
         if table.destinations.len() >= DESTINATIONS_MAX {
             return Err(DialError::TooManyDestinations(DESTINATIONS_MAX));
         }
+
         if !std::mem::replace(&mut table.sweeper_started, true) {
             self.settings.spawn(self.clone().sweep());
         }
         if let Some(tls) = &self.settings.tls {
             tls.warn_if_unchecked(&to.urls);
         }
+
         let dialer = Dialer::new(to, &self.names, self.settings.clone());
         let new = Arc::new(PeerDestination { dialer, slots: Mutex::default() });
         table.destinations.insert(key, new.clone());
@@ -186,6 +188,7 @@ impl PeerDestination {
             }
             (slot.attempt.clone().unwrap_or_else(|| self.start_attempt(kind, slot)), slot.failure.clone())
         };
+
         let mut result = attempt.result.subscribe();
         let _ = timeout(within, result.wait_for(Option::is_some)).await;
         let result = result.borrow().clone();
@@ -211,6 +214,7 @@ impl PeerDestination {
             progress: DialProgress::default(),
             result: Default::default(),
         });
+
         slot.attempt = Some(attempt.clone());
         slot.dialled = Some(starts_at);
         self.dialer.settings.spawn(self.clone().run(kind, attempt.clone()));

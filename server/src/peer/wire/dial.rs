@@ -114,6 +114,7 @@ impl ParsedUrl {
                 .map_err(|_| DialError::InvalidUrl)?;
             return Ok(ParsedUrl { uri, host: UrlHost::Unix(path.into()) });
         }
+
         let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some() && !host(uri).is_empty());
         let uri = uri.ok_or(DialError::InvalidUrl)?;
         let port = uri.port_u16().unwrap_or(if is_tls(&uri) { 443 } else { 80 });
@@ -155,12 +156,14 @@ impl Dialer {
                     result = any_result => return result,
                     () = sleep(ROUND_EVERY) => {}
                 }
+
                 if rounds.len() >= LATER_ROUNDS_MAX {
                     rounds.pop_front();
                 }
                 rounds.push_back(async { self.round(&DialProgress::default()).await }.boxed());
             }
         };
+
         let channel = tokio::select! {
             result = self.round(progress) => result?,
             result = later_rounds => result?,
@@ -174,6 +177,7 @@ impl Dialer {
         let mut opening = FuturesUnordered::new();
         let mut queue = Vec::new();
         let mut tried = Vec::new();
+
         for (url, (_, parsed)) in self.urls.iter().enumerate() {
             match parsed.as_ref().map(|parsed| &parsed.host) {
                 Err(error) => progress.fail(url, None, error.clone()),
@@ -193,6 +197,7 @@ impl Dialer {
                 }
             }
         }
+
         let mut next_start = Instant::now();
         loop {
             let now = Instant::now();
@@ -207,6 +212,7 @@ impl Dialer {
                 next_start = now + STAGGER;
                 continue;
             }
+
             tokio::select! {
                 Some((url, remote, opened)) = opening.next() => match opened {
                     Ok(channel) => return Ok(channel),
@@ -258,6 +264,7 @@ impl Dialer {
                 (_, None) => Err(std::io::ErrorKind::AddrNotAvailable.into()),
             }
         };
+
         let socket = timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| DialError::TimedOut("connect"))?;
         let socket = socket.map_err(|error| DialError::Transport(socket::explain(&error)))?;
         let handshake = if is_tls(uri) { "TLS handshake" } else { "HTTP/2 handshake" };
@@ -276,6 +283,7 @@ impl Dialer {
                 }
                 _ => url.clone(),
             };
+
             match stage {
                 DialStage::Running(step, since) if since.elapsed() >= SLOW_AFTER => {
                     format!("{target}: {step} is taking longer than {SLOW_AFTER:?}")
@@ -284,6 +292,7 @@ impl Dialer {
                 DialStage::Failed(error) => format!("{target}: {error}"),
             }
         };
+
         let cause = |stage: &DialStage| match stage {
             DialStage::Failed(error) => error.cause(),
             DialStage::Running(..) => LinkCause::Other,

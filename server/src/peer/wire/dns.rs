@@ -88,6 +88,7 @@ impl HostName {
             }
             false
         });
+
         let Ok(Ok(lookups)) = timeout(LOOKUP_TIMEOUT, lookups.wait_for(|lookups| !lookups.is_running)).await
         else {
             return Err(LookupError::TimedOut(self.host.clone()));

@@ -39,6 +39,7 @@ impl IncomingConnections {
                 open.iter().map(|one| (one.is_member.load(Ordering::Relaxed), one.remote)).collect();
             open.remove(choose_eviction(&kinds)).evicted.cancel();
         }
+
         let (is_member, evicted) = Default::default();
         let new = Arc::new(IncomingConnection { remote, is_member, evicted });
         *all = open.iter().chain([&new]).map(Arc::downgrade).collect();

@@ -111,6 +111,7 @@ impl PeerListener {
         if let (Some(tls), false, Some(url)) = (&self.settings.tls, self.is_tls, listener.plain_url()) {
             tls.warn_if_unchecked(&[url]);
         }
+
         loop {
             match listener.accept().await {
                 Ok((socket, remote)) => {
@@ -122,6 +123,7 @@ impl PeerListener {
                             debug!(?remote, %error, "peer connection closed");
                         }
                     }));
+
                     // Lets an evicted connection release its file descriptor, and lets Raft run during a connection
                     // flood.
                     tokio::task::yield_now().await;
@@ -157,6 +159,7 @@ impl PeerListener {
                 return Err(error.into());
             }
         };
+
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let caller =
             tls.caller(certificate.as_ref()).inspect_err(|reason| tls.log_refusal(remote, reason))?;
@@ -189,6 +192,7 @@ impl PeerListener {
             Some(response) => Either::Left(std::future::ready(Ok(response))),
             None => Either::Right(service.call(request)),
         });
+
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http1()
@@ -196,6 +200,7 @@ impl PeerListener {
             .header_read_timeout(HANDSHAKE_TIMEOUT)
             .max_buf_size(PROBE_BYTES_MAX)
             .keep_alive(false);
+
         builder
             .http2()
             .timer(TokioTimer::new())
@@ -254,6 +259,7 @@ impl Peer for PeerService {
             question.ask,
             Some(PeerRequest::Join(_) | PeerRequest::Directory(_) | PeerRequest::Identify(_))
         );
+
         match self.caller {
             PeerCaller::Member if self.would_leak_keys(&question) => {
                 return Ok(Response::new(decline(Reason::NotNow, MissedRotation.to_string())));

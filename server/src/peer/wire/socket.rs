@@ -127,6 +127,7 @@ impl<S: AsRawFd> WatchedSocket<S> {
             if let Some(active) = tcp.idle.and_then(|idle| now.checked_sub(idle)) {
                 self.last_activity = self.last_activity.max(active);
             }
+
             let limit = ping + silence + tcp.round_trip.min(ROUND_TRIP_MAX);
             if now >= self.last_activity + limit {
                 return self.status.close(&format!("connection timed out: nothing received for {limit:.1?}"));
@@ -163,6 +164,7 @@ impl TcpActivity {
             );
             info
         };
+
         // Use the kernel's receive time, because a TLS record that arrives slowly cannot be read until it is complete.
         let data = (info.tcpi_bytes_received > 0).then_some(info.tcpi_last_data_recv);
         let has_backlog = info.tcpi_notsent_bytes > 0 && info.tcpi_unacked > 0;
@@ -192,6 +194,7 @@ impl<S: AsyncRead + AsRawFd + Unpin> AsyncRead for WatchedSocket<S> {
             this.guarded(context, |stream, context| Pin::new(stream).poll_read(context, buffer))
         )?;
         this.last_activity = Instant::now();
+
         match &buffer.filled()[before..] {
             [] if buffer.remaining() > 0 => this.status.close(CLOSED),
             _ if this.has_read => {}

@@ -56,6 +56,7 @@ fn run_for_a_day(disk: &SimDisk, note_of: fn(Occasion) -> Option<Bytes>) -> (Vec
     let shared =
         SharedLog::new(&log, &recovered, Tail::new(1 << 20), clock.clone(), Failure::new(dir), meter);
     assert!(clock.log.set(shared.clone()).is_ok() && clock.disk.set(disk.clone()).is_ok());
+
     shared.submit(LogOp::Vote(Vote::default(), oneshot::channel().0), |_| {});
     let occasions = Arc::new(Mutex::new(Vec::new()));
     let asked = occasions.clone();
@@ -63,6 +64,7 @@ fn run_for_a_day(disk: &SimDisk, note_of: fn(Occasion) -> Option<Bytes>) -> (Vec
         asked.lock().push(occasion);
         note_of(occasion)
     });
+
     run(log, &shared, clock.clone(), notes);
     let quiet = clock.quiet.lock().take().expect("the day was long enough");
     let occasions = occasions.lock().clone();

@@ -72,6 +72,7 @@ impl WitnessClient {
         if generation == saved {
             return;
         }
+
         let disk = self.environment.disk.clone();
         let dir = self.data_dir.clone();
         let write = move || note::write(&*disk, &dir, note::WITNESS, &format!("{id:016x} {generation}\n"));
@@ -109,6 +110,7 @@ impl WitnessClient {
             Request { id, secret: Secret(witness.secret), seen: self.known(id).generation(), action };
         let response = self.net.ask_witness(witness, request, within).await;
         let mut known = self.known(id);
+
         match &response {
             // Responses may arrive out of order.
             Ok(reply) if known.record.is_some_and(|known| known.generation > reply.record.generation) => {}

@@ -73,6 +73,7 @@ impl Followers {
                 |id: &&u64| **id == leader || Some(**id) != stopping && self.all.get(id).is_some_and(counts);
             voters.iter().all(|set| 2 * set.iter().filter(counts).count() > set.len())
         };
+
         if !is_quorum(&is_present) {
             PromiseNeed::Take
         } else if is_quorum(&has_caught_up) {
@@ -100,6 +101,7 @@ mod tests {
                 followers.observe(2, FollowerSample { has_answered, matched }, length, step, step * 3)
             });
         }
+
         followers.need(
             1,
             &voters.iter().map(|set| set.iter().copied().collect()).collect::<Vec<_>>(),
@@ -122,9 +124,11 @@ mod tests {
             ("catching up", &[well, gone, (1, true, 50, 90)], Unchanged),
             ("caught up", &[well, gone, (1, true, 50, 90), (1, true, 90, 91)], Release),
         ];
+
         for (case, samples, expected) in cases {
             assert_eq!(need(samples, &[&[1, 2, 9]], None), expected, "{case}");
         }
+
         assert_eq!(need(&[well], &[&[1, 2, 9]], Some(2)), Take, "it is about to stop");
         assert_eq!(need(&[gone], &[&[1, 2, 9], &[1]], None), Take, "it is being removed");
         assert_eq!(need(&[gone], &[&[1]], None), Release, "it has been removed");

@@ -70,6 +70,7 @@ impl Keeper {
             }
             server.changed().await.ok()?;
         };
+
         let mut witness = None;
         loop {
             let kept = async {
@@ -83,6 +84,7 @@ impl Keeper {
                 next = current(witness.as_ref()) => next,
                 next = kept => next,
             };
+
             self.state.stand_in.turn_off();
             let Some(next) = next else { return };
             witness = next;
@@ -121,6 +123,7 @@ impl Keeper {
             if tenure.take_if(|tenure| Some(tenure.term) != leads_in).is_some() {
                 self.state.stand_in.turn_off();
             }
+
             let Some(term) = leads_in else {
                 if server.changed().await.is_err() {
                     return;
@@ -149,17 +152,20 @@ impl Keeper {
             .as_ref()
             .zip(now.heartbeat.as_ref())
             .filter(|_| now.current_term == tenure.term)?;
+
         // A pause of this process says nothing about the followers.
         let step =
             std::mem::replace(&mut tenure.observed_at, Instant::now()).elapsed().min(self.heartbeat * 2);
         let grace = self.heartbeat * 2 + self.elections.round_trip() * 2;
         let length = now.last_log_index.map_or(0, |index| index + 1);
+
         for (id, matching) in replication.iter().filter(|(id, _)| ![now.id, witness.id].contains(id)) {
             let sent_at = heartbeats.get(id).copied().flatten().map(|at| at.into_inner());
             let has_answered = sent_at.is_some_and(|at| tenure.answered.insert(*id, at) != Some(at));
             let sample = FollowerSample { has_answered, matched: matching.map_or(0, |id| id.index + 1) };
             tenure.followers.observe(*id, sample, length, step, grace);
         }
+
         let stopping =
             self.state.stopping.lock().filter(|(_, at)| at.elapsed() < self.election * STOPPING_ELECTIONS);
         let voters = now.membership_config.membership().get_joint_config();
@@ -199,7 +205,8 @@ impl Keeper {
         if !self.send(witness, WitnessAction::Read).await {
             return false;
         }
-        tenure.counter = tenure.counter + 1;
+
+        tenure.counter += 1;
         tenure.may_be_out = true;
         let Tenure { term, counter, .. } = *tenure;
         let floor = self.state.stand_in.flushed();
@@ -207,6 +214,7 @@ impl Keeper {
         let granted = self
             .send(witness, WitnessAction::Promise { term, leader: view.leader, counter, floor, now_s })
             .await;
+
         if granted {
             self.state.stand_in.turn_on(witness.id, term);
             tracing::warn!(term, "continuing without the other member: new writes have only one copy");
@@ -224,6 +232,7 @@ impl Keeper {
                 "returning the witness's promise, which writes no longer need"
             );
         }
+
         tenure.counter += 1;
         let term = tenure.term;
         let counter = tenure.counter;

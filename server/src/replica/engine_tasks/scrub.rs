@@ -75,10 +75,12 @@ impl Scrubber {
         if self.interval.is_zero() || now < self.next_at {
             return Ok(());
         }
+
         let stepped = match self.pass.as_mut() {
             None => self.begin(flusher, log).map(Some),
             Some(pass) => pass.step(),
         };
+
         match stepped.map_err(as_damage) {
             Ok(Some(bytes)) => {
                 self.meter.read(bytes);
@@ -129,10 +131,12 @@ impl Pass {
                 None => self.tables = None,
             }
         }
+
         // The log thread itself reports the cause of the failure and stops the node.
         if self.log.has_failed() {
             return Err(Fatal::Engine("the log has failed".into()));
         }
+
         // This skips entries that were purged meanwhile.
         let entries = self.log.read(self.entries.clone(), STEP_BYTES as u64)?;
         let Some(last) = entries.last() else { return Ok(None) };

@@ -140,9 +140,11 @@ fn an_operation_with_nothing_set_is_refused_in_its_turn() {
     assert_eq!(refused(txn(success(vec![nothing()]), 128)), not_set);
     assert_eq!(refused(txn(success(vec![pb_put(""), nothing()]), 128)), no_key);
     assert_eq!(refused(txn(success(vec![nothing(), pb_put("")]), 128)), not_set);
+
     let in_failure =
         pb::TxnRequest { success: vec![pb_put("k")], failure: vec![nothing()], ..Default::default() };
     assert_eq!(refused(txn(in_failure, 128)), not_set);
+
     // The compares come before the operations, the count before everything.
     let keyless = pb::TxnRequest { compare: vec![pb::Compare::default()], ..success(vec![nothing()]) };
     assert_eq!(refused(txn(keyless.clone(), 128)), no_key);
@@ -185,6 +187,7 @@ fn a_compare_without_its_field_compares_with_zero() {
         Some(TargetUnion::Value("7".into())),
         Some(TargetUnion::Lease(7)),
     ];
+
     let wanted = |target, field: usize, seven: bool| match (target, seven) {
         (PbTarget::Version, _) => CompareTarget::Version(if field == 1 { 7 } else { 0 }),
         (PbTarget::Create, _) => CompareTarget::Create(if field == 2 { 7 } else { 0 }),
@@ -193,6 +196,7 @@ fn a_compare_without_its_field_compares_with_zero() {
         (PbTarget::Value, false) => CompareTarget::Value(Bytes::new()),
         (PbTarget::Lease, _) => CompareTarget::Lease(LeaseId(if field == 5 { 7 } else { 0 })),
     };
+
     for target in [PbTarget::Version, PbTarget::Create, PbTarget::Mod, PbTarget::Value, PbTarget::Lease] {
         for (field, given) in given.iter().enumerate() {
             let compare = compare_target(target, given.clone());
@@ -230,6 +234,7 @@ fn a_range_keeps_every_option() {
         min_create_revision: 3,
         max_create_revision: 4,
     };
+
     let meant = RangeRequest {
         range: KeyRange { start: "a".into(), end: bramble_store::types::RangeEnd::Before("b".into()) },
         limit: -3,
@@ -239,6 +244,7 @@ fn a_range_keeps_every_option() {
         detail: Detail::KeysOnly,
         filter: RevisionFilter { min_mod: 1, max_mod: 2, min_create: 3, max_create: 4 },
     };
+
     assert_eq!(range(request.clone()).expect("a good range"), meant);
     let counted = range(pb::RangeRequest { count_only: true, ..request }).expect("a good range");
     assert_eq!(counted.detail, Detail::CountOnly, "wins over keys_only");
@@ -296,6 +302,7 @@ fn a_transactions_answer_in_bytes() {
             OpReply::Txn(inside),
         ],
     };
+
     let expected = format!(
         "0a09 0801 1002 18ad02 2003  1001
          1a07 0a05 0a03 18ac02

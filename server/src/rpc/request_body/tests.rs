@@ -90,6 +90,7 @@ fn what_cannot_be_decompressed_is_refused_in_grpcs_words() {
     let mut flipped = packed(&[7; MAX]);
     torn.truncate(torn.len() - 6);
     *flipped.last_mut().expect("not empty") ^= 1;
+
     let cases: [(u8, &[u8], bool, i32, &str); 8] = [
         (1, &bomb, true, 8, "grpc: received message after decompression larger than max 100"),
         (1, b"", true, 13, "grpc: failed to decompress the message: EOF"),
@@ -100,6 +101,7 @@ fn what_cannot_be_decompressed_is_refused_in_grpcs_words() {
         (2, b"x", true, 13, "grpc: received unexpected payload format 2"),
         (255, b"x", false, 13, "grpc: received unexpected payload format 255"),
     ];
+
     for (flag, content, gzip, code, text) in cases {
         let wire = message(flag, content);
         for piece in [1, wire.len()] {
@@ -122,6 +124,7 @@ fn messages_take_memory_until_the_next_one_and_no_more_than_there_is() {
         let permit = Some(permit.clone());
         Messages::new(Terms { message_bytes_max: 2 * most, is_gzip: false, is_stream, permit, meter: None })
     };
+
     let begin = |message_bytes| Bytes::copy_from_slice(&Prefix::plain(message_bytes).bytes());
     let mut stream = messages(true);
     for content in [vec![1; 1000], vec![2; 10]] {
@@ -131,6 +134,7 @@ fn messages_take_memory_until_the_next_one_and_no_more_than_there_is() {
         }
         assert_eq!(permit.taken(Kind::RequestBytes), 0, "it has been dealt with");
     }
+
     let refusal = stream.next(&mut begin(most + 1)).expect_err("not so much");
     assert_eq!((i32::from(refusal.code()), refusal.message()), (8, "etcdserver: too many requests"));
     assert_eq!(budget.usage(Kind::RequestBytes).refused, 1);
@@ -176,6 +180,7 @@ async fn a_message_has_to_arrive_in_time() {
         assert_eq!((i32::from(refusal.code()), refusal.message()), (14, "etcdserver: request timed out"));
         assert_eq!(begun.elapsed().as_secs(), MESSAGE_TIMEOUT.as_secs());
     }
+
     // Between messages a stream may be silent.
     for pieces in [vec![], vec![whole]] {
         let mut body = slowly(pieces.clone(), true);
@@ -243,6 +248,7 @@ async fn other_tasks_run_while_a_large_message_is_decompressed() {
             turns += 1;
         }
     };
+
     let whole = tokio::select! {
         biased;
         whole = RequestBody::new(body, terms).collect() => whole.expect("a message"),
@@ -264,6 +270,7 @@ async fn a_decompressed_message_stays_within_its_memory() {
         Terms { message_bytes_max: 4 * most, is_stream: false, permit: Some(permit.clone()), ..terms(true) };
     let refusal = RequestBody::new(body, terms).collect().await.expect_err("twice of what there is");
     assert_eq!(refusal.message(), "etcdserver: too many requests");
+
     let taken = permit.taken(Kind::RequestBytes);
     assert!(
         taken <= most && taken + 2 * DECOMPRESSION_STEP_BYTES > most,

@@ -48,6 +48,7 @@ impl Registry {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             Err(source) => return Err(TlsError::Unreadable { what: RECORDS, path, source }),
         };
+
         let registry =
             Registry { path, state: Mutex::default(), saved: AtomicU64::new(0), saving: Mutex::new(()) };
         registry.merge(records);
@@ -127,6 +128,7 @@ mod tests {
         registry.merge(vec![record(1, false), record(2, true)]);
         registry.merge(vec![record(1, true), record(2, false), record(1, false)]);
         assert!(!registry.is_saved());
+
         registry.save().expect("saved");
         registry.merge(vec![record(1, false)]);
         assert!(registry.is_saved(), "nothing is new");

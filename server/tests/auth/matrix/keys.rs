@@ -61,6 +61,7 @@ impl Matrix {
         if !created.canceled {
             return Ok(());
         }
+
         assert_eq!((created.created, created.watch_id), (true, -1));
         assert!(created.header.is_some_and(|header| header.revision > 1), "{:?}", created.header);
         let refusals =
@@ -135,6 +136,7 @@ impl Matrix {
             let key = bytes("be/4d");
             Some(election::LeaderKey { name, key, rev: 1, lease: self.lease })
         };
+
         let answer = match method {
             "Campaign" => {
                 let request = election::CampaignRequest { name, lease: self.lease, value: bytes("v") };

@@ -147,8 +147,10 @@ impl PartitionTable {
         if self.bytes() + 2 * more > TABLE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let mut free = self.free(units);
         free.retain(|unit| !kept.contains(unit));
+
         // Prefer allocation units that follow the file's last unit, because sequential writes are faster.
         let behind = file.units.last().map_or(0, |last| last + 1);
         let from = free.iter().position(|unit| *unit >= behind).unwrap_or(0);
@@ -156,6 +158,7 @@ impl PartitionTable {
         if free.len() < more {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let file = self.files.get_mut(name).ok_or(io::ErrorKind::NotFound)?;
         file.units.extend(&free[..more]);
         Ok(())
@@ -216,6 +219,7 @@ impl PartitionTable {
         for (at, number) in [self.sequence, id, cluster, member, instance].into_iter().enumerate() {
             buf[16 + 8 * at..24 + 8 * at].copy_from_slice(&number.to_le_bytes());
         }
+
         buf[56..60].copy_from_slice(&unit_bytes.to_le_bytes());
         buf[60..64].copy_from_slice(&(self.files.len() as u32).to_le_bytes());
         let mut files = Vec::with_capacity(TABLE_BYTES);
@@ -226,6 +230,7 @@ impl PartitionTable {
             files.extend_from_slice(&(file.units.len() as u16).to_le_bytes());
             files.extend(file.units.iter().flat_map(|unit| unit.to_le_bytes()));
         }
+
         buf[FILES_AT..FILES_AT + files.len()].copy_from_slice(&files);
         let crc = crc32fast::hash(&buf);
         buf[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
@@ -236,12 +241,14 @@ impl PartitionTable {
         if bytes[..8] != MAGIC {
             return Read::Other;
         }
+
         let mut bytes = bytes.to_vec();
         let said = u32::from_le_bytes([bytes[12], bytes[13], bytes[14], bytes[15]]);
         bytes[CRC_AT..CRC_AT + 4].fill(0);
         if crc32fast::hash(&bytes) != said {
             return Read::Damaged;
         }
+
         match u16::from_le_bytes([bytes[8], bytes[9]]) {
             FORMAT => PartitionTable::parse(&bytes).map_or(Read::Damaged, Read::Table),
             newer => Read::Newer(newer),
@@ -259,6 +266,7 @@ impl PartitionTable {
         let count = u32::from_le_bytes(take(&mut rest)?);
         let mut table = PartitionTable::new(Label { id, owner, unit_bytes });
         table.sequence = sequence;
+
         for _ in 0..count {
             let name: [u8; NAME_BYTES] = take(&mut rest)?;
             let name = std::str::from_utf8(&name).ok()?.trim_end_matches('\0').to_owned();
@@ -325,6 +333,7 @@ mod tests {
             assert_eq!(read, expected, "bit {bit}");
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
+
         bytes[8] = 2;
         bytes[CRC_AT..CRC_AT + 4].fill(0);
         let crc = crc32fast::hash(&bytes);
@@ -339,6 +348,7 @@ mod tests {
         shared.files.insert("thief".to_owned(), Extent { length: 1, units });
         let mut head = some();
         head.files.insert("head".to_owned(), Extent { length: 1, units: vec![0] });
+
         let mut long = some();
         long.lengthen("empty", 1).expect("it is there");
         let odd = PartitionTable::new(label(65537));
@@ -356,15 +366,18 @@ mod tests {
             table.locate("00000000.seg", 65536 - 10, 20).expect("it has room"),
             [(2 * 65536 - 10, 20)]
         );
+
         table.make_room("00000001.seg", 70_000, 8, &[]).expect("there is room");
         table.make_room("00000000.seg", 300_000, 8, &[]).expect("there is room");
         let torn = table.locate("00000000.seg", 4 * 65536 - 4096, 8192).expect("it has room");
         assert_eq!(torn, [(5 * 65536 - 4096, 4096), (7 * 65536, 4096)]);
+
         let full = table.clone();
         for bytes in [400_000, u64::MAX / 2] {
             let error = table.make_room("empty", bytes, 8, &[]).expect_err("it is full");
             assert_eq!((error.kind(), &table), (io::ErrorKind::StorageFull, &full));
         }
+
         let freed = table.remove("00000001.seg").expect("it is there");
         assert_eq!(freed, [5, 6]);
         assert!(table.make_room("empty", 1, 8, &freed).is_err(), "they are still kept");

@@ -29,6 +29,7 @@ impl World {
             60..92 => Survivors::Sectors,
             _ => Survivors::Lengths,
         };
+
         match survivors {
             Survivors::None => {}
             Survivors::All => self.keep_until(u64::MAX, 0),
@@ -36,6 +37,7 @@ impl World {
             Survivors::Sectors => self.keep_sectors(),
             Survivors::Lengths => self.keep_lengths(),
         }
+
         self.forget_the_rest();
         self.counts.cuts += 1;
         self.start += 1;
@@ -58,6 +60,7 @@ impl World {
                 }
             }
         }
+
         for change in self.unsynced_names.values().flatten().filter(|change| change.order < order) {
             apply_name_change(&mut self.durable, &change.kind);
         }
@@ -72,6 +75,7 @@ impl World {
         if orders.is_empty() {
             return;
         }
+
         let (order, bytes) = orders[self.rng.below(orders.len() as u64) as usize];
         let sectors = self.rng.below((bytes / SECTOR) as u64 + 1) as usize;
         self.keep_until(order, sectors);
@@ -115,6 +119,7 @@ impl World {
             inode.unsynced.clear();
             inode.live.clone_from(&inode.durable);
         }
+
         // A file or directory is lost if its parent directory did not survive.
         let names = self.durable.clone();
         let reachable = |path: &std::path::Path| {

@@ -96,6 +96,7 @@ impl World {
         if !self.powered || start != self.start {
             return Err(power_off());
         }
+
         self.calls += 1;
         self.order += 1;
         if self.cut_at == Some(self.calls) {
@@ -103,6 +104,7 @@ impl World {
             self.powered = false;
             return Ok(Gate::Cut);
         }
+
         match self.fail_at {
             Some((call, fault)) if call == self.calls => {
                 self.fail_at = None;
@@ -138,17 +140,20 @@ impl World {
         if self.free_bytes != u64::MAX {
             self.free_bytes -= growth;
         }
+
         self.counts.writes += 1;
         self.counts.written_bytes += data.len() as u64;
         let order = self.order;
         let inode = &mut self.inodes[id];
         put(&mut inode.live, offset, data);
+
         let first = match gate {
             Gate::Short => data.len() / 2 / SECTOR * SECTOR,
             Gate::Go | Gate::Cut | Gate::TooManyFiles => data.len(),
         };
         let (first, rest) = data.split_at(first);
         inode.unsynced.push(Write { order, offset, data: first.to_vec() });
+
         if !rest.is_empty() {
             self.order += 1;
             let order = self.order;
@@ -171,10 +176,12 @@ impl World {
                 return Err(e);
             }
         }
+
         self.counts.syncs += 1;
         if self.lying {
             return Ok(());
         }
+
         let inode = &mut self.inodes[id];
         for write in std::mem::take(&mut inode.unsynced) {
             put(&mut inode.durable, write.offset, &write.data);

@@ -32,6 +32,7 @@ pub fn stage(from: &Path, to: &Path) -> Result<(), Fatal> {
         if name.ends_with(".sst") && fs::hard_link(&old, &new).is_ok() {
             continue;
         }
+
         fs::copy(&old, &new).map_err(io("copy", &old))?;
         let copied = fs::File::open(&new).map_err(io("open", &new))?;
         copied.sync_all().map_err(io("sync", &new))?;
@@ -51,6 +52,7 @@ pub fn rebuild_list(path: &Path) -> Result<Vec<String>, Fatal> {
     if !aside.try_exists().map_err(io("check for", &aside))? {
         return Ok(Vec::new());
     }
+
     let mut left_out = Vec::new();
     for entry in fs::read_dir(&aside).map_err(io("list", &aside))? {
         let name = entry.map_err(io("list", &aside))?.file_name().to_string_lossy().into_owned();
@@ -103,6 +105,7 @@ impl Rocks {
             damaged @ Fatal::Damaged { .. } => Fatal::EngineDamaged(damaged.to_string()),
             other => other,
         })?;
+
         let profile = Profile::Default;
         let memory = Profile::Default.memory();
         let blocks = BlockCaches::new(cache_bytes);
@@ -110,6 +113,7 @@ impl Rocks {
             ColumnFamilyDescriptor::new(REV, family_options(Family::Rev, memory, &blocks)?),
             ColumnFamilyDescriptor::new(IDX, family_options(Family::Idx, memory, &blocks)?),
         ];
+
         let mut options = database_options(profile, memory, None)?;
         options.create_if_missing(false);
         options.create_missing_column_families(false);
@@ -129,6 +133,7 @@ pub(super) fn refuse_lost_list(path: &Path) -> Result<(), Fatal> {
     if current.exists() || !path.exists() {
         return Ok(());
     }
+
     for entry in fs::read_dir(path).map_err(io("list", path))? {
         let name = entry.map_err(io("list", path))?.file_name();
         if name.to_string_lossy().ends_with(".sst") {

@@ -46,6 +46,7 @@ pub(in crate::engine) fn clear_others(engine: &Path) -> Result<PathBuf, Fatal> {
         // removing the other directories.
         sync(parent(engine))?;
     }
+
     for name in names(engine)? {
         let of = LEFT.iter().find_map(|left| name.strip_suffix(left)).unwrap_or(&name);
         let folder = engine.with_file_name(of);
@@ -240,6 +241,7 @@ mod tests {
             (&["engine-received-9", "engine-received-10", "engine-received-9.scrub"], "engine-received-10"),
             (&["engine", "engine-received-1", "engine-received-1.scrub"], "engine-received-1"),
         ];
+
         for (left, current) in cases {
             let dir = tempfile::tempdir().expect("a directory");
             let others = ["engine-received-", "engine-received-01", "engine-recent", "engine.old", "log"];
@@ -267,6 +269,7 @@ mod tests {
         restore_name(&engine).expect("it gets its name");
         drop(unwanted);
         assert_eq!(fs::read_to_string(engine.join("file")).expect("it is there"), "engine-received-1");
+
         let unwanted = Folder::of(&engine);
         drop(Folder::of(&engine));
         unwanted.unwanted();

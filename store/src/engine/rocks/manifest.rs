@@ -66,6 +66,7 @@ fn damage(bytes: &[u8]) -> Option<(usize, &'static str)> {
         if !KINDS.contains(&header.kind) {
             return Some((offset, "unexpected record type"));
         }
+
         if offset + HEADER + header.length > bytes.len() {
             break;
         }
@@ -75,6 +76,7 @@ fn damage(bytes: &[u8]) -> Option<(usize, &'static str)> {
         }
         offset += HEADER + header.length;
     }
+
     // This is the end of the file or an incomplete record, so any valid record after this point indicates damage.
     let after = offset + 1..bytes.len();
     let follows = after.into_iter().any(|offset| whole(bytes, offset));
@@ -110,6 +112,7 @@ mod tests {
             engine.write(Batch { changes: vec![change] }).expect("written");
             engine.flush().expect("flushed");
         }
+
         drop(engine);
         let current = fs::read_to_string(dir.join("CURRENT")).expect("a list");
         let list = dir.join(current.trim_end());
@@ -134,9 +137,11 @@ mod tests {
         let (_, bytes) = filled(dir.path());
         let records = records(&bytes);
         assert!(records.len() > 8 && bytes.len() < BLOCK, "{} records", records.len());
+
         for end in 0..=bytes.len() {
             assert_eq!(damage(&bytes[..end]), None, "cut at {end}");
         }
+
         let mut zeros = bytes.clone();
         zeros.resize(bytes.len() + 5000, 0);
         assert_eq!(damage(&zeros), None);

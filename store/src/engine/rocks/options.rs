@@ -52,6 +52,7 @@ pub(super) fn database_options(
     options.set_skip_stats_update_on_db_open(true);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
+
     // Count events only; timers would read the clock at each operation.
     options.enable_statistics();
     options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
@@ -60,6 +61,7 @@ pub(super) fn database_options(
     options.set_keep_log_file_num(2);
     options.set_max_manifest_file_size(MIB);
     options.set_manifest_preallocation_size(64 * 1024);
+
     match profile {
         Profile::Pi => {
             // Allow one compaction and at most one concurrent flush. The rate limit covers both and prioritises the
@@ -70,14 +72,17 @@ pub(super) fn database_options(
         }
         Profile::Default => options.set_max_background_jobs(2),
     }
+
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     options.set_max_open_files(open_files_max(profile, descriptors).into());
+
     // The default is 16, and RocksDB aborts the process if it cannot spawn one of these threads.
     options.set_max_file_opening_threads(1);
     let of_profile = match profile {
         Profile::Pi => Some(8 * MIB as u64),
         Profile::Default => None,
     };
+
     match [of_profile, rate_bytes_max].into_iter().flatten().min() {
         Some(rate) => {
             options.set_bytes_per_sync(512 * 1024);
@@ -118,9 +123,11 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
         "paranoid_file_checks=true;memtable_batch_lookup_optimization=true;",
         "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1"
     ))?;
+
     // Flushes are triggered by the combined limit for both families, so neither family may reach its own limit first.
     options.set_write_buffer_size(hard_memtable_bytes(memory));
     options.set_arena_block_size(256 * 1024);
+
     // One memtable accepts writes while the other is being flushed. If both are full, writes stall instead of
     // allocating a third memtable, which bounds memory usage.
     options.set_max_write_buffer_number(2);
@@ -128,6 +135,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
     options.set_periodic_compaction_seconds(0);
     options.set_ttl(0);
     options.set_level_zero_file_num_compaction_trigger(4);
+
     match family {
         // New rows are appended in key order, so compactions can move their files without reading them. Deletion
         // markers, however, are scattered across the key range, so a file with even a few of them overlaps all other
@@ -138,10 +146,12 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
             options.set_level_compaction_dynamic_level_bytes(true);
             options.set_max_bytes_for_level_base(8 * MIB as u64);
             options.set_max_bytes_for_level_multiplier(8.0);
+
             // File size grows with the database, so that a small database is not rewritten all at once and a large
             // database has few files.
             options.set_target_file_size_base(2 * MIB as u64);
             options.set_target_file_size_multiplier(2);
+
             // This setting also limits how much of the next level a file may overlap. A file written by a flush must
             // stay within this limit, or RocksDB rewrites it immediately.
             options.set_max_compaction_bytes(12 * MIB as u64);
@@ -157,6 +167,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
             options.set_universal_compaction_options(&universal);
         }
     }
+
     // Point lookups nearly always find their row, so Bloom filters for the last level would only cost memory and reads.
     options.set_optimize_filters_for_hits(true);
     let mut table = table_options(family, cache);
@@ -164,6 +175,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
     }
+
     options.set_block_based_table_factory(&table);
     if family == Family::Rev {
         // With this setting, the index stores the key of the last row of each block. The `waste` module relies on this.
@@ -184,6 +196,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
         Family::Rev => 16 * 1024,
         Family::Idx => 8 * 1024,
     });
+
     if family == Family::Rev {
         // Records are long and their keys short, so prefix compression gains little. A restart point at every row makes
         // lookups faster.

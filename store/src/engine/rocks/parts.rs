@@ -21,6 +21,7 @@ pub(super) fn of(family: Family, files: &[LiveFile]) -> Vec<Part> {
         .filter(|file| file.column_family_name == name(family))
         .filter_map(|file| Some((file.start_key.as_ref()?, file.end_key.as_ref()?, file.size)))
         .collect();
+
     ranges.sort_unstable();
     let mut parts = Vec::<Part>::new();
     let mut bytes = 0;

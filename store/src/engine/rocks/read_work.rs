@@ -27,6 +27,7 @@ impl ReadWork {
             ]
             .map(|metric| context.metric(metric))
         };
+
         let before = counts();
         let result = reads();
         let after = counts();

@@ -64,6 +64,7 @@ impl TableReadback {
         let around = beside(&engine);
         // RocksDB makes the checkpoint world-readable, so its parent directory must deny access to other users.
         make_private_dir(&around).map_err(io("create directory", &around))?;
+
         let paths = Paths { checkpoint: around.join("tables"), engine };
         let maker = Checkpoint::new(&rocks.db).map_err(fatal)?;
         // Do not flush: only rows that are already on the device need to be verified.
@@ -103,6 +104,7 @@ impl Readback for TableReadback {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         options.set_readahead_size(READ_AHEAD_BYTES);
+
         let db = &self.checkpoint.db;
         let mut rows = db.raw_iterator_cf_opt(handle(db, family), options);
         rows.seek(&from);
@@ -112,6 +114,7 @@ impl Readback for TableReadback {
             self.at = Some((family, [key, &[0]].concat()));
             rows.next();
         }
+
         rows.status().map_err(|error| self.paths.own(fatal(error)))?;
         if !rows.valid() {
             self.at = match family {

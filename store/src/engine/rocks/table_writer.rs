@@ -49,6 +49,7 @@ impl InOrder for TableWriter<'_> {
             self.bytes = 0;
             self.synced = 0;
         }
+
         self.writer.put(key, value).map_err(fatal)?;
         self.bytes += key.len() + value.len();
         match self.bytes {
@@ -143,6 +144,7 @@ impl Rocks {
                 })
                 .collect()
         });
+
         besides?;
         let mut given = Vec::new();
         let mut paths = Vec::new();
@@ -165,16 +167,20 @@ impl Rocks {
         let can_move = can_link(first)?;
         let bytes = paths.iter().filter_map(|path| path.metadata().ok()).map(|found| found.len()).sum();
         self.ingested_bytes.fetch_add(bytes, Ordering::Relaxed);
+
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(can_move);
+
         // Views created before the ingestion may see the new rows, but no such view is read here. With snapshot
         // consistency enabled, RocksDB would have to give the new rows higher sequence numbers than the existing rows,
         // which requires rewriting the new rows.
         options.set_snapshot_consistency(false);
+
         let ingest = |paths| self.db.ingest_external_file_cf_opts(self.family(family), &options, paths);
         if can_move {
             return ingest(paths).map_err(fatal);
         }
+
         // Ingest one table at a time, so that copying needs space for only one extra table.
         for path in paths {
             ingest(vec![path.clone()]).map_err(fatal)?;

@@ -67,6 +67,7 @@ impl Rocks {
                 Family::Rev => {}
             }
         }
+
         self.waste.markers.fetch_add(markers, Ordering::Relaxed);
         if !measured.is_empty() {
             let blocks = self.blocks_of(measured);
@@ -97,6 +98,7 @@ impl Rocks {
             + in_memory(properties::NUM_DELETES_ACTIVE_MEM_TABLE, properties::NUM_DELETES_IMM_MEM_TABLES);
         let rows = files.iter().map(|file| file.num_entries).sum::<u64>()
             + in_memory(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE, properties::NUM_ENTRIES_IMM_MEM_TABLES);
+
         // Deletion markers that an old view pinned during the last rewrite are not counted again.
         let new = markers.load(Ordering::Relaxed).min(present);
         let skipped = self.options.get_ticker_count(Ticker::NumberIterSkip);
@@ -115,6 +117,7 @@ impl Rocks {
         if sum(&self.waste.blocks()) < enough {
             return Vec::new();
         }
+
         // Measure again, because RocksDB may have dropped the rows meanwhile.
         let noted = std::mem::take(&mut *self.waste.blocks());
         let mut blocks = self.blocks_of(noted.into_iter().map(|(row, _)| row).collect());
@@ -122,6 +125,7 @@ impl Rocks {
             self.waste.blocks().extend(blocks);
             return Vec::new();
         }
+
         blocks.sort_unstable();
         // Divide the column family into key ranges (zones) at the file boundaries of the last level.
         let last_level = files.iter().map(|file| file.level).max();
@@ -129,6 +133,7 @@ impl Rocks {
         let mut limits: Vec<&[u8]> = last_files.filter_map(|file| file.start_key.as_deref()).collect();
         limits.extend([&[][..], &[0xff][..]]);
         limits.sort_unstable();
+
         let mut parts = Vec::<Part>::new();
         let mut part_bytes = None;
         for zone in limits.windows(2) {
@@ -143,6 +148,7 @@ impl Rocks {
                 part_bytes = None;
                 continue;
             };
+
             match (parts.last_mut(), part_bytes.filter(|so_far| so_far + bytes <= PART_BYTES as u64)) {
                 (Some(part), Some(so_far)) => (part.last, part_bytes) = (last.clone(), Some(so_far + bytes)),
                 _ => {

@@ -37,6 +37,7 @@ pub(super) fn examine(segment: &Segment, header: &Header, from: u64, expected: u
         // damaged.
         let ours = stamp.epoch == header.epoch && stamp.sequence >= expected;
         let whole = frame::block_is_whole(block, offset);
+
         // A valid block is at its correct offset, even if its payload looks like the header of a frame that belongs
         // elsewhere.
         if head.is_none()
@@ -48,6 +49,7 @@ pub(super) fn examine(segment: &Segment, header: &Header, from: u64, expected: u
                 format!("the block at {offset} belongs at {home}, which an interrupted write cannot cause");
             return Err(damaged(segment, from, offset + BLOCK as u64, what));
         }
+
         if let Some(head) = head.filter(|head| head.stamp.epoch == header.epoch) {
             tail.start = tail.start.max(head.stamp.start);
             if head.batch_first > expected {
@@ -57,15 +59,18 @@ pub(super) fn examine(segment: &Segment, header: &Header, from: u64, expected: u
                 return Err(damaged(segment, from, offset, what));
             }
         }
+
         if ours && whole {
             tail.start = tail.start.max(stamp.start);
         }
+
         let broken = offset == from && !whole && block.iter().any(|b| *b != 0);
         offset += BLOCK as u64;
         if ours || broken {
             tail.torn_until = offset;
         }
     }
+
     if end > offset {
         // The write that extended the file was torn inside the last block.
         tail.torn_until = offset + BLOCK as u64;

@@ -36,6 +36,7 @@ impl<'a> Window<'a> {
         if wanted_end > self.end {
             return Ok(None);
         }
+
         if offset < self.at || wanted_end > self.at + self.have {
             let have = self.ahead.max(bytes as u64).min(self.end - offset);
             self.have = 0;

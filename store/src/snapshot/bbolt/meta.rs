@@ -37,6 +37,7 @@ impl Meta {
             && u32_at(page, 20) == VERSION
             && u64_at(page, 72) == fnv_1a(&page[HEAD_BYTES..72]);
         let freelist = Some(u64_at(page, 48)).filter(|page| *page != NO_FREELIST);
+
         whole.then(|| Meta {
             page_bytes: u32_at(page, 24),
             root: u64_at(page, 32),
@@ -64,6 +65,7 @@ impl Meta {
         put(48, &self.freelist.unwrap_or(NO_FREELIST).to_le_bytes());
         put(56, &self.end.to_le_bytes());
         put(64, &self.transaction.to_le_bytes());
+
         let checksum = fnv_1a(&page[HEAD_BYTES..72]);
         page[72..].copy_from_slice(&checksum.to_le_bytes());
         page

@@ -101,6 +101,7 @@ impl Page {
                 ));
             }
         };
+
         let page = Page { number, kind, count: usize::from(header.count), bytes };
         if page.bytes.len() < page.elements_end() {
             return Err(page.damaged(format!("{} elements do not fit in the page", page.count)));
@@ -131,6 +132,7 @@ impl Page {
         if flags > 1 {
             return Err(self.damaged(format!("element {at} has unknown flags ({flags:#x})")));
         }
+
         let from = self.key_begins(at, u32_at(&self.bytes, head + 4))?;
         let key_ends = from + u64::from(u32_at(&self.bytes, head + 8));
         let ends = key_ends + u64::from(u32_at(&self.bytes, head + 12));

@@ -83,6 +83,7 @@ impl<S: Source> Bbolt<S> {
         if needed > bytes {
             return Err(BboltError::Truncated { bytes, needed });
         }
+
         let read = vec![0; usize::try_from(meta.end / 64 + 1).unwrap_or(usize::MAX)];
         let mut file = Bbolt { source, meta, read };
         file.mark(0, 2, 0)?;
@@ -143,6 +144,7 @@ impl<S: Source> Bbolt<S> {
                 format!("expected the freelist, found a {:?} page", header.kind),
             ));
         }
+
         let numbers = |at: usize| bytes.get(at..at + 8).map(|bytes| u64_at(bytes, 0));
         let (count, first) = match header.count {
             0xffff => (numbers(HEAD_BYTES).unwrap_or(u64::MAX), HEAD_BYTES + 8),
@@ -151,6 +153,7 @@ impl<S: Source> Bbolt<S> {
         if count > ((bytes.len().saturating_sub(first)) / 8) as u64 {
             return Err(BboltError::damaged(number, format!("{count} page numbers do not fit in the page")));
         }
+
         for at in 0..count as usize {
             let free = numbers(first + 8 * at).unwrap_or(0);
             self.mark(free, 1, number)?;
@@ -170,11 +173,13 @@ impl<S: Source> Bbolt<S> {
         };
         let mut path = vec![Level { page, at: 0, low: Vec::new(), high: None }];
         let mut last: Option<Vec<u8>> = None;
+
         while let Some(level) = path.last_mut() {
             if level.at == level.page.count {
                 path.pop();
                 continue;
             }
+
             let at = level.at;
             level.at += 1;
             if level.page.kind == PageKind::Leaf {
@@ -183,6 +188,7 @@ impl<S: Source> Bbolt<S> {
                 if last.as_ref().is_some_and(|last| element.key <= &last[..]) {
                     return Err(level.page.damaged(format!("key {at} is out of order")).into());
                 }
+
                 if element.is_bucket != buckets {
                     let what =
                         if buckets { "a top-level key that is not a bucket" } else { "a nested bucket" };
@@ -190,18 +196,21 @@ impl<S: Source> Bbolt<S> {
                         BboltError::foreign(format!("page {} has {what}", level.page.number())).into()
                     );
                 }
+
                 let last = last.get_or_insert_default();
                 last.clear();
                 last.extend_from_slice(element.key);
                 each(level.page.number(), element.key, element.value)?;
                 continue;
             }
+
             let Child { number, low, high } = level.child(at)?;
             if path.len() == DEPTH_MAX {
                 return Err(
                     BboltError::damaged(number, format!("the tree exceeds {DEPTH_MAX} levels")).into()
                 );
             }
+
             let page = self.page(number)?;
             if page.count == 0 {
                 return Err(page.damaged("the page is empty but is not the root of a bucket").into());
@@ -223,12 +232,14 @@ impl<S: Source> Bbolt<S> {
             let what = format!("another page refers to it, but only pages 2 to {} exist", self.meta.end - 1);
             return Err(BboltError::damaged(number, what));
         }
+
         let page_bytes = u64::from(self.meta.page_bytes);
         let mut head = [0; HEAD_BYTES];
         self.fill(number * page_bytes, &mut head)?;
         let header = PageHeader::decode(&head, number)?;
         let pages = u64::from(header.overflow) + 1;
         self.mark(number, pages, number)?;
+
         let bytes = pages * page_bytes;
         let max = match header.kind {
             PageKind::Branch => BRANCH_BYTES_MAX.max(page_bytes),
@@ -237,6 +248,7 @@ impl<S: Source> Bbolt<S> {
         if bytes > max {
             return Err(BboltError::TooLarge { page: number, bytes, max });
         }
+
         let mut whole = vec![0; bytes as usize];
         self.fill(number * page_bytes, &mut whole)?;
         Ok((header, whole))
@@ -253,6 +265,7 @@ impl<S: Source> Bbolt<S> {
             );
             BboltError::damaged(by, what)
         })?;
+
         for page in first..end {
             let word = (page / 64) as usize;
             let bit = 1 << (page % 64);
@@ -321,16 +334,19 @@ fn newest_meta<S: Source>(source: &S, bytes: u64) -> Result<Meta, BboltError> {
         }
         Ok::<_, BboltError>((Meta::decode(&page), Meta::is_big_endian(&page)))
     };
+
     let (first, big_endian) = meta_at(0)?;
     if big_endian {
         return Err(BboltError::foreign("the file was written on a big-endian machine"));
     }
+
     let sizes = first.map_or(PAGE_SIZES.to_vec(), |meta| vec![meta.page_bytes]);
     let mut second = None;
     for size in sizes {
         let (found, _) = meta_at(u64::from(size))?;
         second = second.or(found.filter(|meta| meta.page_bytes == size || first.is_some()));
     }
+
     let meta = match (first, second) {
         (Some(one), Some(other)) if one.page_bytes != other.page_bytes => {
             return Err(BboltError::damaged(1, "its page size differs from that of page 0"));
@@ -345,6 +361,7 @@ fn newest_meta<S: Source>(source: &S, bytes: u64) -> Result<Meta, BboltError> {
             return Err(BboltError::foreign("neither of the first two pages is a bbolt meta page"));
         }
     };
+
     match meta.page_bytes {
         size if size.is_power_of_two() && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&size) => Ok(meta),
         size => Err(BboltError::foreign(format!("unsupported page size of {size} bytes"))),

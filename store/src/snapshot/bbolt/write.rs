@@ -132,6 +132,7 @@ impl Pages {
         let count = u16::try_from(node.elements.len()).expect("a page holds at most a few hundred elements");
         let overflow = u32::try_from(pages - 1).expect("values are smaller than 16 TiB");
         self.out.extend_from_slice(&PageHeader { kind: node.kind, count, overflow }.encode(number));
+
         let mut heads = HEAD_BYTES * node.elements.len();
         let mut at = 0;
         for element in &node.elements {
@@ -139,6 +140,7 @@ impl Pages {
             heads -= HEAD_BYTES;
             at += element.key_bytes + element.value_bytes;
         }
+
         self.out.extend_from_slice(&node.data);
         self.out.resize(end, 0);
         self.next += pages as u64;
@@ -183,6 +185,7 @@ impl Tree {
         if level == self.branches.len() {
             self.branches.push(TreeNode::new(PageKind::Branch));
         }
+
         let branch = &mut self.branches[level];
         if !branch.has_room(key.len()) && branch.elements.len() >= CHILDREN_MIN {
             let held_back = branch.split_last();
@@ -198,6 +201,7 @@ impl Tree {
         if self.branches.is_empty() {
             return pages.write(&self.leaf);
         }
+
         self.end_leaf(pages);
         let mut level = 0;
         loop {
@@ -250,6 +254,7 @@ impl Element {
                 [position, key, half(0), half(4)]
             }
         };
+
         let mut head = [0; HEAD_BYTES];
         head.copy_from_slice(&parts.concat());
         head

@@ -107,6 +107,7 @@ fn open_checked<S: Source>(
     if !has_trailer(bytes) {
         return Err(DirectoryError::NoHash { path: path.to_owned() });
     }
+
     match check_trailer(&file) {
         Ok(()) => Ok(file),
         Err(source) => Err(DirectoryError::Hash { path: path.to_owned(), source }),

@@ -134,6 +134,7 @@ impl<V: Read + Send + Sync> Export for EtcdExport<V> {
             }
             Phase::End => (Step::End, Phase::End),
         };
+
         if let Step::Bytes(bytes) = &step {
             self.hash.update(bytes);
         }
@@ -154,9 +155,11 @@ impl Pass {
                 Contents::Table(table) => self.table(view, *table, &mut rows_left)?,
                 Contents::History => self.history(view, &mut rows_left)?,
             };
+
             if !ended {
                 return Ok(true);
             }
+
             self.writer.end_bucket(name);
             self.bucket += 1;
             self.from.clear();
@@ -176,12 +179,14 @@ impl Pass {
             (view.compacted() >= 0).then(|| etcd_name(Revision { main: view.compacted(), sub: 0 }, false));
         let begins = LOG_BEGINS.to_be_bytes();
         self.writer.put(CONSISTENT_INDEX, &begins)?;
+
         // Different etcd versions read different keys, so write both.
         for name in [FINISHED_COMPACTION, SCHEDULED_COMPACTION] {
             if let Some(floor) = &floor {
                 self.writer.put(name, floor)?;
             }
         }
+
         self.writer.put(STORAGE_VERSION, SCHEMA)?;
         self.writer.put(TERM, &begins)?;
         Ok(true)
@@ -217,6 +222,7 @@ impl Pass {
                 self.from = row.to_vec();
                 return Ok(false);
             }
+
             let unreadable = || Fatal::Inconsistent(format!("cannot decode history row {row:02x?}"));
             let (at, tombstone) = parse_rev_row(row).ok_or_else(unreadable)?;
             let (key, _) = peek_key_value(record).ok_or_else(unreadable)?;

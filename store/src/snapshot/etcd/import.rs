@@ -151,6 +151,7 @@ pub(in crate::snapshot) fn read<S: Source, E: Engine>(
     let mut auth = Auth::default();
     each(&mut file, bucket(META), |name, value| meta.note(name, value))?;
     each(&mut file, bucket(AUTH), |name, value| auth.note(name, value))?;
+
     let mut out = Bulk::into(engine);
     each(&mut file, bucket(ROLES), |name, value| {
         done.roles += 1;
@@ -162,12 +163,14 @@ pub(in crate::snapshot) fn read<S: Source, E: Engine>(
         auth.note_user(&tables::user(name, value)?);
         Ok(out.put(Family::Idx, tables::row(table::USERS, name), value.to_vec())?)
     })?;
+
     auth.check()?;
     each(&mut file, bucket(LEASE), |name, value| {
         done.leases += 1;
         tables::lease(name, value)?;
         Ok(out.put(Family::Idx, tables::row(table::LEASES, name), value.to_vec())?)
     })?;
+
     // If the revision is bumped, the whole history is compacted.
     let mut records = Records::above(if given.raise > 0 { i64::MAX } else { meta.floor });
     engine.write_in_order(Family::Rev, |history| {
@@ -291,11 +294,13 @@ pub(in crate::snapshot) fn write_meta<E: Engine>(
         floor: done.compacted,
         ..before.clone()
     };
+
     meta.auth = auth.status();
     if done.compacted >= 0 {
         // It is unknown how far etcd's compaction had progressed, so start from the beginning.
         meta.scrub = Progress { target: done.compacted, ..Progress::NONE };
     }
+
     add(&mut meta, &mut rows);
     meta.stage(&mut rows, &before);
     engine.write(rows.into_batch())

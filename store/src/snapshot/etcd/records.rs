@@ -63,11 +63,13 @@ impl Records {
         if at.main < 1 || self.last.is_some_and(|last| at <= last) {
             return Err(wrong("duplicate or out of order"));
         }
+
         self.last = Some(at);
         // A revision with no changes, as written by `etcdutl snapshot restore --bump-revision`.
         if record.is_empty() {
             return Ok(());
         }
+
         let kv = decode_key_value(&record).filter(|kv| !kv.key.is_empty());
         let kv = kv.ok_or_else(|| wrong("cannot decode the record"))?;
         let version = if tombstone {
@@ -75,6 +77,7 @@ impl Records {
         } else {
             version_of(&kv, at).ok_or_else(|| wrong("the record's revisions and version are inconsistent"))?
         };
+
         let replaced = out.put_version(&kv.key, at, &version)?;
         if at.main > self.floor && !follows(&version, replaced, at) {
             let key = kv.key.escape_ascii();
@@ -83,6 +86,7 @@ impl Records {
                 format!("key {key}, revision {main}.{sub}: inconsistent with the key's previous version");
             return Err(ImportError::content(KEY, what));
         }
+
         history.put(&rev_row(at, tombstone), &record)?;
         self.count += 1;
         Ok(())

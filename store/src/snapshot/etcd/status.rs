@@ -39,6 +39,7 @@ impl EtcdStatus {
         if !buckets.iter().any(|bucket| bucket.name == KEY.as_bytes()) {
             return Err(ImportError::content(KEY, "the bucket is missing"));
         }
+
         for bucket in &buckets {
             status.hash = crc32c::crc32c_append(status.hash, &bucket.name);
             file.walk(bucket, |name, value| {
@@ -54,6 +55,7 @@ impl EtcdStatus {
                 Ok::<(), ImportError>(())
             })?;
         }
+
         file.check_freelist()?;
         // A compaction may have removed the newest record, if that was a tombstone.
         status.revision = status.revision.max(meta.floor).max(1);
@@ -72,6 +74,7 @@ impl KeyHashes {
         let unreadable =
             || ImportError::content(KEY, format!("cannot decode record {}", name.escape_ascii()));
         let (at, tombstone) = parse_etcd_name(name).ok_or_else(unreadable)?;
+
         // An empty record represents a revision with no changes.
         if !record.is_empty() {
             let hash = Sha256::digest(peek_key_value(record).ok_or_else(unreadable)?.0);

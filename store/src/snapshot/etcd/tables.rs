@@ -42,6 +42,7 @@ impl Meta {
         if name != FINISHED_COMPACTION && name != SCHEDULED_COMPACTION {
             return Ok(());
         }
+
         match parse_etcd_name(value) {
             Some((at, false)) => self.floor = self.floor.max(at.main),
             _ => {
@@ -75,6 +76,7 @@ impl Auth {
                 _ => return Err(ImportError::content(AUTH, "authEnabled is neither 0 nor 1")),
             };
         }
+
         if name == AUTH_REVISION {
             let revision = value.try_into().map(u64::from_be_bytes);
             self.revision =

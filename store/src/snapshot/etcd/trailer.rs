@@ -36,6 +36,7 @@ pub fn check_trailer<S: Source>(source: &S) -> Result<(), TrailerError> {
     let mut hash = Sha256::new();
     let mut at = 0;
     let mut buffer = vec![0; READ_BYTES];
+
     while at < end {
         let length = (end - at).min(READ_BYTES as u64) as usize;
         let part = &mut buffer[..length];
@@ -43,6 +44,7 @@ pub fn check_trailer<S: Source>(source: &S) -> Result<(), TrailerError> {
         hash.update(&part);
         at += length as u64;
     }
+
     let mut trailer = [0; TRAILER_BYTES];
     source.read_at(end, &mut trailer).map_err(failed(end, TRAILER_BYTES))?;
     if hash.finalize()[..] == trailer { Ok(()) } else { Err(TrailerError::Differs) }

@@ -207,12 +207,14 @@ fn has_restored_store(dir: &Path) -> Result<bool, AdoptError> {
     if !store.exists() {
         return Ok(false);
     }
+
     // A partial copy must not replace a store.
     if !is_unclaimed(&RealDisk, &store)
         || !["FORMAT", "engine/CURRENT"].iter().all(|part| store.join(part).exists())
     {
         return Err(AdoptError::Unrestored { path: store });
     }
+
     if has_etcd_files(dir) {
         return Err(AdoptError::Mixed { path: dir.to_owned() });
     }
@@ -228,15 +230,18 @@ fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
     if !has_etcd_files(dir) {
         return Ok(AdoptPlan::Nothing);
     }
+
     let state = DirectoryState::inspect(&RealDisk, dir)?;
     if let DirectoryState::Unfinished(_) = state {
         state.ids(dir)?;
     }
+
     // A member that has moved stale data aside has no store until it receives a snapshot.
     let has_store = state.has_store() || [note::BELONGS, FORMER].iter().any(|name| dir.join(name).exists());
     if !has_store {
         return Ok(AdoptPlan::Import(EtcdFiles::open(dir, wal_dir)?));
     }
+
     let conflict = |why: String| AdoptError::Conflict { path: dir.to_owned(), why };
     let noted = note::read(&RealDisk, dir, note::ETCD).map_err(|error| conflict(error.to_string()))?;
     let noted = noted.as_deref().and_then(ImportStamp::parse);
@@ -246,9 +251,11 @@ fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
         Some(noted) => found.change_since(noted),
         None => DatabaseChange::Replaced,
     };
+
     if change == DatabaseChange::None {
         return Ok(AdoptPlan::Note(found));
     }
+
     let files = EtcdFiles::open(dir, wal_dir).map_err(|error| conflict(error.to_string()))?;
     let never_ran = is_unclaimed(&RealDisk, dir) && !note::etcd_lines(&RealDisk, dir)?.is_empty();
     let why = match (change, files.outline.is_restored) {
@@ -314,6 +321,7 @@ impl EtcdFiles {
         if let Some(given) = wal_dir.filter(is_second) {
             return Err(AdoptError::TwoLogs { path: dir.to_owned(), wal_dir: given.to_owned() });
         }
+
         let WalMember { database, log, locks } = WalMember::open(&RealDisk, dir, wal_dir)?;
         let wrong = |source| MemberError::Log { path: dir.to_owned(), source };
         let log = Wal::of(log).map_err(wrong)?;
@@ -329,6 +337,7 @@ impl EtcdFiles {
                 .map(|(imported, writer, _)| (imported, writer))
         });
         let imported = made.map_err(|source| MemberError::Log { path: dir.to_owned(), source })?;
+
         // Ignore the alarms in a restored snapshot: they refer to members of the cluster from which the snapshot was
         // taken.
         let alarm = (self.outline.member, AlarmKind::Corrupt);

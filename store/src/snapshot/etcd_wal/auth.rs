@@ -57,6 +57,7 @@ fn user_add(body: &[u8]) -> Option<Converted> {
         }
         Some(())
     })?;
+
     let password = if no_password {
         Bytes::new()
     } else if hashed.is_empty() {
@@ -88,6 +89,7 @@ fn change_password(body: &[u8]) -> Option<Converted> {
         }
         Some(())
     })?;
+
     if hashed.is_empty() {
         return Some(Converted::Secret);
     }

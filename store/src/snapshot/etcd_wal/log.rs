@@ -118,11 +118,13 @@ impl<S: Source> Wal<S> {
             };
             Ok(WalFile { name, sequence, first, source })
         };
+
         let mut files = files.into_iter().map(file).collect::<Result<Vec<_>, _>>()?;
         files.sort_by_key(|file| file.sequence);
         if files.is_empty() {
             return Err(missing("there are no WAL files".into()));
         }
+
         for pair in files.windows(2) {
             if pair[1].sequence - pair[0].sequence != 1 {
                 let what = format!("{} cannot follow {}", pair[1].name, pair[0].name);
@@ -171,12 +173,14 @@ impl<S: Source> Wal<S> {
     pub(super) fn end(&self, held: u64) -> Result<WalEnd, WalError> {
         let mut survey = self.survey(held)?;
         survey.check_fit()?;
+
         // A newly created file has no entries, so the term of the last entry must be read from an earlier file.
         for file in self.files[..self.from(held)?].iter().rev() {
             if survey.last_term == 0 {
                 survey = self.survey(file.first.saturating_sub(1))?;
             }
         }
+
         let [member, cluster, _] = survey.metadata.as_deref().and_then(three).unwrap_or_default();
         let last = LogId { term: survey.last_term, index: survey.last };
         Ok(WalEnd {
@@ -202,6 +206,7 @@ impl<S: Source> Wal<S> {
             if record.kind != RecordKind::Entry {
                 return Ok(());
             }
+
             let entry = entry_of(records, &record)?.0;
             seen += 1;
             if entry.index <= held || entry.index > end || survey.is_replaced(seen, entry.index) {
@@ -213,6 +218,7 @@ impl<S: Source> Wal<S> {
             next += 1;
             each(&entry)
         })?;
+
         if next == end + 1 {
             Ok(end - held)
         } else {
@@ -257,6 +263,7 @@ impl<S: Source> Wal<S> {
                 begun = true;
                 each(&records, record)?;
             }
+
             if !begun {
                 return Err(records.damaged(records.offset(), BadRecord::NoMember.to_string()));
             }
@@ -342,16 +349,19 @@ impl Survey {
         if term < self.last_term || term == 0 {
             return Err(BadRecord::OlderTerm { index, term, last_term: self.last_term });
         }
+
         if index <= self.last {
             if index <= self.commit || self.cuts.len() == CUTS_MAX {
                 return Err(BadRecord::ReplacesCommitted { index });
             }
             self.cuts.push((self.entries, index));
         }
+
         if entry.kind == EntryKind::Members && index > self.held {
             let node = changed_node(&entry.data).ok_or(BadRecord::Undecodable("a membership change"))?;
             self.alone &= self.metadata.as_deref().and_then(node_id) == Some(node);
         }
+
         self.entries += 1;
         self.last = index;
         self.last_term = term;
@@ -369,6 +379,7 @@ impl Survey {
                 last: LogId { term: self.last_term, index: self.last },
             });
         }
+
         self.term = term;
         self.commit = commit;
         Ok(())
@@ -409,6 +420,7 @@ impl Survey {
             [only] => Some(*only) == own,
             _ => false,
         };
+
         if self.last == known || (self.alone && held_alone) {
             Ok(())
         } else {
@@ -449,6 +461,7 @@ fn entry_of<S: Source>(records: &Records<'_, S>, record: &Record) -> Result<(Log
         }
         Some(())
     });
+
     let kind = match (read, kind) {
         (Some(()), 0) => EntryKind::Normal,
         (Some(()), 1) => EntryKind::Members,

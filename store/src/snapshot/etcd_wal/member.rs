@@ -121,12 +121,14 @@ impl WalMember {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names.map_err(failed(&wal))?,
         };
+
         let mut log = Vec::new();
         for name in names.into_iter().filter(|name| name.ends_with(".wal")) {
             let path = wal.join(&name);
             locks.push(shared(&path, LockKind::ByLog)?);
             log.push((name, disk.open(&path, Open::Read).map_err(failed(&path))?));
         }
+
         if log.is_empty() {
             Err(MemberError::NoLog { path: wal })
         } else {
@@ -159,6 +161,7 @@ fn shared(path: &Path, kind: LockKind) -> Result<fs::File, MemberError> {
         },
         LockKind::ByLog => fcntl_lock(&file, FlockOperation::NonBlockingLockShared).map_err(io::Error::from),
     };
+
     match locked {
         Ok(()) => Ok(file),
         // The error for a lock held by another process differs between operating systems.

@@ -67,6 +67,7 @@ impl RaftRecord {
             applied,
             ..RaftRecord::default()
         };
+
         let decoded = for_known(&newest.conf_state, |number, field| {
             match (number, field) {
                 (1, Field::Number(id)) => record.voters.push(id),
@@ -77,6 +78,7 @@ impl RaftRecord {
             }
             Some(())
         });
+
         decoded
             .map(|()| record)
             .ok_or_else(|| WalError::entry(newest.index, "cannot decode the voters of its snapshot"))
@@ -146,6 +148,7 @@ fn change_of(data: &[u8]) -> Option<MemberChange> {
         }
         Some(())
     })?;
+
     match kind {
         0 | 3 => Some(MemberChange::Add(id, json)),
         1 => Some(MemberChange::Remove(id)),

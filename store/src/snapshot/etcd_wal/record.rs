@@ -124,6 +124,7 @@ impl<'a, S: Source> Records<'a, S> {
         if self.ended {
             return Ok(None);
         }
+
         let offset = self.offset;
         let Some(body) = self.body()? else { return Ok(None) };
         match self.record(&body) {
@@ -148,6 +149,7 @@ impl<'a, S: Source> Records<'a, S> {
         if left < FRAME_BYTES {
             return self.end(offset).map(|()| None);
         }
+
         let mut head = [0; FRAME_BYTES as usize];
         self.read(offset, &mut head)?;
         let length = u64::from_le_bytes(head) & ((1 << 56) - 1);
@@ -155,6 +157,7 @@ impl<'a, S: Source> Records<'a, S> {
         if head == [0; FRAME_BYTES as usize] {
             return self.end(offset).map(|()| None);
         }
+
         let padding = length.wrapping_neg() % 8;
         let expected = if padding == 0 { 0 } else { 0x80 | padding as u8 };
         if length == 0 || mark != expected {
@@ -166,6 +169,7 @@ impl<'a, S: Source> Records<'a, S> {
         if length > RECORD_BYTES_MAX {
             return Err(self.damaged(offset, format!("a record of {length} bytes is too large")));
         }
+
         let mut body = vec![0; (length + padding) as usize];
         self.read(offset + FRAME_BYTES, &mut body)?;
         self.offset = offset + FRAME_BYTES + length + padding;

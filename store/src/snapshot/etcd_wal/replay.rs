@@ -76,6 +76,7 @@ impl<E: Engine> Replay<E> {
             let what = format!("revision {} is too high to replay further changes", done.file_revision);
             return Err(WalError::entry(0, what));
         }
+
         let (mut writer, reader) = store::open(engine)?;
         writer.keep_answers(ANSWER_BYTES_MAX);
         let group = Vec::new();
@@ -98,6 +99,7 @@ impl<E: Engine> Replay<E> {
             Action::Alarm(AlarmChange::Deactivate { .. }) => (false, true),
             _ => (false, false),
         };
+
         self.push(&command, EntryTraits { index: entry.index, reads, clears })?;
         if clears || self.group.len() >= ENTRIES_MAX || self.group_bytes >= BYTES_MAX {
             self.apply()
@@ -120,6 +122,7 @@ impl<E: Engine> Replay<E> {
         self.group_bytes = 0;
         let applied = self.writer.apply(&entries)?;
         self.versions += applied.changes.iter().map(|changes| changes.changes.len() as u64).sum::<u64>();
+
         for (answer, traits) in applied.answers.iter().zip(traits) {
             if let (Err(refusal), true) = (&answer.outcome, traits.reads) {
                 check_refusal(refusal, traits.index)?;
@@ -140,6 +143,7 @@ impl<E: Engine> Replay<E> {
         for (member, kind) in done.left_out.alarms.clone() {
             self.alarm(AlarmChange::Deactivate { member, kind })?;
         }
+
         self.writer.begin_behind(BEGINS_BEHIND)?;
         done.versions += self.versions;
         count(&self.reader.view(), done)?;

@@ -56,6 +56,7 @@ pub(super) fn command_of(data: &[u8]) -> Result<Option<Command>, BadRequest> {
         }
         Some(())
     });
+
     match (read, body) {
         (Some(()), Some((V2, request))) => v2(request),
         (None, _) => v2(data),
@@ -131,6 +132,7 @@ pub(super) fn put(body: &[u8]) -> Option<PutRequest> {
         }
         Some(())
     })?;
+
     let twice =
         (put.ignore_value && !put.value.is_empty()) || (put.ignore_lease && put.lease != LeaseId::NONE);
     (!put.key.is_empty() && !twice).then_some(put)
@@ -170,6 +172,7 @@ fn grant(body: &[u8]) -> Option<Converted> {
         }
         Some(())
     })?;
+
     if id == LeaseId::NONE || ttl_s > TTL_MAX_S {
         return Some(Converted::Nothing);
     }
@@ -182,6 +185,7 @@ fn checkpoints(body: &[u8]) -> Option<Vec<(LeaseId, i64)>> {
         if number != 1 {
             return None;
         }
+
         let mut id = LeaseId::NONE;
         let mut left_s = 0;
         for_known(field.bytes()?, |number, field| {
@@ -211,6 +215,7 @@ fn alarm(body: &[u8]) -> Option<Converted> {
         }
         Some(())
     })?;
+
     let kind = match kind {
         0 => return Some(Converted::Nothing),
         1 => AlarmKind::NoSpace,
@@ -253,9 +258,11 @@ fn v2(data: &[u8]) -> Result<Option<Command>, BadRequest> {
         }
         Some(())
     });
+
     if read.is_none() || method.is_empty() {
         return Err(BadRequest::Unknown);
     }
+
     let of_members =
         path == "/0/version" || (path.starts_with("/0/members/") && path.ends_with("/attributes"));
     // etcd 3.4 logs a read for each probe of /health.

@@ -96,6 +96,7 @@ mod tests {
         };
         let noted = stamp(["a", "a", "a", "a"]);
         assert_eq!(ImportStamp::parse(&noted.text()).as_ref(), Some(&noted));
+
         for (found, change, what) in [
             (["a", "a", "a", "a"], DatabaseChange::None, "a restart"),
             (["a", "a", "a", "b"], DatabaseChange::None, "a repair of the store"),

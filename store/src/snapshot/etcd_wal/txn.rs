@@ -87,6 +87,7 @@ fn compare(body: &[u8]) -> Option<Compare> {
     let mut result = 0;
     let mut target = 0;
     let mut operand = None;
+
     for_known(body, |number, field| {
         match number {
             1 => result = field.number()?,
@@ -98,6 +99,7 @@ fn compare(body: &[u8]) -> Option<Compare> {
         }
         Some(())
     })?;
+
     let result = match result {
         0 => CompareResult::Equal,
         1 => CompareResult::Greater,
@@ -105,11 +107,13 @@ fn compare(body: &[u8]) -> Option<Compare> {
         3 => CompareResult::NotEqual,
         _ => return None,
     };
+
     let of_target = operand.filter(|(number, _)| *number as i64 == target + 4).map(|(_, field)| field);
     let number = match of_target {
         Some(Field::Number(number)) => number as i64,
         Some(Field::Bytes(_)) | None => 0,
     };
+
     let target = match target {
         0 => CompareTarget::Version(number),
         1 => CompareTarget::Create(number),

@@ -53,6 +53,7 @@ impl Link {
         for number in [self.number, length(contents), length(stored)] {
             block.extend_from_slice(&number.to_be_bytes());
         }
+
         let crc = checksum(self.crc, &block, stored);
         block.extend_from_slice(&crc.to_be_bytes());
         block.extend_from_slice(stored);
@@ -67,6 +68,7 @@ impl Link {
         let room = room.ok_or_else(|| damaged("the block is truncated"))?;
         let mut head = [0; HEAD_BYTES];
         read(source, self.offset, &mut head)?;
+
         let number = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
         let kind = head[0];
         let codec = head[1];
@@ -75,6 +77,7 @@ impl Link {
         if head[2..4] != [0, 0] || number(4) != self.number {
             return Err(damaged("unexpected block at this offset"));
         }
+
         let possible = match codec {
             PLAIN => contents == stored,
             ZSTD => contents > stored,
@@ -83,11 +86,13 @@ impl Link {
         if !possible || contents > BLOCK_BYTES_MAX || u64::from(stored) > room {
             return Err(damaged("invalid block length"));
         }
+
         let mut bytes = vec![0; stored as usize];
         read(source, self.offset + HEAD_BYTES as u64, &mut bytes)?;
         if checksum(self.crc, &head[..CHECKED_BYTES], &bytes) != number(16) {
             return Err(damaged("checksum mismatch"));
         }
+
         let next = Link {
             offset: self.offset + (HEAD_BYTES + bytes.len()) as u64,
             number: self.number.checked_add(1).ok_or_else(|| damaged("too many blocks"))?,
@@ -96,6 +101,7 @@ impl Link {
         if codec == PLAIN {
             return Ok(Block { kind, contents: bytes, next });
         }
+
         // The declared length bounds memory usage, regardless of what the frame contains.
         match zstd::bulk::decompress(&bytes, contents as usize) {
             Ok(unpacked) if unpacked.len() == contents as usize => {

@@ -131,10 +131,12 @@ impl KeyRows {
         if self.reader.is_empty() {
             return Ok(None);
         }
+
         let shared = self.reader.u64().and_then(|shared| usize::try_from(shared).ok());
         let shared = shared.filter(|shared| *shared <= self.last.len()).ok_or(Unreadable)?;
         self.last.truncate(shared);
         self.reader.bytes_onto(&mut self.last).ok_or(Unreadable)?;
+
         let beyond = self.reader.i64().ok_or(Unreadable)?;
         self.main = self.main.checked_add(beyond).ok_or(Unreadable)?;
         let mut number = || self.reader.u64().and_then(|number| i64::try_from(number).ok()).ok_or(Unreadable);

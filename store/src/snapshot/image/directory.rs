@@ -176,6 +176,7 @@ pub fn prove_image<S: Source>(
     let (_writer, reader) = store::open(engine).map_err(|fatal| failed(fatal.into()))?;
     let view = reader.view();
     let mut again = ImageExport::of(view.clone(), Label::default());
+
     loop {
         let unwanted = |source| ImageError::Io { offset: 0, bytes: 0, source };
         image.source.go_on().map_err(|source| failed(unwanted(source).into()))?;
@@ -186,9 +187,11 @@ pub fn prove_image<S: Source>(
             Err(ExportError::Unfit { .. }) => return Err(ImageFileError::Differs { path: from.to_owned() }),
         }
     }
+
     if (again.content(), again.totals()) != (image.ended().content, image.ended().totals) {
         return Err(ImageFileError::Differs { path: from.to_owned() });
     }
+
     match view.hash_kv(0) {
         Ok((hash_kv, revision)) => Ok(Proven { hash_kv, revision }),
         Err(ReadError::Fatal(fatal)) => Err(failed(fatal.into())),

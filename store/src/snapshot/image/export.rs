@@ -107,6 +107,7 @@ impl<V: Read> ImageExport<V> {
             let bytes = contents.len();
             return Err(ExportError::Unfit { what: format!("an item is too large ({bytes} bytes)") });
         }
+
         if kind < kind::INDEX {
             self.content.update(&[kind]);
             self.content.update(&(contents.len() as u64).to_be_bytes());
@@ -122,6 +123,7 @@ impl<V: Read> ImageExport<V> {
         let head = Head { revision, compacted, auth: self.view.auth() };
         let mut bytes = MAGIC.to_vec();
         bytes.extend(self.seal(kind::HEAD, &head.encode())?);
+
         let own = self.view.membership().and_then(|(_, row)| members::incarnation_in(row));
         if self.for_member {
             let replica = Replica::of(&self.view);
@@ -145,10 +147,12 @@ impl<V: Read> ImageExport<V> {
                 self.from.clear();
             }
         }
+
         let open = std::mem::take(&mut self.open);
         if open.bytes.is_empty() {
             return Ok(Step::Measured);
         }
+
         match kind {
             kind::HISTORY => self.index.history.push((self.link, open.first.unwrap_or_default())),
             kind::KEYS => self.index.keys.push((self.link, open.first_key.into())),
@@ -165,15 +169,18 @@ impl<V: Read> ImageExport<V> {
         let Totals { leases, users, roles, .. } = &mut self.ended.totals;
         let count = [leases, users, roles];
         let mut paused = Paused::Ended;
+
         while let Some((row, value)) = cursor.row() {
             if self.open.bytes.len() >= BLOCK_BYTES {
                 paused = Paused::Full;
                 self.from = row.to_vec();
                 break;
             }
+
             if self.open.bytes.is_empty() {
                 self.open.bytes.push(table);
             }
+
             put_bytes(&mut self.open.bytes, &row[1..]);
             put_bytes(&mut self.open.bytes, value);
             *count[at] += 1;
@@ -192,12 +199,14 @@ impl<V: Read> ImageExport<V> {
         let mut cursor = rows.scan(Span::whole(Family::Rev).starting_at(&self.from))?;
         let mut paused = Paused::Ended;
         let mut looked_at = 0;
+
         while let Some((row, record)) = cursor.row() {
             if let Some(why) = self.open.pauses(&mut looked_at) {
                 paused = why;
                 self.from = row.to_vec();
                 break;
             }
+
             let unreadable = || Fatal::Inconsistent(format!("cannot decode history row {row:02x?}"));
             let (at, tombstone) = parse_rev_row(row).ok_or_else(unreadable)?;
             let (key, _) = peek_key_value(record).ok_or_else(unreadable)?;
@@ -215,6 +224,7 @@ impl<V: Read> ImageExport<V> {
         let mut cursor = view.rows().scan(Span::prefix(&[table::KEYS]).starting_at(&self.from))?;
         let mut paused = Paused::Ended;
         let mut looked_at = 0;
+
         while let Some((row, value)) = cursor.row() {
             let Some(key) = key_of_newest(row) else { break };
             if let Some(why) = self.open.pauses(&mut looked_at) {
@@ -222,6 +232,7 @@ impl<V: Read> ImageExport<V> {
                 self.from = row.to_vec();
                 break;
             }
+
             let unreadable = || Fatal::Inconsistent(format!("cannot decode version row {row:02x?}"));
             let (at, version) = decode_newest(value).ok_or_else(unreadable)?;
             self.open.put_key(key, at, &version);
@@ -290,6 +301,7 @@ impl Open {
         if self.bytes.is_empty() {
             self.first_key = key.to_vec();
         }
+
         let shared = key.iter().zip(&self.last_key).take_while(|(one, other)| one == other).count();
         put_u64(&mut self.bytes, shared as u64);
         put_bytes(&mut self.bytes, &key[shared..]);
@@ -297,6 +309,7 @@ impl Open {
         for number in [at.sub, at.main - version.create, version.version] {
             put_u64(&mut self.bytes, number as u64);
         }
+
         put_i64(&mut self.bytes, version.lease.0);
         self.last_main = at.main;
         self.last_key.clear();

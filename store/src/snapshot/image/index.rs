@@ -29,6 +29,7 @@ impl Index {
             put_u64(&mut out, first.main as u64);
             put_u64(&mut out, first.sub as u64);
         }
+
         put_u64(&mut out, self.keys.len() as u64);
         for (link, first) in &self.keys {
             put_link(&mut out, *link);
@@ -46,6 +47,7 @@ impl Index {
             let sub = reader.u64()?.try_into().ok()?;
             index.history.push((link, Revision { main, sub }));
         }
+
         for _ in 0..reader.u64()? {
             index.keys.push((link(&mut reader)?, reader.bytes()?));
         }

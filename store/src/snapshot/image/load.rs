@@ -86,6 +86,7 @@ pub(super) fn load_items<E: Engine, F: From<ImageLoadError> + From<Fatal>>(
             Ok(())
         })
     })?;
+
     auth.enabled &= totals.is_some() || auth.check().is_ok();
     auth.check().map_err(ImageLoadError::from)?;
     out.write()?;
@@ -96,6 +97,7 @@ pub(super) fn load_items<E: Engine, F: From<ImageLoadError> + From<Fatal>>(
         out,
         given,
     );
+
     let done = loaded.map_err(ImageLoadError::from)?;
     let Some(totals) = totals.filter(|totals| totals.keys != done.keys) else { return Ok(done) };
     let what = format!("the image has {} keys, but its totals declare {}", done.keys, totals.keys);

@@ -78,10 +78,12 @@ impl<S: Source> LiveKeys<'_, S> {
             let Some(block) = self.image.index.block_of(*at) else { return Err(no_version) };
             wanted.entry(block).or_default().push(place);
         }
+
         let mut found: Vec<Option<KeyValue>> = vec![None; self.waiting.len()];
         // Records beyond the limit are dropped and looked up again later. The first one is always kept.
         let mut limit = found.len();
         let mut bytes = 0;
+
         for (block, places) in wanted {
             let rows = self.history(block)?;
             let (link, _) = self.image.index.history[block];
@@ -89,6 +91,7 @@ impl<S: Source> LiveKeys<'_, S> {
                 if place >= limit {
                     break;
                 }
+
                 let (key, at) = &self.waiting[place];
                 let kv = version_in(&rows, key, *at);
                 let kv = kv.ok_or_else(|| {
@@ -102,6 +105,7 @@ impl<S: Source> LiveKeys<'_, S> {
                 }
             }
         }
+
         self.found = found.into_iter().take(limit).flatten().collect();
         self.waiting.drain(..self.found.len());
         Ok(())

@@ -94,6 +94,7 @@ impl Head {
             1 => true,
             _ => return None,
         };
+
         let auth = AuthStatus { enabled, revision: reader.u64()? };
         let possible = revision >= 1 && (-1..=revision).contains(&compacted) && since >= 0;
         (reader.is_empty() && possible).then_some((Head { revision, compacted, auth }, since))
@@ -123,6 +124,7 @@ impl Ended {
             roles: reader.u64()?,
             content_bytes: reader.u64()?,
         };
+
         let content = reader.u64()?.try_into().ok()?;
         let made_at_s = reader.u64()?;
         let cluster = reader.u64()?;

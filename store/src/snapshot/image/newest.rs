@@ -88,16 +88,19 @@ pub(super) fn load_newest<S: Source + Sync>(
     let mut behind = Vec::new();
     let mut buckets = Vec::new();
     let mut on_leases = Vec::new();
+
     for part in parts {
         newest.push(part.newest);
         behind.push(part.seen);
         buckets.extend(part.buckets);
         on_leases.extend(part.on_leases);
     }
+
     let keys = newest.iter().map(Vec::len).sum();
     if keys == 0 {
         buckets.push(CountBucket::at(Bytes::new()));
     }
+
     let parts = image.block_runs(kind::HISTORY, workers());
     let write = |part, out: &mut TableWriter<'_>| records(image, part, &newest, &proofs, out);
     // Ingest the key table files while the history is being processed, to overlap I/O with CPU work.
@@ -105,6 +108,7 @@ pub(super) fn load_newest<S: Source + Sync>(
         engine.ingest(tables)?;
         Ok(besides(engine, buckets, on_leases)?)
     };
+
     let (parts, tables) = engine.write_parts(Family::Rev, parts, write, take_keys)?;
     engine.ingest(tables)?;
     let mut found = 0;
@@ -112,10 +116,12 @@ pub(super) fn load_newest<S: Source + Sync>(
         found += here;
         seen = seen.and(part);
     }
+
     image.check_end(behind.into_iter().fold(seen, ReaderState::and))?;
     if found != keys {
         return Err(ImportError::content("keys", "a key has no record, or the record of another key").into());
     }
+
     let (revision, compacted) = raised(head.revision, head.compacted, given.raise)?;
     let done = Imported {
         revision,
@@ -124,6 +130,7 @@ pub(super) fn load_newest<S: Source + Sync>(
         auth_enabled: auth.enabled,
         ..imported_totals(head, &image.ended().totals)
     };
+
     write_meta(engine, &done, &auth, |meta, rows| {
         // Nothing has to be erased, and the count buckets are complete.
         meta.scrub.next = Revision { main: done.compacted + 1, sub: 0 };
@@ -162,6 +169,7 @@ fn tables<S: Source>(
         }
         Item::Record { .. } | Item::Key { .. } => Ok(()),
     })?;
+
     auth.check()?;
     out.write()?;
     Ok((auth, leases, seen))
@@ -181,6 +189,7 @@ fn keys<S: Source>(
     let mut row = newest_row(b"");
     let mut value = Vec::new();
     let prefix = row.len();
+
     // The first bucket starts at the empty key.
     let mut bucket = part.is_first().then(|| CountBucket::at(Bytes::new()));
     let seen = image.walk_run(part, &mut |item| {
@@ -194,12 +203,14 @@ fn keys<S: Source>(
         out.put(&row, &value)?;
         newest.push(Newest { at, proof: proof(proofs, &key, &version) });
         buckets.extend(bucket.get_or_insert_with(|| CountBucket::at(key.clone())).take(&key));
+
         // If a key's lease no longer exists, the key is kept until it is explicitly deleted.
         if lease != LeaseId::NONE && leases.contains(&lease) {
             on_leases.push((lease, key));
         }
         Ok::<_, ImageLoadError>(())
     })?;
+
     buckets.extend(bucket);
     newest.sort_unstable_by_key(|newest| newest.at);
     Ok(NewestKeys { newest, buckets, on_leases, seen })
@@ -225,6 +236,7 @@ fn records<S: Source>(
         if tombstone {
             return Ok(());
         }
+
         let version = version_of(&kv, at)
             .ok_or_else(|| wrong("the record's revisions and version are inconsistent"))?;
         let lists = lists.get_or_insert_with(|| Lists::from(newest, at));

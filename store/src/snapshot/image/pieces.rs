@@ -56,12 +56,14 @@ pub fn split_image_with_origin<E: From<ImageError>>(
     let mut head = None;
     let mut origin = None;
     let mut open = OpenPiece::default();
+
     loop {
         let block = link.read(&source, u64::MAX)?;
         let next = block.next;
         if block.kind < kind::INDEX {
             seen.note(link, &block)?;
         }
+
         match block.kind {
             kind::HEAD => head = Head::decode(block.contents).filter(|(_, since)| *since == 0),
             kind::ORIGIN => origin = block.contents.first_chunk().map(|id| u64::from_be_bytes(*id)),
@@ -83,6 +85,7 @@ pub fn split_image_with_origin<E: From<ImageError>>(
                 let (Some((head, _)), Some(ended)) = (head, ended) else {
                     return Err(link.damaged("the block does not match the image's contents").into());
                 };
+
                 // A missing trailer means that the stream is truncated.
                 block::read(&source, next.offset, &mut [0; TRAILER_BYTES])?;
                 if !open.bytes.is_empty() {
@@ -155,6 +158,7 @@ where
     load_items(head, Some(&ended.totals), &engine, Given::default(), |each| {
         pieces.into_iter().try_for_each(|piece| items(piece?, each))
     })?;
+
     let (_writer, reader) = store::open(engine)?;
     let mut image = ImageExport::of(reader.view(), ended.label.clone());
     image.origin = origin;
@@ -212,6 +216,7 @@ pub fn salvage_pieces<E: Engine<View: Send + Sync>>(
         }
         Ok::<(), JoinError>(())
     })?;
+
     lost_revisions.extend(is_in_gap.then_some(last_revision..=head.revision));
     if versions == ended.totals.versions {
         lost_revisions.clear();

@@ -102,6 +102,7 @@ impl<S: Source> Image<S> {
         if trailer_at < MAGIC.len() as u64 {
             return Err(ImageError::CutOff { bytes });
         }
+
         block::read(&source, trailer_at, &mut trailer)?;
         let end_at = parse_trailer(&trailer).ok_or(ImageError::CutOff { bytes })?;
         let end = read_kind(&source, end_at, trailer_at, kind::END)?;
@@ -115,6 +116,7 @@ impl<S: Source> Image<S> {
         if index.next != end_at {
             return Err(index_at.damaged("the index does not immediately precede the end block"));
         }
+
         let index =
             Index::decode(index.contents).ok_or_else(|| index_at.damaged("expected the index block"))?;
         let first = first_link();
@@ -199,9 +201,11 @@ impl<S: Source> Image<S> {
             self.walk_block(link, block, &mut seen, each)?;
             link = next;
         }
+
         if link != to {
             return Err(to.damaged("the preceding blocks do not end at this offset").into());
         }
+
         let version = self.index.history.get(seen.history);
         let key = self.index.keys.get(seen.keys);
         let overlaps = version.is_some_and(|(_, first)| seen.last.is_some_and(|last| last >= *first))
@@ -289,6 +293,7 @@ impl<S: Source> Image<S> {
         if row.key[..] <= seen.last_key[..] {
             return Err(link.damaged(format!("key {} is out of order", row.key.escape_ascii())));
         }
+
         let known = self.index.keys.get(seen.keys);
         let is_known = known.is_some_and(|(at, key)| *at == link && *key == row.key);
         // There must be a HISTORY block that could contain the version.
@@ -296,6 +301,7 @@ impl<S: Source> Image<S> {
         if (first && !is_known) || !has_version {
             return Err(link.damaged("the block does not match the index"));
         }
+
         seen.last_key.clear();
         seen.last_key.extend_from_slice(&row.key);
         seen.totals.keys += 1;
@@ -324,6 +330,7 @@ impl ReaderState {
         if block.kind < self.kind || block.contents.is_empty() {
             return Err(link.damaged("the block is out of order"));
         }
+
         self.kind = block.kind;
         self.content.update(&[block.kind]);
         self.content.update(&(block.contents.len() as u64).to_be_bytes());
@@ -406,6 +413,7 @@ pub(super) fn check_magic(source: &impl Source, bytes: u64) -> Result<(), ImageE
         let what = if bytes == 0 { "the file is empty" } else { "the file is too short" };
         return Err(ImageError::Foreign { what });
     }
+
     block::read(source, 0, &mut magic)?;
     let format = MAGIC[MAGIC.len() - 1];
     let name = &MAGIC[..MAGIC.len() - 1];
@@ -418,6 +426,7 @@ pub(super) fn check_magic(source: &impl Source, bytes: u64) -> Result<(), ImageE
         };
         return Err(ImageError::Foreign { what });
     }
+
     match magic[MAGIC.len() - 1] {
         found if found == format => Ok(()),
         found => Err(ImageError::Newer { what: format!("image format {found}") }),

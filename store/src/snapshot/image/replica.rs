@@ -57,6 +57,7 @@ impl Replica {
             put_id(&mut out, *id);
             put_bytes(&mut out, members);
         }
+
         put_u64(&mut out, alarms.len() as u64);
         alarms.iter().for_each(|alarm| put_alarm(&mut out, alarm));
         put_u64(&mut out, downgrade.iter().len() as u64);

@@ -29,18 +29,22 @@ pub async fn keys_and_values(mut client: Client) -> Outcome {
     for i in 0..6 {
         client.put(format!("list/{i}"), (9 - i).to_string(), None).await?;
     }
+
     let sorted =
         GetOptions::new().with_prefix().with_limit(2).with_sort(SortTarget::Value, SortOrder::Ascend);
     let page = client.get("list/", Some(sorted)).await?;
     saw("sorted by value", (all(&page), page.more(), page.count()));
+
     let range = GetOptions::new().with_range("list/3").with_serializable().with_keys_only();
     saw("range", all(&client.get("list/1", Some(range)).await?));
     saw("count", client.get("", Some(GetOptions::new().with_all_keys().with_count_only())).await?.count());
     saw("past", all(&client.get("greeting", Some(GetOptions::new().with_revision(2))).await?));
+
     let bounded = GetOptions::new().with_prefix().with_min_mod_revision(7).with_max_create_revision(8);
     saw("bounded", all(&client.get("list/", Some(bounded)).await?));
     let future = GetOptions::new().with_revision(1 << 40);
     saw("future", refused(client.get("greeting", Some(future)).await));
+
     let gone = client.delete("list/", Some(DeleteOptions::new().with_prefix().with_prev_key())).await?;
     saw("deleted", (gone.deleted(), gone.prev_kvs().iter().map(show).collect::<Vec<_>>()));
     saw("empty key", refused(client.put("", "x", None).await));
@@ -62,11 +66,13 @@ pub async fn transactions(mut client: Client) -> Outcome {
         ])
         .and_then([TxnOp::put("balance", "8", None), TxnOp::txn(inner), TxnOp::get("balance", None)])
         .or_else([TxnOp::get("balance", None), TxnOp::delete("balance", None)]);
+
     for round in 0..2 {
         let answer = client.txn(transfer.clone()).await?;
         let answers = answer.op_responses();
         saw("succeeded", (round, answer.succeeded(), answers.iter().map(kind).collect::<Vec<_>>()));
     }
+
     saw("left", client.get("balance", None).await?.count());
     let twice = [TxnOp::put("twice", "1", None), TxnOp::put("twice", "2", None)];
     saw("twice", refused(client.txn(Txn::new().and_then(twice)).await));
@@ -90,17 +96,20 @@ pub async fn leases(mut client: Client) -> Outcome {
     let left = client.lease_time_to_live(lease.id(), Some(LeaseTimeToLiveOptions::new().with_keys())).await?;
     let keys: Vec<String> = left.keys().iter().map(|key| text(key)).collect();
     saw("lease", (left.granted_ttl(), left.ttl() > 50, keys));
+
     let (mut keeper, mut answers) = client.lease_keep_alive(lease.id()).await?;
     for _ in 0..2 {
         keeper.keep_alive().await?;
         saw("kept", answers.message().await?.map(|answer| answer.ttl()));
     }
+
     saw("listed", client.leases().await?.leases().iter().any(|one| one.id() == lease.id()));
     client.lease_revoke(lease.id()).await?;
     saw("gone", client.get("leased", None).await?.count());
     keeper.keep_alive().await?;
     saw("kept the dead", answers.message().await?.map(|answer| answer.ttl()));
     saw("revoked twice", refused(client.lease_revoke(lease.id()).await));
+
     let short = client.lease_grant(1, None).await?;
     let put = client.put("short", "x", Some(PutOptions::new().with_lease(short.id()))).await?;
     // The lease may end before the watch begins.
@@ -136,6 +145,7 @@ pub async fn watches(mut client: Client) -> Outcome {
     saw("events", events(&mut watch, 4).await?);
     saw("deletes", events(&mut deletes, 1).await?);
     watch.request_progress().await?;
+
     let progress = watch.message().await?.ok_or("the watch ended")?;
     saw("progress", (progress.events().len(), progress.header().map(|header| header.revision() - start)));
     client.compact(start + 1, None).await?;
@@ -144,6 +154,7 @@ pub async fn watches(mut client: Client) -> Outcome {
     while !end.canceled() {
         end = late.message().await?.ok_or("the watch ended")?;
     }
+
     saw("compacted", (end.canceled(), end.compact_revision() - start));
     saw("compacted again", refused(client.compact(start, None).await));
     Ok(())

@@ -37,18 +37,22 @@ pub async fn locks(mut client: Client) -> Outcome {
             Ok::<(), Error>(())
         }));
     }
+
     for worker in workers {
         worker.await??;
     }
+
     saw("most at once", most.load(Ordering::SeqCst));
     let first = lease(&mut client).await?;
     let held = client.lock("held", Some(LockOptions::new().with_lease(first))).await?;
     saw("its key", held.key() == format!("held/{first:x}").as_bytes());
+
     let mut other = client.clone();
     // Without a lease, the server creates one.
     let mut waiting = tokio::spawn(async move { other.lock("held", None).await });
     saw("waits", tokio::time::timeout(WAITS, &mut waiting).await.is_err());
     client.lease_revoke(first).await?;
+
     let key = waiting.await??.key().to_vec();
     client.unlock(key).await?;
     saw("a dead lease", refused(client.lock("held", Some(LockOptions::new().with_lease(first))).await));
@@ -65,14 +69,17 @@ pub async fn election(mut client: Client) -> Outcome {
     let one = campaign(&mut client, "one", own).await?;
     let mut observed = observed.await??;
     saw("observed", value(observed.message().await?));
+
     let still = ProclaimOptions::new().with_leader(one.leader().ok_or("a leader")?.clone());
     client.proclaim("still one", Some(still.clone())).await?;
     saw("observed", value(observed.message().await?));
     saw("leader", value(Some(client.leader("office").await?)));
+
     let mut other = client.clone();
     let next = lease(&mut client).await?;
     let mut two = tokio::spawn(async move { campaign(&mut other, "two", next).await });
     saw("waits", tokio::time::timeout(WAITS, &mut two).await.is_err());
+
     let resign = ResignOptions::new().with_leader(one.leader().ok_or("a leader")?.clone());
     client.resign(Some(resign)).await?;
     let two = two.await??;
@@ -107,10 +114,12 @@ pub async fn maintenance(mut client: Client) -> Outcome {
     saw("raft", status.raft_index() >= status.raft_applied_index() && status.raft_applied_index() > 0);
     saw("state", (status.is_learner(), status.errors()));
     client.defragment().await?;
+
     let hash = client.hash_kv(0).await?;
     saw("hash", (hash.hash() == client.hash_kv(0).await?.hash(), hash.compact_version() > 0));
     saw("hash of all", client.hash().await.is_ok());
     saw("hash of the future", refused(client.hash_kv(1 << 40).await));
+
     let raised = client.alarm(AlarmAction::Activate, AlarmType::Nospace, None).await?;
     saw(
         "raised",
@@ -131,11 +140,13 @@ pub async fn auth(mut client: Client) -> Outcome {
         client.role_add(name).await?;
         client.user_grant_role(name, name).await?;
     }
+
     client.role_grant_permission("sue", Permission::read_write("sue/").with_prefix()).await?;
     client.role_grant_permission("sue", Permission::read("shared")).await?;
     client.auth_enable().await?;
     saw("nobody", refused(client.get("sue/a", None).await));
     saw("wrong", refused(connect(Some(("sue", "wrong"))).await));
+
     let mut sue = connect(Some(("sue", "secret"))).await?;
     let mut root = connect(Some(("root", "secret"))).await?;
     sue.put("sue/a", "hers", None).await?;
@@ -144,11 +155,13 @@ pub async fn auth(mut client: Client) -> Outcome {
     saw("not her business", refused(sue.user_add("x", "y", None).await));
     saw("a lock of hers", refused(sue.lock("sue/lock", None).await));
     saw("a lock of another's", refused(sue.lock("lock", None).await));
+
     let role = root.role_get("sue").await?;
     for permission in role.permissions() {
         let both = permission.get_type() == PermissionType::Readwrite as i32;
         saw("granted", (both, permission.key_str()?.to_string(), permission.is_prefix()));
     }
+
     saw("users", root.user_list().await?.users());
     root.user_change_password("sue", "other").await?;
     saw("the old password", refused(connect(Some(("sue", "secret"))).await));

@@ -108,6 +108,7 @@ impl IssueArguments {
                     files.ca.display()
                 )));
             }
+
             let prepared = [
                 prepare(&files.ca, &answer.authority, 0o644)?,
                 prepare(&files.cert, &answer.certificate, 0o644)?,
@@ -115,6 +116,7 @@ impl IssueArguments {
             ];
             Ok(prepared.into_iter().try_for_each(AtomicFile::finish)?)
         };
+
         install().map_err(|Failure { text, .. }| {
             Failure::new(format!(
                 "{text}. The new certificate is unused: remove it with `bramblectl cert revoke {}`",

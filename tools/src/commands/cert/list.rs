@@ -26,6 +26,7 @@ impl Report for CertificateList {
             };
             format!("{:16}  {}  {:7}  {}{limit}", one.serial, date(one.expires_s), state(one), one.name)
         };
+
         lines.extend(sorted.iter().map(row));
         if !self.unconfirmed.is_empty() {
             let consequence = if self.is_revocation {

@@ -20,11 +20,13 @@ pub(super) async fn check(survey: &Survey, connection: &Connection) -> Vec<Fact>
              checks a machine without a running member.";
         cluster.bad("endpoint", why, advice);
     }
+
     for (endpoint, id) in &survey.foreign {
         let advice = "Check --endpoints. If that member should belong to this cluster, save a snapshot of it, stop it, and \
              add it with an empty data directory.";
         cluster.bad("data", format!("{endpoint} belongs to another cluster, {id:x}"), advice);
     }
+
     own_certificates(&mut cluster, connection);
     let Some(facts) = &survey.facts else { return all };
     let (local, shared): (Vec<_>, Vec<_>) =
@@ -62,6 +64,7 @@ fn own_certificates(facts: &mut Facts<'_>, connection: &Connection) {
             not_after_s: *valid.end(),
         })
     };
+
     let files =
         [(&connection.cert, CertificateUse::Chain), (&connection.cacert, CertificateUse::Authorities)];
     for file in files.into_iter().filter_map(read) {

@@ -164,11 +164,13 @@ impl Report for Checkup {
                 let _ = writeln!(text, "  ?     {:<width$}  unknown: {} ({advice})", fact.name, fact.value);
                 continue;
             }
+
             let _ = writeln!(text, "  {:<4}  {:<width$}  {}", fact.state.word(), fact.name, fact.value);
             if let Some(advice) = &fact.advice {
                 let _ = writeln!(text, "        {:<width$}  → {advice}", "");
             }
         }
+
         let summary = match (self.count(Verdict::Look), self.count(Verdict::Bad)) {
             (0, 0) => "all checks passed".to_owned(),
             (look, 0) => format!("{look} to look at"),
@@ -216,6 +218,7 @@ mod tests {
         facts.ok("card", "mmcblk0");
         facts.measured("memory", "70 %", 0.7, Thresholds { look: 0.8, bad: 0.95 }, "add some");
         assert_eq!((Checkup { facts: all.clone() }.code(), all[1].advice.clone()), (0, None));
+
         Facts::new("n1", &mut all).measured(
             "memory",
             "80 %",
@@ -223,10 +226,12 @@ mod tests {
             Thresholds { look: 0.8, bad: 0.95 },
             "add some",
         );
+
         assert_eq!(Checkup { facts: all.clone() }.code(), 1);
         Facts::new("n2", &mut all).bad("card", "gone", "replace it");
         let checkup = Checkup { facts: all };
         assert_eq!((checkup.code(), checkup.json()["state"].as_str()), (2, Some("bad")));
+
         let text = checkup.text();
         assert!(text.starts_with("n1\n  ok    card    mmcblk0\n  ok    memory  70 %\n"), "{text}");
         assert!(

@@ -47,6 +47,7 @@ pub fn measure(dir: &Path, frame_bytes: u32, length: Duration) -> io::Result<Flu
     let file = RealDisk.open(&path, Open::CreateNew)?;
     // The file stays usable until it is closed, and an interruption leaves nothing behind.
     RealDisk.unlink(&path)?;
+
     let zeros = AlignedBuf::zeroed(FILE_BYTES as usize);
     file.fill_at(0, zeros.slice(0, FILE_BYTES as usize))?;
     file.sync()?;

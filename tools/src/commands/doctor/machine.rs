@@ -57,6 +57,7 @@ pub(super) fn check(place: &Place) -> Vec<Fact> {
     let mut facts = Facts::new(HERE, &mut all);
     let kind = card(&mut facts, place, &kernel, device.as_ref());
     space(&mut facts, &folder);
+
     if !place.time.is_zero() {
         writers(&mut facts, kind, device.as_ref(), place.time);
         flushes(
@@ -66,6 +67,7 @@ pub(super) fn check(place: &Place) -> Vec<Fact> {
             &folder,
         );
     }
+
     life(&mut facts, device.as_ref());
     machine(&mut facts);
     data(&mut facts, &place.data_dir);
@@ -86,6 +88,7 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
     let choice: Choice = choose(None, remembered.as_ref(), device);
     let mount = kernel.mount(&existing(&place.data_dir));
     let file_system = mount.as_ref().map_or("", |mount| &mount.file_system);
+
     match device {
         _ if mount.as_ref().is_some_and(|mount| mount.is_in_memory()) => facts.bad(
             "card",
@@ -99,10 +102,12 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
             "in a container, put the data directory on a volume",
         ),
     }
+
     for (check, problem) in checks(choice.kind, device, mount.as_ref()) {
         let setting = DeviceSetting { name: check.word().to_owned(), problem };
         bramble_health::device_setting(HERE, &setting).into_iter().for_each(|found| facts.finding(found));
     }
+
     if let Some(mount) = &mount {
         facts.ok("mount", format!("{} is {} with {}", mount.point, mount.file_system, mount.options()));
     }
@@ -125,6 +130,7 @@ fn writers(facts: &mut Facts<'_>, kind: Media, device: Option<&BlockDevice>, tim
     let before = Writers::look(&[std::process::id()]);
     let of_device = written();
     std::thread::sleep(time);
+
     let after = Writers::look(&[std::process::id()]);
     let (ours, others): (Vec<_>, Vec<_>) =
         before.until(&after).into_iter().partition(|(name, _)| OURS.contains(&name.as_str()));
@@ -133,6 +139,7 @@ fn writers(facts: &mut Facts<'_>, kind: Media, device: Option<&BlockDevice>, tim
         Some(_) => written().saturating_sub(of_device).saturating_sub(own),
         None => others.iter().map(|(_, bytes)| bytes).sum(),
     };
+
     let names: Vec<&str> = others.iter().take(3).map(|(name, _)| name.as_str()).collect();
     let by = if names.is_empty() { String::new() } else { format!(", by {}", names.join(", ")) };
     let value = format!("{} in {:.0} s{by}", human(bytes), time.as_secs_f64());
@@ -141,6 +148,7 @@ fn writers(facts: &mut Facts<'_>, kind: Media, device: Option<&BlockDevice>, tim
     if kind == Media::Ssd || a_minute < MINUTE_BYTES as f64 {
         return facts.ok("other writers", value);
     }
+
     facts.look(
         "other writers",
         value,
@@ -204,11 +212,13 @@ fn machine(facts: &mut Facts<'_>) {
             _ => facts.ok("memory", value),
         }
     }
+
     wall_clock(facts, SystemTime::now(), clock::is_synchronised());
     files(facts);
     let sensors = Throttling::find();
     let reasons: Vec<_> = sensors.look().since_boot().into_iter().map(str::to_owned).collect();
     facts.finding(bramble_health::throttling(HERE, &reasons, sensors.vitals().celsius));
+
     if sensors.is_voltage_low() == Some(false) && !sensors.remembers_undervoltage() {
         facts.unknown(
             "power supply",
@@ -311,6 +321,7 @@ fn store(facts: &mut Facts<'_>, dir: &Path) {
             facts.bad("data", what, advice);
         }
     }
+
     let Ok(owner) = fs::metadata(dir).map(|dir| dir.uid()) else { return };
     // ext4 creates `lost+found`, owned by root.
     let is_foreign = |entry: &fs::DirEntry| {
@@ -356,6 +367,7 @@ fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option
             "pass it with --backup-dir; to schedule backups, start the member with --backup-schedule and --backup-dir",
         );
     };
+
     let images = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let made = |path: PathBuf| Some((fs::metadata(&path).ok()?.modified().ok()?, path));
     let newest =
@@ -364,6 +376,7 @@ fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option
         let advice = "run `bramblectl snapshot save FILE`, or start the member with --backup-schedule";
         return facts.bad("backups", format!("none in {}", dir.display()), advice);
     };
+
     let age_s = at.elapsed().unwrap_or_default().as_secs();
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     match open_image(&path) {
@@ -378,6 +391,7 @@ fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option
             facts.bad("backups", error.to_string(), "take a new backup: `bramblectl snapshot save FILE`")
         }
     }
+
     let there = kernel.device(dir);
     if there.is_some() && there.map(|there| there.identity) == device.map(|device| device.identity.clone()) {
         let advice =
@@ -429,6 +443,7 @@ mod tests {
             time: Duration::ZERO,
             has_member: false,
         };
+
         let state = |place| states(|facts| backups(facts, &place, &Kernel::at("/nowhere"), None));
         assert_eq!(state(place(None)), [("backups", Verdict::Look)]);
         assert_eq!(state(place(Some(dir.path()))), [("backups", Verdict::Bad)]);

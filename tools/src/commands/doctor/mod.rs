@@ -60,6 +60,7 @@ impl Doctor {
         if has_endpoints {
             return done(Checkup { facts: cluster::check(&survey(connection).await, connection).await });
         }
+
         let data_dir = self.data_dir.unwrap_or_else(|| {
             let here = Path::new(DEFAULT_DIR);
             if !here.exists() && Path::new(SERVICE_DIR).exists() { SERVICE_DIR.into() } else { here.into() }

@@ -87,6 +87,7 @@ mod tests {
             signed("x", 10).map_err(|error| error.to_string()),
             Err("strconv.ParseInt: parsing \"x\": invalid syntax".into())
         );
+
         let large = "99999999999999999999";
         assert_eq!(
             signed(large, 10).map_err(|error| error.to_string()),

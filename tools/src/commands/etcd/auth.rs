@@ -47,6 +47,7 @@ impl Auth {
         if !words.is_empty() {
             return Err(CallFailure::arguments(format!("auth {name} command does not accept any arguments")));
         }
+
         let session = ctl.session().await?;
         match &self.command {
             AuthCommand::Enable { .. } => {
@@ -74,6 +75,7 @@ async fn enable(session: &Session) -> Result<(), CallFailure> {
         Err(error) if error.has_text(NO_ROOT_ROLE) => {}
         Err(error) => return Err(error.into()),
     }
+
     let root = || "root".to_owned();
     let role = session.request(AuthRoleAddRequest { name: root() });
     session.with_deadline(session.auth().role_add(role)).await?;

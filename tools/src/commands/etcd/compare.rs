@@ -37,6 +37,7 @@ pub fn parse(line: &str) -> Result<Compare, CompareError> {
         let got = format!("{target}({key}) {operator} {value}");
         return Err(CompareError::Incomplete { line: line.into(), got });
     };
+
     let text = String::from_utf8_lossy(value);
     let number = |base| signed(&text, base).map_err(|_| CompareError::InvalidNumber(line.into()));
     let (target, union) = match target {
@@ -47,6 +48,7 @@ pub fn parse(line: &str) -> Result<Compare, CompareError> {
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         other => return Err(CompareError::UnknownTarget { line: line.into(), target: other.into() }),
     };
+
     let result = match operator.as_str() {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
@@ -56,6 +58,7 @@ pub fn parse(line: &str) -> Result<Compare, CompareError> {
             return Err(CompareError::UnknownOperator { line: line.into(), operator: other.into() });
         }
     };
+
     Ok(Compare {
         result: result.into(),
         target: target.into(),
@@ -78,6 +81,7 @@ impl Parts {
         let mut parts = Parts::default();
         let Some((key, rest)) = literal(text) else { return parts };
         parts.key = Some(key);
+
         // This is the only position where etcdctl requires a space or tab.
         let behind = rest.strip_prefix(')').filter(|rest| rest.starts_with([' ', '\t']));
         let Some(rest) = behind.map(str::trim_start) else { return parts };
@@ -85,6 +89,7 @@ impl Parts {
         if operator.is_empty() {
             return parts;
         }
+
         parts.operator = Some(operator.into());
         parts.value = literal(rest).map(|(value, _)| value);
         parts

@@ -61,6 +61,7 @@ pub async fn endpoints(ctl: &Ctl<'_>, cluster: bool) -> Result<Vec<String>, Call
     if !cluster {
         return Ok(ctl.connection.endpoints.clone());
     }
+
     let failed = |failure: CallFailure| CallFailure {
         text: failure
             .text
@@ -93,6 +94,7 @@ fn distinct(members: Vec<Member>) -> (Vec<String>, Vec<(String, Vec<String>)>) {
             }
         }
     }
+
     let urls = places.iter().map(|(url, _)| url.clone()).collect();
     places.retain(|(_, names)| names.len() > 1);
     (urls, places)
@@ -104,6 +106,7 @@ async fn health(ctl: &Ctl<'_>, endpoints: Vec<String>) -> Result<(), CallFailure
         let connection = ctl.connection.clone();
         asked.spawn(async move { (place, health_of(&connection, endpoint).await) });
     }
+
     let mut checks = asked.join_all().await;
     checks.sort_by_key(|(place, _)| *place);
     let checks: Vec<Health> = checks.into_iter().map(|(_, health)| health).collect();
@@ -113,6 +116,7 @@ async fn health(ctl: &Ctl<'_>, endpoints: Vec<String>) -> Result<(), CallFailure
             eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
         }
     }
+
     let all_well = ill.count() == 0;
     ctl.print(&Answer::Health(checks))?;
     if all_well { Ok(()) } else { Err(CallFailure::new(CallFailure::ERROR, "unhealthy cluster")) }
@@ -127,15 +131,18 @@ async fn health_of(connection: &Connection, endpoint: String) -> Health {
             return Health { endpoint, took, error: text.unwrap_or_default() };
         }
     };
+
     let range = RangeRequest { key: Bytes::from_static(ANY_KEY), ..RangeRequest::default() };
     let read = session.with_deadline(session.kv().range(session.request(range))).await;
     let took = Some(begun.elapsed());
+
     // A member that returns "permission denied" is serving reads, so it also counts as healthy.
     if let Err(error) = read.as_ref().map(drop)
         && !error.has_text(DENIED)
     {
         return Health { endpoint, took, error: error.to_string() };
     }
+
     let alarms =
         session.with_deadline(session.maintenance().alarm(session.request(AlarmRequest::default()))).await;
     let error = match alarms {
@@ -166,6 +173,7 @@ async fn status(ctl: &Ctl<'_>, endpoints: Vec<String>) -> Result<(), CallFailure
             Err(failure) => eprintln!("Failed to get the status of endpoint {endpoint} ({})", failure.why()?),
         }
     }
+
     let all = responses.len() == asked;
     ctl.print(&Answer::Status(responses))?;
     if all { Ok(()) } else { Err(CallFailure::silent(CallFailure::ERROR)) }

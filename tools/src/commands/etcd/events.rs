@@ -53,6 +53,7 @@ impl Watcher {
         if let Some(kv) = response.events.last().and_then(|event| event.kv.as_ref()) {
             self.create.start_revision = kv.mod_revision + 1;
         }
+
         let revision = response.header.unwrap_or_default().revision;
         if response.canceled {
             if response.compact_revision == 0 {
@@ -77,6 +78,7 @@ impl Watcher {
             .env("ETCD_WATCH_KEY", quoted(&kv.key))
             .env("ETCD_WATCH_VALUE", quoted(&kv.value))
             .status();
+
         let why = match ended {
             Ok(status) if status.success() => return Ok(()),
             Ok(status) => match status.code() {
@@ -88,6 +90,7 @@ impl Watcher {
             }
             Err(error) => error.to_string(),
         };
+
         let words: Vec<String> = self.command.iter().map(|word| quoted(word.as_encoded_bytes())).collect();
         eprintln!("command [{}] error ({why})", words.join(" "));
         Err(CallFailure::silent(CallFailure::ERROR))

@@ -97,6 +97,7 @@ impl Get {
             let both = "`--keys-only` and `--count-only` cannot be set at the same time, choose one";
             return Err(CallFailure::arguments(both));
         }
+
         let serializable = is_serializable(&self.consistency)?;
         let (key, range_end) = self.range(bytes(first))?;
         Ok(RangeRequest {
@@ -199,6 +200,7 @@ impl Put {
             (false, Some(value)) => bytes(value),
             (false, None) => Bytes::from(input().ok_or_else(few)?),
         };
+
         let wrong = |why| CallFailure::arguments(format!("bad lease ID ({why}), expecting ID in Hex"));
         let lease = signed(&self.lease, 16).map_err(wrong)?;
         let prev_kv = self.prev_kv;

@@ -55,6 +55,7 @@ impl Lock {
         let session = ctl.session().await?;
         let lease = HeldLease::grant(&session, self.ttl).await?;
         let request = session.request(LockRequest { name: bytes(name), lease: lease.id });
+
         // No timeout: another client may hold the lock indefinitely.
         let locked =
             lease.while_it_lives(session.locks().lock(request)).await?.map_err(RequestError::from)?;
@@ -73,6 +74,7 @@ impl Lock {
                 }
             }
         };
+
         let ended = held.await;
         lease.give_back().await;
         ended
@@ -128,6 +130,7 @@ async fn run(command: &[OsString], key: &str, revision: i64) -> Result<(), CallF
     let (program, arguments) = command.split_first().expect("there is a command");
     let mut process = Process::new(program);
     process.args(arguments).env("ETCD_LOCK_KEY", key).env("ETCD_LOCK_REV", revision.to_string());
+
     // Runs on a separate thread, so that lease renewal continues while the command runs.
     let ended = tokio::task::spawn_blocking(move || process.status()).await;
     let cannot = |error: std::io::Error| {

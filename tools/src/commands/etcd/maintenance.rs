@@ -48,11 +48,13 @@ impl Alarm {
         if !words.is_empty() {
             return Err(CallFailure::arguments(format!("alarm {name} command accepts no arguments")));
         }
+
         let session = ctl.session().await?;
         let listed = alarm(&session, AlarmRequest::default()).await?;
         if let AlarmCommand::List { .. } = self.command {
             return ctl.print(&Answer::Alarms(listed));
         }
+
         let mut ended = AlarmResponse::default();
         for one in listed.alarms {
             let action = AlarmAction::Deactivate.into();
@@ -174,6 +176,7 @@ impl Downgrade {
             DowngradeCommand::Enable { words } => ("enable", DowngradeAction::Enable, &words[..]),
             DowngradeCommand::Cancel { .. } => ("cancel", DowngradeAction::Cancel, &[][..]),
         };
+
         let version = match words {
             [] if action != DowngradeAction::Cancel => {
                 return Err(CallFailure::arguments("TARGET_VERSION not provided"));
@@ -182,6 +185,7 @@ impl Downgrade {
             [version] => text(version),
             _ => return Err(CallFailure::arguments("too many arguments")),
         };
+
         let session = ctl.session().await?;
         let request = session.request(DowngradeRequest { action: action.into(), version });
         let response = session.with_deadline(session.maintenance().downgrade(request)).await?;

@@ -125,8 +125,10 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
         println!("{}", json!({ "peer_urls": peer_urls, "token": token, "ttl_s": ttl_s }));
         return Ok(());
     }
+
     let ttl = humantime::format_duration(Duration::from_secs(ttl_s as u64));
     println!("Run this on the new machine within {ttl}; the token can be used once:\n");
+
     // The new machine is most likely set up like this one.
     let sudo = if layout::has_settings(layout::SERVICE_DIR.as_ref()) { "sudo " } else { "" };
     let lines = peer_urls.iter().map(|url| format!("  {sudo}bramble join {url} --token {token}\n"));
@@ -227,11 +229,13 @@ fn peer_url(url: &str) -> Result<(), CallFailure> {
             format!("URL scheme must be http, https, unix, or unixs: {url}")
         }));
     };
+
     match scheme {
         "unix" | "unixs" => return Ok(()),
         "http" | "https" => {}
         _ => return Err(wrong(format!("URL scheme must be http, https, unix, or unixs: {url}"))),
     }
+
     let (host, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
     let port = host.rsplit_once(':').map(|(_, port)| port);
     if !port.is_some_and(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())) {

@@ -29,6 +29,7 @@ pub(super) async fn resolve(
     {
         return Ok(id);
     }
+
     let members = members(session, true).await?;
     let named: Vec<u64> = members
         .iter()
@@ -36,6 +37,7 @@ pub(super) async fn resolve(
         .map(|member| member.id)
         .collect();
     let unknown = || format!("no member has the ID or name {word:?}; the members are:{}", listed(&members));
+
     match (id, named.as_slice()) {
         (Ok(id), _) if members.iter().any(|member| member.id == id) => Ok(id),
         (_, [id]) => Ok(*id),

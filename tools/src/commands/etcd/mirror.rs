@@ -90,6 +90,7 @@ impl Mirror {
             password: self.dest_password.clone(),
             ..ctl.connection.clone()
         };
+
         let from = ctl.session().await?;
         let to = Session::open(&there, &there.endpoints).await?;
         let mut written =
@@ -129,6 +130,7 @@ impl Mirror {
                 revision,
                 ..Default::default()
             };
+
             let page = from
                 .step(from.kv().range(from.request(request)))
                 .await
@@ -136,6 +138,7 @@ impl Mirror {
                 .into_inner();
             revision = revision.max(page.header.map_or(0, |header| header.revision));
             key = page.kvs.last().map_or_else(Bytes::new, |last| [&last.key[..], &[0]].concat().into());
+
             let put = |kv: bramble_proto::mvccpb::KeyValue| {
                 Op::RequestPut(PutRequest {
                     key: self.renamed(&kv.key),
@@ -143,6 +146,7 @@ impl Mirror {
                     ..Default::default()
                 })
             };
+
             written.write(page.kvs.into_iter().map(put).collect()).await?;
             if !page.more {
                 return Ok(revision);
@@ -162,6 +166,7 @@ impl Mirror {
             let (requests, sent) = mpsc::channel(1);
             let ask = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             requests.try_send(ask).expect("the new channel has capacity for one request");
+
             let asked = from.step(from.watch().watch(from.request(ReceiverStream::new(sent)))).await;
             let mut answers = asked.map_err(RequestError::from)?.into_inner();
             let broke = loop {
@@ -170,6 +175,7 @@ impl Mirror {
                     Ok(None) => break RequestError::ended(),
                     Err(status) => break status.into(),
                 };
+
                 if answer.canceled {
                     let why = match answer.compact_revision {
                         0 => answer.cancel_reason,
@@ -177,6 +183,7 @@ impl Mirror {
                     };
                     return Err(CallFailure::new(CallFailure::ERROR, why));
                 }
+
                 let mut operations = Vec::new();
                 for event in answer.events {
                     let kind = event.r#type();
@@ -195,6 +202,7 @@ impl Mirror {
                 }
                 written.write(operations).await?;
             };
+
             if !broke.is_retryable() {
                 return Err(broke.into());
             }
@@ -230,10 +238,12 @@ impl Written<'_> {
                 keys.clear();
                 bytes = 0;
             }
+
             bytes += key.len() + length;
             keys.push(key);
             together.push(RequestOp { request: Some(operation) });
         }
+
         self.send(together).await?;
         if self.said.elapsed() >= SAY_EVERY {
             self.said = Instant::now();

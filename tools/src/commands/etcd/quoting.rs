@@ -21,6 +21,7 @@ pub fn split_words(line: &str) -> Result<Vec<OsString>, InvalidEscape> {
             '\'' => rest[1..].find('\'').map(|at| at + 2),
             _ => Some(rest.find(char::is_whitespace).unwrap_or(rest.len())),
         };
+
         // An opening quote without a closing one is skipped.
         let Some(length) = length else {
             rest = rest[1..].trim_start();
@@ -63,6 +64,7 @@ pub fn unescape(text: &str) -> Option<Vec<u8>> {
                 after.get(from..to).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
             u32::from_str_radix(digits, base).ok()
         };
+
         let plain = |byte: u8| Some((vec![byte], 1));
         let letter =
             |code: Option<u32>, length| Some((char::from_u32(code?)?.to_string().into_bytes(), length));

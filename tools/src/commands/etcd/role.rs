@@ -164,6 +164,7 @@ impl RangeFlags {
             let all = self.prefix || self.from_key;
             return Ok((open.clone(), if all { open } else { Bytes::new() }));
         }
+
         match end {
             Some(_) if self.prefix => {
                 Err(CallFailure::arguments("unexpected endkey argument with --prefix flag"))

@@ -35,10 +35,12 @@ impl Txn {
         if !self.words.is_empty() {
             return Err(CallFailure::arguments("txn command does not accept argument"));
         }
+
         let mut input = std::io::stdin().lock();
         self.prompt(ctl, "compares:")?;
         let compare = paragraph(&mut input, compare::parse)?;
         self.prompt(ctl, "success requests (get, put, del):")?;
+
         let success = operations(&mut input)?;
         self.prompt(ctl, "failure requests (get, put, del):")?;
         let failure = operations(&mut input)?;
@@ -72,9 +74,11 @@ fn paragraph<T>(
                 "cannot read the transaction: {error}; escape bytes that are not UTF-8 as \"\\xff\""
             ))
         })?;
+
         if !line.ends_with('\n') {
             return Err(wrong("EOF"));
         }
+
         match line.trim() {
             "" => return Ok(items),
             line => items.push(parse(line).map_err(wrong)?),
@@ -87,6 +91,7 @@ fn operation(line: &str) -> Result<RequestOp, CallFailure> {
     if words.len() < 2 {
         return Err(wrong(format!("invalid txn compare request: {line}")));
     }
+
     let command = Operation::augment_subcommands(clap::Command::new("txn").no_binary_name(true));
     let read = with_etcdctl_flags(command).try_get_matches_from(words);
     let read = read.and_then(|matches| Operation::from_arg_matches(&matches));

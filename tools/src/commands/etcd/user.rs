@@ -129,6 +129,7 @@ impl Add {
         if !self.new_user_password.is_empty() {
             return Ok((word, self.new_user_password.clone()));
         }
+
         match word.split_once(':') {
             Some(("", _)) => Err(CallFailure::arguments("empty user name is not allowed")),
             Some((user, password)) => Ok((user.into(), password.into())),
@@ -154,6 +155,7 @@ async fn get(ctl: &Ctl<'_>, words: &[OsString], detail: bool) -> Result<(), Call
     if !detail {
         return ctl.print(&Answer::UserGet { user, response });
     }
+
     ctl.say(&format!("User: {user}"))?;
     for role in response.roles {
         ctl.say("")?;

@@ -72,10 +72,12 @@ impl Watch {
         if self.interactive {
             return interactive(ctl, &environment).await;
         }
+
         let ends_there = std::env::args_os().next_back().is_some_and(|last| last == "--");
         if self.command.is_empty() && ends_there {
             return Err(CallFailure::arguments(NO_COMMAND));
         }
+
         let watcher = self.watcher(&environment).map_err(CallFailure::arguments)?;
         let mut stream = Stream::new(ctl);
         stream.add(watcher).await?;
@@ -91,6 +93,7 @@ impl Watch {
             (Some(key), []) => [Some(key), environment.range_end.as_ref()].into_iter().flatten().collect(),
             (None, keys) => keys.iter().collect::<Vec<_>>(),
         };
+
         let (key, range_end) = match keys.as_slice() {
             [] => return Err(KeysError::Missing),
             [_, _] if self.prefix => return Err(KeysError::RangeWithPrefix),
@@ -101,6 +104,7 @@ impl Watch {
             [key, ..] if self.prefix => (bytes(key), prefix_end(&bytes(key))),
             [key, ..] => (bytes(key), Bytes::new()),
         };
+
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -147,6 +151,7 @@ async fn interactive(ctl: &Ctl<'_>, environment: &Environment) -> Result<(), Cal
                 continue;
             }
         };
+
         let Some(line) = line else {
             return Err(CallFailure::new(CallFailure::INPUT, "error reading watch request line: EOF"));
         };
@@ -272,6 +277,7 @@ impl<'a> Stream<'a> {
                 Err(failure) => return Err(failure),
             }
         };
+
         let mut creations = creations.into_iter().map(RequestUnion::CreateRequest);
         let Some(first) = creations.next() else { return Ok(()) };
         match OpenWatch::with(session, WatchRequest { request_union: Some(first) }).await {
@@ -279,6 +285,7 @@ impl<'a> Stream<'a> {
             Err(error) if error.is_retryable() => return Ok(()),
             Err(error) => return self.all_end(&error),
         }
+
         for creation in creations {
             self.send(creation).await?;
         }
@@ -301,11 +308,13 @@ impl<'a> Stream<'a> {
             self.watchers.push(watcher);
             return Ok(());
         }
+
         // A watch id of -1 means a progress notification for all watchers.
         let all = response.watch_id == -1;
         for watcher in self.watchers.iter_mut().filter(|watcher| all || watcher.is(response.watch_id)) {
             watcher.handle(self.ctl, &response)?;
         }
+
         if response.canceled {
             self.watchers.retain(|watcher| !watcher.is(response.watch_id));
         }

@@ -209,10 +209,12 @@ impl Action {
                 let file = snapshot_path();
                 let original = save(&bramble, &file, snapshot::SaveFormat::Etcd).await?;
                 equal(original.check(&KeyDigest::of_etcd(&file)?, Allowance::Expired)?);
+
                 // k3s expects the directory to exist, and renames it before restoring.
                 files::create_dir(&dir.join("etcd"), 0o700)?;
                 name.iter().try_for_each(|name| files::write(&dir.join("etcd/name"), name, 0o600))?;
                 supervisor.run_locked(restore).await?;
+
                 if !dir.join("etcd").join(k3s::ETCD_LOG).is_dir() {
                     return Err(Failure::new(format!(
                         "k3s did not restore an etcd data directory in {}",
@@ -383,6 +385,7 @@ async fn compare_objects(around: &Surroundings<'_>, found: &Findings) -> Result<
              Bramble; check for another setting that selects its datastore"
         )));
     }
+
     match found.objects.as_ref().and_then(|before| api::missing(before, &objects)) {
         Some(missing) if around.resumed => {
             around

@@ -100,6 +100,7 @@ impl KeyDigest {
             (_, None, Allowance::Logged { keys }) => !is_complete(keys),
             _ => true,
         };
+
         match self.keys.keys().chain(copy.keys.keys()).find(differs) {
             None => Ok(copy.keys.len()),
             Some(key) => Err(Failure::new(format!(
@@ -197,11 +198,13 @@ impl<'a> LiveStore<'a> {
             let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
             dqlite.change(key, old.mod_revision, Request::RequestDeleteRange(delete)).await?;
         }
+
         for (key, new) in &wanted.keys {
             let old = stale.keys.get(key);
             if old.is_some_and(|old| old.sha256 == new.sha256) {
                 continue;
             }
+
             let read =
                 RangeRequest { key: key.clone(), revision: wanted.revision, ..RangeRequest::default() };
             for kv in self.range(read).await?.kvs {
@@ -236,6 +239,7 @@ impl<'a> LiveStore<'a> {
             target_union: Some(TargetUnion::ModRevision(mod_revision)),
             ..Compare::default()
         };
+
         let get = Request::RequestRange(RangeRequest { key: key.clone(), ..RangeRequest::default() });
         let only = |request| vec![RequestOp { request: Some(request) }];
         let failure = if mod_revision == 0 { Vec::new() } else { only(get) };
@@ -274,6 +278,7 @@ mod tests {
             (vec![("a", "other", 4), event], Logged { keys: 2 }, false),
             (vec![a], Logged { keys: 3 }, false),
         ];
+
         for (copy, allowance, is_equal) in cases {
             let checked = digest(&[a, event]).check(&digest(&copy), allowance);
             assert_eq!(checked.is_ok(), is_equal, "{copy:?} with {allowance:?}");

@@ -97,6 +97,7 @@ pub(super) fn move_names(from: &Path, names: &[String], to: &Path) -> Result<(),
                 "cannot move {old}: {new} already exists; move it out of the way first"
             )));
         }
+
         create_dir(to, 0o700)?;
         fs::rename(&old, &new).map_err(failed("move", &old))?;
         sync_parent(&new)?;
@@ -172,6 +173,7 @@ impl Edit {
         if now.as_deref() == text {
             return Ok(());
         }
+
         if let Some(edited) = now.as_ref().filter(|_| now != self.before && now != self.after) {
             let copy = with_suffix(&self.path, ".edited");
             write(&copy, edited, 0o600)?;

@@ -151,6 +151,7 @@ impl Journal {
             failures
                 .extend(action.after_undo(&around, &self.findings).await.err().map(|failure| failure.text));
             self.begun = at;
+
             // Continue the rollback even if the disk is too full to save the journal, because rolling back frees space.
             // Undoing an action twice is harmless.
             if let Err(failure) = self.save() {

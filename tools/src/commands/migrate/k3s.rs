@@ -157,6 +157,7 @@ impl K3sConfig {
         if !main.starts_with('/') {
             return Err(Failure::new(format!("the k3s configuration is not a local file: follow {MANUAL}")));
         }
+
         let folder = PathBuf::from(format!("{main}.d"));
         let is_yaml = |name: &String| [".yaml", ".yml"].iter().any(|end| name.to_lowercase().ends_with(end));
         let drop_ins = files::names(&folder)?.into_iter().filter(is_yaml).map(|name| folder.join(name));
@@ -206,6 +207,7 @@ impl K3sConfig {
             }
             members = Some(count().or_else(|_| count())?);
         }
+
         Ok(K3sFacts {
             etcd_members: members,
             has_sqlite: db.join(SQLITE_FILES[0]).is_file(),
@@ -292,6 +294,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         switch: 0,
         notes: Vec::new(),
     };
+
     if back {
         procedure.actions.extend(bramble.ensure_active());
         // Migrating back must also work while k3s is broken.
@@ -307,6 +310,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
             .extend((!is_active).then(|| Action::control("systemctl", "start", UNIT, Some("stop"))));
         plan_there(&mut procedure, backend, &config, &bramble)?;
     }
+
     procedure
         .actions
         .extend([Action::control("systemctl", "start", UNIT, Some("stop")), Action::CompareObjects]);
@@ -326,6 +330,7 @@ fn plan_there(
         Backend::Etcd => OldStore::Etcd(db.join("etcd")),
         _ => OldStore::Sqlite(db.join(SQLITE_FILES[0])),
     };
+
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("systemctl", "stop", UNIT, Some("start"))]);
     actions.extend(bramble.take_over(old, UNIT, SLOW_ELECTION)?);
@@ -337,10 +342,12 @@ fn plan_there(
         "Keep a copy of {} with the backups. k3s cannot use restored data without it, and k3s-uninstall.sh deletes it.",
         server.join("token").display()
     ));
+
     notes.push(
         "k3s does not back up Bramble: its snapshot schedule and `k3s etcd-snapshot` work only with embedded etcd."
             .into(),
     );
+
     if from == Backend::Etcd {
         let to = files::unused(&db, "before-migration");
         notes.push(format!("The old etcd is kept in {}.", to.display()));
@@ -351,6 +358,7 @@ fn plan_there(
         );
         actions.push(Action::MoveAside { dir: db, names: vec!["etcd".into()], to });
     }
+
     notes.push("To migrate back, keeping all later changes: sudo bramblectl migrate k3s --back".into());
     *switch = actions.len() - 1;
     Ok(())
@@ -365,12 +373,14 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
             config.drop_in.display()
         )));
     };
+
     let db = config.server_dir().join("db");
     let actions = &mut procedure.actions;
     let names = match to {
         Backend::Etcd => vec!["etcd".to_owned()],
         _ => SQLITE_FILES.map(String::from).into(),
     };
+
     if names.iter().any(|name| files::exists(&db.join(name))) {
         actions.push(Action::MoveAside {
             dir: db.clone(),
@@ -378,6 +388,7 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
             to: files::unused(&db, "before-migration"),
         });
     }
+
     let leave = Action::configure(&config.drop_in, &format!("use {}", to.name()), |_| None)?;
     if to == Backend::Etcd {
         // k3s restores a snapshot only if no datastore endpoint is set. Prevent k3s from starting in the meantime,
@@ -388,6 +399,7 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
         );
         let guard = Edit::of(&unit::drop_in(UNIT, "bramble-restore"), |_| Some(guard))?;
         let name = files::read(&db.join("etcd/name"))?;
+
         actions.extend([
             Action::Configure {
                 edit: guard.clone(),
@@ -400,6 +412,7 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
     } else {
         actions.extend([Action::ExportSqlite { dir: db }, leave]);
     }
+
     procedure.switch = actions.len() - 1;
     let (retire, note) = bramble.retire(UNIT)?;
     actions.extend(retire);
@@ -433,6 +446,7 @@ mod tests {
             (K3sFacts { cluster_init: true, ..sqlite() }, Err("converts SQLite")),
             (K3sFacts::default(), Err("no datastore")),
         ];
+
         for (facts, expected) in cases {
             match (detect(&facts).map_err(|error| error.to_string()), expected) {
                 (Err(text), Err(part)) => assert!(text.contains(part) && !text.contains("secret"), "{text}"),

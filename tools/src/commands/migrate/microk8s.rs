@@ -108,10 +108,12 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         is_worker: path("var/lock/clustered.lock").exists(),
         is_dqlite_disabled: path(NO_DQLITE).exists(),
     };
+
     let dqlite = detect(&facts)?;
     if back != dqlite.is_none() {
         return Ok(None);
     }
+
     ["snap", "microk8s"].into_iter().try_for_each(program::require)?;
     let bramble = BrambleService::gather(supervisor).await?;
     let (from, to) = if back { ("Bramble", "dqlite") } else { ("dqlite", "Bramble") };
@@ -125,6 +127,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         switch: 0,
         notes: Vec::new(),
     };
+
     match (dqlite, nodes) {
         (Some(dqlite), Ok(_)) => plan_there(&mut procedure, dqlite, &bramble)?,
         (Some(_), Err(Failure { code, text })) => {
@@ -134,6 +137,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         // Migrating back must also work while MicroK8s is broken.
         (None, nodes) => plan_back(&mut procedure, nodes.is_ok(), &bramble)?,
     }
+
     procedure
         .actions
         .extend([Action::control("snap", "start", KUBELITE, Some("stop")), Action::CompareObjects]);
@@ -155,6 +159,7 @@ fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService)
     actions.extend(edit_elections("disable leader election", |text| files::with_block(text, NO_ELECTIONS))?);
     actions.push(Action::configure(&path(EARLIER), "save the current endpoint for --back", |_| earlier)?);
     *switch = actions.len();
+
     actions.extend([
         Action::configure(&path(ARGUMENTS), "use Bramble", |text| {
             Some(with_endpoint_line(text, &format!("--etcd-servers={ENDPOINT}\n")))
@@ -162,6 +167,7 @@ fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService)
         Action::control("snap", "stop", DQLITE, Some("start")),
         Action::configure(&path(NO_DQLITE), "disable dqlite", |_| Some(String::new()))?,
     ]);
+
     *notes = bramble.notes();
     notes.extend([
         "`microk8s join`, `remove-node` and `dbctl` need dqlite, and do not work with Bramble.".into(),
@@ -181,6 +187,7 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
         Action::configure(&path(NO_DQLITE), "enable dqlite", |_| None)?,
         Action::control("snap", "start", DQLITE, Some("stop")),
     ]);
+
     actions.extend(api_answers.then_some(Action::ListObjects));
     actions.extend([
         Action::control("snap", "stop", KUBELITE, Some("start")),
@@ -192,6 +199,7 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
     })?);
     actions.push(Action::configure(&path(EARLIER), "no longer needed", |_| None)?);
     actions.extend(edit_elections("restore the leader election settings", files::without_block)?);
+
     let (retire, note) = bramble.retire(KUBELITE_UNIT)?;
     actions.extend(retire);
     *notes = vec![
@@ -219,6 +227,7 @@ mod tests {
             ("--etcd-servers='https://127.0.0.1:12379'", 1, false, Err("From etcd")),
             ("#--etcd-servers=x\n--etcd-servers-overrides=x", 0, false, Err("no --etcd-servers")),
         ];
+
         for (arguments, nodes, is_worker, expected) in cases {
             let facts = Microk8sFacts {
                 endpoint: endpoint(arguments),
@@ -227,6 +236,7 @@ mod tests {
                 is_dqlite_disabled: false,
                 is_strictly_confined: false,
             };
+
             match (detect(&facts).map_err(|error| error.to_string()), expected) {
                 (Err(text), Err(part)) => assert!(text.contains(part), "{text}"),
                 (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{facts:?}"),

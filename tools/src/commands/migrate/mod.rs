@@ -95,16 +95,19 @@ impl Migrate {
                 "a migration reads the datastore and controls services: run it as root, with sudo",
             ));
         }
+
         let mut supervisor = Supervisor::new(self.timeout, output)?;
         if !self.dry_run {
             supervisor.lock().await?;
         }
+
         if let Some(mut journal) = Journal::load()? {
             let Procedure { distribution, back, .. } = journal.procedure;
             let is_same = (distribution, back) == (self.distribution, self.back);
             if self.dry_run {
                 return done(MigrationReport::of(&journal.procedure, Ending::Interrupted));
             }
+
             if !journal.has_switched() {
                 supervisor
                     .say(&format!("Rolling back the interrupted migration of {}", journal.procedure.title()));
@@ -118,6 +121,7 @@ impl Migrate {
                 }
             }
         }
+
         let procedure = match self.distribution {
             Distribution::K3s => k3s::plan(self.back, &supervisor).await?,
             Distribution::Microk8s => microk8s::plan(self.back, &supervisor).await?,
@@ -128,6 +132,7 @@ impl Migrate {
         if self.dry_run {
             return done(MigrationReport::of(&procedure, Ending::Planned));
         }
+
         supervisor.say(&format!("Moving {}", procedure.title()));
         let mut journal = Journal::new(procedure);
         journal.perform(&supervisor).await?;
@@ -178,6 +183,7 @@ impl Report for MigrationReport {
         let count = self.steps.len();
         let steps = self.steps.iter().zip(1..).map(|(step, number)| format!("[{number}/{count}] {step}\n"));
         let notes = self.notes.iter().map(|note| format!("- {note}\n"));
+
         match self.ending {
             Ending::Moved => format!("Moved {title}.\n{}", notes.collect::<String>()),
             Ending::Planned => {

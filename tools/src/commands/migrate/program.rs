@@ -103,6 +103,7 @@ impl Supervisor {
         let mut options = File::options();
         let file = options.read(true).append(true).create(true).mode(0o600).open(LOCK).map_err(failed)?;
         let begun = Instant::now();
+
         loop {
             match file.try_lock() {
                 Ok(()) => break,
@@ -178,6 +179,7 @@ impl Supervisor {
         let stderr = memory().map_err(failed)?;
         let mut command = Command::new(&invocation.words[0]);
         command.args(&invocation.words[1..]).args(&invocation.private).envs(&invocation.variables);
+
         // The child runs in its own process group, so it does not receive Ctrl-C from the terminal.
         command.stdin(stdin).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).process_group(0);
         let mut child = command.spawn().map_err(failed)?;
@@ -194,6 +196,7 @@ impl Supervisor {
                 break interrupted;
             }
         };
+
         // The process may already have exited.
         let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
         child.wait().map_err(failed)?;

@@ -82,6 +82,7 @@ impl BrambleService {
                  variables in {SETTINGS}: remove {setting} from that file or from the systemd unit"
             )));
         }
+
         let mut actions = vec![
             Action::control("systemctl", "stop", UNIT, self.is_active.then_some("start")),
             Action::configure(Path::new(SETTINGS), "socket, progress notifications, backups", |text| {
@@ -89,6 +90,7 @@ impl BrambleService {
             })?,
             Action::configure(&drop_in(), "private socket, restart after 1 s", |_| Some(DROP_IN.into()))?,
         ];
+
         let owner = self.owner()?;
         let dir = &self.data_dir;
         let backups = self.backup_dir().filter(|dir| *dir == BACKUP_DIR).map(Path::new);
@@ -177,6 +179,7 @@ impl BrambleService {
         if !is_set("ETCD_BACKUP_SCHEDULE") {
             lines += "ETCD_BACKUP_SCHEDULE=\"0 */12 * * *\"\n";
         }
+
         if !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_TO") {
             lines += &format!("ETCD_BACKUP_DIR={BACKUP_DIR}\n");
         }

@@ -37,6 +37,7 @@ impl UnitFile {
             let names = files::names(&folder)?.into_iter().filter(|name| name.ends_with(".conf"));
             drop_ins.extend(names.map(|name| (name.clone(), folder.join(name))));
         }
+
         let mut text = String::new();
         for path in [main].into_iter().chain(drop_ins.into_values()) {
             text += &(files::read(&path)?.unwrap_or_default() + "\n\n");
@@ -62,6 +63,7 @@ impl UnitFile {
                 _ => {}
             }
         }
+
         // Environment files override `Environment=`, regardless of the order of the directives.
         for path in environment_files {
             let assigned = assignments(&read(&path)?.unwrap_or_default());

@@ -93,6 +93,7 @@ impl BackupCheck {
         let inventory = interruption.run(backup.inventory(&by_size)).await?;
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
         let mut hash_kv = None;
+
         if self.key_optional && inventory.needs_key && identities.is_none() {
             interruption.run(backup.inventory(&by_contents)).await?;
         } else {
@@ -109,6 +110,7 @@ impl BackupCheck {
             interruption.run(fetched).await?;
             hash_kv = self.restore(image, interruption).await?.hash_kv;
         }
+
         Ok(CheckedBackup {
             place: storage.url().to_owned(),
             made_at: Some((backup.made_at(), backup.made_at_s)),
@@ -168,6 +170,7 @@ impl Report for CheckedBackup {
                  pass its private key with --identity"
                 .to_owned(),
         };
+
         let age = self.age_s().map(|age_s| format!(", made {} ago", time(age_s))).unwrap_or_default();
         let warnings: String = self.warnings.iter().map(|text| format!("Warning: {text}\n")).collect();
         format!("{place}: {result}\n  revision {revision}, {keys} keys, {}{age}\n{warnings}", human(*bytes))

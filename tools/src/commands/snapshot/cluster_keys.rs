@@ -89,6 +89,7 @@ impl<'a> GuardedWriter<'a> {
         if self.waiting.len() >= PUTS_MAX || self.bytes + bytes > PUT_BYTES_MAX {
             self.flush().await?;
         }
+
         let guard = Compare {
             result: CompareResult::Equal.into(),
             target: CompareTarget::Mod.into(),
@@ -96,6 +97,7 @@ impl<'a> GuardedWriter<'a> {
             target_union: Some(TargetUnion::ModRevision(seen)),
             ..Compare::default()
         };
+
         self.bytes += bytes;
         self.waiting.push((guard, PutRequest { key: kv.key, value: kv.value, ..PutRequest::default() }));
         Ok(())
@@ -115,6 +117,7 @@ impl<'a> GuardedWriter<'a> {
             self.counts.written += puts.len() as u64;
             return Ok(());
         }
+
         for put in puts {
             if self.commit(&[put]).await? {
                 self.counts.written += 1;

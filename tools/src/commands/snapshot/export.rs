@@ -91,6 +91,7 @@ impl Export {
             self.write(reading, &mut BufWriter::new(Stdout))?;
             return Ok(None);
         };
+
         if self.format == Format::Kine {
             let target = kine::prepare(path)?;
             kine::export(

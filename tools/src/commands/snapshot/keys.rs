@@ -89,11 +89,13 @@ impl Cat {
                     );
                     return Err(Failure::new(text));
                 }
+
                 let versions = versions(&image, &self.origin.file, &self.name)?;
                 let at = versions.into_iter().rfind(|version| version.kv.mod_revision <= rev);
                 at.filter(|version| !version.tombstone).map(|version| version.kv)
             }
         };
+
         let Some(kv) = found else {
             return Err(Failure::new(format!("{}: key {} not found", self.origin.file.display(), self.name)));
         };
@@ -115,6 +117,7 @@ impl History {
                 self.name
             )));
         }
+
         let mut out = BufWriter::new(Stdout);
         for version in versions {
             match output {

@@ -76,6 +76,7 @@ impl LiveRestore<'_> {
                 KeyState::Leased => report.plan.leased += 1,
             }
         }
+
         report.plan.extra = keys.extra;
         report.check_conflicts()?;
         if !self.dry_run {
@@ -138,6 +139,7 @@ impl<'a> Comparison<'a> {
             self.extra += 1;
             self.cluster_key = self.cluster.next().await?;
         }
+
         let Some(kv) = next else { return Ok(None) };
         let mut state = KeyState::Missing;
         if let Some(cluster_key) = self.cluster_key.take_if(|cluster_key| cluster_key.key == kv.key) {
@@ -180,6 +182,7 @@ impl Report for LiveReport {
             lines.extend(create.iter().map(|key| format!("+ {key}")));
             lines.extend(change.iter().map(|key| format!("~ {key}")));
         }
+
         lines.push(format!("{} missing, {} different, {same} unchanged", create.len(), change.len()));
         if *leased > 0 {
             lines.push(format!("{leased} keys with a lease are skipped: no client would renew the lease"));
@@ -187,6 +190,7 @@ impl Report for LiveReport {
         if *extra > 0 {
             lines.push(format!("{extra} keys that are not in the image are kept"));
         }
+
         lines.push(match (self.dry_run, self.on_conflict) {
             (true, OnConflict::Refuse) if !change.is_empty() => {
                 "nothing was written; run it with --only-missing or --overwrite".into()
@@ -194,6 +198,7 @@ impl Report for LiveReport {
             (true, _) => "nothing was written; run it without --dry-run".into(),
             (false, _) => format!("{} keys written", self.counts.written),
         });
+
         if self.counts.changed_meanwhile > 0 {
             lines.push(format!(
                 "{} keys were modified concurrently and were not overwritten",

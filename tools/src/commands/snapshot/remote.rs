@@ -126,6 +126,7 @@ impl Prune {
             // If the requested history does not exist, this fails with a list of the existing histories.
             BackupList::find(&storage).await?.choose(&self.url, Choice::default())?;
         }
+
         let mut all = Ok(());
         // A damaged backup of one cluster does not prevent other clusters' backups from being pruned.
         for folder in ClusterFolder::all(&storage).await? {
@@ -149,6 +150,7 @@ impl Report for ListReport {
                 backup.cluster()
             )
         };
+
         if self.backups.0.is_empty() {
             format!("{} has no backup\n", self.storage.url())
         } else {
@@ -167,6 +169,7 @@ impl Report for ListReport {
                 "readable": backup.is_readable(),
             })
         };
+
         let backups: Vec<_> = self.backups.0.iter().map(backup).collect();
         let warnings = self.backups.warnings(&self.storage);
         json!({ "url": self.storage.url(), "backups": backups, "warnings": warnings })
@@ -207,6 +210,7 @@ impl Report for PruneSummary {
         if temporary > 0 {
             text += &format!("  also {temporary} stale temporary files\n");
         }
+
         text.extend(self.report.warnings.iter().map(|warning| format!("Warning: {warning}\n")));
         if marked > 0 {
             text +=

@@ -116,12 +116,12 @@ impl RemoteSave {
         let mut interruption =
             Interruption::catch("no new backup was saved; the next one reuses the pieces already uploaded")?;
         let recipients = Recipients::read(&self.encrypt_to)?;
+
         // Backups contain every secret, so local backup files must not be readable by other users.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
         let storage = self.verify.open(url)?.with_rate(self.rate);
-        let mut options = SaveOptions::default();
-        options.recipients = recipients;
-        options.history = self.history.clone();
+        let options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
+
         let (folder, report) = match self.from.as_deref() {
             None => interruption.run(self.save_member(&storage, connection, options)).await?,
             Some(path)
@@ -132,6 +132,7 @@ impl RemoteSave {
                 // the backup.
                 let how = if self.unless_busy { Verification::Size } else { self.verify.how() };
                 let folder = ClusterFolder::of(&storage.clone().with_verification(how), cluster);
+
                 if let Some(since_s) = self.unless_since
                     && let Some(report) = folder.saved_since(since_s, &options).await?
                 {
@@ -141,6 +142,7 @@ impl RemoteSave {
                         ..RemoteSaveReport::new(storage, report)
                     });
                 }
+
                 if self.unless_busy && folder.is_being_saved().await? {
                     return done(Busy);
                 }
@@ -152,6 +154,7 @@ impl RemoteSave {
                 interruption.run(self.save_file(&storage, &local, options)).await?
             }
         };
+
         let mut saved = RemoteSaveReport::new(storage, report);
         let mut interruption = Interruption::catch("the backup was saved, but old ones may remain")?;
         if let Some(keep) = self.keep.clone() {
@@ -242,12 +245,14 @@ impl RemoteSave {
         let endpoint = session.endpoint();
         let mut request = session.request(ImageRequest {});
         request.metadata_mut().insert(HISTORY_KEY, MetadataValue::from_static("wanted"));
+
         let answer = match session.step(session.backup().image(request)).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => {
                 return self.save_etcd(storage, session, options).await;
             }
             answer => answer.map_err(|status| refused(endpoint, &status))?,
         };
+
         // Members running older versions do not send their timeline history.
         options.history =
             answer.metadata().get(HISTORY_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -257,6 +262,7 @@ impl RemoteSave {
             .ok_or_else(|| Failure::new(format!("{endpoint}: the member sent an empty image stream")))?;
         let cluster = SavedCluster { id: first.cluster, incarnation: first.incarnation };
         let (sender, image) = StreamedImage::new();
+
         let forward = async move {
             let mut next = Ok(Some(first));
             while let Ok(Some(part)) = next {
@@ -265,6 +271,7 @@ impl RemoteSave {
                 }
                 next = session.step(parts.message()).await;
             }
+
             if let Err(status) = next {
                 // If the receiver is gone, the upload has already failed with its own error.
                 let _ = sender.send(Err(io::Error::other(refused(endpoint, &status).text))).await;
@@ -344,6 +351,7 @@ impl Report for RemoteSaveReport {
             format!("{}/{}: {what}", self.storage.url(), backup.cluster()),
             format!("  revision {}, {keys} keys", backup.revision),
         ];
+
         let removed = self.pruned.removed.backups;
         lines.extend((removed > 0).then(|| format!("  {removed} old backups removed")));
         let unpruned =

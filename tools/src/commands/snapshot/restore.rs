@@ -292,9 +292,11 @@ fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
     } else {
         format!("  revision {file_revision}, bumped to {revision}; earlier history is compacted")
     });
+
     if made.auth_enabled {
         lines.push("  authentication is enabled, with the users and passwords from the image".into());
     }
+
     lines.extend(import::next_steps(dir, old));
     if !bramble_machine::layout::has_settings(dir) {
         lines.push(format!(

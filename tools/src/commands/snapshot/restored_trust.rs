@@ -58,6 +58,7 @@ impl RestoredTrust {
                 "The directory keeps its CAs (for the backup's, restore into an empty directory)"
             }
         };
+
         format!(
             "{source}: their certificates still work, and so do the credentials on old cards.\n\
              If a card is lost, restore with --new-ca, or run `bramblectl cert rotate-ca` after the start.\n"

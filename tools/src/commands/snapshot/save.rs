@@ -92,6 +92,7 @@ async fn save(file: &Path, format: Option<SaveFormat>, connection: &Connection) 
     let (endpoint, download) = fetched.await?;
     let Download { bytes, format, .. } = download;
     target.sync()?;
+
     let part = target.part().to_owned();
     let work = (format!("verifying {}", file.display()), bytes);
     let image = interruption.run_reading(work, move |reading| check(&part, format, reading)).await?;

@@ -90,6 +90,7 @@ fn read_etcd(local: &LocalImage, reading: &ReadMonitor) -> Result<EtcdSnapshotSt
     if has_sha256 {
         check_snapshot(path, |file| reading.of(file))?;
     }
+
     let shown = path.display();
     let file = RealDisk.open(path, Open::Read);
     let file = file.map_err(|error| Failure::new(format!("cannot open {shown}: {error}")))?;
@@ -108,6 +109,7 @@ impl Report for EtcdSnapshotStatus {
         } else {
             ("etcd database without a SHA-256; only its structure was checked", " --skip-hash-check")
         };
+
         format!(
             "{path}: {what}\n  revision {revision}, {keys} keys\n  {bytes}, hash {hash:x}\n\
              Restore it: bramblectl snapshot restore {path} --data-dir DIR{flag}\n"
@@ -148,6 +150,7 @@ impl Report for ImageStatus {
         let when = made_at(&ended.label)
             .map_or("at an unknown time (clock not set)".into(), |at| format!("at {at}"));
         let auth = if head.auth.enabled { "\n  authentication is enabled" } else { "" };
+
         format!(
             "{}: Bramble image\n  revision {}, {compacted}\n  {}{auth}\n  {}, {} uncompressed, content {:08x}\n  \
              made {when} by member {:x} of cluster {:x}, Bramble {}\n",

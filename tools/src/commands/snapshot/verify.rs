@@ -88,6 +88,7 @@ fn verify(
         }
         Level::Restore => Some(prove_image(&image, &path, scratch("verify", scratch_dir)?.path())?),
     };
+
     let totals = format_totals(&image.ended().totals);
     let revision = image.head().revision;
     Ok(Verified { path, level, totals, revision, proven })

@@ -20,6 +20,7 @@ pub(super) fn text(facts: &ClusterReport) -> String {
         let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:<0$}", width(column)));
         lines.push(cells.collect::<Vec<_>>().join("  ").trim_end().to_owned());
     }
+
     lines.push(String::new());
     let problems = assessment.problems();
     for problem in &problems {
@@ -27,6 +28,7 @@ pub(super) fn text(facts: &ClusterReport) -> String {
             problem.since_s.filter(|s| *s > 0).map(|s| format!(" (for {})", duration(s))).unwrap_or_default();
         lines.push(format!("{}: {}{since}\n  → {}", problem.severity.name(), problem.text, problem.advice));
     }
+
     if let (true, Some(failures)) = (problems.is_empty(), assessment.tolerated_failures) {
         lines.push(format!("No problem found. The cluster {}.", tolerance(failures)));
     }
@@ -42,6 +44,7 @@ fn row(member: &MemberFacts, assessment: &Assessment) -> [String; HEAD.len()] {
         (MemberRole::Joining, _) => "Joining",
         (MemberRole::Learner, _) => "Learner",
     };
+
     let known = |cell: Option<String>| cell.filter(|cell| !cell.is_empty()).unwrap_or_else(|| "-".to_owned());
     [
         member.name.clone(),
@@ -68,6 +71,7 @@ pub(super) fn json(facts: &ClusterReport) -> Value {
             "client_urls": member.client_urls,
         })
     };
+
     let problem = |problem: &Finding| {
         json!({
             "check": problem.check,
@@ -77,6 +81,7 @@ pub(super) fn json(facts: &ClusterReport) -> Value {
             "since_seconds": problem.since_s,
         })
     };
+
     json!({
         "members": facts.members.iter().map(member).collect::<Vec<_>>(),
         "tolerated_failures": assessment.tolerated_failures,

@@ -117,6 +117,7 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let ask = async |endpoint: &String| match open(&connection, endpoint).await {
         Ok((channel, session)) => {
             // Run both requests concurrently: on a slow link, sequential round trips could exceed the session's
@@ -127,6 +128,7 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         }
         Err(error) => (Err(error), None),
     };
+
     let (statuses, answers): (Vec<_>, Vec<_>) =
         join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
     let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
@@ -137,6 +139,7 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         }
         _ => {}
     }
+
     let is_fine = statuses.iter().all(|status| status.as_ref().is_ok_and(|status| status.errors.is_empty()));
     for status in statuses {
         match (status, output) {
@@ -164,6 +167,7 @@ impl Status {
             leader => format!("follower of {leader:x}"),
         };
         let size = |bytes| human(u64::try_from(bytes).unwrap_or_default());
+
         let mut lines = vec![
             format!(
                 "{}  member {:x} of cluster {:x}, {role} in term {}",
@@ -173,6 +177,7 @@ impl Status {
             format!("  raft index {} committed, {} applied", self.committed_index, self.applied_index),
             format!("  {} on disk, {} in use", size(self.db_bytes), size(self.db_in_use_bytes)),
         ];
+
         lines.extend(self.wear.iter().flat_map(Wear::lines).map(|line| format!("  {line}")));
         lines.extend(self.backups.iter().flat_map(Backups::lines).map(|line| format!("  {line}")));
         lines.extend(self.errors.iter().map(|error| format!("  error: {error}")));
@@ -224,6 +229,7 @@ mod tests {
             wear: None,
             backups: None,
         };
+
         let text = status.text();
         assert!(text.starts_with("a:1  member 1f of cluster 2, leader in term 3\n"), "{text}");
         assert!(text.ends_with("error: memberID:31 alarm:NOSPACE "), "{text}");

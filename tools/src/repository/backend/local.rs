@@ -38,6 +38,7 @@ impl LocalFolder {
         std::thread::Builder::new()
             .spawn(thread)
             .map_err(|error| BackendError::transient(format!("cannot start a thread: {error}")))?;
+
         let limit = self.stall + Duration::from_secs(bytes / MIN_BYTES_PER_S);
         let result = tokio::time::timeout(limit, result).await.ok().and_then(Result::ok);
         result.unwrap_or_else(|| {
@@ -105,6 +106,7 @@ fn create_folders(root: &Path, folder: &Path) -> io::Result<()> {
     if let Some(parent) = folder.parent().filter(|_| folder != root) {
         create_folders(root, parent)?;
     }
+
     match DirBuilder::new().mode(0o700).create(folder) {
         Ok(()) => inherit_owner(folder),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}

@@ -62,6 +62,7 @@ pub(super) fn open_with(text: &str, stall: Duration) -> Result<Arc<dyn Backend>,
             "a password in a URL is visible in logs and process lists; set {USER} and {PASSWORD}"
         )));
     }
+
     let options: HashMap<_, _> = url.query_pairs().into_owned().collect();
     if let Some(unknown) = options.keys().find(|key| !OPTIONS.contains(&key.as_str())) {
         return Err(BackendError::permanent(format!(
@@ -69,6 +70,7 @@ pub(super) fn open_with(text: &str, stall: Duration) -> Result<Arc<dyn Backend>,
             OPTIONS.join(", ")
         )));
     }
+
     let path = decoded(url.path());
     let place = StorageUrl {
         scheme: url.scheme().to_owned(),
@@ -79,6 +81,7 @@ pub(super) fn open_with(text: &str, stall: Duration) -> Result<Arc<dyn Backend>,
         stall,
         options,
     };
+
     Ok(match (url.scheme(), place.host.is_empty()) {
         ("file", true) => Arc::new(LocalFolder::new(&place)),
         ("file", false) => {

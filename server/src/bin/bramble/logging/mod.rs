@@ -65,6 +65,7 @@ pub fn begin(settings: &LogSettings) -> Result<(), LogSetupError> {
         })?;
         queues.push(queue);
     }
+
     let terminal = is_terminal(&settings.outputs);
     let format = settings.format.unwrap_or(if terminal { LogFormat::Console } else { LogFormat::Json });
     let outputs = Outputs(OUTPUTS.get_or_init(|| queues));
@@ -82,6 +83,7 @@ pub fn check(settings: &LogSettings) -> Result<(), LogSetupError> {
         LogOutput::File(path) => Some(path),
         LogOutput::Stderr | LogOutput::Stdout => None,
     });
+
     for path in files {
         let opened = match OpenOptions::new().append(true).open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -122,6 +124,7 @@ pub fn say(to: impl AsFd, text: String) {
         write_line(&file, text.as_bytes());
         let _ = done.send(());
     });
+
     let aside = write.clone();
     match std::thread::Builder::new().spawn(move || aside()) {
         Ok(_) => drop(said.recv_timeout(LAST_LINES)),
@@ -232,6 +235,7 @@ where
         event.record(&mut fields);
         let metadata = event.metadata();
         let ts = humantime::format_rfc3339_micros(SystemTime::now());
+
         match self.format {
             LogFormat::Console => {
                 writeln!(writer, "{ts} {:>5} {}{}", metadata.level().as_str(), fields.message, fields.rest)

@@ -136,6 +136,7 @@ mod tests {
         queue.finish(Instant::now() + Duration::from_millis(50));
         assert!(begun.elapsed() < Duration::from_secs(30), "it waits for nobody");
         assert_eq!(lines.try_iter().count(), 0);
+
         drop(go_on);
         queue.finish(Instant::now() + Duration::from_secs(60));
         assert_eq!((lines.try_iter().count() as u64, losses.try_iter().sum::<u64>()), (room, 7));
@@ -157,6 +158,7 @@ mod tests {
                 Ok(())
             }
         }
+
         let mut pipe = Small(Vec::new(), false);
         write_line(&mut pipe, b"a whole line\n");
         assert_eq!(pipe.0, b"a whole line\n");

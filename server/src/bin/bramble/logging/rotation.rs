@@ -60,6 +60,7 @@ impl RotatedFile {
         if after > self.rotation.bytes_max && self.bytes > 0 {
             let _ = self.rotate(now);
         }
+
         let written = self.file.write_all(line);
         self.bytes = match &written {
             Ok(()) => self.bytes.saturating_add(line.len() as u64),
@@ -237,12 +238,15 @@ mod tests {
         for (second, line) in ["123456789\n", "abcdefghi\n", "next\n"].iter().enumerate() {
             file.write_line(line.as_bytes(), at(second as u64)).expect("written");
         }
+
         assert_eq!(names(folder.path()), ["node-2026-09-21T14-13-22.000.log", "node.log"]);
         assert_eq!(fs::read_to_string(&path).expect("read"), "next\n");
+
         // A line above the limit is kept whole, in a file of its own.
         file.write_line(b"a line that is longer than a whole file may be\n", at(5)).expect("written");
         file.write_line(b"x\n", at(6)).expect("written");
         assert_eq!(names(folder.path()).len(), 4);
+
         // Reopening the file counts its existing size.
         drop(file);
         let mut file = RotatedFile::open(&path, rotation()).expect("opened");
@@ -280,11 +284,13 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("node.log");
         let mut file = RotatedFile::open(&path, rotation()).expect("opened");
+
         // A file that another writer left stands for the result of a failed write.
         fs::write(&path, "1234567890123456789\n").expect("written");
         let kept = std::mem::replace(&mut file.file, File::open(&path).expect("opened to be read"));
         file.write_line(b"x\n", at(0)).expect_err("it cannot be written");
         assert_eq!(file.bytes, 20);
+
         file.file = kept;
         file.write_line(b"y\n", at(1)).expect("written");
         assert_eq!(fs::read_to_string(&path).expect("read"), "y\n");
@@ -311,6 +317,7 @@ mod tests {
             fs::write(folder.path().join(format!("node-2026-09-{day}T00-00-00.000.log")), "")
                 .expect("written");
         }
+
         let aside = Aside {
             path: folder.path().join("node.log"),
             rotation: LogRotation { days_max: 7, ..rotation() },
@@ -328,6 +335,7 @@ mod tests {
         let mut file = RotatedFile::open(&path, packed).expect("opened");
         file.write_line(b"the first line\n", at(0)).expect("written");
         file.write_line(b"the second line\n", at(1)).expect("written");
+
         let backup = backup_path(&path, at(1), true);
         let name = format!("{}.gz", backup.file_name().expect("a name").to_string_lossy());
         wait_for(folder.path(), &["node", &name]);

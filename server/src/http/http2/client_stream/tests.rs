@@ -62,6 +62,7 @@ async fn forbidden_names_are_corrected_and_all_else_passes_as_it_is() {
         |name: &[u8]| [PREFACE, &request(name)[..], &SOME_DATA, &request(name), &SETTINGS[..7]].concat();
     let forbidden = connection(b"http://a:1");
     let allowed = connection(b"http---a-1");
+
     let cases = [
         (&forbidden[..], &allowed[..]),
         (&allowed, &allowed),
@@ -71,6 +72,7 @@ async fn forbidden_names_are_corrected_and_all_else_passes_as_it_is() {
         (b"PRI * HTTP/2.1 no\r\n", b"PRI * HTTP/2.1 no\r\n"),
         (b"", b""),
     ];
+
     for (sent, expected) in cases {
         for step in [1, 7, 4096] {
             let (mut client, mut server) = connected(1 << 16);
@@ -81,6 +83,7 @@ async fn forbidden_names_are_corrected_and_all_else_passes_as_it_is() {
                 let some = tokio::time::timeout(Duration::from_micros(1), server.read(&mut buffer)).await;
                 read.extend(&buffer[..some.map_or(0, |bytes| bytes.expect("read"))]);
             }
+
             drop(client);
             server.read_to_end(&mut read).await.expect("read");
             assert_eq!(read, expected, "{sent:?} in steps of {step}");
@@ -103,6 +106,7 @@ async fn a_client_that_pings_too_much_gets_a_goaway_between_two_frames() {
     let beginning = [&PREFACE[..], &REQUEST].concat();
     client.write_all(&beginning).await.expect("sent");
     server.read_exact(&mut vec![0; beginning.len()]).await.expect("read");
+
     // Half of a frame is out when the pings are read.
     let data = [0, 0, 4, DATA, 0, 0, 0, 0, 5, 1, 2, 3, 4];
     server.write_all(&data[..3]).await.expect("written");
@@ -110,6 +114,7 @@ async fn a_client_that_pings_too_much_gets_a_goaway_between_two_frames() {
     client.write_all(&pings).await.expect("sent");
     server.read_exact(&mut vec![0; pings.len()]).await.expect("read");
     assert!(matches!(server.end, End::Goaway(_)));
+
     let (mut reading, mut writing) = tokio::io::split(server);
     let reader = tokio::spawn(async move { reading.read(&mut [0; 64]).await });
     tokio::task::yield_now().await;
@@ -151,6 +156,7 @@ async fn allowed_pings_and_other_bytes_pass() {
         [b"GET / HTTP/1.1\r\n\r\n".to_vec(), ping().repeat(10)].concat(),
         [b"PRI * HTTP/2.1 no".to_vec(), ping().repeat(10)].concat(),
     ];
+
     for bytes in cases {
         let (mut client, mut server) = connected(1 << 16);
         for piece in bytes.chunks(7) {
@@ -169,19 +175,23 @@ async fn a_client_that_takes_no_responses_is_not_read_for_long() {
     const PIPE: usize = 1 << 20;
     let (mut client, mut server) = connected(PIPE);
     client.write_all(&vec![b'x'; PIPE]).await.expect("sent");
+
     // The pipe to the client is full, and one byte more has been tried.
     server.write_all(&vec![0; PIPE]).await.expect("written");
     let tried = tokio::time::timeout(Duration::from_secs(1), server.write(&[0])).await;
     assert!(tried.is_err(), "the pipe is full");
+
     let mut read = 0;
     let mut buffer = vec![0; 4096];
     while let Ok(more) = tokio::time::timeout(Duration::from_secs(1), server.read(&mut buffer)).await {
         read += more.expect("read");
     }
+
     assert!(
         (READ_WHILE_BLOCKED_MAX..READ_WHILE_BLOCKED_MAX + 4096).contains(&read),
         "{read} bytes were read"
     );
+
     // It takes something: the reader that waits is woken by the write that goes on.
     let (mut reading, mut writing) = tokio::io::split(server);
     let reader = tokio::spawn(async move { reading.read(&mut [0; 4096]).await });
@@ -217,6 +227,7 @@ async fn frames_without_content_are_read_at_a_bounded_rate() {
         (reset.repeat(4_000), 0..1),
         (reset.repeat(25_000), 950..1050),
     ];
+
     for (frames, expected_ms) in cases {
         let begun = Instant::now();
         read_slowly(&frames).await;
@@ -238,10 +249,12 @@ async fn a_client_that_floods_without_a_pause_is_disconnected() {
         says.write_all(PREFACE).await.expect("sent");
         says.write_all(&SETTINGS.repeat(500_000)).await.expect("read to its end, or not looked at");
     });
+
     let mut buffer = [0; 512];
     while server.read(&mut buffer).await.expect("read") > 0 {}
     assert!((10..20).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
     drop(server);
+
     let mut said = Vec::new();
     hears.read_to_end(&mut said).await.expect("a clean end");
     assert_eq!(said[9 + 8..], *b"too_many_frames");

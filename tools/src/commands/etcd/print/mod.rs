@@ -64,6 +64,7 @@ impl Printer {
             Format::Protobuf => protobuf::print(answer),
             Format::Table => table::print(answer),
         };
+
         match printed {
             Some(bytes) => write(&bytes),
             None => {

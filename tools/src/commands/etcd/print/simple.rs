@@ -167,6 +167,7 @@ impl SimpleLines {
         if (*granted_ttl, *ttl) == (0, -1) {
             return self.line(format!("lease {id:016x} already expired"));
         }
+
         let text = format!("lease {id:016x} granted with TTL({granted_ttl}s), remaining({ttl}s)");
         self.out.extend_from_slice(text.as_bytes());
         if let Some(keys) = keys {
@@ -214,6 +215,7 @@ impl SimpleLines {
             text.extend_from_slice(key);
             return self.line(text);
         }
+
         text.extend(range(key, range_end));
         if prefix_end(key) == range_end && !(stands_in_for_etcd() && key.is_empty()) {
             text.extend([b" (prefix ", key.as_ref(), b")"].concat());

@@ -153,11 +153,13 @@ fn draw_in_ascii(head: &[&str], rows: &[Vec<String>]) -> String {
         let cells = rows.iter().map(|row| letters(&row[column]).min(WIDTH));
         lines.chain(cells).chain([letters(head[column])]).max().unwrap_or(0)
     };
+
     let widths: Vec<usize> = (0..head.len()).map(width).collect();
     let dashes: String = widths.iter().map(|width| format!("{}+", "-".repeat(width + 2))).collect();
     let rule = format!("+{dashes}\n");
     let titles = head.iter().zip(&widths).map(|(title, width)| format!(" {title:^width$} |"));
     let mut out = format!("{rule}|{}\n{rule}", titles.collect::<String>());
+
     for row in &broken {
         let height = row.iter().map(Vec::len).max().unwrap_or(0);
         for line in 0..height {
@@ -185,6 +187,7 @@ fn broken(cell: &str) -> Vec<String> {
     // For each word, stores where a line starting with that word ends, and the total cost of that line and all
     // following lines.
     let mut best = vec![(0, count); count + 1];
+
     for from in (0..count).rev() {
         best[from] = if length(from, count) <= limit {
             (0, count)
@@ -197,6 +200,7 @@ fn broken(cell: &str) -> Vec<String> {
             ends.min().unwrap_or((TOO_LONG, count))
         };
     }
+
     let mut lines = Vec::new();
     let mut from = 0;
     while from < count {

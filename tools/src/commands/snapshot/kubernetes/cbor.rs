@@ -21,6 +21,7 @@ fn item(bytes: &mut &[u8], depth: usize) -> Option<Value> {
         }
         _ => return None,
     };
+
     match head >> 5 {
         0 => Some(argument.into()),
         2 | 3 => Some(String::from_utf8_lossy(bytes.split_off(..usize::try_from(argument).ok()?)?).into()),

@@ -103,6 +103,7 @@ impl Dependencies {
             if saved.next_key().map_err(of_file(live.path))?.is_none() {
                 continue;
             }
+
             let value = get(session, key).await?;
             let current = value.as_deref().map(StoredObject::decode).filter(|now| !now.is_terminating());
             let versions = current.map(|current| current.all(DEFINITION_VERSIONS));
@@ -117,6 +118,7 @@ impl Dependencies {
                 blocked.insert(key.clone(), reason);
             }
         }
+
         let mut services = ClusterKeys::of(session, &keys.all(SERVICES));
         while let Some(other) = services.next().await? {
             for address in addresses(&StoredObject::decode(&other.value)) {
@@ -181,6 +183,7 @@ pub(super) async fn related_objects(
     let namespace = inventory.saved.get(keys.key(NAMESPACES, &keys.name).as_bytes());
     let namespace_uid = namespace.and_then(|namespace| namespace.uid.as_ref());
     let mut related = Vec::new();
+
     for resource in keys.cluster_wide.iter().filter(|resource| !NOT_REPORTED.contains(&resource.as_str())) {
         let field = NAMESPACE_FIELDS.iter().find(|(known, _)| known == resource);
         let mut saved = live.image.live_keys(keys.all(resource));
@@ -194,6 +197,7 @@ pub(super) async fn related_objects(
             if !is_related || object.is_terminating() {
                 continue;
             }
+
             let current = get(session, kv.key.clone()).await?;
             let is_lost = |uid: &String| match &current {
                 Some(value) => StoredObject::decode(value).first(UID).is_some_and(|now| now != *uid),

@@ -87,6 +87,7 @@ impl NamespaceKeys {
             let root = std::str::from_utf8(key).ok().and_then(|key| key.strip_suffix(ROOT_MARKER));
             roots.extend(root.filter(|root| root.ends_with('/')).map(str::to_owned));
         })?;
+
         let root = choose_root(&roots, prefix)?;
         let mut found = NamespaceKeys {
             name: name.to_owned(),
@@ -95,6 +96,7 @@ impl NamespaceKeys {
             ranges: BTreeMap::new(),
             cluster_wide: BTreeSet::new(),
         };
+
         let mut names = BTreeSet::new();
         each_key(images, &root, |key| {
             found.include(key);
@@ -103,6 +105,7 @@ impl NamespaceKeys {
                 names.extend((resource == NAMESPACES).then(|| name.to_owned()));
             }
         })?;
+
         if found.ranges.is_empty() && !names.contains(name) {
             return Err(unknown(name, &root, &names));
         }
@@ -161,6 +164,7 @@ fn choose_root(roots: &BTreeSet<String>, prefix: &str) -> Result<String, Failure
     if let Some(root) = roots.iter().rfind(|root| folder.starts_with(*root)) {
         return Ok(root.clone());
     }
+
     // A cluster-wide custom resource with the plural name `namespaces` looks like a second root prefix nested inside
     // the real one.
     let is_nested = |root: &str| roots.iter().any(|outer| outer != root && root.starts_with(outer));
@@ -169,6 +173,7 @@ fn choose_root(roots: &BTreeSet<String>, prefix: &str) -> Result<String, Failure
         .map(String::as_str)
         .filter(|root| root.starts_with(prefix) && !is_nested(root))
         .collect();
+
     match roots[..] {
         [] if prefix.is_empty() => Ok(DEFAULT_ROOT.to_owned()),
         [] => Ok(folder),
@@ -186,10 +191,12 @@ fn unknown(name: &str, root: &str, names: &BTreeSet<String>) -> Failure {
             "the backup has no Kubernetes namespaces under {root}; --prefix must match the API server's --etcd-prefix"
         ));
     }
+
     let mut listed: Vec<String> = names.iter().take(LISTED_MAX).cloned().collect();
     if names.len() > LISTED_MAX {
         listed.push(format!("and {} more under {root}{NAMESPACES}/", names.len() - LISTED_MAX));
     }
+
     Failure::new(format!(
         "the backup has no namespace {name:?}; if it was deleted earlier, use an older backup. Its namespaces: {}",
         listed.join(", ")

@@ -107,6 +107,7 @@ impl Inventory {
                 let is_another = current.replaces(saved) || current.uid.is_none();
                 is_another && (is_owner || parts.resource == CLAIMS)
             };
+
             let action = match (self.current.get(key), self.blocked.get(key)) {
                 _ if saved.terminating => ObjectAction::Skip(SkipReason::Terminating),
                 (Some(current), _) if current.digest == saved.digest => ObjectAction::Same,
@@ -118,6 +119,7 @@ impl Inventory {
             };
             (key.clone(), PlannedObject { action, stage: earliest_stage(parts) })
         };
+
         let mut plan = self.saved.iter().map(plan_one).collect();
         self.follow_owners(&mut plan);
         plan
@@ -131,6 +133,7 @@ impl Inventory {
         let remains = |key: &Bytes| {
             self.current.get(key).is_some_and(|now| !now.terminating && !now.replaces(&self.saved[key]))
         };
+
         for _ in 0..OWNER_DEPTH_MAX {
             for (key, saved) in self.saved.iter().filter(|(_, saved)| !saved.owners.is_empty()) {
                 let will_exist = |uid: &String| match keys.get(uid) {

@@ -112,16 +112,19 @@ impl Report for NamespaceReport {
         if self.events > 0 {
             lines.push(format!("Skipped {} events", self.events));
         }
+
         for (reason, keys) in &self.skipped {
             lines.push(format!("Skipped {}: {}", keys.len(), describe_skip(reason).1));
             lines.extend(keys.iter().map(|key| format!("  {key}")));
         }
+
         for (key, count) in &self.encrypted {
             lines.push(format!(
                 "Encrypted with {key}: {count}; the API server must still have that key, and termination and owners \
                  were not checked"
             ));
         }
+
         if self.unreadable > 0 {
             let count = self.unreadable;
             lines.push(format!("In an unknown format: {count}; termination and owners were not checked"));
@@ -129,15 +132,18 @@ impl Report for NamespaceReport {
         if !self.volumes.is_empty() {
             lines.push("Volumes and their data are not restored:".into());
         }
+
         for ClaimedVolume { claim, volume, state } in &self.volumes {
             lines.push(format!("  {volume} of claim {claim} {}", describe_volume(*state).1));
         }
+
         if !self.related.is_empty() {
             lines.push(
                 "Cluster-wide objects are not restored; restore a missing one with --live --prefix KEY:"
                     .into(),
             );
         }
+
         for RelatedObject { key, in_cluster } in &self.related {
             lines.push(format!("  {key} {}", if *in_cluster { "still exists" } else { "is missing" }));
         }

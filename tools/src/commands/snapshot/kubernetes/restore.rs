@@ -38,16 +38,19 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
     let namespace = Bytes::from(keys.key(NAMESPACES, name));
     let action = plan.get(&namespace).map(|planned| &planned.action);
     check_namespace(name, is_terminating(session, &namespace).await?, action)?;
+
     let versions = inventory.current.get(&namespace).zip(inventory.saved.get(&namespace));
     report.recreated = versions.is_some_and(|(current, saved)| current.replaces(saved));
     report.keys.plan.extra = inventory.current.keys().filter(|key| !plan.contains_key(*key)).count() as u64;
     for (key, planned) in &plan {
         report.add(printable(key), &planned.action);
     }
+
     if let Err(refusal) = report.keys.check_conflicts() {
         let cause = if report.recreated { "was recreated after the backup" } else { "exists in the cluster" };
         return Err(Failure::new(format!("namespace {name} {cause}, and {}", refusal.text)));
     }
+
     if !live.dry_run {
         report.keys.counts = write(live, session, &keys, &inventory, &plan).await?;
         if is_terminating(session, &namespace).await? != Some(false) {
@@ -160,6 +163,7 @@ async fn read_current(
     while let Some(kv) = all.next().await? {
         keys.include(&kv.key);
     }
+
     let mut current = BTreeMap::new();
     for range in keys.ranges.values().filter(|range| keys.parse(&range.start).resource != EVENTS) {
         let mut objects = ClusterKeys::of(session, range);
@@ -185,6 +189,7 @@ async fn write(
     let passes: BTreeSet<_> =
         written.filter_map(|(key, planned)| Some((planned.stage, range_of(key)?))).collect();
     let mut writer = GuardedWriter::new(session);
+
     for (stage, start) in passes {
         let mut saved = live.image.live_keys(keys.ranges[start].clone());
         while let Some(kv) = saved.next_kv().map_err(of_file(live.path))? {

@@ -29,6 +29,7 @@ pub fn open(url: &StorageUrl) -> Result<Arc<dyn Backend>, BackendError> {
         (None, "") => return Err(missing()),
         (None, token) => Azblob::default().sas_token(token),
     };
+
     let server =
         endpoint(&url.option("endpoint").unwrap_or_else(|| format!("{account}.blob.core.windows.net")))?;
     let service = service.account_name(&account).endpoint(without_slash(&server));

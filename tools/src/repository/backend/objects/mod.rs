@@ -78,6 +78,7 @@ impl ObjectStore {
             }
             Ok(())
         };
+
         // Some servers that store objects in directories return NoSuchKey for an unused prefix.
         match found(self.transport.call(list).await.map_err(|failed| failed.error))? {
             None if !entries.is_empty() => {

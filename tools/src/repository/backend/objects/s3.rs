@@ -65,6 +65,7 @@ fn addresses(mut server: Url, bucket: &str, region: &str) -> Result<Vec<BucketAd
         host.starts_with("s3")
             && [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain))
     };
+
     let host = match rest {
         // Amazon's certificates do not cover the virtual host of a bucket whose name contains a dot.
         Some(rest) if is_amazon(rest) && !rest.starts_with("s3-accelerate") => rest,
@@ -72,6 +73,7 @@ fn addresses(mut server: Url, bucket: &str, region: &str) -> Result<Vec<BucketAd
         Some(_) => return Ok(vec![BucketAddress::Path(server.clone()), BucketAddress::VirtualHost(server)]),
         None => &host,
     };
+
     let host =
         if host == "s3.amazonaws.com" { format!("s3.{region}.amazonaws.com") } else { host.to_owned() };
     server

@@ -53,6 +53,7 @@ async fn an_s3_listing_has_checksums_and_never_ends_early() {
             _ => response("404 Not Found", "<Error><Code>NoSuchKey</Code></Error>"),
         }
     });
+
     assert_eq!(store.list("a/").await.expect("listed"), [file("a&b", Some([1; 16])), file("c", None)]);
     assert_eq!(store.list("unused/").await.expect("listed"), []);
     for folder in ["endless/", "lost/", "tokenless/"] {
@@ -75,12 +76,14 @@ async fn azure_and_google_listings_have_checksums_and_continue() {
         } else {
             ("<BlobPrefix><Name>a/d/</Name></BlobPrefix>", "m")
         };
+
         let page = format!("<Blobs>{blobs}</Blobs><NextMarker>{next}</NextMarker>");
         response(
             "200 OK",
             &format!("\u{feff}<?xml version=\"1.0\"?><EnumerationResults>{page}</EnumerationResults>"),
         )
     });
+
     let google = |server: &str| Gcs::default().endpoint(server).bucket("b").skip_signature();
     let google = store(google, |head| {
         let object = serde_json::json!({ "name": "a/f", "size": "3", "updated": "1970-01-01T00:00:00.000Z", "md5Hash": MD5 });
@@ -90,6 +93,7 @@ async fn azure_and_google_listings_have_checksums_and_continue() {
             response("200 OK", r#"{"prefixes":["a/d/"],"nextPageToken":"t"}"#)
         }
     });
+
     for store in [azure, google] {
         assert_eq!(store.list("a/").await.expect("listed"), [Entry::folder("d"), file("f", Some([1; 16]))]);
     }
@@ -135,6 +139,7 @@ async fn google_objects_are_written_read_and_removed() {
         ["GET", "/storage/v1/b/b/o"] => response("200 OK", "{}"),
         _ => response("404 Not Found", r#"{"error":{"errors":[{"reason":"notFound"}]}}"#),
     });
+
     store.put("f", "abc".into()).await.expect("written");
     assert_eq!(store.get("f").await.expect("there"), "abc");
     store.remove("f").await.expect("removed");

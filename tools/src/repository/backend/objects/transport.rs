@@ -61,6 +61,7 @@ impl ObjectTransport {
         if let Some(explained) = error.source().and_then(|source| source.downcast_ref::<ObjectError>()) {
             return explained.clone();
         }
+
         // Omit the error's context, which may contain a signed URL.
         ObjectError::from(
             match error.source().and_then(|source| source.downcast_ref::<reqsign_core::Error>()) {
@@ -89,17 +90,20 @@ impl ObjectTransport {
         if operation == Operation::List && TRACE.try_with(is_new) == Ok(false) {
             return Err(BackendError::transient("the server's pagination does not advance").into());
         }
+
         let response = match operation {
             // A download may be redirected to a signed URL.
             Operation::Read => self.client.follow(request).await?,
             _ => self.client.send(request).await?,
         };
+
         if response.status().is_success() {
             if operation == Operation::List {
                 check_listing(&String::from_utf8_lossy(response.body()))?;
             }
             return Ok(response);
         }
+
         let refusal = ErrorResponse::of(&response);
         let names_object = matches!(refusal.code.as_str(), "NoSuchKey" | "BlobNotFound");
         let is_ambiguous = match (operation, response.status().as_u16()) {
@@ -120,6 +124,7 @@ impl ObjectTransport {
             Ok(response) => found::<()>(Err(ErrorResponse::of(response).explain(self.access, false))).err(),
             Err(error) => Some(error.clone()),
         };
+
         let error =
             error.map(|error| BackendError { text: format!("cannot get an access token: {error}"), ..error });
         let _ = TRACE.try_with(|trace| trace.borrow_mut().token_error = error);
@@ -149,6 +154,7 @@ fn check_listing(body: &str) -> Result<(), BackendError> {
         None if body.trim_start().starts_with('{') => return Ok(()),
         document => document.is_some() || body.to_lowercase().contains("<html"),
     };
+
     Err(if is_other {
         BackendError::permanent(
             "the server's response is not a listing of objects; check the endpoint and its port",

@@ -76,6 +76,7 @@ impl SftpSession {
             missing.push(without_slash(folder));
             folder = parent(folder);
         }
+
         for folder in missing.into_iter().rev() {
             let path = remote(folder);
             let private = mode(0o700);
@@ -112,6 +113,7 @@ impl SftpSession {
                         .wait())
                 }));
             }
+
             match in_flight.pop_front() {
                 Some(reply) => reply.await?.map_err(write_error)?,
                 None => return self.sync(handle).await,
@@ -129,6 +131,7 @@ impl SftpSession {
                     Ok(sftp.send_read_request(id, Borrowed(handle), offset, CHUNK as u32, None)?.wait())
                 }));
             }
+
             window = WINDOW;
             for reply in replies {
                 let data = match reply.await?.map_err(request_error)? {
@@ -137,6 +140,7 @@ impl SftpSession {
                     Data::Eof => Vec::new(),
                 };
                 bytes.extend_from_slice(&data);
+
                 match data.len() {
                     0 => return Ok(bytes.into()),
                     CHUNK => {}
@@ -163,6 +167,7 @@ impl SftpSession {
                 Err(error) => break Err(request_error(error)),
             }
         };
+
         self.close(&handle);
         // The directory exists, so "not found" means that a file was removed during the listing.
         found(listed)?.ok_or_else(|| BackendError::transient("the directory changed while it was listed"))
@@ -186,6 +191,7 @@ impl SftpSession {
         if !self.supports(Extensions::FSYNC) {
             return Ok(());
         }
+
         let synced = async {
             let handle = self.open(without_slash(parent(path))).await?;
             let synced = self.sync(&handle).await;

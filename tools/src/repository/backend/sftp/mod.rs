@@ -70,6 +70,7 @@ impl Backend for Sftp {
                 })?
             }
         };
+
         let result = session.write_and_close(&handle, &bytes).await;
         if result.is_err() {
             let _ = session.remove(&path).await;
@@ -81,6 +82,7 @@ impl Backend for Sftp {
         let session = self.session()?;
         let from = self.path(from);
         let to = self.path(to);
+
         // On a new connection, this request also waits until the server has announced its extensions.
         session.stat(&from).await?;
         if session.supports(Extensions::POSIX_RENAME) {
@@ -124,6 +126,7 @@ impl Backend for Sftp {
         let path = self.path(folder);
         let Some(names) = found(session.names(&path).await)? else { return Ok(Vec::new()) };
         let mut entries = Vec::new();
+
         for entry in names {
             let name = entry.filename.to_string_lossy().into_owned();
             let mut metadata = entry.attrs;
@@ -134,10 +137,12 @@ impl Backend for Sftp {
                 let Some(target) = found(session.stat(&format!("{path}{name}")).await)? else { continue };
                 metadata = target;
             }
+
             if metadata.get_filetype() == Some(FileType::Directory) {
                 entries.push(Entry::folder(&name));
                 continue;
             }
+
             let bytes = match metadata.get_size() {
                 None => found(self.length(&format!("{folder}{name}")).await)?,
                 bytes => bytes,

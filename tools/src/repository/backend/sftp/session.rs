@@ -64,6 +64,7 @@ impl SftpSession {
         let session = SftpSession { writer: writer.clone(), state: Arc::default(), ended };
         let state = session.state.clone();
         let login = login.clone();
+
         tokio::spawn(async move {
             let error = tokio::select! {
                 error = state.run(pipes, writer, queue, &login, stall) => error,
@@ -128,6 +129,7 @@ impl SftpState {
             () = self.stalled(stall) => return BackendError::stalled(stall),
             () = async { collect(&mut messages, &mut printed).await; std::future::pending().await } => {}
         }
+
         // The last stderr message may arrive after stdout has closed.
         let _ = tokio::time::timeout(Duration::from_secs(1), collect(&mut messages, &mut printed)).await;
         login.explain(&String::from_utf8_lossy(&printed))

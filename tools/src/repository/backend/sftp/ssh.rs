@@ -72,6 +72,7 @@ impl SshLogin {
         ssh.args(self.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
         ssh.args(self.user.iter().flat_map(|user| ["-l", user]));
         ssh.args(["-s", "--", &self.host, "sftp"]).process_group(group.0[0].id() as i32);
+
         // The `ssh` process that connects to a jump host does not inherit BatchMode.
         ssh.env("SSH_ASKPASS_REQUIRE", "force").env("SSH_ASKPASS", "/bin/false");
         ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -81,10 +82,12 @@ impl SshLogin {
             ),
             _ => failed(error),
         })?;
+
         let input = ssh.stdin.take();
         let output = ssh.stdout.take();
         let messages = ssh.stderr.take();
         group.0.push(ssh);
+
         let pipes = SshPipes {
             input: Sender::from_owned_fd(piped(input)).map_err(failed)?,
             output: Receiver::from_owned_fd(piped(output)).map_err(failed)?,
@@ -105,6 +108,7 @@ impl SshLogin {
             || printed.lines().map(|line| line.trim().trim_end_matches('.')).filter(|line| !line.is_empty());
         let line = |words: &[&str]| lines().find(|line| words.iter().any(|word| line.contains(word)));
         let as_user = "as the user that makes the backups";
+
         let text = if line(&["IDENTIFICATION HAS CHANGED", "has changed and you"]).is_some() {
             let name =
                 port.filter(|&port| port != 22).map_or(host.clone(), |port| format!("'[{host}]:{port}'"));

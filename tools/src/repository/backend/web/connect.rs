@@ -55,6 +55,7 @@ impl HttpDialer {
         connector.enforce_http(false);
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(self.stall));
+
         // Names under `.localhost` refer to this machine (RFC 6761), but not every resolver implements that.
         let local = host(uri).ends_with(".localhost").then(|| format!("http://localhost:{}", port(uri)));
         let target = local.and_then(|local| local.parse().ok()).unwrap_or_else(|| uri.clone());
@@ -94,6 +95,7 @@ impl HttpDialer {
         if let Some(credentials) = proxy.basic_auth() {
             request = request.header(PROXY_AUTHORIZATION, credentials);
         }
+
         let request = request.body(Full::default()).map_err(|error| self.explain(uri, &error))?;
         let response = self.handshake(proxy.uri(), stream).await?.send_request(request).await;
         let response = response.map_err(|error| self.explain(proxy.uri(), &error))?;
@@ -129,6 +131,7 @@ impl HttpDialer {
                     address(uri)
                 ));
             }
+
             let Some(cause) = cause.downcast_ref::<io::Error>() else { continue };
             match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
                 // A TLS record that was corrupted in transit.
@@ -141,6 +144,7 @@ impl HttpDialer {
                 None => {}
             }
         }
+
         let address = address(uri);
         let cause = bramble_tls::explain(error);
         BackendError::transient(format!(

@@ -58,6 +58,7 @@ impl HttpClient {
         let proxy = self.proxies.intercept(&uri);
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         request.headers_mut().insert(HOST, HeaderValue::from_str(authority).map_err(invalid)?);
+
         // Web application firewalls reject requests without these headers.
         request.headers_mut().entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("bramblectl"));
@@ -67,6 +68,7 @@ impl HttpClient {
             }
             None => *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default(),
         }
+
         let mut connection = match self.reuse(&origin(&uri)).await {
             Some(connection) => connection,
             None => self.dialer.connect(&uri, proxy.as_ref()).await?,
@@ -75,11 +77,13 @@ impl HttpClient {
         let response = connection.send_request(request.map(Full::new)).await;
         let (head, body) = response.map_err(|error| self.dialer.explain(&uri, &error))?.into_parts();
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+
         // The server may reject an upload that is still in progress, and reset the connection before the whole error
         // body has arrived.
         if is_upload && !head.status.is_success() {
             return Ok(Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()));
         }
+
         let body = body.map_err(|error| self.dialer.explain(&uri, &*error))?.to_bytes();
         self.idle.lock().push((origin(&uri), Instant::now(), connection));
         Ok(Response::from_parts(head, body))

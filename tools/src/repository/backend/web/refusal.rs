@@ -63,11 +63,13 @@ impl ErrorResponse<'_> {
             || access.bucket.is_some()
                 && matches!(status, 401 | 403)
                 && self.skew().is_some_and(|skew| skew > SKEW_MAX);
+
         let is_wrong_region =
             matches!(code, "AuthorizationHeaderMalformed" | "InvalidRegion" | "PermanentRedirect");
         let is_locked = code.contains("Immutable")
             || code == "retentionPolicyNotMet"
             || message.contains("worm protected");
+
         BackendError::permanent(match (status, code) {
             _ if status == 507 || is_full => return BackendError::no_space(),
             _ if is_skewed => {

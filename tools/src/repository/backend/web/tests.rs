@@ -18,6 +18,7 @@ fn serve(answer: impl Fn(&str, &mut BufReader<TcpStream>) -> String + Send + Syn
     rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 16 << 10).expect("set");
     let address = listener.local_addr().expect("bound").to_string();
     let answer = std::sync::Arc::new(answer);
+
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = BufReader::new(stream.expect("accepted"));
@@ -49,6 +50,7 @@ async fn slow_transfers_work_and_stalled_ones_fail() {
         if head.starts_with("GET") {
             stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 40\r\n\r\n").expect("sent");
         }
+
         for _ in 0..40 {
             sleep(SHORT_STALL / 20);
             let _ = if head.starts_with("GET") {
@@ -59,6 +61,7 @@ async fn slow_transfers_work_and_stalled_ones_fail() {
         }
         if head.starts_with("GET") { String::new() } else { response("200 OK", "") }
     });
+
     let stalled = serve(|_, _| {
         sleep(SHORT_STALL * 10);
         response("200 OK", "")
@@ -69,6 +72,7 @@ async fn slow_transfers_work_and_stalled_ones_fail() {
         send("GET", &stalled, 0),
         send("PUT", &stalled, 20_000_000)
     );
+
     assert_eq!((up.expect("sent").status().as_u16(), down.expect("received").body().len()), (200, 40));
     assert_error(unanswered, Transient, "no progress");
     assert_error(unread, Transient, "no progress");
@@ -164,6 +168,7 @@ async fn webdav_listings_are_read_in_all_their_forms() {
         <response><href>BASE/a%20b/bare</href><propstat><prop><getcontentlength/></prop></propstat></response>
         <response><href>BASE/a%20b/vanished</href><propstat><prop/></propstat></response>
         <response><href>BASE/a%20b/gone</href><status>HTTP/1.1 404 Not Found</status></response></multistatus>"#;
+
     for base in ["/dav", "https://other.example.org:8443/dav", "/behind/a/proxy"] {
         let address = serve_heads(move |head| match head.split(' ').take(2).collect::<Vec<_>>()[..] {
             ["PROPFIND", "/dav/a%20b/"] => response("207 Multi-Status", &listing.replace("BASE", base)),
@@ -173,6 +178,7 @@ async fn webdav_listings_are_read_in_all_their_forms() {
             }
             _ => response("404 Not Found", ""),
         });
+
         let backend = backend(&format!("webdav://{address}/dav"));
         let file = |name: &str, bytes, modified| Entry { name: name.into(), bytes, modified, md5: None };
         assert_eq!(

@@ -40,6 +40,7 @@ impl WatchedStream {
             self.idle_checks = 0;
             return result;
         }
+
         while self.idle_checks <= STALL_CHECKS {
             ready!(self.check.as_mut().poll(context));
             self.check.as_mut().reset(Instant::now() + self.period);

@@ -43,6 +43,7 @@ impl WebDav {
             value.set_sensitive(true);
             value
         });
+
         let origin = origin.origin().ascii_serialization();
         let root = format!("/{}", url.prefix);
         Ok(WebDav { client: url.client(), origin, root, authorization, folders: Mutex::default() })
@@ -95,6 +96,7 @@ impl WebDav {
             missing.push(above);
             above = parent(above);
         }
+
         for folder in missing.into_iter().rev() {
             self.create_folder(folder).await?;
         }

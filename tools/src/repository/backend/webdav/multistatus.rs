@@ -29,6 +29,7 @@ pub fn parse(body: &[u8], path: &str) -> Result<Vec<DavResource>, BackendError> 
     let document = xml::parse(&body).filter(|it| it.root_element().tag_name().name() == "multistatus");
     let document = document.ok_or_else(malformed)?;
     let mut resources = Vec::new();
+
     for response in xml::children(document.root_element(), "response") {
         match status(response) {
             Some(404 | 410) => continue,
@@ -37,12 +38,14 @@ pub fn parse(body: &[u8], path: &str) -> Result<Vec<DavResource>, BackendError> 
             }
             _ => {}
         }
+
         let href = xml::text(response, "href").ok_or_else(malformed)?.trim();
         let known =
             xml::children(response, "propstat").filter(|it| status(*it).is_none_or(|code| code / 100 == 2));
         let properties: Vec<_> = known.flat_map(|propstat| xml::children(propstat, "prop")).collect();
         let text = |name| properties.iter().find_map(|prop| xml::text(*prop, name)).map(str::trim);
         let mut types = properties.iter().flat_map(|prop| xml::children(*prop, "resourcetype"));
+
         resources.push(DavResource {
             path: resolve(href, path),
             is_folder: href.ends_with('/')
