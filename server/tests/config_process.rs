@@ -376,7 +376,7 @@ fn the_unit_of_the_packages_is_right() {
             .expect("a file of the server")
     };
     let unit = read("package/bramble.service");
-    let about_backups = read("docs/backups.md");
+    let about_backups = read("docs/scheduled-backups.md");
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("bramble.service");
     std::fs::write(&path, unit.replace("/usr/bin/bramble", env!("CARGO_BIN_EXE_bramble"))).expect("written");

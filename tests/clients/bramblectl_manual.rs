@@ -1,4 +1,4 @@
-//! Runs the commands that bramblectl shares with etcdctl on a real server. `tools/docs/etcdctl.md` must
+//! Runs the commands that bramblectl shares with etcdctl on a real server. `tools/tests/expected-output.txt` must
 //! show the same output.
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -3,6 +3,8 @@ use std::path::{Path, PathBuf};
 
 /// Checks that the manual has exactly this sample between its marks; with `UPDATE_README`, writes it there.
 pub fn in_the_manual(name: &str, sample: &str) {
+    // The manual shows only exit codes other than 0.
+    let sample = sample.replace("$ echo $?\n0\n", "");
     let begin = format!("<!-- {name}: begin -->\n");
     let end = format!("<!-- {name}: end -->");
     let (path, page) = page_with(&begin);
@@ -19,13 +21,13 @@ pub fn in_the_manual(name: &str, sample: &str) {
     }
 }
 
-/// Returns the page with this mark: the README of `tools`, or a page in its `docs`.
+/// Returns the page with this mark: the README of `tools`, a page in its `docs`, or the file of further samples.
 fn page_with(mark: &str) -> (PathBuf, String) {
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools");
     let beside = std::fs::read_dir(tools.join("docs"))
         .expect("tools/docs")
         .map(|entry| entry.expect("an entry").path());
-    let pages = std::iter::once(tools.join("README.md")).chain(beside);
+    let pages = [tools.join("README.md"), tools.join("tests/expected-output.txt")].into_iter().chain(beside);
     let mut texts = pages.map(|path| (path.clone(), std::fs::read_to_string(path).expect("a page")));
     texts.find(|(_, text)| text.contains(mark)).unwrap_or_else(|| panic!("no page has {mark}"))
 }

@@ -157,20 +157,36 @@ pub fn version(called_etcd: bool) -> String {
 pub fn markdown() -> String {
     let mut text = String::new();
     for group in Group::ALL {
-        let _ = write!(text, "### {}\n\n| flag | default | | |\n|---|---|---|---|\n", group.title());
-        for flag in in_group(group) {
-            let default = if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
-            let _ =
-                writeln!(text, "| `--{}` | {default} | {} | {} |", flag.name, flag.policy.word(), flag.note);
+        let _ = write!(text, "### {}\n\n| flag and default | |\n|---|---|\n", group.title());
+
+        // Flags with the same note share a row.
+        let mut remaining: Vec<_> = in_group(group).collect();
+        while let Some(&first) = remaining.first() {
+            let same =
+                remaining.extract_if(.., |flag| flag.note == first.note && flag.policy == first.policy);
+            let names: Vec<_> = same.map(with_default).collect();
+            let _ = writeln!(text, "| {} | {}{} |", names.join(", "), mark(first.policy), first.note);
         }
         text.push('\n');
     }
 
-    text.push_str("### Old names\n\n| earlier etcd | today |\n|---|---|\n");
-    for (old, new) in ALIASES {
-        let _ = writeln!(text, "| `--{old}` | `--{new}` |");
+    let (promoted, renamed): (Vec<&(&str, &str)>, Vec<_>) =
+        ALIASES.iter().partition(|(old, new)| old.strip_prefix("experimental-") == Some(new));
+    text.push_str("### Old names\n\n");
+    for (old, new) in renamed {
+        let _ = writeln!(text, "- `--{old}` is `--{new}`.");
     }
+    let promoted: Vec<_> = promoted.iter().map(|(_, new)| format!("`{new}`")).collect();
+    let _ = writeln!(text, "- These also work with the prefix `--experimental-`: {}.", promoted.join(", "));
     text
+}
+
+fn with_default(flag: &Flag) -> String {
+    if flag.default.is_empty() {
+        format!("`--{}`", flag.name)
+    } else {
+        format!("`--{}={}`", flag.name, flag.default)
+    }
 }
 
 pub(super) fn in_group(group: Group) -> impl Iterator<Item = &'static Flag> {
