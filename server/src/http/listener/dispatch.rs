@@ -1,5 +1,6 @@
 //! Admits the requests of a connection, and passes them to the gRPC services or the HTTP routes.
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -31,6 +32,10 @@ pub(super) struct App {
     /// Whether the connection uses TLS.
     pub encrypted: bool,
 }
+
+/// How much of a refused request is read before the response, and for how long.
+const REFUSED_BODY_BYTES_MAX: usize = 4096;
+const REFUSED_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection that is being served.
 pub(super) struct HttpConnection {
@@ -74,10 +79,6 @@ impl HttpConnection {
 
     pub(super) async fn answer_http(&self, mut request: Request<Body>) -> CallResponse {
         let rpc = gateway::grpc_path(request.uri().path());
-        if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
-            return CallResponse { response: gateway::error::alone(&refusal), permit: None };
-        }
-
         let class = crate::rpc::class_of(rpc.unwrap_or_default());
         let headers = request.headers();
         let permit = match self.share().admit(class, || header_bytes(headers)).await {
@@ -86,6 +87,13 @@ impl HttpConnection {
                 return CallResponse { response: gateway::error::alone(&status::of(refusal)), permit: None };
             }
         };
+
+        if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
+            // A response before the end of the request resets the HTTP/2 stream, and curl then reports only the reset.
+            let body = axum::body::to_bytes(request.into_body(), REFUSED_BODY_BYTES_MAX);
+            let _ = tokio::time::timeout(REFUSED_BODY_TIMEOUT, body).await;
+            return CallResponse { response: gateway::error::alone(&refusal), permit: None };
+        }
 
         let is_upgrade = request.headers().contains_key(header::UPGRADE);
         let extensions = request.extensions_mut();
