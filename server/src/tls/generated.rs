@@ -5,7 +5,7 @@
 //! authenticate the server.
 //!
 //! In a cluster with its own CA, every member has the CA's key and signs its own certificate with it.
-use std::fs::{self};
+use std::fs;
 use std::io::{self};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;

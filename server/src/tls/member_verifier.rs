@@ -2,14 +2,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bramble_tls::{verify_tls12_signature, verify_tls13_signature};
+use bramble_tls::Servers;
 use ring::digest::{SHA256, digest};
 use rustls::OtherError;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::authority::{generation_of, members_now};
@@ -19,17 +18,7 @@ use super::files::{TlsError, authorities};
 /// Verifies a peer's certificate, but not the names in it. The peer must always prove possession of the certificate's
 /// private key.
 #[derive(Debug)]
-pub struct MemberVerifier {
-    provider: CryptoProvider,
-    accepted: Accepted,
-}
-
-#[derive(Debug)]
-enum Accepted {
-    Any,
-    Pinned([u8; 32]),
-    SignedBy { anchors: Arc<RootCertStore>, generation: u16 },
-}
+pub struct MemberVerifier(Servers);
 
 /// The peer's certificate is from a later CA than this member knows.
 #[derive(Debug, thiserror::Error)]
@@ -40,18 +29,22 @@ enum Accepted {
 pub(crate) struct MissedRotation;
 
 impl MemberVerifier {
-    fn new(accepted: Accepted) -> MemberVerifier {
-        MemberVerifier { provider: bramble_tls::provider(), accepted }
-    }
-
     /// Accepts any certificate.
     pub fn any() -> MemberVerifier {
-        MemberVerifier::new(Accepted::Any)
+        MemberVerifier(Servers::unverified())
     }
 
     /// Accepts only the certificate with this SHA-256.
-    pub fn pinned(sha256: [u8; 32]) -> MemberVerifier {
-        MemberVerifier::new(Accepted::Pinned(sha256))
+    pub fn pinned(pin: [u8; 32]) -> MemberVerifier {
+        MemberVerifier(Servers::trusted_by(move |chain| {
+            if sha256(chain.end_entity) == pin {
+                Ok(())
+            } else {
+                Err(rustls::Error::General(
+                    "the peer's certificate does not match the pinned fingerprint".into(),
+                ))
+            }
+        }))
     }
 
     /// Accepts certificates signed by the CA in the given file.
@@ -61,7 +54,23 @@ impl MemberVerifier {
     pub fn signed_by(authority: &Path) -> Result<MemberVerifier, TlsError> {
         let anchors = authorities(authority)?.anchors().clone();
         let generation = generation_of(&read(TRUSTED, authority)?);
-        Ok(MemberVerifier::new(Accepted::SignedBy { anchors, generation }))
+        let algorithms = bramble_tls::provider().signature_verification_algorithms.all;
+
+        Ok(MemberVerifier(Servers::trusted_by(move |chain| {
+            let parsed = ParsedCertificate::try_from(chain.end_entity)?;
+            let verified = verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &anchors,
+                chain.intermediates,
+                members_now(),
+                algorithms,
+            );
+
+            verified.map_err(|error| {
+                let is_later = generation_of(chain.end_entity) > generation;
+                if is_later { OtherError(Arc::new(MissedRotation)).into() } else { error }
+            })
+        })))
     }
 }
 
@@ -76,30 +85,11 @@ impl ServerCertVerifier for MemberVerifier {
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match &self.accepted {
-            Accepted::Pinned(pin) if *pin != sha256(certificate) => {
-                return Err(rustls::Error::General(
-                    "the peer's certificate does not match the pinned fingerprint".into(),
-                ));
-            }
-            Accepted::SignedBy { anchors, generation } => verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(certificate)?,
-                anchors,
-                intermediates,
-                members_now(),
-                self.provider.signature_verification_algorithms.all,
-            )
-            .map_err(|error| {
-                let is_later = generation_of(certificate) > *generation;
-                if is_later { OtherError(Arc::new(MissedRotation)).into() } else { error }
-            })?,
-            Accepted::Any | Accepted::Pinned(_) => {}
-        }
-        Ok(ServerCertVerified::assertion())
+        self.0.verify_server_cert(certificate, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -108,7 +98,7 @@ impl ServerCertVerifier for MemberVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signature, &self.provider.signature_verification_algorithms)
+        self.0.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -117,10 +107,10 @@ impl ServerCertVerifier for MemberVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signature, &self.provider.signature_verification_algorithms)
+        self.0.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.0.supported_verify_schemes()
     }
 }
