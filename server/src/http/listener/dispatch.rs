@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use http::{HeaderMap, Request, header};
+use http::{HeaderMap, Request, Response, header};
 use tower::Service;
 
 use crate::http::access::Access;
@@ -83,16 +83,14 @@ impl HttpConnection {
         let headers = request.headers();
         let permit = match self.share().admit(class, || header_bytes(headers)).await {
             Ok(permit) => permit,
+            // Without a permit, there is no memory for reading the request.
             Err(refusal) => {
                 return CallResponse { response: gateway::error::alone(&status::of(refusal)), permit: None };
             }
         };
 
         if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
-            // A response before the end of the request resets the HTTP/2 stream, and curl then reports only the reset.
-            let body = axum::body::to_bytes(request.into_body(), REFUSED_BODY_BYTES_MAX);
-            let _ = tokio::time::timeout(REFUSED_BODY_TIMEOUT, body).await;
-            return CallResponse { response: gateway::error::alone(&refusal), permit: None };
+            return refuse(request, gateway::error::alone(&refusal)).await;
         }
 
         let is_upgrade = request.headers().contains_key(header::UPGRADE);
@@ -114,7 +112,7 @@ impl HttpConnection {
         // These checks read the extensions.
         let cors = match self.app.access.as_ref().map(|access| access.admit(&request, self.app.encrypted)) {
             Some(Ok(cors)) => Some(cors),
-            Some(Err(refusal)) => return CallResponse { response: *refusal, permit: None },
+            Some(Err(refusal)) => return refuse(request, *refusal).await,
             None => None,
         };
         let Ok(response) = self.app.http.clone().call(request).await;
@@ -124,6 +122,14 @@ impl HttpConnection {
         }
         CallResponse { response, permit: Some(permit) }
     }
+}
+
+/// Responds to an admitted request that will not be served. A response before the end of the request would reset the
+/// HTTP/2 stream, and curl would then report only the reset.
+async fn refuse(request: Request<Body>, response: Response<Body>) -> CallResponse {
+    let body = axum::body::to_bytes(request.into_body(), REFUSED_BODY_BYTES_MAX);
+    let _ = tokio::time::timeout(REFUSED_BODY_TIMEOUT, body).await;
+    CallResponse { response, permit: None }
 }
 
 /// Estimates the memory of a request's headers.
