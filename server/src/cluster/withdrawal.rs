@@ -16,6 +16,7 @@ use super::state::Cluster;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
+use crate::replica::Rounds;
 use crate::upkeep::quota::Quota;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
     let raft = &replica.raft;
     let mut spared_at = Instant::now();
 
-    while replica.alive().is_ok() {
+    let mut rounds =
+        Rounds::every(CHECK_INTERVAL, replica).when_single(SINGLE_MEMBER_INTERVAL).starting_now();
+
+    while rounds.next().await {
         if !quota.is_disk_full() {
             rejoin(&cluster, "the disk has space again");
         } else if hand_over_to_others(&cluster).await {
@@ -42,7 +46,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
         } else if raft.standing().leader.is_some() && raft.has_vote() && quota.is_disk_full() {
             quota.raise(replica).await;
         }
-        raft.sleep_between_rounds(CHECK_INTERVAL, SINGLE_MEMBER_INTERVAL).await;
     }
 }
 

@@ -72,7 +72,7 @@ impl Piggyback for LeasePiggyback {
         let command = codec::with_ended(&ended, command);
         let clock = self.clock.clone();
         let expired = self.expired.clone();
-        let tell = move |error| match error {
+        let on_settled = move |error| match error {
             None => expired.inc_by(ended.len() as u64),
             Some(ConsensusError::NotLeader | ConsensusError::Busy) => {
                 ended.iter().for_each(|id| clock.refused(*id))
@@ -80,7 +80,7 @@ impl Piggyback for LeasePiggyback {
             // The expiries are retried after 3 s if the leases still exist.
             Some(ConsensusError::Lost | ConsensusError::Stopped) => {}
         };
-        Some((command, Box::new(tell)))
+        Some((command, Box::new(on_settled)))
     }
 }
 

@@ -13,9 +13,10 @@ use mdns_sd::{IfKind, Receiver, ServiceDaemon, ServiceEvent, ServiceInfo};
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
-use super::moving::{CHECK_EVERY, WHEN_SINGLE, literal};
+use super::moving::{CHECK_EVERY, literal};
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::replica::Rounds;
 
 const SERVICE: &str = "_bramble-peer._tcp.local.";
 /// The key of the cluster id in the TXT record.
@@ -46,8 +47,9 @@ pub(super) async fn run(cluster: Arc<Cluster>) {
     let mut troubled_since: Option<Instant> = None;
     // Logs once per outage, and again if the outcome changes.
     let mut logged = None;
-    while cluster.replica.alive().is_ok() {
-        cluster.replica.raft.sleep_between_rounds(CHECK_EVERY, WHEN_SINGLE).await;
+    let mut rounds = Rounds::every(CHECK_EVERY, &cluster.replica);
+
+    while rounds.next().await {
         if !is_needed(&cluster) {
             troubled_since = None;
             logged = None;

@@ -21,12 +21,10 @@ use crate::cluster::Cluster;
 use crate::config::{Config, ListenAddr, ListenUrl, urls};
 use crate::http::listener::listen::{self, ListenError};
 use crate::peer::wire::Wire;
+use crate::replica::Rounds;
 
 /// Interval between checks in a multi-member cluster.
 pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The check interval in a single-member cluster, which has nothing to check. The task is woken early when a member is
-/// added.
-pub(super) const WHEN_SINGLE: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of additional listeners opened after address changes. Each stays open until the member stops, and
 /// uses a file descriptor.
 const SIBLINGS_MAX: usize = 16;
@@ -205,9 +203,12 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
     };
 
     let mut moving: Vec<_> = config.advertise_peer.iter().enumerate().filter_map(moving).collect();
-    while !moving.is_empty() && cluster.replica.alive().is_ok() {
-        let when_single = if follows_alone(&cluster) { CHECK_EVERY * 2 } else { WHEN_SINGLE };
-        cluster.replica.raft.sleep_between_rounds(CHECK_EVERY, when_single).await;
+    let rounds = || {
+        let rounds = Rounds::every(CHECK_EVERY, &cluster.replica);
+        if follows_alone(&cluster) { rounds.when_single(CHECK_EVERY * 2) } else { rounds }
+    };
+
+    while !moving.is_empty() && rounds().next().await {
         let mut has_changed = false;
         for url in &mut moving {
             has_changed |= url.check(&cluster, &wire);

@@ -282,10 +282,9 @@ impl Consensus {
         drop(self.spawn(self.closed.clone().run_until_cancelled_owned(keeper.run())));
     }
 
-    /// Sleeps between two iterations of a task that monitors other members. Normally sleeps for `pause`; while this is
-    /// the only member, sleeps for up to `when_single`.
-    pub(crate) async fn sleep_between_rounds(&self, pause: Duration, when_single: Duration) {
-        self.single.sleep_between_rounds(pause, when_single).await;
+    /// Waits until the cluster has other members or this member is not the leader.
+    pub(crate) async fn until_replicated(&self) {
+        self.single.until_replicated().await;
     }
 
     /// Runs the sole-voter check, then initializes `eligibility` from the memberships in the log.

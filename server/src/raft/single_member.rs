@@ -10,12 +10,10 @@
 //! ```
 //! Proposals that arrive during a flush wait in openraft's queue, which delivers them as one batch.
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, ServerState};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 
 use super::types::TypeConfig;
 use crate::threads::Threads;
@@ -72,12 +70,5 @@ impl SingleMember {
     /// Waits until the cluster has other members or this member is not the leader.
     pub(super) async fn until_replicated(&self) {
         drop(self.is_single.subscribe().wait_for(|is_single| !is_single).await);
-    }
-
-    /// See `Consensus::sleep_between_rounds`.
-    pub(super) async fn sleep_between_rounds(&self, pause: Duration, when_single: Duration) {
-        if timeout(when_single, self.until_replicated()).await.is_ok() {
-            sleep(pause).await;
-        }
     }
 }

@@ -24,6 +24,7 @@ mod proposals;
 mod reads;
 mod replies;
 mod revocations;
+mod rounds;
 mod start;
 mod state;
 
@@ -57,6 +58,7 @@ pub(crate) use observers::Observer;
 use proposals::Proposer;
 pub(crate) use proposals::{OnSettled, Piggyback};
 pub(crate) use reads::{COPIES, Larger, Reads, Size};
+pub(crate) use rounds::Rounds;
 pub(crate) use start::{Beginning, Hooks, OpenedStore, ReplicaThreads, Setup, start};
 pub(crate) use state::{ReplicaState, View};
 
@@ -157,10 +159,10 @@ impl Replica {
             return Some(ConsensusError::Busy);
         }
         let (settle, settled) = oneshot::channel();
-        let tell = move |error| {
+        let on_settled = move |error| {
             let _ = settle.send(error);
         };
-        self.proposer.append(term, command, tell).await;
+        self.proposer.append(term, command, on_settled).await;
         settled.await.ok().flatten()
     }
 

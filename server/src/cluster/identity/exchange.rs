@@ -29,6 +29,7 @@ use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{Address, PeerRequest, PeerResponse};
 use crate::raft::Alone;
+use crate::replica::Rounds;
 use crate::replica::View;
 
 /// Interval between two checks for unresponsive members.
@@ -44,8 +45,9 @@ const CONTACTED_WAIT: Duration = Duration::from_secs(10);
 
 /// Queries unresponsive members until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    while cluster.replica.alive().is_ok() {
-        cluster.replica.raft.sleep_between_rounds(CHECK_INTERVAL, SINGLE_MEMBER_INTERVAL).await;
+    let mut rounds = Rounds::every(CHECK_INTERVAL, &cluster.replica).when_single(SINGLE_MEMBER_INTERVAL);
+
+    while rounds.next().await {
         let known = cluster.replica.raft.members();
         let targets = unresponsive_peers(&cluster, &known);
         if targets.is_empty() {

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::{exchange, roll_call};
 use crate::cluster::state::{Cluster, rows};
 use crate::peer::Address;
+use crate::replica::Rounds;
 use crate::threads::run_blocking;
 
 const RECORD_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,13 +28,17 @@ pub(crate) async fn record_peers(cluster: Arc<Cluster>) {
     }
 
     let mut recorded = None;
-    while let Ok(members) = replica.view().map(|view| rows::committed(&view)) {
+    let mut rounds =
+        Rounds::every(RECORD_INTERVAL, replica).when_single(SINGLE_MEMBER_INTERVAL).starting_now();
+
+    while rounds.next().await
+        && let Ok(members) = replica.view().map(|view| rows::committed(&view))
+    {
         let current =
             members.map(|members| PeerNote::of(&members, replica.raft.witness(), replica.ids.member));
         if let Some(current) = current.filter(|current| Some(current) != recorded.as_ref()) {
             recorded = save(&cluster, current).await;
         }
-        replica.raft.sleep_between_rounds(RECORD_INTERVAL, SINGLE_MEMBER_INTERVAL).await;
     }
 }
 
@@ -71,9 +76,9 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
     let former = former(&cluster);
     let when_single = if former.others.is_empty() { SINGLE_MEMBER_INTERVAL } else { SEARCH_INTERVAL };
 
-    while replica.alive().is_ok() {
-        replica.raft.sleep_between_rounds(SEARCH_INTERVAL, when_single).await;
+    let mut rounds = Rounds::every(SEARCH_INTERVAL, replica).when_single(when_single);
 
+    while rounds.next().await {
         let mut machines = Vec::new();
         if replica.leads() {
             machines = outsiders(&cluster, &former);

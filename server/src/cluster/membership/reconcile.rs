@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
+use crate::replica::Rounds;
 use tokio::time::sleep;
 
 use super::{changes, versions};
@@ -30,7 +31,9 @@ const ALARM_OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Checks the membership for as long as the node runs.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut led_for = 0;
-    while cluster.replica.alive().is_ok() {
+    let mut rounds = Rounds::every(CHECK_INTERVAL, &cluster.replica).starting_now();
+
+    while rounds.next().await {
         let members = cluster.replica.raft.members();
         let leader = cluster.replica.raft.standing().leader;
         led_for = if cluster.replica.leads() { led_for + 1 } else { 0 };
@@ -73,7 +76,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
         // After the first check, the only task in a single-member cluster is to detect a downgrade.
         let when_single = if led_for > 1 { SINGLE_MEMBER_INTERVAL } else { CHECK_INTERVAL };
-        cluster.replica.raft.sleep_between_rounds(CHECK_INTERVAL, when_single).await;
+        rounds = rounds.when_single(when_single);
     }
 }
 

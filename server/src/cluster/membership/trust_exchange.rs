@@ -26,6 +26,7 @@ use crate::peer::greeting::decline;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{Address, Answer, PeerNet, PeerRequest, PeerResponse};
+use crate::replica::Rounds;
 use crate::threads::run_blocking;
 use crate::tls::TlsError;
 use crate::tls::pki::Pki;
@@ -35,8 +36,6 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for fetching the client CA from the inviting member.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Poll interval in a single-member cluster. Adding a member wakes the task early.
-const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The JSON in the field `authority` of the messages.
 #[derive(Default, Serialize, Deserialize)]
@@ -123,7 +122,9 @@ struct Acknowledged {
 /// Sends changes to the members that lack them, until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>, pki: Arc<Pki>) {
     let mut confirmed = BTreeMap::new();
-    while cluster.replica.alive().is_ok() {
+    let mut rounds = Rounds::every(RETRY_INTERVAL, &cluster.replica).starting_now();
+
+    while rounds.next().await {
         let set = pki.authorities();
         let records = pki.registry.version();
         let members = cluster.replica.raft.members();
@@ -141,7 +142,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>, pki: Arc<Pki>) {
         if is_in_sync && let Err(error) = withdraw_old_peer_authority(&cluster, &pki).await {
             warn!(%error, "cannot withdraw the old peer CA");
         }
-        cluster.replica.raft.sleep_between_rounds(RETRY_INTERVAL, SINGLE_MEMBER_INTERVAL).await;
     }
 }
 

@@ -24,6 +24,7 @@ use crate::peer::greeting::{check, greeting, unheard};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{Address, Answer, Greeting, PeerNet, PeerRequest, PeerResponse, Question};
+use crate::replica::Rounds;
 
 /// Interval between two rounds of hellos.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -44,6 +45,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     // A round does not wait for the responses of the previous one. Each of these futures has a timeout.
     let mut pending: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     let mut better_since = None;
+    let mut without_peers = Rounds::every(INTERVAL_MIN, &cluster.replica).when_single(SINGLE_MEMBER_INTERVAL);
 
     while cluster.replica.alive().is_ok() {
         let members = cluster.replica.raft.members();
@@ -51,7 +53,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         contacts.change(|book| book.update(members.clone(), now));
         if members.peers.len() < 2 {
             pending.clear();
-            cluster.replica.raft.sleep_between_rounds(INTERVAL_MIN, SINGLE_MEMBER_INTERVAL).await;
+            without_peers.next().await;
             contacts.record_hello();
             continue;
         }

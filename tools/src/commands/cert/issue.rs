@@ -1,6 +1,6 @@
 //! `cert issue` and `cert renew`: write the three files of a client. Its key never leaves this machine.
+use std::fs;
 use std::fs::Permissions;
-use std::fs::{self};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
