@@ -68,7 +68,7 @@ impl Setup {
                 writeln!(text, "## Goals of {bramble}\n\n{}", table(&goals::all(), &session.report, bramble));
         }
 
-        let _ = write!(text, "## Figures\n\n{}## Method\n\n", session.report.markdown(""));
+        let _ = write!(text, "## Figures\n\n{}## Method\n\n", session.report.markdown_of("", main_figures));
         let line = session.line;
         let parts = line.parts.iter().map(|part| method(*part, line));
         for paragraph in common_method(line).into_iter().chain(parts) {
@@ -100,6 +100,17 @@ impl Setup {
     }
 }
 
+/// Selects the figures of a scene that the Markdown shows. The JSON has all.
+fn main_figures(mut names: Vec<&'static str>) -> Vec<&'static str> {
+    const DETAILS: [&str; 5] = ["load generator", "RSS", ", quiet", ", empty", "together"];
+    // Memory has scenes of its own.
+    let is_about_speed = names.contains(&"per s");
+
+    names.retain(|name| !DETAILS.iter().any(|detail| name.contains(detail)));
+    names.retain(|name| !(is_about_speed && name.starts_with("Rss")));
+    names
+}
+
 fn binaries<'a>(session: &Session<'a>) -> impl Iterator<Item = &'a Column> {
     session.entrants.iter().map(|entrant| &entrant.column).filter(|column| column.rival == Rival::Bramble)
 }
@@ -125,7 +136,7 @@ fn common_method(line: &CommandLine) -> [String; 3] {
         ),
         format!(
             "A figure is the median of the turns ({}), with minimum and maximum in brackets. A ratio is that of the \
-             medians; its range is that of the ratios within a turn. A scene in which a request failed has no figures.",
+             medians. A scene in which a request failed has no figures.",
             line.turns
         ),
         "*RssAnon* is anonymous memory. *RssFile* is file-backed memory (code and mapped files), which the kernel can \
@@ -152,14 +163,21 @@ fn method(part: Part, line: &CommandLine) -> String {
             line.members_idle_seconds
         ),
         Part::Card => format!(
-            "**Card model:** Kubernetes updates for {:?} on the simulated card `{}`, which is a model and no real card. \
-             Bramble runs without `--media`. The image pull writes up to {} MiB/s, and syncs each layer of {} MiB. \
-             Failed requests are counted. *elections* is the increase of the Raft term of the single member.",
-line.card_seconds, card::PRESET, card::IMAGE_MIB_PER_S, card::LAYER_MIB),
-Part::Cpu => "**Fixed rates:** all servers run at the same time, and get the same requests in an open loop. \
-             Only the Kubernetes updates use TLS. With watchers, an operation is a delivered event of 1 KiB, and \
-             includes its share of the put; a turn ends when all events have arrived.".to_owned(),
-Part::Single => format!(
+            "**Card model:** Kubernetes updates for {:?} on the simulated card `{}`, which is no real card. \
+             Bramble runs without `--media`; the kernel does not report the model as a card, so it chooses \
+             `ssd`. The image pull writes up to {} MiB/s, and syncs each layer of {} MiB. Failed requests \
+             are counted. *elections* is the increase of the Raft term of the single member.",
+            line.card_seconds,
+            card::PRESET,
+            card::IMAGE_MIB_PER_S,
+            card::LAYER_MIB
+        ),
+        Part::Cpu => String::from(
+            "**Fixed rates:** all servers run at the same time, and get the same requests in an open loop. \
+             Only the Kubernetes updates use TLS. With watchers, an operation is a delivered event of 1 KiB, \
+             and includes its share of the put; a turn ends when all events have arrived.",
+        ),
+        Part::Single => format!(
             "**Single server:** the scenes run without TLS, one after the other on the same server with {} keys. \
              *echo* is a gRPC server without a store, and *bare* a synced overwrite of 4 KiB without a server. \
              kine executes a plain put, which API servers do \
@@ -178,7 +196,8 @@ Part::Single => format!(
              kube-scheduler and a node without pods that renews its lease every 10 s. Progress notifications are sent \
              every 5 s. All run at the same time, and are measured once for {:?}, after their startup has settled. \
              Leader elections are off, as in k3s on SQLite and after `bramblectl migrate k3s`, except in the columns \
-             *with elections*. The control plane is built without compiler optimizations, so its CPU time is only \
+             *with elections*. Without them, Bramble also gets k3s's own lease. \
+             The control plane is built without compiler optimizations, so its CPU time is only \
              comparable within this table.",
             line.idle_seconds
         ),

@@ -85,8 +85,7 @@ async fn main() -> ExitCode {
 
 impl CommandLine {
     async fn measure(&self) -> Result<Report, BenchError> {
-        let beside = || Some(std::env::current_exe().ok()?.parent()?.join("bramble"));
-        let bramble = self.bramble.clone().or_else(beside).ok_or("cannot locate bramble; set --bramble")?;
+        let bramble = self.bramble.clone().unwrap_or_else(|| versus::programs::beside("bramble"));
         let programs = Programs { bramble, etcd: self.etcd.clone(), ..Programs::default() };
         let mut report = Report::default();
 

@@ -101,15 +101,6 @@ impl Cluster {
         Ok(self.members[at].connect().await?)
     }
 
-    /// Connects to every member.
-    pub async fn connect_all(&self) -> Result<Vec<Channel>, BenchError> {
-        let mut channels = Vec::new();
-        for at in 0..SIZE {
-            channels.push(self.connect(at).await?);
-        }
-        Ok(channels)
-    }
-
     /// Returns the CPU time of all members so far, and the mean memory of a member.
     pub fn usage(&self) -> std::io::Result<ProcessUsage> {
         group_usage(self.members.iter().map(Running::id))

@@ -132,6 +132,11 @@ impl Report {
 
     /// Returns a Markdown table for each scene, with a column per server. `what` is in the corner of each table.
     pub fn markdown(&self, what: &str) -> String {
+        self.markdown_of(what, |all| all)
+    }
+
+    /// Like [`Report::markdown`], with the figures that `select` keeps of each scene's.
+    pub fn markdown_of(&self, what: &str, select: impl Fn(Vec<&'static str>) -> Vec<&'static str>) -> String {
         let mut text = String::new();
         for SceneResults { name: scene, rivals, notes, .. } in &self.scenes {
             let pairs = compared(rivals);
@@ -140,7 +145,7 @@ impl Report {
             let _ = writeln!(text, "### {scene}\n\n| {what} | {} |", names.join(" | "));
             let _ = writeln!(text, "|---|{}", "---|".repeat(names.len()));
 
-            for name in figure_names(rivals) {
+            for name in select(figure_names(rivals)) {
                 let spreads = rivals.values().map(|runs| Spread::of(runs, name).map(Spread::text));
                 let ratios = pairs.iter().map(|(ours, theirs)| {
                     ratio(&rivals[*ours], &rivals[*theirs], name).map(|ratio| format!("{ratio:.2}"))
