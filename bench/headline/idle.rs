@@ -2,19 +2,21 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
+use bramble_bench::control_plane::{NODE, Plane};
 use bramble_bench::disk::{Disk, IoCounts};
-use bramble_bench::versus::{Column, Figures, ProcessUsage, Rival, Running};
+use bramble_bench::versus::{Column, Figures, ProcessUsage, Rival, Running, free_ports};
 use bramble_bench::{BenchError, memory_figures};
 use bramble_proto::etcdserverpb::RangeRequest;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 
 use crate::Entrant;
-use crate::plane::{NODE, Plane};
 use crate::session::{self, Session};
 
 pub const IDLE: &str = "under an idle control plane";
 const WITH_ELECTIONS: &str = "with elections";
 
+/// The API server renews its endpoint in the store, which must not be loopback. Nothing connects to it.
+const API_SERVER_FLAGS: &str = "--advertise-address=192.0.2.1 --authorization-mode=Node,RBAC";
 /// What kubeadm and k3s set, and kine's default.
 const PROGRESS: &str = "--watch-progress-notify-interval=5s";
 /// The controller manager creates this object once its controllers run.
@@ -50,7 +52,9 @@ impl Site {
         entrant.programs.bramble_flags.push(PROGRESS.into());
         entrant.programs.etcd_flags.push(PROGRESS.into());
         let server = session::start(&entrant, &disk).await?;
-        let plane = Plane::start(&session.line.control_plane, &server.url())?;
+
+        let mut plane = Plane::new(&session.line.control_plane, free_ports(1)?[0])?;
+        plane.start_api_server(&format!("--etcd-servers={} {API_SERVER_FLAGS}", server.url()))?;
         Ok(Site { plane, server, disk, column: entrant.column })
     }
 
@@ -129,7 +133,10 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
         let elections = site.column.variant == WITH_ELECTIONS;
         // A single k3s server holds a lease of its own on any etcd endpoint, but none on SQLite.
         let k3s_lease = !elections && site.column.rival == Rival::Bramble;
-        site.plane.complete(elections, k3s_lease).await
+
+        site.plane.until_ready().await?;
+        site.plane.start_controllers(&format!("--leader-elect={elections}"))?;
+        site.plane.start_node(&format!("--k3s-lease={k3s_lease}"))
     };
     let sites = each(session, sites, complete).await;
     let sites = settle(session, sites).await;

@@ -8,7 +8,6 @@ mod card;
 mod fixed_rate;
 mod goals;
 mod idle;
-mod plane;
 mod report;
 mod session;
 

@@ -2,6 +2,7 @@
 //!
 //! LZ4 compresses the values to about half. The same seed gives the same bytes on every machine.
 pub mod cardsim;
+pub mod control_plane;
 pub mod disk;
 mod error;
 pub mod load;

@@ -6,7 +6,6 @@ mod full_disk;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::certs::Certs;
 use bramble_tests::cluster::Cluster;
-use bramble_tests::machines::Machines;
 use bramble_tests::networks;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
@@ -240,8 +239,8 @@ async fn only_root_sees_the_data_where_clients_connect() {
 
 #[test]
 fn a_cluster_from_init_says_how_to_open_its_page() {
-    let Some(cluster) = Machines::secure(1) else { return };
-    networks::enter(&cluster.networks.file(0));
+    let Some(cluster) = Cluster::secure(1) else { return };
+    networks::enter(&cluster.networks().file(0));
     let Some(browser) = Browser::start() else { return };
 
     browser.open("http://127.0.0.1:2379");

@@ -1,5 +1,6 @@
 //! Lists that are larger than a connection may hold are sent in parts, as one message.
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::http_get;
 use bramble_tests::process::Setup;
 use bramble_tests::wire::Wire;
 use bytes::Bytes;
@@ -21,7 +22,7 @@ async fn a_list_is_read_twice_only_where_memory_is_short() {
     }
 
     let reads = || {
-        let page = crate::start_stop::get(&server.address().to_string(), "metrics");
+        let page = http_get::page(server.address(), "/metrics");
         let total = page.lines().find_map(|line| line.strip_prefix("etcd_mvcc_range_total "));
         total.and_then(|total| total.parse::<usize>().ok()).expect("it counts reads")
     };

@@ -11,6 +11,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::request_op::Request as Op;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::cgroup::Cgroup;
+use bramble_tests::http_get;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
 use bramble_tests::times::promised;
@@ -228,7 +229,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     times.sort_unstable();
     let p99 = times[times.len() * 99 / 100];
     assert!(p99 < promised(P99_MAX), "of {} writes one in a hundred took {p99:?} or longer", times.len());
-    let page = crate::start_stop::get(&server.address().to_string(), "metrics");
+    let page = http_get::page(server.address(), "/metrics");
     let waiting = metric(&page, "bramble_watch_queued_bytes ") + metric(&page, "bramble_watch_unread_bytes ");
     assert!(waiting <= STALLED as u64 * STALLED_BYTES_MAX, "{waiting} bytes wait for stalled watchers");
 

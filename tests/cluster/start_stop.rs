@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::certs::Certs;
+use bramble_tests::http_get;
 use bramble_tests::process::Setup;
 use bramble_tests::times::promised;
 use bramble_tests::tools;
@@ -128,19 +129,10 @@ async fn kubeadm_starts_it() {
 
     assert!(server.log().contains("ready to serve client requests"));
     for path in ["livez", "readyz", "health"] {
-        let answer = get(&format!("127.0.0.1:{metrics}"), path);
-        assert!(answer.starts_with("HTTP/1.1 200"), "/{path} on the metrics address: {answer}");
+        let answer = http_get::fetch(("127.0.0.1", metrics), &format!("/{path}"), Duration::from_secs(60))
+            .expect("an answer");
+        assert_eq!(answer.status, 200, "/{path} on the metrics address: {}", answer.body);
     }
-}
-
-pub fn get(address: &str, path: &str) -> String {
-    use std::io::{Read, Write};
-    let mut stream = std::net::TcpStream::connect(address).expect("the metrics address listens");
-    write!(stream, "GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
-        .expect("a request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    answer
 }
 
 #[test]

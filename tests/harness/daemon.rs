@@ -37,9 +37,9 @@ impl Daemon {
         self.child.id()
     }
 
-    /// Sends a signal. The process may have ended by itself.
+    /// Sends a signal to a process whose exit has not been observed.
     pub fn signal(&self, signal: Signal) {
-        let _ = kill_process(Pid::from_child(&self.child), signal);
+        kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
     /// Returns `None` while it runs.

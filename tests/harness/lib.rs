@@ -14,7 +14,7 @@ pub mod history;
 pub mod http_get;
 pub mod isolated;
 pub mod kine;
-pub mod machines;
+
 pub mod many_keys;
 pub mod name_server;
 pub mod networks;

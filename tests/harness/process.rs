@@ -37,7 +37,7 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Setup {
     kind: Kind,
-    program: PathBuf,
+    pub(crate) program: PathBuf,
     scheme: &'static str,
     data_dir: Option<PathBuf>,
     scratch_in: Option<&'static str>,
@@ -257,7 +257,7 @@ pub struct Server {
     /// When it was started.
     pub started: Instant,
     host: IpAddr,
-    daemon: Daemon,
+    pub(crate) daemon: Daemon,
     _scratch: tempfile::TempDir,
 }
 

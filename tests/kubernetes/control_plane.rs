@@ -1,34 +1,27 @@
 //! Runs kube-apiserver, kube-controller-manager, kube-scheduler and a node without containers on Bramble. `plane/` has
 //! their program. `BRAMBLE_KILLS` sets how often the leader is killed, and adds a run on a single member.
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
-use bramble_tests::certs::Certs;
+use bramble_bench::control_plane::Plane;
 use bramble_tests::cluster::Cluster;
-use bramble_tests::machines::Machines;
 use bramble_tests::networks;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
+use bramble_tests::wait::retry_for;
 use bramble_tests::witness::{Witness, until_protected};
 use serde_json::{Value, json};
-use tempfile::TempDir;
-
-use crate::KilledOnDrop;
 
 /// How long the control plane may take to reach a state, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
-const TOKEN: &str = "token-of-the-test";
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/default/deployments/shop";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
+/// A running control plane, and a client of its API server.
 pub struct ControlPlane {
-    parts: Vec<(&'static str, KilledOnDrop)>,
-    program: PathBuf,
-    url: String,
-    dir: TempDir,
+    parts: Plane,
 }
 
 impl ControlPlane {
@@ -36,89 +29,50 @@ impl ControlPlane {
     pub fn start(program: &Path, endpoints: &str, more: &str) -> ControlPlane {
         let mut plane = ControlPlane::api_server(program, endpoints, more);
         // They end when they cannot renew their lease in time, and a busy machine is no fault of the store.
-        let flags = "--kubeconfig=config --secure-port=0 --leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s";
-        plane.run("kube-controller-manager", flags);
-        plane.run("kube-scheduler", flags);
-        plane.run("hollow-node", "node");
+        let flags = "--leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s";
+        plane.parts.start_controllers(flags).expect("they start");
+        plane.parts.start_node("").expect("it starts");
         plane
     }
 
     /// Starts only the API server.
     pub fn api_server(program: &Path, endpoints: &str, more: &str) -> ControlPlane {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let port = free_port();
-        let url = format!("https://127.0.0.1:{port}");
-        let certs = Certs::make(dir.path());
-        let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "x",
-            "contexts": [{ "name": "x", "context": { "cluster": "x", "user": "x" } }],
-            "clusters": [{ "name": "x", "cluster": { "server": url, "insecure-skip-tls-verify": true } }],
-            "users": [{ "name": "x", "user": { "token": TOKEN } }],
-        });
+        let mut parts = Plane::new(program, free_port()).expect("its files are written");
+        // The API server compares its caches with the store this often, and ends if they differ.
+        parts.environment =
+            vec![("KUBE_WATCHCACHE_CONSISTENCY_CHECKER", "true"), ("CACHE_CHECK_PERIOD", "10s")];
 
-        fs::write(dir.path().join("config"), config.to_string()).expect("written");
-        fs::write(dir.path().join("tokens"), format!("{TOKEN},admin,admin,system:masters\n"))
-            .expect("written");
-        let mut plane = ControlPlane { parts: Vec::new(), program: program.to_owned(), url, dir };
-        let key = certs.client_key.display();
-        let certificate = certs.client_cert.display();
         let flags = format!(
-            "--etcd-servers={endpoints} --etcd-compaction-interval=10s --secure-port={port} --cert-dir=certs \
-             --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
-             --service-cluster-ip-range=10.96.0.0/16 --token-auth-file=tokens --service-account-issuer=test \
-             --service-account-key-file={certificate} --service-account-signing-key-file={key} {more}"
+            "--etcd-servers={endpoints} --etcd-compaction-interval=10s --advertise-address=127.0.0.1 \
+             --endpoint-reconciler-type=none {more}"
         );
+        parts.start_api_server(&flags).expect("it starts");
 
-        plane.run("kube-apiserver", &flags);
+        let mut plane = ControlPlane { parts };
         plane.until("the API server is ready", |plane| plane.call("/readyz", &[]));
         plane
     }
 
-    fn run(&mut self, part: &'static str, flags: &str) {
-        let log = File::create(self.dir.path().join(part)).expect("made");
-        let mut command = Command::new(&self.program);
-        command.arg(part).args(flags.split_whitespace()).current_dir(&self.dir).env("KUBECONFIG", "config");
-        // The API server compares its caches with the store this often, and ends if they differ.
-        command.env("KUBE_WATCHCACHE_CONSISTENCY_CHECKER", "true").env("CACHE_CHECK_PERIOD", "10s");
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-        self.parts.push((part, KilledOnDrop(process.expect("it runs"))));
-    }
-
     /// Returns what a part has logged.
     pub fn log(&self, part: &str) -> String {
-        fs::read_to_string(self.dir.path().join(part)).unwrap_or_default()
+        self.parts.log(part)
     }
 
     /// Sends a request with these arguments of curl; `None` unless it succeeds.
     pub fn call(&self, path: &str, arguments: &[&str]) -> Option<Value> {
         let mut curl = Command::new("curl");
-        curl.args(["-fsk", "--max-time", "30", "--oauth2-bearer", TOKEN]).args(arguments);
-        let output = curl.arg(format!("{}{path}", self.url)).output().expect("curl runs");
+        curl.args(["-fsk", "--max-time", "30", "--oauth2-bearer", &self.parts.token]).args(arguments);
+        let output = curl.arg(format!("{}{path}", self.parts.url)).output().expect("curl runs");
         output.status.success().then(|| serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
     /// Waits for a result. No part of the control plane may end meanwhile.
     pub fn until<T>(&mut self, what: &str, look: impl Fn(&ControlPlane) -> Option<T>) -> T {
-        let begun = Instant::now();
-        loop {
+        retry_for(PATIENCE, what, || {
             let found = look(self);
-            for (part, process) in &mut self.parts {
-                let ended = process.0.try_wait().expect("our own child");
-                if ended.is_some() || begun.elapsed() > PATIENCE {
-                    let log = fs::read_to_string(self.dir.path().join(*part)).unwrap_or_default();
-                    let last: Vec<_> = log.lines().rev().take(40).collect();
-                    panic!(
-                        "not reached: {what}; {part} ({ended:?}) said, newest first:\n{}",
-                        last.join("\n")
-                    );
-                }
-            }
-
-            match found {
-                Some(found) => return found,
-                None => std::thread::sleep(Duration::from_millis(500)),
-            }
-        }
+            self.parts.check().unwrap_or_else(|error| panic!("not reached: {what}; {error}"));
+            found.ok_or_else(|| self.parts.log_tail("kube-apiserver"))
+        })
     }
 
     /// Asks for so many pods of a new image. Controllers, scheduler and node then replace the old ones.
@@ -238,8 +192,8 @@ fn a_control_plane_on_two_members_and_a_witness_loses_no_write() {
 #[test]
 fn an_api_server_serves_through_a_rotation_of_the_cas() {
     let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
-    let Some(cluster) = Machines::secure(3) else { return };
-    networks::enter(&cluster.networks.file(0));
+    let Some(cluster) = Cluster::secure(3) else { return };
+    networks::enter(&cluster.networks().file(0));
     let printed = cluster.ctl(0, "cert issue kube-apiserver --role data").expect("issued");
     let flags = printed.lines().find_map(|line| line.strip_prefix("  --etcd-servers=")).expect("its flags");
     let mut plane = ControlPlane::api_server(&program, flags, "");

@@ -32,7 +32,7 @@ pub struct World {
 }
 
 fn named(machines: &[&Machine]) -> Vec<String> {
-    let all: Vec<_> = machines.iter().map(|machine| format!("{}={}", machine.name, machine.peer)).collect();
+    let all: Vec<_> = machines.iter().map(|machine| machine.member.initial_entry()).collect();
     vec!["--initial-cluster".into(), all.join(",")]
 }
 
@@ -48,7 +48,7 @@ fn copy(from: &Path, to: &Path) {
 
 impl World {
     /// Creates machines whose peer URLs have this scheme.
-    pub fn new(scheme: &str) -> World {
+    pub fn new(scheme: &'static str) -> World {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let machines = (0..5).map(|number| Machine::new(folder.path(), number, scheme)).collect();
         let acked = Arc::default();
@@ -61,11 +61,11 @@ impl World {
     fn write(&mut self) {
         self.rest();
         for at in 0..self.machines.len() {
-            if !self.machines[at].on || self.old_copy == Some(at) {
+            if !self.machines[at].member.is_up() || self.old_copy == Some(at) {
                 continue;
             }
 
-            let client = self.machines[at].client.clone();
+            let client = self.machines[at].member.client_url();
             let acked = self.acked.clone();
             let begun = acked.lock().expect("no panic").len();
             self.writers.push(tokio::spawn(async move {
@@ -91,35 +91,44 @@ impl World {
 
     fn serves_without(&self, one: usize) -> bool {
         let votes = self.machines.iter().enumerate().filter(|(at, machine)| *at != one && machine.votes);
-        2 * votes.clone().filter(|(_, machine)| machine.on && machine.whole).count() > votes.count()
+        2 * votes.clone().filter(|(_, machine)| machine.member.is_up() && machine.has_all_data).count()
+            > votes.count()
     }
 
     /// Returns what is still wrong with a machine.
     async fn missing(&mut self, at: usize) -> Option<String> {
-        if self.machines[at].has_ended() {
+        if self.machines[at].has_ended_by_itself() {
             let machine = &mut self.machines[at];
             let words = machine.last_error();
-            assert!(!(machine.whole && machine.member), "a member with data has ended: {words}");
+            assert!(
+                !(machine.has_all_data && machine.is_in_cluster),
+                "a member with data has ended: {words}"
+            );
             machine.start(None);
-            return machine.member.then_some(words);
+            return machine.is_in_cluster.then_some(words);
         }
 
         let known: Vec<_> = self.acked.lock().expect("no panic").keys().cloned().collect();
         let machine = &self.machines[at];
         let Some(printed) = machine.status().await else {
-            return machine.member.then(|| machine.last_error());
+            return machine.is_in_cluster.then(|| machine.last_error());
         };
         if printed.leads {
             let leads = *self.leaders.entry(printed.term).or_insert(at);
             assert_eq!(leads, at, "two machines lead in term {}", printed.term);
         }
 
-        let Some(keys) = printed.keys else { return machine.member.then(|| machine.last_error()) };
+        let Some(keys) = printed.keys else { return machine.is_in_cluster.then(|| machine.last_error()) };
         let lost = known.iter().filter(|key| !keys.contains_key(*key)).count();
-        assert_eq!(lost, 0, "{} serves, and lacks so many of {} writes", machine.name, known.len());
+        assert_eq!(lost, 0, "{} serves, and lacks so many of {} writes", machine.member.name, known.len());
         for key in known {
             let revision = keys[&key];
-            assert_eq!(*self.revisions.entry(key).or_insert(revision), revision, "at {}", machine.name);
+            assert_eq!(
+                *self.revisions.entry(key).or_insert(revision),
+                revision,
+                "at {}",
+                machine.member.name
+            );
         }
         None
     }
@@ -133,7 +142,7 @@ impl World {
             self.do_as_told().await;
             let mut missing = Vec::new();
             for at in 0..self.machines.len() {
-                if self.machines[at].on {
+                if self.machines[at].member.is_up() {
                     missing.extend(self.missing(at).await);
                 }
             }
@@ -145,9 +154,11 @@ impl World {
             }
 
             if serves && missing.is_empty() && passed > CALM {
-                for machine in self.machines.iter_mut().filter(|machine| machine.member && machine.on) {
+                for machine in
+                    self.machines.iter_mut().filter(|machine| machine.is_in_cluster && machine.member.is_up())
+                {
                     machine.votes = true;
-                    machine.whole = true;
+                    machine.has_all_data = true;
                 }
                 self.old_copy = None;
                 return "well";
@@ -163,7 +174,7 @@ impl World {
     /// Does what the log of a machine without certificates asks for: starts it once with an invitation.
     async fn do_as_told(&mut self) {
         for at in 0..self.machines.len() {
-            if self.machines[at].on && self.machines[at].waits_for_an_invitation() {
+            if self.machines[at].member.is_up() && self.machines[at].waits_for_an_invitation() {
                 let line = self.invitation().await;
                 let service = self.machines[at].service.clone();
                 let is_founder = service.first().is_some_and(|word| word != "join");
@@ -187,11 +198,17 @@ impl World {
     async fn ctl(&self, words: &[&str]) -> String {
         let mut printed = String::new();
         for _ in 0..60 {
-            for machine in
-                self.machines.iter().filter(|machine| machine.member && machine.on && machine.whole)
+            for machine in self
+                .machines
+                .iter()
+                .filter(|machine| machine.is_in_cluster && machine.member.is_up() && machine.has_all_data)
             {
                 let mut ctl = Command::new(tools::bramblectl());
-                let ran = ctl.args(["--endpoints", &machine.client]).args(words).output().expect("it runs");
+                let ran = ctl
+                    .args(["--endpoints", &machine.member.client_url()])
+                    .args(words)
+                    .output()
+                    .expect("it runs");
                 if ran.status.success() {
                     return String::from_utf8_lossy(&ran.stdout).into_owned();
                 }
@@ -204,7 +221,8 @@ impl World {
 
     async fn id(&self, at: usize) -> String {
         let all = self.ctl(&["member", "list"]).await;
-        let line = all.lines().find(|line| line.contains(&self.machines[at].peer)).expect("a member");
+        let line =
+            all.lines().find(|line| line.contains(&self.machines[at].member.peer_url())).expect("a member");
         line.split(',').next().unwrap_or_default().to_owned()
     }
 
@@ -215,9 +233,9 @@ impl World {
         let flags = service.unwrap_or_else(|| named(&all));
         for (at, machine) in self.machines.iter_mut().enumerate() {
             let is_in = these.contains(&at);
-            machine.member = is_in;
+            machine.is_in_cluster = is_in;
             machine.votes = is_in;
-            machine.whole = is_in;
+            machine.has_all_data = is_in;
         }
         these.iter().for_each(|at| self.machines[*at].start(Some(flags.clone())));
     }
@@ -225,20 +243,20 @@ impl World {
     /// Chooses a random step that never takes the data of a majority.
     pub fn draw(&self, rng: &mut Rng) -> String {
         let all = || self.machines.iter().enumerate().skip(1);
-        let members = || all().filter(|(_, machine)| machine.member);
+        let members = || all().filter(|(_, machine)| machine.is_in_cluster);
         if members().count() == 0 {
             return (*rng.pick(&["begin1", "begin123"])).to_owned();
         }
 
         let count = |is: fn(&Machine) -> bool| members().filter(|(_, machine)| is(machine)).count();
         let votes = count(|machine| machine.votes);
-        let whole = count(|machine| machine.whole);
+        let whole = count(|machine| machine.has_all_data);
         let mut may = Vec::new();
 
         for (at, machine) in members() {
             may.extend(["kill", "copy"].map(|verb| (verb, at)));
-            may.extend(if machine.on { vec![("down", at)] } else { vec![("up", at); 3] });
-            if self.serves() && machine.on {
+            may.extend(if machine.member.is_up() { vec![("down", at)] } else { vec![("up", at); 3] });
+            if self.serves() && machine.member.is_up() {
                 may.extend(["move", "name", "load", "restore", "recover"].map(|verb| (verb, at)));
             }
             if self.serves_without(at) {
@@ -251,7 +269,7 @@ impl World {
         }
 
         if self.serves() {
-            for (at, _) in all().filter(|(_, machine)| !machine.member) {
+            for (at, _) in all().filter(|(_, machine)| !machine.is_in_cluster) {
                 may.extend(["add", "join"].map(|verb| (verb, at)));
             }
         }
@@ -265,58 +283,58 @@ impl World {
         match verb {
             "begin" => self.begin(these, None),
             "up" | "kill" => self.machines[one].start(None),
-            "down" => self.machines[one].stop(Signal::KILL),
+            "down" => self.machines[one].member.stop(Signal::KILL),
             "wipe" | "renew" => {
                 let machine = &mut self.machines[one];
-                machine.stop(Signal::KILL);
+                machine.member.stop(Signal::KILL);
                 machine.wipe();
-                let members: Vec<_> = self.machines.iter().filter(|machine| machine.member).collect();
+                let members: Vec<_> = self.machines.iter().filter(|machine| machine.is_in_cluster).collect();
                 let service = (verb == "renew").then(|| existing(named(&members)));
                 self.machines[one].start(service);
             }
             "add" | "obey" => {
-                let name = self.machines[one].name.clone();
-                let peer = self.machines[one].peer.clone();
+                let name = self.machines[one].member.name.clone();
+                let peer = self.machines[one].member.peer_url();
                 let answer = self.ctl(&["member", "add", &name, &format!("--peer-urls={peer}")]).await;
                 let line = answer.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER=\""));
                 let all = line.expect("the flags of the new one").trim_end_matches('"').to_owned();
                 let machine = &mut self.machines[one];
-                machine.member = true;
-                machine.stop(Signal::KILL);
+                machine.is_in_cluster = true;
+                machine.member.stop(Signal::KILL);
                 machine.wipe();
                 machine.start((verb == "add").then(|| existing(vec!["--initial-cluster".into(), all])));
             }
             "join" => {
                 let line = self.invitation().await;
                 let machine = &mut self.machines[one];
-                machine.member = true;
-                machine.stop(Signal::KILL);
+                machine.is_in_cluster = true;
+                machine.member.stop(Signal::KILL);
                 machine.wipe();
                 machine.start(Some(line));
             }
             "remove" => {
                 let id = self.id(one).await;
                 self.ctl(&["member", "remove", &id]).await;
-                self.machines[one].member = false;
+                self.machines[one].is_in_cluster = false;
                 self.machines[one].votes = false;
             }
             "copy" => {
                 let machine = &mut self.machines[one];
-                machine.stop(Signal::TERM);
-                copy(&machine.disk, &machine.copy());
+                machine.member.stop(Signal::TERM);
+                copy(&machine.member.dir(), &machine.copy());
                 machine.start(None);
             }
             "snap" => {
                 let machine = &self.machines[one];
-                machine.signal(Signal::STOP);
-                copy(&machine.disk, &machine.copy());
-                machine.signal(Signal::CONT);
+                machine.member.daemon().signal(Signal::STOP);
+                copy(&machine.member.dir(), &machine.copy());
+                machine.member.daemon().signal(Signal::CONT);
             }
             "back" => {
                 let machine = &mut self.machines[one];
-                machine.stop(Signal::KILL);
+                machine.member.stop(Signal::KILL);
                 machine.wipe();
-                copy(&machine.copy(), &machine.disk);
+                copy(&machine.copy(), &machine.member.dir());
                 machine.start(None);
                 self.old_copy = Some(one);
             }
@@ -341,17 +359,17 @@ impl World {
         let id = self.id(one).await;
         let old = named(&[&self.machines[one]])[1].clone();
         if verb == "move" {
-            self.machines[one].change_peer_url();
-            let peer = format!("--peer-urls={}", self.machines[one].peer);
+            self.machines[one].member.change_peer_url();
+            let peer = format!("--peer-urls={}", self.machines[one].member.peer_url());
             self.ctl(&["member", "update", &id, &peer]).await;
         } else {
-            self.machines[one].name.push('x');
+            self.machines[one].member.name.push('x');
         }
 
         let machine = &mut self.machines[one];
         let new = named(&[machine])[1].clone();
         let service = machine.service.iter().map(|word| word.replace(&old, &new)).collect();
-        machine.stop(Signal::TERM);
+        machine.member.stop(Signal::TERM);
         machine.start(Some(service));
     }
 
@@ -369,7 +387,7 @@ impl World {
         }
 
         for (at, machine) in self.machines.iter_mut().enumerate() {
-            machine.stop(Signal::KILL);
+            machine.member.stop(Signal::KILL);
             if ["half", "restore"].contains(&verb) || at != these[0] {
                 machine.wipe();
             }
@@ -394,15 +412,16 @@ impl World {
             self.ctl(&["snapshot", "save", image]).await;
         }
 
-        self.machines.iter_mut().for_each(|machine| machine.stop(Signal::KILL));
+        self.machines.iter_mut().for_each(|machine| machine.member.stop(Signal::KILL));
         for (at, image) in these.iter().zip(&images) {
             self.on_disk(*at, &["snapshot", "restore", image]);
         }
 
         self.begin(these, None);
         let begun = Instant::now();
-        let refuses =
-            |machine: &mut Machine| machine.has_ended() && machine.last_error().contains("different backups");
+        let refuses = |machine: &mut Machine| {
+            machine.has_ended_by_itself() && machine.last_error().contains("different backups")
+        };
         while !self.machines.iter_mut().any(refuses) {
             assert!(begun.elapsed() < WRITES, "nobody refuses");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -410,7 +429,7 @@ impl World {
 
         for at in these {
             assert!(self.machines[*at].status().await.is_none(), "machine {at} serves");
-            self.machines[*at].stop(Signal::KILL);
+            self.machines[*at].member.stop(Signal::KILL);
             self.on_disk(*at, &["snapshot", "restore", &images[these.len() - 1]]);
         }
         self.begin(these, None);
@@ -419,7 +438,8 @@ impl World {
     /// Runs a bramblectl command on a machine's data directory.
     fn on_disk(&self, at: usize, words: &[&str]) {
         let mut ctl = Command::new(tools::bramblectl());
-        let ran = ctl.args(words).arg("--data-dir").arg(&self.machines[at].disk).output().expect("it runs");
+        let ran =
+            ctl.args(words).arg("--data-dir").arg(self.machines[at].member.dir()).output().expect("it runs");
         assert!(ran.status.success(), "{ran:?}");
     }
 }
@@ -430,7 +450,7 @@ impl Drop for World {
         if std::thread::panicking() {
             self.machines
                 .iter()
-                .filter(|machine| machine.on)
+                .filter(|machine| machine.member.is_up())
                 .for_each(|machine| eprintln!("{}", machine.last_error()));
         }
     }

@@ -26,7 +26,7 @@ async fn moves(these: &[usize]) -> Cluster {
     Wire::connect(&urls[0]).await.kv().put(put("before", "the move")).await.expect("a put");
     for at in these {
         cluster.kill(*at);
-        cluster.change_peer_url(*at);
+        cluster.members[*at].change_peer_url();
     }
 
     these.iter().for_each(|at| cluster.restart(*at));

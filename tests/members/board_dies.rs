@@ -3,15 +3,15 @@ use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
 
+use bramble_tests::cluster::Cluster;
 use bramble_tests::daemon::Signal;
-use bramble_tests::machines::Machines;
 use bramble_tests::wait::until;
 
 /// Runs a test with a cluster of `bramble init`, and with one that has grown by invitation from a member with flags.
-fn for_both_kinds(count: usize, test: impl Fn(Machines)) {
-    let Some(secure) = Machines::secure(count) else { return };
+fn for_both_kinds(count: usize, test: impl Fn(Cluster)) {
+    let Some(secure) = Cluster::secure(count) else { return };
     test(secure);
-    let Some(mut invited) = Machines::new(count) else { return };
+    let Some(mut invited) = Cluster::machines(count) else { return };
     invited.found("--name=b0 --listen-peer-urls=https://10.77.0.1:2380 --initial-advertise-peer-urls=https://10.77.0.1:2380");
     for at in 1..count {
         invited.invite(0, at);
@@ -19,13 +19,13 @@ fn for_both_kinds(count: usize, test: impl Fn(Machines)) {
     test(invited);
 }
 
-fn id_of(cluster: &Machines, asked: usize, at: usize) -> String {
+fn id_of(cluster: &Cluster, asked: usize, at: usize) -> String {
     let list = cluster.ctl(asked, "member list").expect("a list");
     let line = list.lines().find(|line| line.contains(&format!(" b{at},"))).expect("a member");
     line.split(',').next().expect("an id").to_owned()
 }
 
-fn has_members(cluster: &Machines, asked: usize, count: usize) {
+fn has_members(cluster: &Cluster, asked: usize, count: usize) {
     until("the list of members", || {
         cluster
             .ctl(asked, "member list")
@@ -45,7 +45,7 @@ fn a_card_is_lost_and_then_a_board() {
 
         // The new board has another address.
         cluster.wipe(2);
-        cluster.networks.readdress(2, IpAddr::from([10, 77, 0, 53]));
+        cluster.networks().readdress(2, IpAddr::from([10, 77, 0, 53]));
         let remove = format!("member remove {}", id_of(&cluster, 0, 2));
         until("the removal", || cluster.ctl(0, &remove).is_ok());
         has_members(&cluster, 1, 2);
@@ -57,13 +57,13 @@ fn a_card_is_lost_and_then_a_board() {
 #[test]
 fn an_old_image_and_a_snapshot_of_a_card_are_put_back() {
     for_both_kinds(3, |mut cluster| {
-        let dir = cluster.data_dir(2);
+        let dir = cluster.dir(2);
         let copy = cluster.home(2).join("copy");
         for is_of_last_run in [true, false] {
-            cluster.member(2).signal(Signal::STOP);
+            cluster.members[2].daemon().signal(Signal::STOP);
             assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("it runs").success());
             if is_of_last_run {
-                cluster.member(2).signal(Signal::CONT);
+                cluster.members[2].daemon().signal(Signal::CONT);
             } else {
                 cluster.restart(2);
             }
@@ -74,7 +74,7 @@ fn an_old_image_and_a_snapshot_of_a_card_are_put_back() {
             cluster.restart(2);
             until("the member has caught up", || {
                 // As a service does.
-                if cluster.has_ended(2) {
+                if cluster.members[2].has_ended() {
                     cluster.restart(2);
                 }
                 cluster.log(2).contains("ready to serve")
@@ -91,7 +91,7 @@ fn the_majority_is_lost() {
         cluster.wipe(0);
         cluster.kill(1);
         cluster
-            .ctl(1, &format!("recover --data-dir {} --single --yes", cluster.data_dir(1).display()))
+            .ctl(1, &format!("recover --data-dir {} --single --yes", cluster.dir(1).display()))
             .expect("recovered");
         cluster.restart(1);
         cluster.serves(&[1]);
@@ -104,7 +104,7 @@ fn the_majority_is_lost() {
 fn all_members_are_lost() {
     for_both_kinds(2, |mut cluster| {
         cluster.ctl(0, "snapshot save backup").expect("saved");
-        let restore = format!("snapshot restore backup --data-dir {}", cluster.data_dir(0).display());
+        let restore = format!("snapshot restore backup --data-dir {}", cluster.dir(0).display());
         cluster.wipe(0);
         cluster.wipe(1);
         cluster.ctl(0, &restore).expect("restored");
@@ -119,12 +119,12 @@ fn all_members_are_lost() {
 
 #[test]
 fn a_restore_in_place_keeps_settings_and_certificates() {
-    let Some(mut cluster) = Machines::secure(1) else { return };
+    let Some(mut cluster) = Cluster::secure(1) else { return };
     cluster.ctl(0, "cert issue a").expect("issued");
     cluster.ctl(0, "snapshot save backup").expect("saved");
     cluster.kill(0);
     cluster.ctl(0, "snapshot restore backup --data-dir default.bramble").expect("restored");
-    cluster.start(0, "");
+    cluster.start_typed(0, "");
     cluster.serves(&[0]);
     cluster.ctl(0, "--cacert=ca.crt --cert=client.crt --key=client.key get k").expect("still valid");
 }

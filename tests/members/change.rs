@@ -193,7 +193,7 @@ async fn a_member_is_followed_to_another_place() {
     let id = status(&urls[moves]).await.and_then(|status| status.header).expect("a status").member_id;
     cluster.kill(moves);
 
-    let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![cluster.change_peer_url(moves)] };
+    let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![cluster.members[moves].change_peer_url()] };
     let wire = Wire::connect(&urls[leads]).await;
     wire.cluster().member_update(update).await.expect("the others know its address");
     wire.kv().put(put("meanwhile", "v")).await.expect("a write");

@@ -98,7 +98,7 @@ async fn a_machine_joins_that_has_the_name_of_another() {
     let first = cluster.all_endpoints()[0].clone();
     Wire::connect(&first).await.kv().put(put("k", "v")).await.expect("a write");
     let (seat, _) = cluster.add_member_slot();
-    cluster.give_name_of(seat, 0);
+    cluster.members[seat].name = cluster.members[0].name.clone();
     cluster.start_with_command(seat, &invited(&first));
     let new = cluster.all_endpoints()[seat].clone();
     eventually("the new one has everything", async || here(&new, "k").await).await;

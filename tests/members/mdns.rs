@@ -2,14 +2,14 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use bramble_tests::machines::Machines;
+use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::until;
 
 /// Restarts all boards with their old command lines in another network.
-fn change_router(boards: &mut Machines, count: usize) {
+fn change_router(boards: &mut Cluster, count: usize) {
     (0..count).for_each(|at| boards.kill(at));
     for at in 0..count {
-        boards.networks.readdress(at, new_address(at));
+        boards.networks().readdress(at, new_address(at));
         boards.restart(at);
     }
 }
@@ -24,9 +24,9 @@ fn thread_names(pid: u32) -> String {
 }
 
 /// Returns a socket on the switch that receives the boards' mDNS packets.
-fn overhear(boards: &Machines) -> UdpSocket {
+fn overhear(boards: &Cluster) -> UdpSocket {
     let listen = || {
-        boards.networks.enter();
+        boards.networks().enter();
         let socket = UdpSocket::bind("0.0.0.0:5353").expect("a socket");
         socket
             .join_multicast_v4(&Ipv4Addr::new(224, 0, 0, 251), &Ipv4Addr::new(10, 77, 0, 100))
@@ -38,7 +38,7 @@ fn overhear(boards: &Machines) -> UdpSocket {
 
 /// Kills one of two members, and returns whether the other one sends an mDNS packet in this time.
 fn is_searched_for(flags: &str, within: Duration) -> Option<bool> {
-    let mut boards = Machines::invited(2, "https", flags)?;
+    let mut boards = Cluster::invited(2, "https", flags)?;
     let socket = overhear(&boards);
     boards.kill(1);
     socket.set_read_timeout(Some(within)).expect("set");
@@ -47,14 +47,14 @@ fn is_searched_for(flags: &str, within: Duration) -> Option<bool> {
 
 #[test]
 fn members_find_each_other_behind_a_new_router() {
-    let Some(mut boards) = Machines::invited(3, "https", "") else { return };
+    let Some(mut boards) = Cluster::invited(3, "https", "") else { return };
     change_router(&mut boards, 3);
     for at in 0..3 {
         boards.serves(&[at]);
         boards.is_listed(new_address(at));
     }
     until("a healthy cluster has no mDNS", || {
-        (0..3).all(|at| !thread_names(boards.member(at).pid()).contains("mDNS"))
+        (0..3).all(|at| !thread_names(boards.members[at].daemon().pid()).contains("mDNS"))
     });
 }
 

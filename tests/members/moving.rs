@@ -1,14 +1,14 @@
 //! Boards whose addresses change, and boards that are known by name.
 use std::net::IpAddr;
 
-use bramble_tests::machines::Machines;
+use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::until;
 
 #[test]
 fn a_running_member_follows_its_machine_to_a_new_address_and_back() {
-    let Some(boards) = Machines::invited(3, "https", "") else { return };
-    for address in [IpAddr::from([10, 77, 0, 53]), boards.networks.host(2)] {
-        boards.networks.readdress(2, address);
+    let Some(boards) = Cluster::invited(3, "https", "") else { return };
+    for address in [IpAddr::from([10, 77, 0, 53]), boards.networks().host(2)] {
+        boards.networks().readdress(2, address);
         boards.is_listed(address);
         boards.serves(&[2]);
     }
@@ -16,12 +16,12 @@ fn a_running_member_follows_its_machine_to_a_new_address_and_back() {
 
 #[test]
 fn a_member_starts_with_flags_that_name_its_old_address() {
-    let Some(mut boards) = Machines::invited(2, "https", "") else { return };
+    let Some(mut boards) = Cluster::invited(2, "https", "") else { return };
     boards.kill(0);
-    let old = boards.networks.host(0);
+    let old = boards.networks().host(0);
     let new = IpAddr::from([10, 77, 0, 51]);
-    boards.networks.readdress(0, new);
-    boards.lines[0] += &format!(
+    boards.networks().readdress(0, new);
+    boards.members[0].line += &format!(
         " --listen-client-urls=http://127.0.0.1:2379,http://{old}:2379 --advertise-client-urls=http://{old}:2379"
     );
     boards.restart(0);
@@ -32,8 +32,8 @@ fn a_member_starts_with_flags_that_name_its_old_address() {
 
 #[test]
 fn a_listener_without_certificates_stays_and_the_log_says_what_to_do() {
-    let Some(mut boards) = Machines::invited(2, "http", "") else { return };
-    boards.networks.readdress(0, IpAddr::from([10, 77, 0, 51]));
+    let Some(mut boards) = Cluster::invited(2, "http", "") else { return };
+    boards.networks().readdress(0, IpAddr::from([10, 77, 0, 51]));
     let advises =
         |log: String| log.contains("(it has 10.77.0.51") && log.contains("with the new address in the flags");
     until("the running member's advice", || advises(boards.log(0)));
@@ -41,34 +41,34 @@ fn a_listener_without_certificates_stays_and_the_log_says_what_to_do() {
     boards.restart(0);
     until("the start's advice", || advises(boards.log(0)) && boards.log(0).contains("cannot listen"));
     boards.kill(0);
-    boards.lines[0] = boards.lines[0].replace("10.77.0.1", "10.77.0.51");
+    boards.members[0].line = boards.members[0].line.replace("10.77.0.1", "10.77.0.51");
     boards.restart(0);
     boards.serves(&[0]);
 }
 
 #[test]
 fn a_single_member_does_not_start_without_its_address() {
-    let Some(mut boards) = Machines::invited(1, "https", "") else { return };
+    let Some(mut boards) = Cluster::invited(1, "https", "") else { return };
     boards.kill(0);
-    boards.networks.readdress(0, IpAddr::from([10, 77, 0, 51]));
+    boards.networks().readdress(0, IpAddr::from([10, 77, 0, 51]));
     boards.restart(0);
     until("the start's advice", || boards.log(0).contains("does not have this address (it has 10.77.0.51"));
 }
 
 #[test]
 fn boards_join_by_name_and_restart_when_the_inviter_has_none() {
-    let Some(mut boards) = Machines::new(3) else { return };
+    let Some(mut boards) = Cluster::machines(3) else { return };
     // The inviter's IPv6 address has a route, and nobody answers there.
     boards.set_hosts("fd00::1 first\n10.77.0.1 first\n10.77.0.3 third\n");
-    boards.networks.add_address(1, "fd00::2/64");
+    boards.networks().add_address(1, "fd00::2/64");
     boards.found_with_peer_url("https", "");
     for (at, flags) in [(1, ""), (2, "--initial-advertise-peer-urls=https://third:2390")] {
-        boards.lines[at] = format!("{} {flags}", boards.invitation(0).replace("10.77.0.1", "first"));
+        boards.members[at].line = format!("{} {flags}", boards.invitation(0).replace("10.77.0.1", "first"));
         boards.restart(at);
         boards.serves(&[at]);
     }
 
-    boards.is_listed(boards.networks.host(1));
+    boards.is_listed(boards.networks().host(1));
     boards.kill(1);
     boards.set_hosts("10.77.0.3 third\n");
     boards.restart(1);

@@ -40,7 +40,7 @@ async fn an_ambiguous_name_removes_nobody() {
     let members = || ctl(&first, "member list").1;
     let name = members().split(", ").nth(2).expect("a name").to_owned();
     let (seat, _) = cluster.add_member_slot();
-    cluster.give_name_of(seat, 0);
+    cluster.members[seat].name = cluster.members[0].name.clone();
     cluster.start_with_command(seat, &invited(&first));
 
     let has_both = || members().matches(&format!(", {name}, ")).count() == 2;

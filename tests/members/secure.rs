@@ -2,17 +2,28 @@
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
-use std::process::Stdio;
 
+use bramble_tests::daemon::Daemon;
 use bramble_tests::tools;
 use bramble_tests::wait::until;
 
-use bramble_tests::machines::Machines;
+use bramble_tests::cluster::Cluster;
+
+/// Watches the key `w` from the first machine with these connection flags, and waits for an event.
+pub fn start_watch(cluster: &Cluster, flags: &str) -> Daemon {
+    let mut command = cluster.command(0, &tools::bramblectl(), &format!("{flags} watch w"));
+    let watch = Daemon::spawn(&mut command, &cluster.home(0).join("seen"));
+
+    until("the watch", || {
+        cluster.ctl(0, "put w early").is_ok() && watch.log().lines().any(|line| line == "early")
+    });
+    watch
+}
 
 #[test]
 fn three_commands_make_a_cluster_that_serves_only_its_clients() {
-    let (Some(mut cluster), Some(etcdctl)) = (Machines::secure(3), tools::etcdctl_newest()) else { return };
-    assert!(cluster.lines[1].starts_with("join 10.77.0.1 --token "), "{}", cluster.lines[1]);
+    let (Some(mut cluster), Some(etcdctl)) = (Cluster::secure(3), tools::etcdctl_newest()) else { return };
+    assert!(cluster.members[1].line.starts_with("join 10.77.0.1 --token "), "{}", cluster.members[1].line);
     for at in 0..3 {
         let log = cluster.log(at);
         let mut warnings = log.lines().filter(|line| line.contains(r#""level":"warn""#));
@@ -73,7 +84,7 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
     }
 
     for at in 0..3 {
-        cluster.start(at, "");
+        cluster.start_typed(at, "");
     }
     cluster.serves(&[0, 1, 2]);
     assert!(cluster.ctl(2, "cert list").expect("a list").contains("valid    kube-apiserver"));
@@ -81,7 +92,7 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
 
 #[test]
 fn a_revocation_closes_connections_and_reaches_members_that_were_down() {
-    let Some(mut cluster) = Machines::secure(3) else { return };
+    let Some(mut cluster) = Cluster::secure(3) else { return };
     cluster.ctl(0, "cert issue lost").expect("issued");
     cluster.ctl(0, "cert issue kept --dir kept --ttl 30d").expect("issued");
     let client = |dir: &str, at: usize| {
@@ -91,31 +102,22 @@ fn a_revocation_closes_connections_and_reaches_members_that_were_down() {
         )
     };
 
-    let seen = cluster.home(0).join("seen");
-    let mut watch = cluster.command(0, &tools::bramblectl(), &format!("{} watch w", client(".", 1)));
-    let mut watch = watch
-        .stdout(fs::File::create(&seen).expect("a file"))
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("it runs");
-    let has_seen = |text| fs::read_to_string(&seen).is_ok_and(|seen| seen.contains(text));
-    until("the watch", || cluster.ctl(0, "put w early").is_ok() && has_seen("early"));
+    let watch = start_watch(&cluster, &client(".", 1));
 
     cluster.kill(2);
     assert!(cluster.ctl(0, "cert revoke nobody").expect_err("unknown").contains("no certificate has"));
     let partly = cluster.ctl(0, "cert revoke lost").expect_err("one member is down");
     assert!(partly.contains("revoked  lost") && partly.contains("have not confirmed"), "{partly}");
     until("a later write", || cluster.ctl(1, "put w late").is_ok());
-    cluster.start(2, "");
+    cluster.start_typed(2, "");
     for at in [2, 1, 0] {
         until("the other client", || {
             cluster.ctl(0, &format!("{} get k", client(".", at))).expect_err("revoked");
             cluster.ctl(0, &format!("{} get k", client("kept", at))).is_ok()
         });
     }
-    assert!(!has_seen("late"));
-    watch.kill().ok();
-    watch.wait().ok();
+    assert!(!watch.log().lines().any(|line| line == "late"));
+    drop(watch);
     until("all have confirmed", || cluster.ctl(1, "cert revoke lost").is_ok());
 
     // A new card gets the revocation, too.
@@ -138,9 +140,9 @@ fn a_revocation_closes_connections_and_reaches_members_that_were_down() {
 #[test]
 fn client_urls_and_the_server_certificate_follow_the_address() {
     for count in [1, 2, 3] {
-        let Some(cluster) = Machines::secure(count) else { return };
+        let Some(cluster) = Cluster::secure(count) else { return };
         let printed = cluster.ctl(0, "cert issue a").expect("issued");
-        cluster.networks.readdress(count - 1, IpAddr::from([10, 77, 0, 53]));
+        cluster.networks().readdress(count - 1, IpAddr::from([10, 77, 0, 53]));
         let servers = printed
             .split_whitespace()
             .find_map(|word| word.strip_prefix("--etcd-servers="))
@@ -160,7 +162,7 @@ fn client_urls_and_the_server_certificate_follow_the_address() {
 
 #[test]
 fn certificates_work_in_1970_and_are_renewed_when_the_clock_moves() {
-    let (Some(mut cluster), Some(faketime)) = (Machines::new(1), tools::faketime()) else { return };
+    let (Some(mut cluster), Some(faketime)) = (Cluster::machines(1), tools::faketime()) else { return };
     let clock = cluster.home(0).join("clock");
     let set = |time: &str| {
         fs::write(clock.with_extension("new"), time).expect("written");
@@ -193,15 +195,17 @@ fn certificates_work_in_1970_and_are_renewed_when_the_clock_moves() {
 
 #[test]
 fn init_keeps_flags_and_single_members_data_and_refuses_other_clusters() {
-    let Some(mut cluster) = Machines::new(2) else { return };
+    let Some(mut cluster) = Cluster::machines(2) else { return };
     cluster.found("");
     assert!(cluster.ctl(0, "cert list").expect_err("plain").contains("bramble init"));
-    cluster
-        .start(0, "init --name=first --data-dir=default.bramble --listen-client-urls=https://0.0.0.0:2479");
+    cluster.start_typed(
+        0,
+        "init --name=first --data-dir=default.bramble --listen-client-urls=https://0.0.0.0:2479",
+    );
     until("the token", || cluster.log(0).contains("bramble join"));
 
     let join = cluster.printed_join(0);
-    cluster.start(
+    cluster.start_typed(
         1,
         "--listen-peer-urls=https://10.77.0.2:2380 --initial-advertise-peer-urls=https://10.77.0.2:2380",
     );
@@ -210,11 +214,11 @@ fn init_keeps_flags_and_single_members_data_and_refuses_other_clusters() {
     for (line, refusal) in
         [("init", "was not created with `bramble init`"), (&join, "the data of another cluster")]
     {
-        cluster.start(1, line);
+        cluster.start_typed(1, line);
         until(refusal, || cluster.log(1).contains(refusal));
     }
 
-    cluster.start(0, "");
+    cluster.start_typed(0, "");
     cluster.serves(&[0]);
     let list = cluster.ctl(0, "member list").expect("a list");
     assert!(list.contains("first") && list.contains("https://10.77.0.1:2479"), "{list}");
@@ -222,7 +226,7 @@ fn init_keeps_flags_and_single_members_data_and_refuses_other_clusters() {
 
 #[test]
 fn root_sets_up_the_service_and_other_users_are_told_to_use_sudo() {
-    let Some(mut cluster) = Machines::new(1) else { return };
+    let Some(mut cluster) = Cluster::machines(1) else { return };
     let dir = cluster.home(0).join("lib/bramble");
     fs::DirBuilder::new().mode(0o700).create(&dir).expect("a directory");
     chown(&dir, Some(1234), Some(1234)).expect("this is root");
@@ -233,7 +237,7 @@ fn root_sets_up_the_service_and_other_users_are_told_to_use_sudo() {
     assert_eq!(roots, Ok(String::new()));
 
     // As the unit starts it.
-    cluster.start(0, "--name=machine-id --data-dir=/var/lib/bramble");
+    cluster.start_typed(0, "--name=machine-id --data-dir=/var/lib/bramble");
     cluster.serves(&[0]);
 
     // The build's folder may be closed to other users.
@@ -248,7 +252,7 @@ fn root_sets_up_the_service_and_other_users_are_told_to_use_sudo() {
 
 #[test]
 fn root_finds_a_service_that_was_installed_from_source() {
-    let Some(mut cluster) = Machines::new(1) else { return };
+    let Some(mut cluster) = Cluster::machines(1) else { return };
     let etc = cluster.home(0).join("etc");
     fs::create_dir_all(etc.join("systemd/system")).expect("a directory");
     for (name, text) in [
@@ -263,7 +267,7 @@ fn root_finds_a_service_that_was_installed_from_source() {
     assert_eq!(cluster.run(0, "find".as_ref(), "/var/lib/bramble -not -user 987"), Ok(String::new()));
 
     cluster.environment = vec!["ETCD_NAME=0a1b".into(), "ETCD_DATA_DIR=/var/lib/bramble".into()];
-    cluster.start(0, "");
+    cluster.start_typed(0, "");
     cluster.serves(&[0]);
     assert!(!cluster.log(0).contains("0a1b\""), "{}", cluster.log(0));
     assert!(cluster.ctl(0, "member invite").is_ok_and(|text| text.contains("sudo bramble join")));
@@ -271,10 +275,10 @@ fn root_finds_a_service_that_was_installed_from_source() {
 
 #[test]
 fn no_start_falls_back_to_plaintext() {
-    let Some(mut cluster) = Machines::new(1) else { return };
+    let Some(mut cluster) = Cluster::machines(1) else { return };
     for line in ["init --listen-peer-urls=http://0.0.0.0:2380", "init --peer-auto-tls"] {
-        cluster.start(0, line);
-        until(line, || cluster.has_ended(0));
+        cluster.start_typed(0, line);
+        until(line, || cluster.members[0].has_ended());
         assert!(cluster.log(0).contains("requires TLS"), "{}", cluster.log(0));
     }
 
@@ -289,15 +293,15 @@ fn no_start_falls_back_to_plaintext() {
 
     cluster.ctl(0, "cert issue a").expect("issued");
     let get = "--endpoints=10.77.0.1:2479 --cacert=ca.crt --cert=client.crt --key=client.key get k";
-    cluster.start(0, "");
+    cluster.start_typed(0, "");
     until("the variable is kept", || cluster.ctl(0, get).is_ok());
 
     cluster.kill(0);
-    fs::remove_file(cluster.data_dir(0).join("fixtures/settings.json")).expect("saved");
-    let dir = format!("--data-dir={}", cluster.data_dir(0).display());
-    cluster.start(0, &dir);
-    until("the refusal", || cluster.has_ended(0));
+    fs::remove_file(cluster.dir(0).join("fixtures/settings.json")).expect("saved");
+    let dir = format!("--data-dir={}", cluster.dir(0).display());
+    cluster.start_typed(0, &dir);
+    until("the refusal", || cluster.members[0].has_ended());
     assert!(cluster.log(0).contains("would start without TLS"), "{}", cluster.log(0));
-    cluster.start(0, &format!("init {dir} --listen-client-urls=https://0.0.0.0:2479"));
+    cluster.start_typed(0, &format!("init {dir} --listen-client-urls=https://0.0.0.0:2479"));
     until("the same certificate works", || cluster.ctl(0, get).is_ok());
 }

@@ -1,15 +1,15 @@
 //! A half-dead board does not stop a cluster from `bramble init`, and failing clients are reported.
-use bramble_tests::machines::{Machines, join_line};
+use bramble_tests::cluster::{Cluster, join_line};
 use bramble_tests::wait::until;
 
-fn status(machines: &Machines, at: usize) -> String {
+fn status(machines: &Cluster, at: usize) -> String {
     machines.ctl(at, "status").unwrap_or_else(|text| text)
 }
 
 #[test]
 fn a_leader_whose_large_packets_are_lost_makes_way() {
-    let Some(machines) = Machines::secure(3) else { return };
-    machines.networks.drop_large_packets(0);
+    let Some(machines) = Cluster::secure(3) else { return };
+    machines.networks().drop_large_packets(0);
 
     let put = format!("put large {} --command-timeout=3s", "x".repeat(6000));
     assert!(machines.ctl(0, &put).is_err());
@@ -19,7 +19,7 @@ fn a_leader_whose_large_packets_are_lost_makes_way() {
 
 #[test]
 fn leadership_is_not_moved_to_a_dead_member() {
-    let Some(mut machines) = Machines::secure(3) else { return };
+    let Some(mut machines) = Cluster::secure(3) else { return };
     let own = machines.ctl(2, "endpoint status").expect("it answers");
     let id = own.split(", ").nth(1).expect("an ID");
     machines.kill(2);
@@ -30,11 +30,11 @@ fn leadership_is_not_moved_to_a_dead_member() {
 
 #[test]
 fn an_abandoned_join_does_not_block_the_next() {
-    let Some(mut machines) = Machines::new(3) else { return };
+    let Some(mut machines) = Cluster::machines(3) else { return };
     machines.found("init");
-    machines.networks.firewall(1, "2380");
+    machines.networks().firewall(1, "2380");
     let join = join_line(&machines.ctl(0, "member invite").expect("invited"));
-    machines.start(1, &join);
+    machines.start_typed(1, &join);
     until("it is listed", || machines.ctl(0, "member list").is_ok_and(|list| list.contains("10.77.0.2")));
     machines.kill(1);
 
@@ -44,26 +44,26 @@ fn an_abandoned_join_does_not_block_the_next() {
 
 #[test]
 fn an_address_that_no_peer_reaches_is_not_kept() {
-    let Some(mut machines) = Machines::secure(2) else { return };
+    let Some(mut machines) = Cluster::secure(2) else { return };
     for bridge in ["docker0", "other0"] {
         machines.kill(0);
-        machines.networks.configure(0, &format!("link add {bridge} up type bridge"));
-        machines.networks.configure(0, &format!("addr add 172.17.0.1/16 dev {bridge}"));
-        machines.networks.configure(0, "-4 addr flush dev eth0");
+        machines.networks().configure(0, &format!("link add {bridge} up type bridge"));
+        machines.networks().configure(0, &format!("addr add 172.17.0.1/16 dev {bridge}"));
+        machines.networks().configure(0, "-4 addr flush dev eth0");
         machines.restart(0);
         until("it has chosen an address", || machines.log(0).contains("using device profile"));
 
-        machines.networks.readdress(0, machines.networks.host(0));
+        machines.networks().readdress(0, machines.networks().host(0));
         machines.serves(&[0, 1]);
         let is_right = |words| machines.ctl(0, words).is_ok_and(|text| !text.contains("172.17.0.1"));
         until("it advertises the LAN's address", || is_right("member invite") && is_right("member list"));
-        machines.networks.configure(0, &format!("link del {bridge}"));
+        machines.networks().configure(0, &format!("link del {bridge}"));
     }
 }
 
 #[test]
 fn a_client_that_is_locked_out_and_its_expiry_are_reported() {
-    let Some(machines) = Machines::secure(1) else { return };
+    let Some(machines) = Cluster::secure(1) else { return };
     for words in ["cert issue app --dir app --ttl 24h", "user add root --no-password", "auth enable"] {
         machines.ctl(0, words).expect(words);
     }

@@ -2,13 +2,15 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
-use bramble_tests::machines::Machines;
+use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools::{self, Release};
 use bramble_tests::wait::until;
+
+use crate::secure::start_watch;
 
 /// Returns the flags of the client whose files are in `dir`. curl and `bramblectl` spell them alike.
 fn files(dir: &str) -> String {
@@ -16,11 +18,11 @@ fn files(dir: &str) -> String {
 }
 
 /// Runs a command on the first machine, as the client in `dir`.
-fn ctl_as(cluster: &Machines, dir: &str, member: usize, words: &str) -> Result<String, String> {
-    cluster.ctl(0, &format!("--endpoints={}:2379 {} {words}", cluster.networks.host(member), files(dir)))
+fn ctl_as(cluster: &Cluster, dir: &str, member: usize, words: &str) -> Result<String, String> {
+    cluster.ctl(0, &format!("--endpoints={}:2379 {} {words}", cluster.networks().host(member), files(dir)))
 }
 
-fn curl(cluster: &Machines, words: &str) -> Result<String, String> {
+fn curl(cluster: &Cluster, words: &str) -> Result<String, String> {
     cluster.run(0, Path::new("curl"), &format!("-sS --fail-with-body --noproxy * -m 9 {words}"))
 }
 
@@ -30,7 +32,7 @@ fn assert_refused(result: Result<String, String>, cause: &str) {
 }
 
 /// Copies a member's credentials to the first machine: `card` for the client port, and `peer` for the peer port.
-fn copy_card(cluster: &Machines, member: usize) {
+fn copy_card(cluster: &Cluster, member: usize) {
     for (from, to) in [
         ("pki/ca.crt", "card/ca.crt"),
         ("pki/admin.pem", "card/client.crt"),
@@ -41,13 +43,13 @@ fn copy_card(cluster: &Machines, member: usize) {
     ] {
         let to = cluster.home(0).join(to);
         fs::create_dir_all(to.parent().expect("a folder")).expect("created");
-        fs::copy(cluster.data_dir(member).join("fixtures").join(from), to).expect("copied");
+        fs::copy(cluster.dir(member).join("fixtures").join(from), to).expect("copied");
     }
 }
 
 /// Returns the ports of a member that accept the copied card. A thief does not verify the server.
-fn ports_open_to_card(cluster: &Machines, member: usize) -> Vec<u16> {
-    let host = cluster.networks.host(member);
+fn ports_open_to_card(cluster: &Cluster, member: usize) -> Vec<u16> {
+    let host = cluster.networks().host(member);
     let accepts = |(dir, port): &(&str, u16)| {
         curl(cluster, &format!("-k {} https://{host}:{port}/version", files(dir))).is_ok()
     };
@@ -56,7 +58,7 @@ fn ports_open_to_card(cluster: &Machines, member: usize) -> Vec<u16> {
 
 #[test]
 fn roles_limit_rpcs_and_routes() {
-    let (Some(cluster), Some(_)) = (Machines::secure(1), tools::curl()) else { return };
+    let (Some(cluster), Some(_)) = (Cluster::secure(1), tools::curl()) else { return };
     // The name must not matter.
     cluster.ctl(0, "cert issue root --role data --dir data").expect("issued");
     cluster.ctl(0, "cert issue prometheus --role metrics --dir metrics").expect("issued");
@@ -104,7 +106,7 @@ fn roles_limit_rpcs_and_routes() {
 
 #[test]
 fn a_rotation_locks_out_a_removed_card() {
-    let (Some(mut cluster), Some(_)) = (Machines::secure(3), tools::curl()) else { return };
+    let (Some(mut cluster), Some(_)) = (Cluster::secure(3), tools::curl()) else { return };
     for name in ["app", "forgotten"] {
         cluster.ctl(0, &format!("cert issue {name} --role data --dir {name}")).expect("issued");
     }
@@ -113,19 +115,7 @@ fn a_rotation_locks_out_a_removed_card() {
     assert_eq!(ports_open_to_card(&cluster, 1), [2379, 2380]);
     assert_refused(cluster.ctl(0, "cert rotate-ca --finish"), "without --finish first");
 
-    let seen = cluster.home(0).join("seen");
-    let mut watch = cluster.command(
-        0,
-        &tools::bramblectl(),
-        &format!("--endpoints=10.77.0.2:2379 {} watch w", files("card")),
-    );
-    let mut watch = watch
-        .stdout(fs::File::create(&seen).expect("a file"))
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("it runs");
-    let has_seen = |text| fs::read_to_string(&seen).is_ok_and(|seen| seen.contains(text));
-    until("the watch", || cluster.ctl(0, "put w early").is_ok() && has_seen("early"));
+    let watch = start_watch(&cluster, &format!("--endpoints=10.77.0.2:2379 {}", files("card")));
 
     assert!(cluster.ctl(0, "cert rotate-ca").expect("begun").contains("app: not renewed"));
     until("the peer port is closed", || ports_open_to_card(&cluster, 1) == [2379]);
@@ -155,22 +145,21 @@ fn a_rotation_locks_out_a_removed_card() {
     assert!(cluster.ctl(1, "cert list").expect("a list").contains("revoked  forgotten"));
     cluster.ctl(0, "cert renew --dir forgotten").expect("renewed");
     ctl_as(&cluster, "forgotten", 1, "get k").expect("back");
-    assert!(!has_seen("late"));
-    watch.kill().ok();
-    watch.wait().ok();
+    assert!(!watch.log().lines().any(|line| line == "late"));
+    drop(watch);
 
-    cluster.start(2, "");
+    cluster.start_typed(2, "");
     until("the advice", || cluster.log(2).contains("needs an invitation"));
-    assert!(!cluster.data_dir(2).join("fixtures/pki/rotation.json").exists());
+    assert!(!cluster.dir(2).join("fixtures/pki/rotation.json").exists());
 }
 
 #[test]
 fn a_member_that_is_down_catches_up_or_asks_for_an_invitation() {
-    let Some(mut cluster) = Machines::secure(3) else { return };
+    let Some(mut cluster) = Cluster::secure(3) else { return };
     cluster.kill(2);
     cluster.serves(&[0, 1]);
     assert!(cluster.ctl(0, "cert rotate-ca").expect("begun").contains("  b2: "));
-    cluster.start(2, "");
+    cluster.start_typed(2, "");
     cluster.serves(&[2]);
     until("it has the keys", || cluster.ctl(1, "cert rotate-ca").is_ok_and(|text| !text.contains("b2")));
     until("all confirm", || cluster.ctl(1, "cert rotate-ca --finish").is_ok());
@@ -179,7 +168,7 @@ fn a_member_that_is_down_catches_up_or_asks_for_an_invitation() {
     cluster.serves(&[0, 1]);
     cluster.ctl(0, "cert rotate-ca").expect("begun");
     assert_refused(cluster.ctl(0, "cert rotate-ca --finish"), "have not confirmed");
-    cluster.start(2, "");
+    cluster.start_typed(2, "");
     until("the advice", || cluster.log(2).contains("needs an invitation"));
     cluster.invite(0, 2);
 
@@ -189,14 +178,14 @@ fn a_member_that_is_down_catches_up_or_asks_for_an_invitation() {
 
 #[test]
 fn a_rotation_survives_kills() {
-    let (Some(mut cluster), Some(_)) = (Machines::secure(3), tools::curl()) else { return };
+    let (Some(mut cluster), Some(_)) = (Cluster::secure(3), tools::curl()) else { return };
     let mut rng = Rng::from_seed(Rng::first_seed());
     cluster.ctl(0, "cert issue app --dir app").expect("issued");
 
     for round in 0..Rng::number("BRAMBLE_KILLS").unwrap_or(3) as usize {
         copy_card(&cluster, 0);
         for words in ["cert rotate-ca", "cert rotate-ca --finish"] {
-            let file = cluster.data_dir(round % 3).join("fixtures/pki/rotation.json");
+            let file = cluster.dir(round % 3).join("fixtures/pki/rotation.json");
             let before = fs::read(&file).ok();
             let mut command =
                 cluster.command(round % 3, &tools::bramblectl(), words).spawn().expect("it runs");
@@ -207,7 +196,7 @@ fn a_rotation_survives_kills() {
             (0..3).for_each(|member| cluster.kill((round + member) % 3));
             command.wait().expect("our own child");
 
-            (0..3).for_each(|member| cluster.start(member, ""));
+            (0..3).for_each(|member| cluster.start_typed(member, ""));
             cluster.serves(&[0, 1, 2]);
             until(words, || {
                 cluster.ctl((round + 1) % 3, words).is_ok_and(|text| !text.contains("These members"))
@@ -222,19 +211,19 @@ fn a_rotation_survives_kills() {
 #[test]
 fn the_cas_of_the_last_release_are_rotated_once_all_members_are_upgraded() {
     let Some((released, etcdctl)) = Release::LAST.server().zip(tools::etcdctl_newest()) else { return };
-    let Some(mut cluster) = Machines::secure_with(released, 2) else { return };
+    let Some(mut cluster) = Cluster::secure_with(released, 2) else { return };
     cluster.ctl(0, "cert issue app --dir app").expect("issued");
     assert_refused(cluster.ctl(0, "cert issue a --role data"), "an earlier version");
 
-    cluster.server = tools::bramble();
-    cluster.start(0, "");
+    cluster.set_setup(&Setup::bramble());
+    cluster.start_typed(0, "");
     cluster.serves(&[0, 1]);
     assert_refused(cluster.ctl(0, "cert rotate-ca"), "upgrade b1");
     assert!(
         cluster.ctl(0, "cert issue a --role data").expect("issued").contains("b1 does not enforce roles")
     );
 
-    cluster.start(1, "");
+    cluster.start_typed(1, "");
     cluster.serves(&[0, 1]);
     for words in ["cert rotate-ca", "cert renew app", "cert rotate-ca --finish"] {
         cluster.ctl(0, words).expect(words);
@@ -246,20 +235,23 @@ fn the_cas_of_the_last_release_are_rotated_once_all_members_are_upgraded() {
 
 #[test]
 fn an_encrypted_backup_brings_back_the_newest_cas_and_revocations() {
-    let (Some(mut cluster), Some(_)) = (Machines::new(1), tools::curl()) else { return };
+    let (Some(mut cluster), Some(_)) = (Cluster::machines(1), tools::curl()) else { return };
     let url = format!("file://{}", cluster.home(0).join("nas").display());
     fs::create_dir(cluster.home(0).join("nas")).expect("created");
-    let stored = |cluster: &Machines| {
+    let stored = |cluster: &Cluster| {
         cluster.run(0, Path::new("find"), "nas -type f -not -name *.part").expect("a list")
     };
 
     cluster.found("init");
-    cluster.start(0, &format!("--backup-schedule=@daily --backup-to={url}"));
+    cluster.start_typed(0, &format!("--backup-schedule=@daily --backup-to={url}"));
     until("a backup", || cluster.log(0).contains("a backup was sent"));
     assert!(!stored(&cluster).contains("credentials"), "it is not encrypted");
 
     cluster.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=secret".into()];
-    cluster.start(0, &format!("--backup-schedule=@daily --backup-to={url} --backup-encrypt-to=passphrase"));
+    cluster.start_typed(
+        0,
+        &format!("--backup-schedule=@daily --backup-to={url} --backup-encrypt-to=passphrase"),
+    );
     until("an encrypted backup", || cluster.log(0).contains("a backup was sent"));
     copy_card(&cluster, 0);
     for words in
@@ -282,7 +274,7 @@ fn an_encrypted_backup_brings_back_the_newest_cas_and_revocations() {
             .expect("restored");
         assert!(printed.contains(says), "{printed}");
 
-        cluster.start(0, "init");
+        cluster.start_typed(0, "init");
         cluster.serves(&[0]);
         assert_eq!(ctl_as(&cluster, "app", 0, "get k").is_ok(), is_trusted, "{says}");
         assert_refused(ctl_as(&cluster, "lost", 0, "get k"), "certificate");
@@ -294,7 +286,7 @@ fn an_encrypted_backup_brings_back_the_newest_cas_and_revocations() {
 
 #[test]
 fn tokens_work_as_pasted_and_no_message_repeats_them() {
-    let Some(cluster) = Machines::secure(1) else { return };
+    let Some(cluster) = Cluster::secure(1) else { return };
     let join = cluster.printed_join(0);
     let token = join.rsplit(' ').next().expect("a token");
     let secret = token.rsplit('.').next().expect("its secret");
@@ -303,13 +295,13 @@ fn tokens_work_as_pasted_and_no_message_repeats_them() {
         [format!("{token}\r"), format!("\u{feff}{token} "), token.replace(secret, &format!("\n{secret}"))]
     {
         let mut check =
-            cluster.command(0, &cluster.server, "join 10.77.0.1 --check-config --data-dir=new --token");
+            cluster.command(0, &tools::bramble(), "join 10.77.0.1 --check-config --data-dir=new --token");
         let output = check.arg(pasted).output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
     }
 
     let mistakes = [format!("{join}x"), format!("{join} {token}"), format!("init {token}")]
-        .map(|words| cluster.run(0, &cluster.server, &words));
+        .map(|words| cluster.run(0, &tools::bramble(), &words));
     let key = format!("AGE-SECRET-KEY-1{secret}");
     let more = [
         format!("status {token}"),

@@ -8,7 +8,7 @@ use bramble_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use bramble_store::codec::STATE_VERSION;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
-use bramble_tests::tools::{self, Release};
+use bramble_tests::tools::Release;
 use bramble_tests::wait::until;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::Witness;
@@ -17,7 +17,6 @@ use super::change::votes;
 use super::failover::{has_all, write};
 use super::reachability::serves;
 use super::{agree, eventually, here, put, status, votes_again};
-use bramble_tests::machines::Machines;
 
 /// One member goes back to the old version once, as operators do to compare. Another one has lost its data,
 /// so that the versions send each other whole snapshots. The leader is upgraded last.
@@ -117,23 +116,23 @@ async fn upgrade_and_go_back(release: Release) {
 #[test]
 fn a_cluster_from_init_with_a_witness_is_upgraded() {
     let Some((old_server, old_witness)) = Release::LAST.server().zip(Release::LAST.witness()) else { return };
-    let Some(mut cluster) = Machines::secure_with(old_server, 2) else { return };
-    let mut witness = Witness::start_program_in(old_witness, &cluster.networks, 0);
+    let Some(mut cluster) = Cluster::secure_with(old_server, 2) else { return };
+    let mut witness = Witness::start_program_in(old_witness, cluster.networks(), 0);
     let add_witness = witness.invite();
     until("the witness is added", || cluster.ctl(0, &add_witness).is_ok());
     let issued = cluster.ctl(0, "cert issue app").expect("a certificate");
     let client = issued.lines().find(|line| line.starts_with("  --endpoints=")).expect("its flags");
 
-    let restart = |cluster: &mut Machines, at: usize, key: &str| {
+    let restart = |cluster: &mut Cluster, at: usize, key: &str| {
         let is_protected = |status: String| status.contains(r#""tolerated_failures":1"#);
         until("either member may fail", || cluster.ctl(at, "status -o json").is_ok_and(is_protected));
         cluster.kill(at);
         until("the other writes alone", || cluster.ctl(1 - at, &format!("put alone/{key} v")).is_ok());
-        cluster.start(at, "");
+        cluster.start_typed(at, "");
         cluster.serves(&[0, 1]);
     };
 
-    cluster.server = tools::bramble();
+    cluster.set_setup(&Setup::bramble());
     restart(&mut cluster, 0, "old-member");
     until("the mixed versions are reported", || {
         let status = cluster.ctl(0, "doctor --time=1s").unwrap_or_else(|text| text);

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::http_get;
 use bramble_tests::http_get::fetch;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
+use bramble_tests::wait::retry_for;
 use bramble_tests::wire::Wire;
 use serde_json::Value;
 
@@ -221,11 +222,9 @@ impl Prometheus {
     }
 
     fn until(&self, what: &str, holds: impl Fn(&Prometheus) -> bool) {
-        let deadline = Instant::now() + WITHIN;
-        while !holds(self) {
-            assert!(Instant::now() < deadline, "not within {WITHIN:?}: {what}; rules: {:?}", self.rules());
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        retry_for(WITHIN, what, || {
+            holds(self).then_some(()).ok_or_else(|| format!("rules: {:?}", self.rules()))
+        });
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_tests::tools::workspace;
+use bramble_tests::wait::retry_for;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -84,16 +85,16 @@ impl Machine {
         let output = self.run(&["/bin/sh", "-c", &patient]);
         let printed = String::from_utf8_lossy(&output.stdout);
         let why = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{line}\n{printed}{why}\n{}", self.journal());
+        assert!(output.status.success(), "{line}\n{printed}{why}");
         printed.trim().to_owned()
     }
 
     /// Waits until a command line succeeds.
     pub fn until(&self, line: &str) {
-        if !becomes_true(|| self.run(&["/bin/sh", "-c", line]).status.success()) {
-            // Shows why it fails.
-            self.sh(line);
-        }
+        retry_for(WITHIN, line, || {
+            let output = self.run(&["/bin/sh", "-c", line]);
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
     }
 
     fn journal(&self) -> String {
@@ -104,6 +105,10 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- end of the journal\n{}", self.journal());
+        }
+
         // The kernel ends all other processes of the namespace with its first.
         let _ = kill_process(self.first, Signal::KILL);
         let _ = self.start.wait();
@@ -121,18 +126,6 @@ fn removed(cgroup: &Path) -> bool {
 }
 
 /// Waits until the condition is true.
-pub fn wait(what: &str, is_true: impl FnMut() -> bool) {
-    assert!(becomes_true(is_true), "not within {WITHIN:?}: {what}");
-}
-
-/// Asks less and less often, so that the questions leave a busy machine time for the answer.
-fn becomes_true(mut is_true: impl FnMut() -> bool) -> bool {
-    let begun = Instant::now();
-    while begun.elapsed() < WITHIN {
-        if is_true() {
-            return true;
-        }
-        std::thread::sleep(Duration::from_millis(100).max(begun.elapsed() / 5));
-    }
-    false
+pub fn wait(what: &str, mut is_true: impl FnMut() -> bool) {
+    retry_for(WITHIN, what, || is_true().then_some(()).ok_or_else(String::new));
 }

@@ -1,7 +1,6 @@
 //! A card stalls for half a second, and for two, as cheap ones do during garbage collection. Writes wait,
 //! health checks still succeed, and nothing is acknowledged before the card has answered.
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::CardOptions;
@@ -9,6 +8,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_proto::health::HealthCheckRequest;
 use bramble_proto::health::health_check_response::ServingStatus;
 use bramble_tests::cards;
+use bramble_tests::http_get::{Fetched, fetch};
 use bramble_tests::times;
 use bramble_tests::wire::Wire;
 
@@ -24,20 +24,14 @@ const GOES_ON_WITHIN: Duration = Duration::from_secs(5);
 /// How long a busy machine may take until it gets to the health checks during a stall.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Returns the status line and the body.
-fn get(server: SocketAddr, path: &str) -> String {
-    let within = times::promised(PROBED_WITHIN);
-    let mut stream = TcpStream::connect_timeout(&server, within).expect("the port is open");
-    stream.set_read_timeout(Some(within)).expect("a time-out");
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("asked");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap_or_else(|error| panic!("{path}: no answer: {error}"));
-    answer
+fn get(server: SocketAddr, path: &str) -> Fetched {
+    fetch(server, path, times::promised(PROBED_WITHIN))
+        .unwrap_or_else(|error| panic!("{path}: no answer: {error}"))
 }
 
 /// Returns the number of leader changes and the term.
 fn leaders(server: SocketAddr) -> [String; 2] {
-    let page = get(server, "/metrics");
+    let page = get(server, "/metrics").body;
     ["etcd_server_leader_changes_seen_total ", "bramble_raft_term "].map(|name| {
         page.lines().find(|line| line.starts_with(name)).expect("the member counts it").to_owned()
     })
@@ -50,7 +44,7 @@ async fn all_is_well(server: SocketAddr, wire: &Wire, stall: Duration, end: Inst
     while Instant::now() < end {
         for path in PROBES {
             let answer = get(server, path);
-            assert!(answer.starts_with("HTTP/1.0 200"), "{path} while the card stalls: {answer}");
+            assert_eq!(answer.status, 200, "{path} while the card stalls: {}", answer.body);
         }
         let health = wire.health().check(HealthCheckRequest::default()).await.expect("answered").into_inner();
         assert_eq!(health.status(), ServingStatus::Serving);

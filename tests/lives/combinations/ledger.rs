@@ -1,7 +1,7 @@
 //! A client that writes to every board, and remembers what was acknowledged.
 use std::collections::BTreeSet;
 
-use bramble_tests::machines::Machines;
+use bramble_tests::cluster::Cluster;
 use serde_json::Value;
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub struct Ledger {
 impl Ledger {
     /// Writes a key at each of these boards, then reads from those that accepted it. Of two writable stores, each would
     /// lack the other's key. Returns the boards that serve.
-    pub fn check(&mut self, machines: &Machines, mut boards: Vec<usize>) -> Vec<usize> {
+    pub fn check(&mut self, machines: &Cluster, mut boards: Vec<usize>) -> Vec<usize> {
         boards.retain(|board| self.write(machines, *board));
         boards.retain(|board| {
             let Ok(listed) = machines.ctl(*board, "get w/ --prefix --keys-only --command-timeout=1s") else {
@@ -30,7 +30,7 @@ impl Ledger {
         boards
     }
 
-    fn write(&mut self, machines: &Machines, board: usize) -> bool {
+    fn write(&mut self, machines: &Cluster, board: usize) -> bool {
         self.written += 1;
         let key = format!("w/{}-at-{board}", self.written);
         let put = format!("put {key} v -w json --dial-timeout=500ms --command-timeout=1s");

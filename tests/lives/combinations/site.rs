@@ -1,8 +1,8 @@
 //! The boards of one life, their service manager, and an operator who does what the members print.
 use std::time::{Duration, Instant};
 
-use bramble_tests::machines::{Machines, join_line};
-use bramble_tests::tools;
+use bramble_tests::cluster::{Cluster, join_line};
+use bramble_tests::process::Setup;
 use bramble_tests::wait::until;
 use bramble_tests::witness::Witness;
 
@@ -25,7 +25,7 @@ pub enum Origin {
 pub const ORIGINS: [Origin; 4] = [Origin::Flags, Origin::Invitation, Origin::Init, Origin::Etcd];
 
 pub struct Site {
-    pub machines: Machines,
+    pub machines: Cluster,
     pub ledger: Ledger,
     pub boards: Vec<usize>,
     /// The restore that was run last, for a message that asks to repeat it.
@@ -37,8 +37,8 @@ pub struct Site {
 
 impl Site {
     pub fn new(origin: Origin, has_witness: bool) -> Option<Site> {
-        let machines = Machines::new(3)?;
-        let witness = has_witness.then(|| Witness::start_in(&machines.networks, 2));
+        let machines = Cluster::machines(3)?;
+        let witness = has_witness.then(|| Witness::start_in(machines.networks(), 2));
         let boards = if has_witness { vec![0, 1] } else { vec![0, 1, 2] };
         let mut site = Site {
             machines,
@@ -53,11 +53,11 @@ impl Site {
         match origin {
             Origin::Flags => site.start_founders(),
             Origin::Etcd => {
-                let bramble = std::mem::replace(&mut site.machines.server, tools::etcd()?);
+                site.machines.set_setup(&Setup::etcd()?);
                 site.start_founders();
                 until("etcd serves", || site.check() == site.boards);
                 site.stop_all();
-                site.machines.server = bramble;
+                site.machines.set_setup(&Setup::bramble());
                 site.start_all();
             }
             Origin::Invitation | Origin::Init => {
@@ -66,13 +66,13 @@ impl Site {
                 site.others(0).into_iter().for_each(|board| site.invite(0, board));
             }
         }
-        site.first_lines = site.machines.lines.clone();
+        site.first_lines = site.machines.members.iter().map(|member| member.line.clone()).collect();
         Some(site)
     }
 
     pub fn peer_url(&self, board: usize) -> String {
         let scheme = if matches!(self.origin, Origin::Flags | Origin::Etcd) { "http" } else { "https" };
-        format!("{scheme}://{}:2380", self.machines.networks.host(board))
+        format!("{scheme}://{}:2380", self.machines.networks().host(board))
     }
 
     fn flags(&self, board: usize) -> String {
@@ -89,7 +89,8 @@ impl Site {
         let all: Vec<_> =
             self.boards.iter().map(|board| format!("b{board}={}", self.peer_url(*board))).collect();
         for board in self.boards.clone() {
-            self.machines.start(board, &format!("{} --initial-cluster={}", self.flags(board), all.join(",")));
+            self.machines
+                .start_typed(board, &format!("{} --initial-cluster={}", self.flags(board), all.join(",")));
         }
     }
 
@@ -103,7 +104,7 @@ impl Site {
 
     pub fn start_all(&mut self) {
         for board in &self.boards {
-            if self.machines.has_ended(*board) {
+            if self.machines.members[*board].has_ended() {
                 self.machines.restart(*board);
             }
         }
@@ -124,7 +125,7 @@ impl Site {
 
     pub fn invite(&mut self, from: usize, board: usize) {
         let join = join_line(&self.run(from, "member invite"));
-        self.machines.start(board, &format!("{join} {}", self.flags(board)));
+        self.machines.start_typed(board, &format!("{join} {}", self.flags(board)));
     }
 
     pub fn run(&self, board: usize, words: &str) -> String {
@@ -133,7 +134,8 @@ impl Site {
 
     /// Returns the boards that serve.
     pub fn check(&mut self) -> Vec<usize> {
-        let running = self.boards.iter().copied().filter(|board| !self.machines.has_ended(*board)).collect();
+        let running =
+            self.boards.iter().copied().filter(|board| !self.machines.members[*board].has_ended()).collect();
         self.ledger.check(&self.machines, running)
     }
 

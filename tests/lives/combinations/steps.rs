@@ -111,10 +111,10 @@ impl Site {
             }
             Step::ForceNewCluster => {
                 self.stop_all();
-                let usual = self.machines.lines[board].clone();
-                self.machines.lines[board] += " --force-new-cluster";
+                let usual = self.machines.members[board].line.clone();
+                self.machines.members[board].line += " --force-new-cluster";
                 until("the forced board serves", || self.start_first(board));
-                self.machines.lines[board] = usual;
+                self.machines.members[board].line = usual;
             }
         }
         self.start_all();
@@ -173,7 +173,9 @@ impl Site {
     fn kill_a_restore(&mut self) {
         self.back_up_and_stop("");
         self.boards.iter().for_each(|board| self.machines.wipe(*board));
-        self.machines.lines.clone_from(&self.first_lines);
+        for (member, line) in self.machines.members.iter_mut().zip(&self.first_lines) {
+            member.line.clone_from(line);
+        }
         self.last_restore = format!("snapshot restore ../backup --data-dir {DIR}");
 
         let marker = self.machines.home(0).join(DIR).join("IMPORT");

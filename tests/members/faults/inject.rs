@@ -15,22 +15,22 @@ const STALL: Duration = Duration::from_millis(500);
 pub fn power_off(rig: &mut Rig) {
     rig.boards.kill(rig.victim);
     for other in (0..rig.terminals.len()).filter(|at| *at != rig.victim) {
-        rig.boards.networks.drop_packets(other, rig.victim);
+        rig.boards.networks().drop_packets(other, rig.victim);
     }
 }
 
 pub fn one_way(rig: &mut Rig) {
     let leader = rig.leader();
     rig.victim = (leader + 1) % 3;
-    rig.boards.networks.firewall_against(leader, PEER_PORT, rig.victim);
+    rig.boards.networks().firewall_against(leader, PEER_PORT, rig.victim);
 }
 
 pub fn firewall(rig: &mut Rig) {
-    rig.boards.networks.firewall(rig.victim, PEER_PORT);
+    rig.boards.networks().firewall(rig.victim, PEER_PORT);
 }
 
 pub fn new_address(rig: &mut Rig) {
-    rig.boards.networks.readdress(rig.victim, [10, 77, 0, 53].into());
+    rig.boards.networks().readdress(rig.victim, [10, 77, 0, 53].into());
     until("the cluster notices", || {
         let page = rig.terminals[0].page().unwrap_or_default();
         page["verdict"]["level"] != "ok" || page["members"].to_string().contains("10.77.0.53")
@@ -51,7 +51,7 @@ pub fn expired_certificate(rig: &mut Rig) {
 pub fn clock_in_1970(rig: &mut Rig) {
     let library = tools::faketime().expect("libfaketime");
     restart(rig, |rig| {
-        rig.boards.member_environment[rig.victim] = vec![
+        rig.boards.members[rig.victim].environment = vec![
             format!("LD_PRELOAD={}", library.display()),
             "FAKETIME=@1970-01-02 00:00:00".to_owned(),
             "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
@@ -120,7 +120,7 @@ pub fn failing_backups(rig: &mut Rig) {
     stick.fill(0);
     let flags = format!(" --backup-schedule=@hourly --backup-dir={}/backups", stick.path().display());
     rig.disks.push(stick);
-    restart(rig, |rig| rig.boards.lines[rig.victim] += &flags);
+    restart(rig, |rig| rig.boards.members[rig.victim].line += &flags);
 }
 
 fn restart(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bramble_bench::cardsim::{Card, CardOptions};
 use bramble_tests::certs::Certs;
-use bramble_tests::machines::Machines;
+use bramble_tests::cluster::Cluster;
 use bramble_tests::small_disk::SmallDisk;
 use bramble_tests::wait::until;
 use bramble_tests::{cards, networks, slow_link, tools};
@@ -43,7 +43,7 @@ pub enum Build {
 /// A running cluster.
 pub struct Rig {
     /// Declared first, so that the members end before their disks.
-    pub boards: Machines,
+    pub boards: Cluster,
     pub terminals: Vec<Terminal>,
     /// The board that gets the fault.
     pub victim: usize,
@@ -79,10 +79,10 @@ impl Rig {
             tools::faketime()?;
         }
 
-        let boards = Machines::new(count)?;
+        let boards = Cluster::machines(count)?;
         let disks: Vec<_> = (0..count).map(|_| SmallDisk::mount(DISK_BYTES)).collect();
         let terminal = |at: usize| Terminal {
-            namespace: boards.networks.file(at),
+            namespace: boards.networks().file(at),
             home: disks[at].path().to_owned(),
             variables: Vec::new(),
         };
@@ -102,7 +102,7 @@ impl Rig {
         for at in 0..count {
             let dir = rig.data_dir(at);
             let flags = rig.prepare(build, at);
-            rig.boards.lines[at] = format!(
+            rig.boards.members[at].line = format!(
                 "{flags} --name=b{at} --data-dir={} --listen-metrics-urls=http://{PAGE_ADDRESS}",
                 dir.display()
             );
@@ -161,7 +161,7 @@ impl Rig {
 
     /// Does what has to happen before a board starts, and returns its flags.
     fn prepare(&mut self, build: Build, at: usize) -> String {
-        let host = self.boards.networks.host(at);
+        let host = self.boards.networks().host(at);
         let count = self.terminals.len();
         let peer = |scheme: &str| {
             format!(
@@ -175,7 +175,7 @@ impl Rig {
             )
         };
         let members = |count: usize| {
-            let member = |at| format!("b{at}=http://{}:2380", self.boards.networks.host(at));
+            let member = |at| format!("b{at}=http://{}:2380", self.boards.networks().host(at));
             format!("--initial-cluster={}", (0..count).map(member).collect::<Vec<_>>().join(","))
         };
 
@@ -223,8 +223,8 @@ impl Rig {
 
     /// Forwards a board's public ports to its loopback with a delay. Its user connects that way, too.
     fn slow_down(&mut self, at: usize) {
-        let host = self.boards.networks.host(at);
-        let namespace = self.boards.networks.file(at);
+        let host = self.boards.networks().host(at);
+        let namespace = self.boards.networks().file(at);
         self.terminals[at].variables = vec![("ETCDCTL_ENDPOINTS", format!("http://{host}:2379"))];
         self.in_background(move |dropped| {
             networks::enter(&namespace);

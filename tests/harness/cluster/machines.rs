@@ -1,88 +1,69 @@
 //! Machines on one switch, each with its own network namespace, working directory and `/var/lib`. Programs get exactly
 //! the command lines of the manual.
-use std::fs::{self};
+use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::daemon::Daemon;
+use super::Cluster;
 use crate::networks::Networks;
+use crate::process::Setup;
 use crate::tools;
 use crate::wait::until;
 
-/// The machines. Dropping them kills their programs.
-pub struct Machines {
-    running: Vec<Option<Daemon>>,
-    /// The arguments of each machine's last start.
-    pub lines: Vec<String>,
-    /// `NAME=VALUE` for all programs.
-    pub environment: Vec<String>,
-    /// `NAME=VALUE` for the member of each machine.
-    pub member_environment: Vec<Vec<String>>,
-    /// The `bramble` that machines start from now on.
-    pub server: PathBuf,
-    folder: tempfile::TempDir,
-    /// Their network.
-    pub networks: Networks,
-}
-
-impl Machines {
+impl Cluster {
     /// Returns machines on which nothing runs; `None` if this machine cannot have them.
-    pub fn new(count: usize) -> Option<Machines> {
+    pub fn machines(count: usize) -> Option<Cluster> {
         if !tools::require_namespaces() {
             return None;
         }
 
-        let machines = Machines {
-            running: (0..count).map(|_| None).collect(),
-            lines: vec![String::new(); count],
-            environment: Vec::new(),
-            member_environment: vec![Vec::new(); count],
-            server: tools::bramble(),
-            folder: tempfile::tempdir().expect("a temporary directory"),
-            networks: Networks::create(count),
-        };
+        let mut cluster = Cluster::new(&Setup::bramble(), count, "http", Some(Networks::create(count)));
+        cluster.is_typed = true;
 
-        for at in 0..count {
-            fs::create_dir_all(machines.home(at).join("lib")).expect("a directory");
+        for member in &mut cluster.members {
+            fs::create_dir(member.home.join("lib")).expect("a directory");
+            member.dir = None;
+            member.client_port = 2379;
+            member.peer_port = 2380;
         }
-        Some(machines)
+        Some(cluster)
     }
 
     /// Returns a cluster that was made with `bramble init` and the command that it prints.
-    pub fn secure(count: usize) -> Option<Machines> {
-        Machines::secure_with(tools::bramble(), count)
+    pub fn secure(count: usize) -> Option<Cluster> {
+        Cluster::secure_with(tools::bramble(), count)
     }
 
-    /// Like [`Machines::secure`], with another version of the server.
-    pub fn secure_with(server: PathBuf, count: usize) -> Option<Machines> {
-        let mut machines = Machines::new(count)?;
-        machines.server = server;
+    /// Like [`Cluster::secure`], with another version of the server.
+    pub fn secure_with(server: PathBuf, count: usize) -> Option<Cluster> {
+        let mut machines = Cluster::machines(count)?;
+        machines.set_setup(&Setup::bramble_at(&server));
         machines.found("init");
         until("the token", || machines.log(0).contains("bramble join"));
         let join = machines.printed_join(0);
         for at in 1..count {
-            machines.start(at, &join);
+            machines.start_typed(at, &join);
         }
         machines.serves(&Vec::from_iter(0..count));
         Some(machines)
     }
 
     /// Returns a cluster that has grown by invitation, without `bramble init`. `flags` go to all members.
-    pub fn invited(count: usize, scheme: &str, flags: &str) -> Option<Machines> {
-        let mut machines = Machines::new(count)?;
+    pub fn invited(count: usize, scheme: &str, flags: &str) -> Option<Cluster> {
+        let mut machines = Cluster::machines(count)?;
         machines.found_with_peer_url(scheme, flags);
 
         for at in 1..count {
-            machines.start(at, &format!("{} {flags}", machines.invitation(0)));
+            machines.start_typed(at, &format!("{} {flags}", machines.invitation(0)));
             machines.serves(&[at]);
         }
         Some(machines)
     }
 
-    /// Like [`Machines::found`], with a peer listener at the first machine's address.
+    /// Like [`Cluster::found`], with a peer listener at the first machine's address.
     pub fn found_with_peer_url(&mut self, scheme: &str, flags: &str) {
-        let url = format!("{scheme}://{}:2380", self.networks.host(0));
+        let url = format!("{scheme}://{}:2380", self.networks().host(0));
         self.found(&format!(
             "--name=b0 --listen-peer-urls={url} --initial-advertise-peer-urls={url} {flags}"
         ));
@@ -90,7 +71,7 @@ impl Machines {
 
     /// Starts the first member, and sets `k` to `before`.
     pub fn found(&mut self, line: &str) {
-        self.start(0, line);
+        self.start_typed(0, line);
         until("the first write", || {
             self.log(0).contains("ready to serve") && self.ctl(0, "put k before").is_ok()
         });
@@ -103,7 +84,7 @@ impl Machines {
 
     /// Starts a machine with the command that `member invite` prints on another, and waits until it serves.
     pub fn invite(&mut self, from: usize, at: usize) {
-        self.start(at, &self.invitation(from));
+        self.start_typed(at, &self.invitation(from));
         self.serves(&[at]);
     }
 
@@ -126,13 +107,13 @@ impl Machines {
 
     /// Returns a machine's working directory.
     pub fn home(&self, at: usize) -> PathBuf {
-        self.folder.path().join(at.to_string())
+        self.members[at].home.clone()
     }
 
     /// Returns a command that runs a program on a machine.
     pub fn command(&self, at: usize, program: &Path, words: &str) -> Command {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", self.networks.file(at).display())).current_dir(self.home(at));
+        command.arg(format!("--net={}", self.networks().file(at).display())).current_dir(self.home(at));
         let script = format!(
             r#"[ ! -d etc ] || mount --bind etc /etc
             [ ! -f ../hosts ] || mount --bind ../hosts /etc/hosts
@@ -155,51 +136,14 @@ impl Machines {
         self.run(at, &tools::bramblectl(), words)
     }
 
-    /// Starts `bramble` with these arguments, in place of the one that runs.
-    pub fn start(&mut self, at: usize, line: &str) {
-        self.kill(at);
-
+    /// Starts the server with exactly these arguments, in place of the one that runs.
+    pub fn start_typed(&mut self, at: usize, line: &str) {
         let mut command = self.command(at, Path::new("env"), "");
-        command.args(&self.member_environment[at]).arg(&self.server).args(line.split_whitespace());
-        self.running[at] = Some(Daemon::spawn(&mut command, &self.home(at).join("log")));
-        line.clone_into(&mut self.lines[at]);
-    }
+        let member = &mut self.members[at];
+        command.args(&member.environment).arg(&self.setup.program).args(line.split_whitespace());
 
-    /// Starts `bramble` with its last arguments.
-    pub fn restart(&mut self, at: usize) {
-        self.start(at, &self.lines[at].clone());
-    }
-
-    /// Returns whether no member runs on a machine.
-    pub fn has_ended(&mut self, at: usize) -> bool {
-        self.running[at].as_mut().is_none_or(|member| member.exit_status().is_some())
-    }
-
-    /// Returns the process of a machine's member.
-    pub fn member(&self, at: usize) -> &Daemon {
-        self.running[at].as_ref().expect("it runs")
-    }
-
-    /// Ends a member with SIGKILL.
-    pub fn kill(&mut self, at: usize) {
-        self.running[at] = None;
-    }
-
-    /// Returns the data directory of a machine that has one.
-    pub fn data_dir(&self, at: usize) -> PathBuf {
-        let mut paths = fs::read_dir(self.home(at)).expect("a directory").flatten().map(|entry| entry.path());
-        paths.find(|path| path.extension().is_some_and(|end| end == "bramble")).expect("a data directory")
-    }
-
-    /// Stops a member and removes its data.
-    pub fn wipe(&mut self, at: usize) {
-        self.kill(at);
-        fs::remove_dir_all(self.data_dir(at)).expect("removed");
-    }
-
-    /// Returns the output of a member since its last start.
-    pub fn log(&self, at: usize) -> String {
-        fs::read_to_string(self.home(at).join("log")).unwrap_or_default()
+        member.start_typed(&mut command);
+        line.clone_into(&mut member.line);
     }
 
     /// Waits until these members are ready, have the data and take writes.
