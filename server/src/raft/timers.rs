@@ -55,12 +55,6 @@ pub(super) fn has_quorum(metrics: &RaftMetrics<TypeConfig>, within: Duration) ->
     is_sole_voter(metrics) || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < within)
 }
 
-/// Returns whether all other members have acknowledged a message that this leader sent in the last `within`.
-fn have_all_acknowledged(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
-    let mut others = metrics.membership_config.nodes().filter(|(id, _)| **id != metrics.id);
-    others.all(|(id, _)| has_acknowledged(metrics, *id, within))
-}
-
 fn has_acknowledged(metrics: &RaftMetrics<TypeConfig>, member: u64, within: Duration) -> bool {
     let sent_at = metrics.heartbeat.as_ref().and_then(|members| *members.get(&member)?);
     sent_at.is_some_and(|at| at.elapsed() < within)
@@ -127,13 +121,7 @@ impl Timers {
                 return self.make_way().await;
             }
 
-            // Entries reset the followers' election timers as heartbeats do.
-            let is_redundant =
-                has_committed && self.with_metrics(|now| have_all_acknowledged(now, self.heartbeat / 2));
-            if !is_redundant {
-                let _ = self.raft.trigger().heartbeat().await;
-            }
-
+            let _ = self.raft.trigger().heartbeat().await;
             self.single.until_replicated().await;
             sleep(self.heartbeat - self.slack).await;
         }
