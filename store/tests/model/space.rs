@@ -63,14 +63,13 @@ impl World {
         work.flush_bytes + work.compaction_written_bytes
     }
 
-    /// Waits for RocksDB's background compactions, which lag behind the writes on a busy machine.
-    fn written_once_idle(&self) -> u64 {
-        loop {
-            let written = self.written();
-            std::thread::sleep(std::time::Duration::from_secs(3));
-            if self.written() == written {
-                return written;
-            }
+    /// Moves all data to the last level. RocksDB would do that in the background, at a time that depends on the other
+    /// tests, because all databases of a process share its threads.
+    fn settle(&self) {
+        let flusher = self.writer.flusher();
+        self.flush();
+        for part in flusher.parts().expect("looks") {
+            flusher.defragment(&part).expect("defragments");
         }
     }
 }
@@ -79,8 +78,8 @@ impl World {
 fn a_few_changes_in_a_large_base_do_not_rewrite_it() {
     let mut world = World::new();
     (0..25_000).for_each(|at| world.put(format!("/base/{at}"), 6_000));
-    world.flush();
-    let before = world.written_once_idle();
+    world.settle();
+    let before = world.written();
 
     for _ in 0..20 {
         (0..1_000).for_each(|at| world.put(format!("/busy/{at}"), 500));
@@ -92,6 +91,7 @@ fn a_few_changes_in_a_large_base_do_not_rewrite_it() {
         world.flush();
     }
     let written = world.written() - before;
+    println!("{written} bytes were written");
     assert!(written < 75 * MB, "{written} bytes were written for 11 MB of changes beside 150 MB");
 }
 
