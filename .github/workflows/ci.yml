@@ -69,6 +69,7 @@ jobs:
     steps:
       - *checkout
       - *trust
+      - *go
       - run: .ci/package --output packages
       - uses: actions/upload-artifact@v4
         with:
