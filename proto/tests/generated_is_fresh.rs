@@ -145,7 +145,8 @@ fn generated_code_is_what_the_proto_files_give() {
     let _ = fs::remove_dir_all(&scratch);
     fs::create_dir_all(&scratch).expect("a scratch directory can be made");
     generate_into(&scratch);
-    let (fresh, committed) = (contents(&scratch), contents(&committed));
+    let fresh = contents(&scratch);
+    let committed = contents(&committed);
     assert_eq!(
         fresh.keys().collect::<Vec<_>>(),
         committed.keys().collect::<Vec<_>>(),

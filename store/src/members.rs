@@ -394,10 +394,11 @@ mod tests {
     fn members_know_which_cluster_it_is() {
         let first = Incarnation::new(7, None);
         let mut agreed = sample();
-        agreed
-            .peers
-            .values_mut()
-            .for_each(|peer| (peer.version, peer.incarnation, peer.start) = (3, first, 9));
+        for peer in agreed.peers.values_mut() {
+            peer.version = 3;
+            peer.incarnation = first;
+            peer.start = 9;
+        }
 
         let bytes = encode(&agreed);
         assert_eq!(bytes[..18], [&[4, 3, 0, 0, 0, 0, 0, 0, 0, 7][..], &[0; 8]].concat());

@@ -31,7 +31,10 @@ pub fn words(line: &str) -> Vec<String> {
     let mut any = false;
     for letter in line.chars() {
         match letter {
-            '"' => (quoted, any) = (!quoted, true),
+            '"' => {
+                quoted = !quoted;
+                any = true;
+            }
             ' ' if !quoted => {
                 if any {
                     words.push(String::new());

@@ -6,7 +6,7 @@
 //!
 //! In a cluster with its own CA, every member has the CA's key and signs its own certificate with it.
 use std::fs;
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::SystemTime;

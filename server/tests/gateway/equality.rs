@@ -167,7 +167,10 @@ impl Rng {
         let mut put = pb::PutRequest { key: self.key(), value, prev_kv: self.often(), ..Default::default() };
         match self.below(12) {
             0 => put.lease = self.below(20) as i64,
-            1 => (put.ignore_value, put.value) = (true, bytes::Bytes::new()),
+            1 => {
+                put.ignore_value = true;
+                put.value.clear();
+            }
             2 => put.ignore_lease = true,
             _ => {}
         }

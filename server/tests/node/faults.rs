@@ -100,7 +100,10 @@ impl Run {
 
             let begun = Instant::now();
             match client.put(&anyone(), put("k", &n.to_string())).await {
-                Ok(answer) => (self.acknowledged, self.revision) = (n, answer.header.revision),
+                Ok(answer) => {
+                    self.acknowledged = n;
+                    self.revision = answer.header.revision;
+                }
                 Err(_) => {
                     within("the failure", node.failed()).await;
                     assert!(

@@ -61,7 +61,10 @@ async fn fill(client: &Client) -> u64 {
     let mut refused_since = None;
     loop {
         match fill_one(client, filled).await {
-            Ok(()) => (filled, refused_since) = (filled + 1, None),
+            Ok(()) => {
+                filled += 1;
+                refused_since = None;
+            }
             Err(error) => {
                 assert_eq!(error, no_space());
                 let since: &Instant = refused_since.get_or_insert_with(Instant::now);

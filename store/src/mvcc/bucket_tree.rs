@@ -196,7 +196,10 @@ impl BucketTree {
             match rank.checked_sub(left).map(|rank| rank.checked_sub(node.bucket.live)) {
                 None => at = &node.left,
                 Some(None) => return Some(&node.start),
-                Some(Some(rest)) => (at, rank) = (&node.right, rest),
+                Some(Some(rest)) => {
+                    at = &node.right;
+                    rank = rest;
+                }
             }
         }
         None

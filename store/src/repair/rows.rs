@@ -224,7 +224,10 @@ fn readable_after<R: Read>(rows: &R, after: Revision) -> Option<Revision> {
     while readable - unreadable > 1 {
         let middle = unreadable.midpoint(readable);
         match first_from(rows, middle) {
-            Ok(first) => (readable, found) = (middle, first),
+            Ok(first) => {
+                readable = middle;
+                found = first;
+            }
             Err(_) => unreadable = middle,
         }
     }

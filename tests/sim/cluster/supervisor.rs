@@ -261,7 +261,8 @@ impl Supervisor {
             (Order::Wipe, _) => self.wipe(),
             (Order::On | Order::Off, Some(behind)) => behind.on = matches!(order, Order::On),
             (Order::Return, Some(behind)) if self.rng.chance(60) => {
-                (behind.on, behind.awaited) = (true, true)
+                behind.on = true;
+                behind.awaited = true;
             }
             (Order::Return, _) => self.join_anew(),
             // Faults do not matter to a member that does not run.

@@ -454,7 +454,10 @@ mod tests {
         let own = members(FIRST, &[(7, 0), (8, 0)]);
         let cluster = peer_identity(FIRST, 30, &[(7, 69), (8, 80)]);
         let blank = |machine, theirs: &pb::Identity| {
-            judged_at(machine, &own, theirs, |own| (own.is_blank, own.is_at_first_address) = (true, true))
+            judged_at(machine, &own, theirs, |own| {
+                own.is_blank = true;
+                own.is_at_first_address = true;
+            })
         };
         assert_eq!(blank(7, &cluster), Verdict::Unregistered, "its ids are right");
         assert_eq!(blank(8, &cluster), Verdict::Outdated, "two members have swapped addresses");

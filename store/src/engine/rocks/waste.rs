@@ -150,7 +150,10 @@ impl Rocks {
             };
 
             match (parts.last_mut(), part_bytes.filter(|so_far| so_far + bytes <= PART_BYTES as u64)) {
-                (Some(part), Some(so_far)) => (part.last, part_bytes) = (last.clone(), Some(so_far + bytes)),
+                (Some(part), Some(so_far)) => {
+                    part.last = last.clone();
+                    part_bytes = Some(so_far + bytes);
+                }
                 _ => {
                     parts.push(Part { family: Family::Rev, first: first.clone(), last: last.clone() });
                     part_bytes = Some(bytes);
