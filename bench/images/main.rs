@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bramble_bench::BenchError;
 use bramble_bench::disk::Disk;
 use bramble_bench::load::{self, Data, Plan, Work};
+use bramble_bench::versus::programs::default_etcd_program;
 use bramble_bench::versus::{self, Figures, Programs, Report, Rival, Running, data};
 use bramble_proto::etcdserverpb::DeleteRangeRequest;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
@@ -40,13 +41,13 @@ struct CommandLine {
     #[arg(long)]
     bramble: Option<PathBuf>,
     /// Path of `etcd`
-    #[arg(long, default_value = "/usr/bin/etcd")]
+    #[arg(long, default_value_os_t = default_etcd_program("etcd"))]
     etcd: PathBuf,
     /// Path of `etcdctl`
-    #[arg(long, default_value = "/usr/bin/etcdctl")]
+    #[arg(long, default_value_os_t = default_etcd_program("etcdctl"))]
     etcdctl: PathBuf,
     /// Path of `etcdutl`
-    #[arg(long, default_value = "/usr/bin/etcdutl")]
+    #[arg(long, default_value_os_t = default_etcd_program("etcdutl"))]
     etcdutl: PathBuf,
     /// Number of keys; values have 256 B and compress to about half
     #[arg(long, default_value_t = 1_000_000)]

@@ -125,10 +125,15 @@ fn home() -> PathBuf {
     of_sudo_user().or_else(std::env::home_dir).unwrap_or_default()
 }
 
-/// Returns the first that exists of: `etcd` next to this program, the one from `bench/rivals`, and the system's.
+/// Returns the default path of `etcd`.
 pub fn default_etcd() -> PathBuf {
-    let built = cached(&format!("etcd-{}-optimized", pinned(ETCD_MODULE, "go.etcd.io/etcd/server/v3")));
-    [beside("etcd"), built.clone(), "/usr/bin/etcd".into()]
+    default_etcd_program("etcd")
+}
+
+/// Finds `etcd`, `etcdctl` or `etcdutl`: next to this program, else from `bench/rivals`, else the system's.
+pub fn default_etcd_program(name: &str) -> PathBuf {
+    let built = cached(&format!("{name}-{}-optimized", pinned(ETCD_MODULE, "go.etcd.io/etcd/server/v3")));
+    [beside(name), built.clone(), Path::new("/usr/bin").join(name)]
         .into_iter()
         .find(|path| path.exists())
         .unwrap_or(built)
