@@ -1,5 +1,6 @@
 //! The gateway is available wherever the member serves HTTP, and nowhere when it is turned off.
 use std::sync::Arc;
+use std::time::Duration;
 
 use bramble_server::config::{ClientTls, Config};
 use rustls::crypto::ring;
@@ -92,6 +93,22 @@ async fn tls_and_the_hosts_it_may_be_asked_for() {
         assert_eq!(answer.status, 421, "{path}");
         assert!(answer.body.contains("--host-whitelist \"evil.example\""), "{}", answer.body);
     }
+    member.node.shutdown().await;
+}
+
+/// curl reports only the reset if a stream is reset while it is still sending.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_waits_for_the_body_of_the_request() {
+    let member = Member::start(Config { host_whitelist: vec!["db.example".to_owned()], ..loopback() }).await;
+    let (mut requests, connection) = h2::client::handshake(member.connect().await).await.expect("HTTP/2");
+    tokio::spawn(connection);
+
+    let request = http::Request::post("http://other.example/v3/kv/range").body(()).expect("a request");
+    let (response, mut body) = requests.send_request(request, false).expect("sent");
+    tokio::time::sleep(Duration::from_millis(100)).await;
+
+    body.send_data(GET.into(), true).expect("the stream is still open");
+    assert_eq!(response.await.expect("a response").status(), 421);
     member.node.shutdown().await;
 }
 
