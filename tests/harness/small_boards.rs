@@ -35,9 +35,7 @@ impl SmallBoards {
 
     /// Kills a member if it runs, and starts it in its cgroup.
     pub fn restart(&mut self, at: usize) {
-        if self.cluster.up().contains(&at) {
-            self.cluster.kill(at);
-        }
+        self.cluster.kill(at);
         if let Some(cgroup) = self.cgroups.get(at) {
             self.cluster.set_setup(&self.setup.clone().in_cgroup(cgroup.folder()));
         }

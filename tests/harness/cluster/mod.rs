@@ -162,7 +162,7 @@ impl Cluster {
         self.spawn(at, &["--force-new-cluster".into()]);
     }
 
-    /// Ends a member with SIGKILL.
+    /// Ends a member with SIGKILL, if it runs.
     pub fn kill(&mut self, at: usize) {
         self.members[at].stop(Signal::KILL);
     }
