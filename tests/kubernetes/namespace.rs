@@ -103,6 +103,8 @@ fn fill(plane: &mut ControlPlane) {
     create(plane, NAMESPACE, "v1", "Namespace", json!({}));
     deploy(plane, 2);
     create(plane, SECRET, "v1", "Secret", json!({ "data": { "password": "c2VzYW1l" } }));
+    // This one survives, and shows that the API server still has the encryption key.
+    create(plane, "/api/v1/namespaces/default/secrets/other", "v1", "Secret", json!({}));
     service(plane, SERVICE, "10.96.0.10", 30010);
     service(plane, "/api/v1/namespaces/app/services/ip", "10.96.0.11", 30011);
     service(plane, "/api/v1/namespaces/app/services/port", "10.96.0.12", 30012);
