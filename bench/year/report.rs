@@ -56,7 +56,8 @@ pub fn tables(years: &[(Rival, Vec<Month>)]) -> String {
             let name = rival.name();
             let growth = last / first;
             text += &format!(
-                "| {label} | {name} | {first:.1} | {last:.1} | {growth:.2} | {median:.1} ({least:.1} to {most:.1}) |\n"
+                "| {label} | {name} | {first:.1} | {last:.1} | {growth:.2} | {median:.1} ({least:.1} to \
+                 {most:.1}) |\n"
             );
         }
     }
@@ -68,7 +69,8 @@ pub fn tables(years: &[(Rival, Vec<Month>)]) -> String {
         let payload = sum(|month| month.payload_bytes) / writes;
         let written = sum(|month| month.written_bytes) / writes;
         text += &format!(
-            "\n{}: {requests} requests, {writes} writes; per write {payload} B of keys and values, {written} B to the device.\n",
+            "\n{}: {requests} requests, {writes} writes; per write {payload} B of keys and values, \
+             {written} B to the device.\n",
             rival.name()
         );
     }

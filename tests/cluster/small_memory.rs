@@ -244,7 +244,8 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     let anonymous = status(&server, "RssAnon:");
     let taken = cgroup.as_ref().map(Cgroup::peak_bytes);
     println!(
-        "{flushes} flushes of the engine, peak {} MiB resident, {} MiB of it anonymous at the end, {} MiB with the kernel's; {compactions} compactions, p99 {p99:?}",
+        "{flushes} flushes of the engine, peak {} MiB resident, {} MiB of it anonymous at the end, {} MiB \
+         with the kernel's; {compactions} compactions, p99 {p99:?}",
         peak / MIB,
         anonymous / MIB,
         taken.unwrap_or(0) / MIB

@@ -116,7 +116,8 @@ impl StressTest {
             let of_twin = quiet_p99.map(|p99| format!(", quiet {p99:.1?} of {}", quiet.count()));
 
             println!(
-                "{name}: p99 {p99:.1?} of {}{}; {} MiB and {} more at the peak, {own} % of the processors, {elsewhere} % busy with something else",
+                "{name}: p99 {p99:.1?} of {}{}; {} MiB and {} more at the peak, {own} % of the processors, \
+                 {elsewhere} % busy with something else",
                 times.count(),
                 of_twin.unwrap_or_default(),
                 before / MIB,

@@ -432,7 +432,11 @@ fn a_repair_names_the_few_lost_keys_and_their_backup_stays() {
     let seed = site.member("seed").start();
     let ctl = format!("bramblectl --endpoints={}", seed.url);
     let puts = "for n in $(seq 100); do echo put k$n $(head -c 3000 /dev/urandom | base64 -w0); done";
-    site.run(&format!("(echo; {puts}; echo; echo) | {ctl} txn && {ctl} snapshot save image && {ctl} snapshot restore image --data-dir a")).expect("in table files");
+    site.run(&format!(
+        "(echo; {puts}; echo; echo) | {ctl} txn && {ctl} snapshot save image && {ctl} snapshot restore \
+         image --data-dir a"
+    ))
+    .expect("in table files");
     let server = site.member("a").start();
     site.save(&server, "before", "");
     drop(server);

@@ -94,13 +94,15 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     let since_s = failures.iter().map(|(_, failure)| failure.for_s as u64).max();
     let reason =
         failures.first().map_or_else(|| "no answer".to_owned(), |(_, it)| without_urls(&it.reason, member));
-    let mut advice = if cause(network, member) == LinkCause::MissedRotation { "If this member was removed on purpose, stop it." } else if cause(network, member) != LinkCause::Other {
-        "The process at that address has no valid certificate for this cluster. If the member has lost its data or \
-         missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and start it with the \
-         printed command. Otherwise check its peer certificate and both clocks."
+    let mut advice = if cause(network, member) == LinkCause::MissedRotation {
+        "If this member was removed on purpose, stop it."
+    } else if cause(network, member) != LinkCause::Other {
+        "The process at that address has no valid certificate for this cluster. If the member has lost its \
+         data or missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and \
+         start it with the printed command. Otherwise check its peer certificate and both clocks."
     } else {
-        "Check that its machine is on and Bramble is running, then check the network and the firewalls. If it has \
-         moved to another address, start it with the new --initial-advertise-peer-urls."
+        "Check that its machine is on and Bramble is running, then check the network and the firewalls. If \
+         it has moved to another address, start it with the new --initial-advertise-peer-urls."
     }
     .to_owned();
 
@@ -112,7 +114,8 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     // A member that has lost its data presents a certificate from a newly generated CA.
     let text = if cause(network, member) == LinkCause::UnknownAuthority {
         format!(
-            "{name} ({urls}) may be waiting for an invitation: its certificate is not signed by this cluster's CA"
+            "{name} ({urls}) may be waiting for an invitation: its certificate is not signed by this \
+             cluster's CA"
         )
     } else {
         format!("{name} ({urls}) is unreachable: {reason}")

@@ -195,8 +195,8 @@ pub(crate) fn obstacle(member: &MemberFacts) -> Option<String> {
     let view = view(member).filter(|view| view.is_voter)?;
     let why = match &view.failure {
         _ if view.is_refused => {
-            "this member must wait for the other one, which has written alone and may still be serving; `bramblectl recover` would lose \
-             those writes"
+            "this member must wait for the other one, which has written alone and may still be serving; \
+             `bramblectl recover` would lose those writes"
         }
         Some(failure) => &failure.reason,
         None => return None,

@@ -85,7 +85,8 @@ impl Exceeded {
                 "refused a response that is too large; request fewer keys, or raise --memory-max"
             }
             Exceeded::WatchStreams => {
-                "refused a watch stream, lock or election because too many are open; raise --memory-max or remove --profile=pi"
+                "refused a watch stream, lock or election because too many are open; raise --memory-max or \
+                 remove --profile=pi"
             }
             Exceeded::Watches => {
                 "refused a watcher because there are too many; raise --memory-max or remove --profile=pi"

@@ -62,9 +62,12 @@ impl DeviceSettings {
         scrape.family(
             Kind::Gauge,
             "bramble_device_problem",
-            "1 if flushes do not reach the device (barriers), the journal writes all data again (journal), or the partition is not aligned (alignment); otherwise 0.",
+            "1 if flushes do not reach the device (barriers), the journal writes all data again (journal), \
+             or the partition is not aligned (alignment); otherwise 0.",
             &["problem"],
-            self.checks().iter().map(|(check, problem)| ([check.word()], f64::from(u8::from(problem.is_some())))),
+            self.checks()
+                .iter()
+                .map(|(check, problem)| ([check.word()], f64::from(u8::from(problem.is_some())))),
         );
     }
 }

@@ -144,7 +144,8 @@ impl Report {
         scrape.family(
             Kind::Counter,
             "bramble_wear_written_bytes_total",
-            "Bytes written to files since the data directory was created, by cause. Persists across restarts.",
+            "Bytes written to files since the data directory was created, by cause. Persists across \
+             restarts.",
             &["cause"],
             causes,
         );
@@ -153,7 +154,8 @@ impl Report {
         scrape.family(
             Kind::Gauge,
             "bramble_wear_prefix_bytes",
-            "Bytes of keys and values that clients have written under the ten most-written prefixes (up to the third slash). Never underestimated; overestimated by at most 1/64 of the total.",
+            "Bytes of keys and values that clients have written under the ten most-written prefixes (up to \
+             the third slash). Never underestimated; overestimated by at most 1/64 of the total.",
             &["prefix"],
             self.prefixes.iter().map(|(prefix, bytes)| ([prefix.clone()], *bytes as f64)),
         );
@@ -208,7 +210,8 @@ impl Report {
         let device = |counts: &DayCounts| self.device.is_some().then_some(counts.get(Count::Device) as f64);
         row(
             "bramble_wear_device_bytes",
-            "Bytes written to the whole block device by all programs in the window given by the days label, while the member ran.",
+            "Bytes written to the whole block device by all programs in the window given by the days label, \
+             while the member ran.",
             &device,
         );
 
@@ -222,7 +225,8 @@ impl Report {
         scrape.family(
             Kind::Gauge,
             "bramble_wear_write_amplification",
-            "Write amplification in the window given by the days label: bytes written per client byte, to files (of=\"own\"), or to the whole device by all programs (of=\"device\").",
+            "Write amplification in the window given by the days label: bytes written per client byte, to \
+             files (of=\"own\"), or to the whole device by all programs (of=\"device\").",
             &["days", "of"],
             amplification,
         );
@@ -236,13 +240,15 @@ impl Report {
             };
             row(
                 "bramble_wear_endurance_bytes",
-                "Bytes that can be written to the device in its life: from --card-endurance, or estimated from its kind and size (source=\"estimate\").",
+                "Bytes that can be written to the device in its life: from --card-endurance, or estimated \
+                 from its kind and size (source=\"estimate\").",
                 endurance.bytes as f64,
             );
 
             row(
                 "bramble_wear_endurance_used_ratio",
-                "Fraction of the write endurance of the device consumed since the data directory was created, counted only while the member was running.",
+                "Fraction of the write endurance of the device consumed since the data directory was \
+                 created, counted only while the member was running.",
                 self.used_ratio(endurance),
             );
 

@@ -123,7 +123,8 @@ client-transport-security:\r
 fn other_names_of_keys_are_honoured() {
     let read = |rest: &str| {
         let (_dir, path) = file(&format!(
-            "listen-peer-urls: https://127.0.0.1:2380\npeer-transport-security:\n  cert-file: /c\n  peer-key-file: /k\n{rest}"
+            "listen-peer-urls: https://127.0.0.1:2380\npeer-transport-security:\n  cert-file: /c\n  \
+             peer-key-file: /k\n{rest}"
         ));
         invoke(&["bramble", "--config-file", &path], &[]).map(|read| match read {
             Invocation::Run(config, _) => config,

@@ -43,8 +43,9 @@ const UNSAFE_SIGNATURES: &[(&str, &str)] = &[
     ("1.2.840.10040.4.3", "SHA-1"),
 ];
 
-const SUPPORTED: &str = "supported key types are RSA (2048 to 4096 bits), ECDSA (P-256, P-384, P-521) and Ed25519. Generate a new key \
-     with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out KEY`, and issue a certificate for it";
+const SUPPORTED: &str = "supported key types are RSA (2048 to 4096 bits), ECDSA (P-256, P-384, P-521) and \
+                         Ed25519. Generate a new key with `openssl genpkey -algorithm EC -pkeyopt \
+                         ec_paramgen_curve:P-256 -out KEY`, and issue a certificate for it";
 
 /// Explains why a private key cannot be used.
 pub(crate) fn explain_private_key(key: &PrivateKeyDer<'_>) -> String {

@@ -202,7 +202,8 @@ impl Site {
 
         let url = self.peer_url(board);
         let restore = format!(
-            "snapshot restore ../backup --data-dir restored --name b --initial-cluster b={url} --initial-advertise-peer-urls {url}"
+            "snapshot restore ../backup --data-dir restored --name b --initial-cluster b={url} \
+             --initial-advertise-peer-urls {url}"
         );
         self.machines.run(board, &etcdutl, &restore).expect("restored");
 

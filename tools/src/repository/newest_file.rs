@@ -59,7 +59,8 @@ pub(super) fn newest_in(folder: &Path, choice: Choice) -> Result<PathBuf, Failur
     } else {
         last_modified(&paths, choice.at)
     };
-    let none = "there is no scheduled backup, image or snapshot that matches; a data directory is read by `bramblectl import`";
+    let none = "there is no scheduled backup, image or snapshot that matches; a data directory is read by \
+                `bramblectl import`";
     newest.map(Path::to_owned).ok_or_else(|| failed(&none))
 }
 

@@ -89,16 +89,21 @@ fn journaled_data(mount: &Mount) -> Option<String> {
     let Mount { point, file_system, .. } = mount;
     mount.journals_data().map(|option| {
         format!(
-            "{point} ({file_system}) is mounted with {option}: every byte is written twice, and direct I/O is \
-             disabled; remove {option} from /etc/fstab (or run `tune2fs -o ^journal_data DEVICE`) and reboot"
+            "{point} ({file_system}) is mounted with {option}: every byte is written twice, and direct I/O \
+             is disabled; remove {option} from /etc/fstab (or run `tune2fs -o ^journal_data DEVICE`) and \
+             reboot"
         )
     })
 }
 
 fn copy_on_write(mount: &Mount) -> Option<String> {
     let Mount { point, file_system, .. } = mount;
-    matches!(file_system.as_str(), "btrfs" | "zfs" | "bcachefs").then(|| format!("{point} ({file_system}) is a copy-on-write file system: each flush also writes its metadata, which \
-             multiplies the wear; move the data directory to ext4, or the log to a --log-partition"))
+    matches!(file_system.as_str(), "btrfs" | "zfs" | "bcachefs").then(|| {
+        format!(
+            "{point} ({file_system}) is a copy-on-write file system: each flush also writes its metadata, \
+             which multiplies the wear; move the data directory to ext4, or the log to a --log-partition"
+        )
+    })
 }
 
 fn misaligned(media: Media, device: &BlockDevice) -> Option<String> {

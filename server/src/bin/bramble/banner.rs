@@ -53,7 +53,8 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
     let invitation = (setup.is_init && !is_service).then(|| node.invite_first(FIRST_MACHINES, FIRST_TTL));
     let join = match invitation {
         Some(Ok(Some(invitation))) => format!(
-            "On each additional board (up to {FIRST_MACHINES}, within {} minutes, while this member runs):\n    {sudo}bramble join {invitation}",
+            "On each additional board (up to {FIRST_MACHINES}, within {} minutes, while this member \
+             runs):\n    {sudo}bramble join {invitation}",
             FIRST_TTL.as_secs() / 60
         ),
         _ => format!("To add a board:\n    {ctl} member invite"),

@@ -36,7 +36,12 @@ impl TriedUrl {
         } else if self.lacks_credentials {
             facts.unknown(CHECK, value, "try it with --cacert, --cert and --key");
         } else {
-            facts.look(CHECK, value, "Clients on this machine cannot use it. Check that member's --advertise-client-urls and certificate.");
+            facts.look(
+                CHECK,
+                value,
+                "Clients on this machine cannot use it. Check that member's --advertise-client-urls and \
+                 certificate.",
+            );
         }
     }
 }

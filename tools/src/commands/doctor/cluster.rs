@@ -16,14 +16,14 @@ pub(super) async fn check(survey: &Survey, connection: &Connection) -> Vec<Fact>
     let mut all = Vec::new();
     let mut cluster = Facts::new("the cluster", &mut all);
     for why in &survey.failures {
-        let advice = "Fix the connection, or query another member with --endpoints. `bramblectl doctor --data-dir DIR` \
-             checks a machine without a running member.";
+        let advice = "Fix the connection, or query another member with --endpoints. `bramblectl doctor \
+                      --data-dir DIR` checks a machine without a running member.";
         cluster.bad("endpoint", why, advice);
     }
 
     for (endpoint, id) in &survey.foreign {
-        let advice = "Check --endpoints. If that member should belong to this cluster, save a snapshot of it, stop it, and \
-             add it with an empty data directory.";
+        let advice = "Check --endpoints. If that member should belong to this cluster, save a snapshot of \
+                      it, stop it, and add it with an empty data directory.";
         cluster.bad("data", format!("{endpoint} belongs to another cluster, {id:x}"), advice);
     }
 
@@ -32,8 +32,11 @@ pub(super) async fn check(survey: &Survey, connection: &Connection) -> Vec<Fact>
     let (local, shared): (Vec<_>, Vec<_>) =
         facts.assess().findings.into_iter().partition(|found| found.is_local);
     if facts.observer.is_none() {
-        cluster.unknown("scope",
-            "only basic member status is available: etcd and earlier versions of Bramble report no diagnostics", "run `bramblectl doctor` on each machine"
+        cluster.unknown(
+            "scope",
+            "only basic member status is available: etcd and earlier versions of Bramble report no \
+             diagnostics",
+            "run `bramblectl doctor` on each machine",
         );
     }
     shared.into_iter().for_each(|found| cluster.finding(found));

@@ -49,8 +49,9 @@ impl RestoredTrust {
                 return "The backup holds no CA, so `bramble init` would create new ones.\n".to_owned();
             }
             RestoredTrust::New => {
-                return "The cluster gets new CAs. Run `bramblectl cert renew` for each client, and `bramblectl member invite` \
-                        for each other board.\n".to_owned();
+                return "The cluster gets new CAs. Run `bramblectl cert renew` for each client, and \
+                        `bramblectl member invite` for each other board.\n"
+                    .to_owned();
             }
             RestoredTrust::FromBackup => "The CAs and revocations are restored from the backup",
             RestoredTrust::Kept => "The directory keeps its CAs",
@@ -60,8 +61,8 @@ impl RestoredTrust {
         };
 
         format!(
-            "{source}: their certificates still work, and so do the credentials on old cards.\n\
-             If a card is lost, restore with --new-ca, or run `bramblectl cert rotate-ca` after the start.\n"
+            "{source}: their certificates still work, and so do the credentials on old cards.\nIf a card is \
+             lost, restore with --new-ca, or run `bramblectl cert rotate-ca` after the start.\n"
         )
     }
 }

@@ -197,12 +197,14 @@ impl Report for Saved {
         let bytes = human(self.download.bytes);
         match &self.image {
             Some((revision, totals)) => format!(
-                "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: bramblectl snapshot restore {path} --data-dir DIR\n",
+                "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: \
+                 bramblectl snapshot restore {path} --data-dir DIR\n",
                 self.endpoint,
                 format_totals(totals),
             ),
             None => format!(
-                "{path}: saved from {} in etcd's format, and verified\n  {bytes}\nRestore it: bramblectl import {path} --data-dir DIR\n",
+                "{path}: saved from {} in etcd's format, and verified\n  {bytes}\nRestore it: bramblectl \
+                 import {path} --data-dir DIR\n",
                 self.endpoint
             ),
         }

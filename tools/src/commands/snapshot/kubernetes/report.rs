@@ -74,12 +74,18 @@ fn describe_skip(reason: &SkipReason) -> (&'static str, String) {
             "address_taken",
             format!("{address} now belongs to Service {service}; create the Service with a new address"),
         ),
-        SkipReason::KeyUnused(key) => ("encryption_key_unused", format!("no value in the cluster is encrypted with {key}, and without that key the API server could not list the \
-                 resource any more; add it to the EncryptionConfiguration, then run again with --only-missing --force")),
-SkipReason::InUse => (
+        SkipReason::KeyUnused(key) => (
+            "encryption_key_unused",
+            format!(
+                "no value in the cluster is encrypted with {key}, and without that key the API server could \
+                 not list the resource any more; add it to the EncryptionConfiguration, then run again with \
+                 --only-missing --force"
+            ),
+        ),
+        SkipReason::InUse => (
             "in_use",
-            "recreated, and has a volume or dependents; to replace such an object, delete it with kubectl and run \
-             again"
+            "recreated, and has a volume or dependents; to replace such an object, delete it with kubectl \
+             and run again"
                 .into(),
         ),
     }
