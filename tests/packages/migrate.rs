@@ -171,7 +171,7 @@ fn a_kill_at_each_step_loses_nothing_there_and_back() {
 fn k3s_moves_from_embedded_etcd_and_back() {
     let Some(mut node) = Node::boot("k3s-etcd", "") else { return };
     // The newest write is then only in etcd's log.
-    let (code, output) = node.migrate_with("", 3, "/usr/bin/systemctl kill --signal=KILL k3s");
+    let (code, output) = node.migrate_with("", 3, "/bin/systemctl kill --signal=KILL k3s");
     assert!(code == Some(0) && output.contains("from embedded etcd") && output.contains("token"), "{output}");
     node.check_and_write();
     assert!(node.is_on_bramble());
