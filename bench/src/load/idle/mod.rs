@@ -29,7 +29,7 @@ use schedule::{
     WRITERS,
 };
 
-/// The time for the watches to be established before the first request.
+/// The time for the events of the last writes to arrive.
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// Which requests the endpoint supports.
@@ -82,12 +82,24 @@ pub async fn fill(channels: &[Channel], plan: &Plan) -> Result<(), Status> {
 /// # Errors
 /// A watch was refused, so the run cannot begin.
 pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Status> {
-    let begin = Instant::now() + SETTLE;
-    let times = Course { begin, end: begin + plan.measured, speed: plan.speed };
     let (stop, stopped) = tokio::sync::watch::channel(());
+    let watched = if plan.asks == RequestSet::All { &RESOURCES[..] } else { &[] };
+    let watched = watched.iter().zip(channels.iter().cycle());
+    let mut watchers = JoinSet::new();
+    let mut watch_requests = Vec::new();
+
+    // A watch would miss the writes before its creation.
+    for (resource, channel) in watched.clone() {
+        let (ask, asked) = mpsc::channel(1);
+        watchers
+            .spawn(watches::follow(channel.clone(), resource, ask.clone(), asked, stopped.clone()).await?);
+        watch_requests.push(ask);
+    }
+
+    let begin = Instant::now();
+    let times = Course { begin, end: begin + plan.measured, speed: plan.speed };
     let mut writers = JoinSet::new();
     let mut readers = JoinSet::new();
-    let mut watchers = JoinSet::new();
     let mut rng = Rng::new(plan.seed);
     let mut begin_one = |to: &mut JoinSet<Tally>, channel: &Channel, every_s, task| {
         let client = Client::new(channel.clone(), plan, rng.number());
@@ -109,12 +121,7 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
         );
         begin_one(&mut readers, &channels[0], STATUS_EVERY_S, Task::Status);
 
-        for (nth, resource) in RESOURCES.iter().enumerate() {
-            let channel = &channels[nth % channels.len()];
-            let (ask, asked) = mpsc::channel(1);
-            let watch =
-                watches::follow(channel.clone(), resource, ask.clone(), asked, stopped.clone()).await?;
-            watchers.spawn(watch);
+        for ((resource, channel), ask) in watched.zip(watch_requests) {
             begin_one(&mut readers, channel, LOOK_EVERY_S, Task::Look { resource, ask });
             begin_one(&mut readers, channel, CHECK_EVERY_S, Task::Check { resource });
         }
@@ -122,7 +129,6 @@ pub async fn play(channels: &[Channel], plan: &Plan) -> Result<IdleSummary, Stat
 
     let wrote = gather(writers).await?;
     let read = gather(readers).await?;
-    // Waits for the events of the last writes.
     tokio::time::sleep(SETTLE).await;
     drop(stop);
 
