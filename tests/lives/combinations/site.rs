@@ -148,11 +148,7 @@ impl Site {
             if serving == self.boards && self.is_protected() {
                 return;
             }
-            assert!(
-                begun.elapsed() < PATIENCE,
-                "only boards {serving:?} serve: {:?}",
-                self.machines.ctl(0, "status")
-            );
+            assert!(begun.elapsed() < PATIENCE, "only boards {serving:?} serve: {}", self.diagnostics());
 
             if looked_at.elapsed() > REACTION {
                 for board in self.boards.clone().into_iter().filter(|board| !serving.contains(board)) {
@@ -163,6 +159,14 @@ impl Site {
             }
             std::thread::sleep(Duration::from_millis(700));
         }
+    }
+
+    fn diagnostics(&self) -> String {
+        let mut text = self.machines.ctl(0, "status").unwrap_or_else(|text| text);
+        for board in &self.boards {
+            text += &format!("\n-- board {board}\n{}", self.machines.log(*board));
+        }
+        text
     }
 
     fn is_protected(&self) -> bool {
