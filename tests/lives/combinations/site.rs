@@ -180,8 +180,9 @@ impl Site {
 
     pub fn follow_advice(&mut self, board: usize, serving: Option<usize>) {
         let log = self.machines.log(board);
-        // Advice counts only until the member has moved on.
+        // Advice counts only until the member has moved on, or waits for another reason.
         let log = log.rsplit("joining the cluster").next().unwrap_or_default();
+        let log = log.rsplit("waiting: ").next().unwrap_or_default();
         let printed = log.lines().rev().find_map(|line| {
             line.split_once("`bramblectl ")?.1.split('`').next().filter(|words| !words.starts_with("recover"))
         });
@@ -192,7 +193,7 @@ impl Site {
             (Some(words), Some(serving)) if words.starts_with("member add") => {
                 drop(self.machines.ctl(serving, words))
             }
-            _ if log.lines().last().is_some_and(|line| line.contains("Restart that member")) => {
+            _ if log.contains("Restart that member") => {
                 for other in self.others(board) {
                     if !self.machines.log(other).lines().last().is_some_and(|line| line.contains("set-aside"))
                     {
