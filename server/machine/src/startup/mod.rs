@@ -79,18 +79,22 @@ fn decide_blank(situation: &Situation) -> StartVerdict {
         return decide_by_backups(situation);
     }
 
+    let has_restored_founder = situation
+        .peers
+        .iter()
+        .any(|peer| peer.is_cofounder && peer.backup.is_some() && peer.phase < PeerPhase::Serving);
+    // A founder joins any cluster that runs, so this member would return to the one that it has left.
+    let is_former_running = situation.incarnation.agreed().is_some()
+        && situation
+            .peers
+            .iter()
+            .any(|peer| peer.incarnation == situation.incarnation && peer.phase == PeerPhase::Running);
+
     // The data was set aside in favour of another cluster, if there is one.
     let serving = situation.peers.iter().enumerate().filter(|(_, peer)| peer.phase == PeerPhase::Serving);
     match serving.min_by_key(|(_, peer)| peer.incarnation == situation.incarnation) {
         Some((index, _)) => StartVerdict::Join(index),
-        // Founders with restored data wait for this one.
-        None if situation
-            .peers
-            .iter()
-            .any(|peer| peer.is_cofounder && peer.backup.is_some() && peer.phase < PeerPhase::Serving) =>
-        {
-            StartVerdict::Serve
-        }
+        None if has_restored_founder && !is_former_running => StartVerdict::Serve,
         None => StartVerdict::Wait(format!(
             "the data in {} was set aside, and none of this member's former peers serves a cluster that it could \
              join. Start them; or start this member once with --force-new-cluster, to create an empty cluster",
@@ -238,16 +242,22 @@ pub fn replaces(later: Incarnation, earlier: Incarnation) -> bool {
 
 /// Returns whether a peer's cluster serves, or has enough active voters to elect a leader.
 fn can_serve(peer: &PeerAnswer, all: &[PeerAnswer]) -> bool {
+    has_quorum(peer, all, PeerPhase::Starting)
+}
+
+/// Returns whether a quorum of a peer's cluster has reached this phase.
+fn has_quorum(peer: &PeerAnswer, all: &[PeerAnswer], phase: PeerPhase) -> bool {
     let is_active = |other: &PeerAnswer| {
-        other.incarnation == peer.incarnation && other.voters > 0 && other.phase >= PeerPhase::Starting
+        other.incarnation == peer.incarnation && other.voters > 0 && other.phase >= phase
     };
     peer.phase == PeerPhase::Serving
         || is_active(peer) && 2 * all.iter().filter(|other| is_active(other)).count() > peer.voters
 }
 
 fn wait_for(rival: &PeerAnswer, situation: &Situation) -> StartVerdict {
-    if rival.phase == PeerPhase::Starting && rival.incarnation.agreed().is_none() {
-        return StartVerdict::Wait(format!("{} is starting on restored data", rival.urls));
+    // A starting peer may still yield to this member. If both advised `set-aside`, neither cluster would remain.
+    if can_serve(rival, &situation.peers) && !has_quorum(rival, &situation.peers, PeerPhase::Running) {
+        return StartVerdict::Wait(format!("the cluster of {} is starting on other data", rival.urls));
     }
 
     let which = if replaces(situation.incarnation, rival.incarnation) {

@@ -70,6 +70,34 @@ fn one_of_two_related_clusters_serves() {
 }
 
 #[test]
+fn data_is_not_given_up_for_a_cluster_that_may_still_yield() {
+    for (own, peers, is_advised) in [
+        (UNSTARTED, vec![peer(OLD, Running), peer(OLD, Starting)], false),
+        (UNSTARTED, vec![peer(OLD, Running), peer(OLD, Running)], true),
+        (UNSTARTED, vec![peer(UNSTARTED, Starting)], false),
+        (OLD, vec![peer(UNSTARTED, Waiting)], true),
+        (RECOVERED, vec![peer(RECOVERED_TOO, Starting)], false),
+        (RECOVERED, vec![peer(RECOVERED_TOO, Serving)], true),
+    ] {
+        let situation = Situation { peers, ..with_store(own) };
+        assert_verdict(&situation, "Wait");
+        assert_eq!(decide(&situation).to_string().contains("set-aside"), is_advised, "{situation:#?}");
+    }
+}
+
+#[test]
+fn a_member_does_not_return_to_the_leaderless_cluster_that_it_left() {
+    let founder = PeerAnswer { is_cofounder: true, backup: Some(7), ..peer(UNSTARTED, Waiting) };
+
+    for (phase, expected) in [(Running, "Wait"), (Waiting, "Serve")] {
+        let peers = vec![founder.clone(), peer(OLD, phase)];
+        let situation =
+            Situation { state: DirectoryState::Blank, is_set_aside: true, peers, ..with_store(OLD) };
+        assert_verdict(&situation, expected);
+    }
+}
+
+#[test]
 fn a_valid_token_is_never_ignored() {
     for (token, expected) in [
         (TokenState::Spent, "Serve"),
