@@ -44,6 +44,14 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
+/// Checks that a `bramblectl` command failed for lack of a quorum. The exact error depends on timing.
+#[track_caller]
+fn assert_lacks_quorum(result: Result<String, String>) {
+    let causes = ["deadline exceeded", "request timed out", "no leader", "leader changed"];
+    let failure = result.expect_err("there is no quorum");
+    assert!(causes.iter().any(|cause| failure.contains(cause)), "{failure}");
+}
+
 /// Returns the value that this member itself has for a key.
 async fn here(url: &str, key: &str) -> Option<Vec<u8>> {
     let range = pb::RangeRequest { key: key.to_owned().into(), serializable: true, ..Default::default() };

@@ -2,6 +2,8 @@
 use bramble_tests::cluster::{Cluster, join_line};
 use bramble_tests::wait::until;
 
+use super::assert_lacks_quorum;
+
 fn status(machines: &Cluster, at: usize) -> String {
     machines.ctl(at, "status").unwrap_or_else(|text| text)
 }
@@ -12,7 +14,7 @@ fn a_leader_whose_large_packets_are_lost_makes_way() {
     machines.networks().drop_large_packets(0);
 
     let put = format!("put large {} --command-timeout=3s", "x".repeat(6000));
-    assert!(machines.ctl(0, &put).is_err());
+    assert_lacks_quorum(machines.ctl(0, &put));
     until("the others write", || machines.ctl(1, &put).is_ok());
     until("the others report it", || status(&machines, 1).contains("tolerates no failure"));
 }

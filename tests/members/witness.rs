@@ -21,7 +21,7 @@ use bramble_tests::wire::Wire;
 use bramble_tests::witness::{Witness, bramblectl, until_protected, until_status_says};
 
 use super::failover::{has_all, write};
-use super::{agree, eventually, put};
+use super::{agree, assert_lacks_quorum, eventually, put};
 
 fn pair() -> (Cluster, Vec<String>, Witness) {
     let cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
@@ -110,7 +110,7 @@ async fn a_member_waits_for_the_one_that_wrote_alone_until_it_is_recovered() {
                 .contains("loses the writes that n1 acknowledged")
         );
 
-        assert!(bramblectl(&urls[1], "put k v --command-timeout=2s").is_err());
+        assert_lacks_quorum(bramblectl(&urls[1], "put k v --command-timeout=2s"));
         if is_lost {
             cluster.kill(1);
             let told = bramblectl(&urls[1], &recover).expect("a report");
@@ -229,7 +229,7 @@ async fn a_witness_that_was_lost_or_rolled_back_votes_only_after_both_members_ad
     witness.restart();
     cluster.restart(0);
     until_status_says(&urls[0], "is a copy, which may be stale");
-    assert!(bramblectl(&urls[0], &witness.invite()).is_err(), "one member cannot admit it");
+    assert_lacks_quorum(bramblectl(&urls[0], &witness.invite()));
 
     cluster.restart(1);
     witness.add_to(&urls[0]);

@@ -169,7 +169,9 @@ async fn encrypted_backups_need_the_private_key() {
     let failure = private.err().expect("a private key is refused").text;
     assert!(!failure.contains(identity.to_string().expose_secret()), "{failure}");
     fs::write(&other, "# no key\n").expect("written");
-    assert!(Recipients::read(&[other.display().to_string()]).is_err(), "never unencrypted by mistake");
+    let empty = Recipients::read(&[other.display().to_string()]);
+    let failure = empty.err().expect("never unencrypted by mistake").text;
+    assert!(failure.contains("no public key"), "{failure}");
 }
 
 #[tokio::test]
