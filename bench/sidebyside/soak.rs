@@ -52,7 +52,7 @@ pub async fn soak(line: &CommandLine, minutes: f64) -> Result<(), BenchError> {
         courses.push(done??);
     }
     courses.sort_by_key(|course| course.rival);
-    tell(line, &courses)
+    print_report(line, &courses)
 }
 
 async fn one(
@@ -119,7 +119,7 @@ fn written(samples: &Samples, played: &IdleSummary) -> Figures {
     figures
 }
 
-fn tell(line: &CommandLine, courses: &[Course]) -> Result<(), BenchError> {
+fn print_report(line: &CommandLine, courses: &[Course]) -> Result<(), BenchError> {
     let name = format!("idle Kubernetes, {} × as fast", line.speed);
     let mut report = Report::default();
     for course in courses {
