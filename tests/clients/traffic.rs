@@ -7,6 +7,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::small_boards::SmallBoards;
+use bramble_tests::times;
 use bramble_tests::tools::{self, Release};
 
 #[derive(Clone, Copy, Debug)]
@@ -94,11 +95,13 @@ fn every_deployment_serves_honest_traffic() {
 }
 
 /// The generator asks for no more than etcd's leader gives, and finds the faults that it was written for.
+/// `.ci/run` selects this test by name.
 #[test]
 fn etcd_serves_the_same_traffic_and_version_0_1_0_does_not() {
-    if !tools::require_release_check() {
+    if !times::require_idle_machine() {
         return;
     }
+
     let Some((etcd, released)) = Setup::etcd().zip(Release::LAST.server()) else { return };
     assert_served(etcd.clone(), Deployment { pi: false, ..PLAIN_PI }, 0);
     assert_served(etcd, Deployment { members: 3, pi: false, tls: true, auth: true, at_leader: true }, 1);
