@@ -63,9 +63,19 @@ impl World {
         work.flush_bytes + work.compaction_written_bytes
     }
 
-    /// Moves all data to the last level. RocksDB would do that in the background, at a time that depends on the other
-    /// tests, because all databases of a process share its threads.
-    fn settle(&self) {
+    /// Does RocksDB's background work now. Its timing would depend on the other tests, because all databases of a
+    /// process share its threads. Overwrites `keys`, of which every file must have one.
+    fn settle(&mut self, keys: impl Iterator<Item = String>) {
+        self.move_all_to_last_level();
+
+        // RocksDB later rewrites each file that was only moved, to clear its sequence numbers. A deletion marker
+        // forces the rewrite.
+        keys.for_each(|key| self.put(key, 8));
+        self.compact();
+        self.move_all_to_last_level();
+    }
+
+    fn move_all_to_last_level(&self) {
         let flusher = self.writer.flusher();
         self.flush();
         for part in flusher.parts().expect("looks") {
@@ -78,7 +88,7 @@ impl World {
 fn a_few_changes_in_a_large_base_do_not_rewrite_it() {
     let mut world = World::new();
     (0..25_000).for_each(|at| world.put(format!("/base/{at}"), 6_000));
-    world.settle();
+    world.settle((0..25_000).step_by(100).map(|at| format!("/base/{at}")));
     let before = world.written();
 
     for _ in 0..20 {
@@ -92,7 +102,7 @@ fn a_few_changes_in_a_large_base_do_not_rewrite_it() {
     }
     let written = world.written() - before;
     println!("{written} bytes were written");
-    assert!(written < 75 * MB, "{written} bytes were written for 11 MB of changes beside 150 MB");
+    assert!(written < 40 * MB, "{written} bytes were written for 11 MB of changes beside 150 MB");
 }
 
 /// RocksDB takes all erased rows to be of average size, and does nothing without a flush.
