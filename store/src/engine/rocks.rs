@@ -39,6 +39,7 @@ use waste::Waste;
 
 mod block_caches;
 mod compaction_stats;
+mod erased_sample;
 pub mod files;
 pub(crate) mod folders;
 mod manifest;

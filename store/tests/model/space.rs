@@ -125,3 +125,20 @@ fn the_space_of_erased_values_is_freed_without_further_writes() {
     let live = 40_000 * 212;
     assert!(files < 2 * live, "{files} bytes of files for {live} bytes of keys and values");
 }
+
+/// A file holds only two or three such values, so a sample of the erased rows would miss whole files.
+#[test]
+fn the_space_of_values_of_the_largest_size_is_freed() {
+    let mut world = World::new();
+    for at in 0..70 {
+        (0..3).for_each(|number| world.put(format!("/small/{at}/{number}"), 200));
+        world.put(format!("/large/{at}"), 1_400_000);
+    }
+    world.settle((0..70).map(|at| format!("/small/{at}/0")));
+
+    world.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix("/large/"), prev_kv: false }));
+    world.compact();
+
+    let files = world.writer.flusher().size().total_bytes;
+    assert!(files < MB, "{files} bytes of files remain of 98 MB of erased values");
+}

@@ -178,7 +178,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
 
     options.set_block_based_table_factory(&table);
     if family == Family::Rev {
-        // With this setting, the index stores the key of the last row of each block. The `waste` module relies on this.
+        // With this setting, the index stores the key of the last row of each block. `erased_sample` relies on this.
         let text = "block_based_table_factory={index_shortening=kNoShortening}";
         options = options.get_options_from_string(text).map_err(fatal)?;
     }

@@ -14,18 +14,16 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rocksdb::statistics::Ticker;
 use rocksdb::{LiveFile, Range, properties};
 
+use super::erased_sample::{Sample, estimated_bytes};
 use super::parts::PART_BYTES;
 use super::{MIB, Rocks, fatal, name};
 use crate::engine::{Batch, Change, Family, Part, Span};
 use crate::error::Fatal;
 
-/// The sampling interval: one in this many erased rows of `rev` is measured.
-const MEASURED_ONE_IN: u32 = 4;
 /// The minimum wasted space in `rev` that justifies a flush.
 const REV_BYTES_MIN: u64 = 4 * MIB as u64;
 /// The minimum number of deletion markers in `idx` that justifies a flush, unless readers skip them often.
@@ -44,34 +42,26 @@ pub(super) struct Waste {
     counted_files: OnceLock<u64>,
     /// RocksDB's count of skipped rows when `idx` was last reported as wasteful.
     skipped_before: AtomicU64,
-    /// Erased rows of `rev` that are the last row of a block in some file. Each row is paired with the estimated size
-    /// in bytes of the blocks for which it is the sample.
-    blocks: Mutex<Vec<(Bytes, u64)>>,
-}
-
-impl Waste {
-    fn blocks(&self) -> MutexGuard<'_, Vec<(Bytes, u64)>> {
-        self.blocks.lock()
-    }
+    /// A sample of the erased rows of `rev`.
+    samples: Mutex<Vec<Sample>>,
 }
 
 impl Rocks {
     /// Records the rows that a batch erases.
     pub(super) fn note_erased(&self, batch: &Batch) {
         let mut markers = 0;
-        let mut measured = Vec::new();
+        let mut history = Vec::new();
         for Change { family, key, .. } in batch.changes.iter().filter(|change| change.value.is_none()) {
             match family {
                 Family::Idx => markers += 1,
-                Family::Rev if is_measured(key) => measured.push(key.clone()),
-                Family::Rev => {}
+                Family::Rev => history.push(key),
             }
         }
 
         self.waste.markers.fetch_add(markers, Ordering::Relaxed);
-        if !measured.is_empty() {
-            let blocks = self.blocks_of(measured);
-            self.waste.blocks().extend(blocks);
+        if !history.is_empty() {
+            let samples = self.sample_erased(&history);
+            self.waste.samples.lock().extend(samples);
         }
     }
 
@@ -113,20 +103,19 @@ impl Rocks {
 
     fn wasteful_history(&self, files: &[LiveFile]) -> Vec<Part> {
         let enough = (files.iter().map(|file| file.size as u64).sum::<u64>() / 3).max(REV_BYTES_MIN);
-        let sum = |blocks: &[(Bytes, u64)]| blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
-        if sum(&self.waste.blocks()) < enough {
+        if estimated_bytes(&self.waste.samples.lock()) < enough {
             return Vec::new();
         }
 
         // Measure again, because RocksDB may have dropped the rows meanwhile.
-        let noted = std::mem::take(&mut *self.waste.blocks());
-        let mut blocks = self.blocks_of(noted.into_iter().map(|(row, _)| row).collect());
-        if sum(&blocks) < enough {
-            self.waste.blocks().extend(blocks);
+        let noted = std::mem::take(&mut *self.waste.samples.lock());
+        let mut samples = self.measure(noted);
+        if estimated_bytes(&samples) < enough {
+            self.waste.samples.lock().extend(samples);
             return Vec::new();
         }
 
-        blocks.sort_unstable();
+        samples.sort_unstable_by(|a, b| a.row.cmp(&b.row));
         // Divide the column family into key ranges (zones) at the file boundaries of the last level.
         let last_level = files.iter().map(|file| file.level).max();
         let last_files = files.iter().filter(|file| Some(file.level) == last_level);
@@ -137,47 +126,35 @@ impl Rocks {
         let mut parts = Vec::<Part>::new();
         let mut part_bytes = None;
         for zone in limits.windows(2) {
-            let at = |limit: &[u8]| blocks.partition_point(|(row, _)| row < limit);
-            let inside = &blocks[at(zone[0])..at(zone[1])];
+            let at = |limit: &[u8]| samples.partition_point(|sample| sample.row < limit);
+            let inside = &samples[at(zone[0])..at(zone[1])];
             let bytes = self
                 .db
                 .get_approximate_sizes_cf(self.family(Family::Rev), &[Range::new(zone[0], zone[1])])[0];
-            let ends = inside.first().zip(inside.last()).filter(|_| 4 * sum(inside) >= bytes);
-            let Some(((first, _), (last, _))) = ends else {
-                self.waste.blocks().extend_from_slice(inside);
+            let ends = inside.first().zip(inside.last()).filter(|_| 4 * estimated_bytes(inside) >= bytes);
+            let Some((first, last)) = ends else {
+                self.waste.samples.lock().extend_from_slice(inside);
                 part_bytes = None;
                 continue;
             };
 
             match (parts.last_mut(), part_bytes.filter(|so_far| so_far + bytes <= PART_BYTES as u64)) {
                 (Some(part), Some(so_far)) => {
-                    part.last = last.clone();
+                    part.last = last.row.clone();
                     part_bytes = Some(so_far + bytes);
                 }
                 _ => {
-                    parts.push(Part { family: Family::Rev, first: first.clone(), last: last.clone() });
+                    parts.push(Part {
+                        family: Family::Rev,
+                        first: first.row.clone(),
+                        last: last.row.clone(),
+                    });
                     part_bytes = Some(bytes);
                 }
             }
         }
         parts
     }
-
-    /// Returns each row in `rows` that is the last row of a `rev` block, with the estimated number of bytes for which
-    /// it is the sample. Only the file indexes are read. The probability that a row is the last in its block is
-    /// proportional to the row's size, so the sum is an estimate of the total on-disk size of the erased rows.
-    fn blocks_of(&self, rows: Vec<Bytes>) -> Vec<(Bytes, u64)> {
-        let behind: Vec<_> = rows.iter().map(|row| [row, &b"\0"[..]].concat()).collect();
-        let ranges: Vec<_> = rows.iter().zip(&behind).map(|(row, behind)| Range::new(row, behind)).collect();
-        let sizes = self.db.get_approximate_sizes_cf(self.family(Family::Rev), &ranges);
-        let sized = rows.iter().zip(sizes).filter(|(_, bytes)| *bytes > 0);
-        sized.map(|(row, bytes)| (row.clone(), bytes * u64::from(MEASURED_ONE_IN))).collect()
-    }
-}
-
-/// Returns whether a row is in the sample. The selection is independent of any pattern in the revisions.
-fn is_measured(row: &[u8]) -> bool {
-    crc32fast::hash(row).wrapping_mul(0x9e37_79b1) <= u32::MAX / MEASURED_ONE_IN
 }
 
 /// Decides whether to rewrite `idx`, given its number of rows, its new deletion markers, and the rows that cursors have
