@@ -94,25 +94,16 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     let since_s = failures.iter().map(|(_, failure)| failure.for_s as u64).max();
     let reason =
         failures.first().map_or_else(|| "no answer".to_owned(), |(_, it)| without_urls(&it.reason, member));
-    let mut advice = if cause(network, member) == LinkCause::MissedRotation {
-        "If this member was removed on purpose, stop it."
-    } else if cause(network, member) != LinkCause::Other {
-        "The process at that address has no valid certificate for this cluster. If the member has lost its \
-         data or missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and \
-         start it with the printed command. Otherwise check its peer certificate and both clocks."
-    } else {
-        "Check that its machine is on and Bramble is running, then check the network and the firewalls. If \
-         it has moved to another address, start it with the new --initial-advertise-peer-urls."
-    }
-    .to_owned();
+    let cause = cause(network, member);
 
+    let mut advice = advice_for_missing(cause).to_owned();
     if network.leader.is_some() && since_s >= Some(REMOVAL_AFTER_S) {
         advice += &format!(" If it will not return, run `bramblectl member remove {:x}`.", member.id);
     }
 
     let severity = if is_needed { Severity::Outage } else { Severity::Fault };
     // A member that has lost its data presents a certificate from a newly generated CA.
-    let text = if cause(network, member) == LinkCause::UnknownAuthority {
+    let text = if cause == LinkCause::UnknownAuthority {
         format!(
             "{name} ({urls}) may be waiting for an invitation: its certificate is not signed by this \
              cluster's CA"
@@ -121,6 +112,21 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
         format!("{name} ({urls}) is unreachable: {reason}")
     };
     Finding::new(severity, "missing", text, advice).since(since_s)
+}
+
+fn advice_for_missing(cause: LinkCause) -> &'static str {
+    match cause {
+        LinkCause::MissedRotation => "If this member was removed on purpose, stop it.",
+        LinkCause::UnknownAuthority | LinkCause::Certificate => {
+            "The process at that address has no valid certificate for this cluster. If the member has lost its \
+             data or missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and \
+             start it with the printed command. Otherwise check its peer certificate and both clocks."
+        }
+        LinkCause::Other => {
+            "Check that its machine is on and Bramble is running, then check the network and the firewalls. If \
+             it has moved to another address, start it with the new --initial-advertise-peer-urls."
+        }
+    }
 }
 
 /// Describes a member whose advertised address is no longer assigned to its machine.
