@@ -4,10 +4,6 @@ use bramble_tests::wait::until;
 
 use super::assert_lacks_quorum;
 
-fn status(machines: &Cluster, at: usize) -> String {
-    machines.ctl(at, "status").unwrap_or_else(|text| text)
-}
-
 #[test]
 fn a_leader_whose_large_packets_are_lost_makes_way() {
     let Some(machines) = Cluster::secure(3) else { return };
@@ -16,7 +12,7 @@ fn a_leader_whose_large_packets_are_lost_makes_way() {
     let put = format!("put large {} --command-timeout=3s", "x".repeat(6000));
     assert_lacks_quorum(machines.ctl(0, &put));
     until("the others write", || machines.ctl(1, &put).is_ok());
-    until("the others report it", || status(&machines, 1).contains("tolerates no failure"));
+    until("the others report it", || machines.ctl_output(1, "status").contains("tolerates no failure"));
 }
 
 #[test]
@@ -72,10 +68,10 @@ fn a_client_that_is_locked_out_and_its_expiry_are_reported() {
     let put = "put a 1 --endpoints=https://127.0.0.1:2379 --cacert=app/ca.crt --cert=app/client.crt --key=app/client.key";
     let is_reported = || {
         assert!(machines.ctl(0, put).is_err_and(|error| error.contains("permission denied")));
-        status(&machines, 0).contains("keep being denied")
+        machines.ctl_output(0, "status").contains("keep being denied")
     };
 
     assert!(!is_reported(), "one failure is no finding");
     until("the denials are reported", is_reported);
-    assert!(status(&machines, 0).contains("The client certificate of app expires in"));
+    assert!(machines.ctl_output(0, "status").contains("The client certificate of app expires in"));
 }

@@ -135,7 +135,7 @@ fn a_cluster_from_init_with_a_witness_is_upgraded() {
     cluster.set_setup(&Setup::bramble());
     restart(&mut cluster, 0, "old-member");
     until("the mixed versions are reported", || {
-        let status = cluster.ctl(0, "doctor --time=1s").unwrap_or_else(|text| text);
+        let status = cluster.ctl_output(0, "doctor --time=1s");
         status.contains("different versions")
     });
     restart(&mut cluster, 1, "old-witness");

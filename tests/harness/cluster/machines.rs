@@ -136,6 +136,11 @@ impl Cluster {
         self.run(at, &tools::bramblectl(), words)
     }
 
+    /// Runs `bramblectl` on a machine, and returns what it printed, whatever its exit code.
+    pub fn ctl_output(&self, at: usize, words: &str) -> String {
+        self.ctl(at, words).unwrap_or_else(|text| text)
+    }
+
     /// Starts the server with exactly these arguments, in place of the one that runs.
     pub fn start_typed(&mut self, at: usize, line: &str) {
         let mut command = self.command(at, Path::new("env"), "");

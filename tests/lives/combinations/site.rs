@@ -162,7 +162,7 @@ impl Site {
     }
 
     fn diagnostics(&self) -> String {
-        let mut text = self.machines.ctl(0, "status").unwrap_or_else(|text| text);
+        let mut text = self.machines.ctl_output(0, "status");
         for board in &self.boards {
             text += &format!("\n-- board {board}\n{}", self.machines.log(*board));
         }
@@ -170,7 +170,7 @@ impl Site {
     }
 
     fn is_protected(&self) -> bool {
-        let status = self.machines.ctl(0, "status").unwrap_or_else(|text| text);
+        let status = self.machines.ctl_output(0, "status");
         if let Some(witness) = self.witness.as_ref().filter(|_| status.contains("bramble-witness")) {
             // It is refused while a member is still joining.
             self.machines.ctl(0, &witness.invite()).ok();

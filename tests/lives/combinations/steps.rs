@@ -127,10 +127,8 @@ impl Site {
 
         for flag in flags {
             until("the rotation advances", || {
-                let printed = self
-                    .machines
-                    .ctl(self.others(absent)[0], &format!("cert rotate-ca {flag}"))
-                    .unwrap_or_else(|text| text);
+                let printed =
+                    self.machines.ctl_output(self.others(absent)[0], &format!("cert rotate-ca {flag}"));
                 self.check();
                 printed.starts_with("The ")
             });
