@@ -195,6 +195,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let location = Location::find(dir.path()).expect("its location");
         assert!(location.free_bytes > 0 && !location.facts["file system"].is_empty());
-        assert!(Location::find(&dir.path().join("missing")).is_err());
+        let missing = Location::find(&dir.path().join("missing"));
+        assert!(missing.is_err_and(|why| why.kind() == io::ErrorKind::NotFound));
     }
 }

@@ -141,5 +141,5 @@ fn a_line_that_is_none_is_named() {
     let wrong = Trace::read("# puts 3\n0.0 WS 0 4096\n0.1 WS x 4096\n".as_bytes());
     assert!(wrong.is_err_and(|why| why.to_string().contains("line 3")));
     let reads = Trace::read("0.0 RS 0 4096\n".as_bytes());
-    assert!(reads.is_err());
+    assert!(reads.is_err_and(|why| why.to_string().contains("line 1")));
 }

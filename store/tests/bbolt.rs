@@ -100,8 +100,14 @@ fn bytes(random: &mut Rng, min: usize, max: usize) -> Vec<u8> {
 fn keys_that_do_not_ascend_are_not_written() {
     let mut writer = Writer::default();
     writer.put(b"b", b"").expect("the first");
-    for key in [&b"b"[..], b"a", b"", &[b'c'; 32_769]] {
-        assert!(writer.put(key, b"").is_err());
+    for (key, reason) in [
+        (&b"b"[..], "out of order"),
+        (b"a", "out of order"),
+        (b"", "invalid key length"),
+        (&[b'c'; 32_769], "invalid key length"),
+    ] {
+        let refusal = writer.put(key, b"").expect_err(reason).to_string();
+        assert!(refusal.contains(reason), "{refusal}");
     }
     writer.put(b"ba", b"").expect("behind it");
 }

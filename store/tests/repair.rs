@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble_store::embedded::{Embedded, EmbeddedOptions};
+use bramble_store::data_dir::DataDirError;
+use bramble_store::embedded::{Embedded, EmbeddedError, EmbeddedOptions};
 use bramble_store::log::LogOptions;
 use bramble_store::repair::{Examination, Findings, LEAP, Part, RepairError, RepairSource, Repaired};
 use bramble_store::types::{KeyRange, LeaseId, PutRequest, RangeRequest};
@@ -66,9 +67,17 @@ impl Lab {
         Examination::of(&self.dir).expect("it can be repaired")
     }
 
+    fn assert_refused_as_damaged(&self) {
+        match Embedded::open(&self.dir, options()).map(drop) {
+            Err(EmbeddedError::Fatal(fatal)) if fatal.is_damage() => {}
+            Err(EmbeddedError::DataDir(error)) if matches!(*error, DataDirError::Damaged { .. }) => {}
+            other => panic!("the store is not refused as damaged: {other:?}"),
+        }
+    }
+
     /// Examines the store, checks that this changed nothing, and repairs it.
     fn repair(&self) -> (Findings, Repaired) {
-        assert!(Embedded::open(&self.dir, options()).is_err(), "it is not damaged enough to be refused");
+        self.assert_refused_as_damaged();
         let before = contents(&self.dir);
         let examination = self.examine();
         let findings = examination.findings().clone();
@@ -386,7 +395,7 @@ fn a_lost_list_of_tables_is_rebuilt() {
 fn without_engine_and_first_entries_there_is_no_repair() {
     let lab = wrapped();
     fs::remove_dir_all(lab.dir.join("engine")).expect("it was there");
-    assert!(Embedded::open(&lab.dir, options()).is_err(), "it must not begin anew");
+    lab.assert_refused_as_damaged();
     fs::remove_dir_all(lab.dir.join("engine")).ok();
     let refused = Examination::of(&lab.dir).err().expect("nothing to begin with").to_string();
     assert!(refused.contains("starts at entry") && refused.contains("backup"), "{refused}");

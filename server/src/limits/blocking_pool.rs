@@ -231,7 +231,7 @@ mod tests {
         let pool = BlockingPool::new(&SystemThreads, 1).expect("threads");
         for _ in 0..3 {
             let ended = pool.one().await.expect("a thread").work(|| panic!("as planned")).await;
-            assert!(ended.is_err());
+            assert_eq!(ended.err(), Some(NotNow::Stopped));
         }
         assert_eq!(pool.one().await.expect("a thread").work(|| 7).await.expect("the work is done"), 7);
     }
@@ -245,6 +245,6 @@ mod tests {
         assert!(timeout(Duration::from_millis(20), pool.close()).await.is_err(), "nor is it over");
         go.send(()).expect("somebody works");
         pool.close().await;
-        assert!(pool.one().await.is_err(), "there is none any more");
+        assert_eq!(pool.one().await.err(), Some(NotNow::Stopped));
     }
 }

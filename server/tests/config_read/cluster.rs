@@ -20,7 +20,9 @@ fn initial_flags_are_only_hints_once_there_is_data() {
     }
 
     let mismatch = &["bramble", data.as_str(), "--initial-cluster=a=http://h:1"];
-    assert!(invoke(mismatch, &[]).is_err(), "somebody's notes are no data either");
+    let refusal = invoke(mismatch, &[]).expect_err("somebody's notes are no data either").to_string();
+    assert!(refusal.contains("set --name, or add it to --initial-cluster"), "{refusal}");
+
     std::fs::write(dir.path().join("IDENTITY"), "").expect("written");
     let (_, notices) = run(&[&["bramble"], &argv[..]].concat(), &[]);
     assert!(format!("{notices:?}").contains("only used as hints"), "{notices:?}");

@@ -365,7 +365,7 @@ mod tests {
         let path = dir.path().join("LOCK");
         let lock = RealLock::of(&path).expect("nobody holds it");
         let copy = lock.0.try_clone().expect("a copy, as each child has between fork and exec");
-        assert!(RealLock::of(&path).is_err(), "it is held");
+        assert!(matches!(RealLock::of(&path), Err(LockError::Held { .. })));
         drop(lock);
         RealLock::of(&path).expect("nobody holds it any more");
         drop(copy);

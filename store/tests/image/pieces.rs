@@ -125,8 +125,10 @@ fn damage_is_noticed() {
         let whole = cut(&image).expect("our own image");
         let (mut pieces, about) = whole.clone();
         let last = pieces.pop().expect("some");
-        assert!(joined(&(pieces.clone(), about.clone())).is_err(), "one is missing");
+        let missing = joined(&(pieces.clone(), about.clone())).map(drop);
+        assert!(matches!(missing, Err(JoinError::Load(_) | JoinError::Differs)), "{missing:?}");
         pieces.push(last[..last.len() - 1].to_vec());
-        assert!(joined(&(pieces, about)).is_err(), "one is too short");
+        let too_short = joined(&(pieces, about)).map(drop);
+        assert!(matches!(too_short, Err(JoinError::Piece(_))), "{too_short:?}");
     });
 }

@@ -214,7 +214,8 @@ async fn errors_name_the_missing_or_damaged_piece() {
 
     let cut_off = store.image();
     let image = Cursor::new(cut_off[..cut_off.len() - 1].to_vec());
-    assert!(save(&storage, CLUSTER, image, None).await.is_err(), "half an image is no backup");
+    let failure = save(&storage, CLUSTER, image, None).await.expect_err("half an image is no backup").text;
+    assert!(failure.starts_with("the image cannot be read: cannot read 24 bytes"), "{failure}");
 }
 
 #[tokio::test]

@@ -134,6 +134,7 @@ mod tests {
         assert!(registry.is_saved(), "nothing is new");
         assert_eq!(open().expect("read").records(), [record(1, true), record(2, true)]);
         std::fs::write(dir.path().join("records"), "[{").expect("written");
-        assert!(open().is_err(), "a damaged list would let revoked clients in");
+        let refusal = open().map(drop).expect_err("a damaged list would let revoked clients in").to_string();
+        assert!(refusal.contains("the file is damaged"), "{refusal}");
     }
 }

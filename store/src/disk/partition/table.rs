@@ -380,7 +380,8 @@ mod tests {
 
         let freed = table.remove("00000001.seg").expect("it is there");
         assert_eq!(freed, [5, 6]);
-        assert!(table.make_room("empty", 1, 8, &freed).is_err(), "they are still kept");
+        let error = table.make_room("empty", 1, 8, &freed).expect_err("they are still kept");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         table.make_room("empty", 1, 8, &[]).expect("there is room");
         assert_eq!(table.locate("empty", 65536, 1).expect_err("beyond").kind(), io::ErrorKind::UnexpectedEof);
     }
@@ -395,6 +396,7 @@ mod tests {
         let count = fitting.count();
         assert!((100..200).contains(&count), "{count}");
         assert_eq!(PartitionTable::decode(&table.encode()), Read::Table(table.clone()));
-        assert!(table.make_room("00000000.seg", 100 << 20, u16::MAX, &[]).is_err());
+        let error = table.make_room("00000000.seg", 100 << 20, u16::MAX, &[]).expect_err("it is full");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -79,7 +79,8 @@ mod tests {
         assert!(times.count() >= WRITES_MIN && times.within(0.5) <= times.within(0.99), "{times:?}");
         assert!(times.within(0.5) > Duration::ZERO);
         assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
-        assert!(measure(&dir.path().join("nowhere"), 4096, Duration::ZERO).is_err());
+        let missing = measure(&dir.path().join("nowhere"), 4096, Duration::ZERO).expect_err("no directory");
+        assert_eq!(missing.kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
