@@ -13,7 +13,6 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
     SerialNumber,
 };
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -133,7 +132,7 @@ fn trusting(
 ) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(root).expect("a root");
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(bramble_tls::ring_provider()))
         .with_protocol_versions(versions)
         .expect("versions")
         .with_root_certificates(roots);

@@ -14,7 +14,7 @@ pub mod pairs {
     use ring::rsa;
     use ring::signature::{self as sig, EcdsaKeyPair, Ed25519KeyPair};
     use sec1::EcPrivateKey;
-    use x509_cert::der::Decode;
+    use sec1::der::Decode;
     use x509_cert::der::oid::ObjectIdentifier;
 
     /// An elliptic curve, and ring's algorithms for it.

@@ -62,7 +62,7 @@ impl Ca {
         roots.add(self.der.clone()).expect("a CA");
         let (cert, key) = self.sign(name);
         let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(bramble_tls::ring_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider);
         let builder = builder.with_safe_default_protocol_versions().expect("versions");
         let builder = builder.with_root_certificates(roots);

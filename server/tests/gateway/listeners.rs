@@ -3,7 +3,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_server::config::{ClientTls, Config};
-use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpStream, UnixStream};
@@ -115,7 +114,7 @@ async fn a_refusal_waits_for_the_body_of_the_request() {
 async fn tls(addr: std::net::SocketAddr, cert: &rcgen::Certificate) -> TlsStream<TcpStream> {
     let mut roots = RootCertStore::empty();
     roots.add(cert.der().clone()).expect("a root");
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(bramble_tls::ring_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_root_certificates(roots)

@@ -29,7 +29,7 @@ pub use handshake_failure::HandshakeFailure;
 pub use identity::{Unfit, certified, certified_pem};
 pub use names::verify_name;
 pub use pem::{certificates, private_key};
-pub use provider::{has_aes_instructions, provider};
+pub use provider::{has_aes_instructions, provider, ring_provider};
 pub use subject::{common_name, short_serial};
 pub use validity::{CertificateUse, ends_s, validity_s};
 pub use verifiers::{Clients, PresentedChain, Servers, verify_tls12_signature, verify_tls13_signature};

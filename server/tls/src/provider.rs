@@ -10,11 +10,20 @@ use rustls::{CipherSuite, SignatureAlgorithm, SignatureScheme, SupportedCipherSu
 
 use crate::{p521, sha512};
 
+/// Returns rustls's provider for the ring crate, without the additions of [`provider`].
+pub fn ring_provider() -> CryptoProvider {
+    #[allow(deprecated, reason = "only aws-lc-rs has post-quantum algorithms, and it needs a long C build")]
+    let mut provider = ring::default_provider();
+    // rustls prefers P-384, which is by far the slowest.
+    provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    provider
+}
+
 /// Returns the crypto provider. A program installs it as the process default if it uses libraries that open their own
 /// connections.
 pub fn provider() -> CryptoProvider {
     static ALGORITHMS: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
-    let mut provider = ring::default_provider();
+    let mut provider = ring_provider();
     let of_ring = provider.signature_verification_algorithms;
     // The algorithm lists are leaked, so create them only once per process.
     provider.signature_verification_algorithms = *ALGORITHMS.get_or_init(|| WebPkiSupportedAlgorithms {
@@ -91,8 +100,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_client_offers_the_cheapest_key_exchange_first() {
+        assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
+
+    #[test]
     fn without_aes_instructions_every_chacha20_suite_precedes_those_with_aes() {
-        let mut suites = ring::default_provider().cipher_suites;
+        let mut suites = ring_provider().cipher_suites;
         prefer_chacha20(&mut suites);
 
         let uses_aes: Vec<_> =

@@ -2,8 +2,7 @@
 //! names and dates are not checked: a router may boot without the date.
 use std::sync::Arc;
 
-use bramble_tls::Servers;
-use rustls::crypto::ring::default_provider;
+use bramble_tls::{Servers, ring_provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
@@ -44,7 +43,7 @@ impl KeyAndCertificate {
 
     pub(crate) fn server_config(&self) -> Result<ServerConfig, DirectoryError> {
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(unusable)?;
-        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(ring_provider()));
         let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?.with_no_client_auth();
         let mut config = builder.with_single_cert(vec![self.certificate()?], key).map_err(unusable)?;
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -63,7 +62,7 @@ pub(crate) fn client_config(pin: Pin) -> Result<ClientConfig, rustls::Error> {
         }
     });
 
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring_provider()))
         .with_protocol_versions(&[&TLS13])?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
