@@ -10,7 +10,7 @@ use bramble_store::types::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, LeaseId, Op as TxnOp, PutRequest,
     RangeReply, RangeRequest, TxnRequest,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::invariants::Invariants;
 use crate::record::{Op, Outcome, Recorder, Reply};
@@ -188,6 +188,7 @@ pub async fn ask(shared: &Shared, number: usize, client: &Client, op: Op, patien
     invariants.note(format_args!("client {number} asks {}", Brief(&op)));
     let call = recorder.begin(number, op.clone(), invariants.moment());
     let known = recorder.history().known;
+    let began = Instant::now();
     let outcome = match timeout(patience, carry_out(client, &op)).await {
         Ok(Ok((reply, revision))) => Outcome::Answered(reply, revision),
         Ok(Err(Error::Unknown(_))) => {
@@ -220,6 +221,14 @@ pub async fn ask(shared: &Shared, number: usize, client: &Client, op: Op, patien
 
         if matches!(reply, Reply::Put(_) | Reply::Delete(_) | Reply::Txn(_) | Reply::Granted(_)) {
             registry.acknowledged(invariants, *revision);
+        }
+
+        let needs_quorum = match &op {
+            Op::Range(request, Consistency::Linearizable) => request.revision == 0,
+            other => matches!(other, Op::KeepAlive(_) | Op::TimeToLive(_)),
+        };
+        if needs_quorum {
+            registry.confirmed(invariants, began);
         }
     }
 

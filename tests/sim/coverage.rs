@@ -2,18 +2,35 @@
 //! fails.
 use std::collections::BTreeMap;
 
+use strum::VariantNames;
+
+use crate::Kind;
+use crate::cluster::{ClusterFault, NetworkFault, Shape, WitnessFault};
+use crate::faults::Fault;
+
+/// Returns what the worlds of one kind have to cover: its events, and every declared fault that applies to it.
+pub fn required(kind: Kind) -> Vec<&'static str> {
+    let faults = [Fault::VARIANTS, ClusterFault::VARIANTS, Shape::VARIANTS, NetworkFault::VARIANTS].concat();
+    let mut without_witness = faults.clone();
+    without_witness.retain(|name| *name != "ClusterFault::Witness");
+
+    match kind {
+        Kind::Member => [ALL, Fault::VARIANTS].concat(),
+        Kind::Cluster => [IN_CLUSTERS, &without_witness].concat(),
+        Kind::Long => without_witness,
+        Kind::Witness => [WITH_WITNESS, &faults, WitnessFault::VARIANTS].concat(),
+        Kind::Minutes | Kind::Hour => IN_STALLS.to_vec(),
+    }
+}
+
 /// All events that worlds with one member have to cover.
-pub const ALL: &[&str] = &[
-    "power cut while idle",
+const ALL: &[&str] = &[
     "power cut at a disk call",
     "power cut during a start",
-    "process killed",
-    "stopped and started",
     "failed write or sync ended the member",
     "disk stalled",
     "thread preempted",
     "Raft's thread worked in place",
-    "whole machine paused",
     "clock too fast",
     "clock too slow",
     "torn tail cut off",
@@ -26,7 +43,6 @@ pub const ALL: &[&str] = &[
     "log ring wrapped around",
     "log ring grew beyond its size",
     "engine flushed",
-    "engine flushed by itself",
     "several entries in one flush",
     "write timed out or was lost",
     "lost write happened",
@@ -60,10 +76,9 @@ pub const ALL: &[&str] = &[
 ];
 
 /// The events that clusters have to cover. Most of them happen only there.
-pub const IN_CLUSTERS: &[&str] = &[
+const IN_CLUSTERS: &[&str] = &[
     "write refused for lack of space",
     "writes succeeded again",
-    "power cut at every machine",
     "disk replaced by an empty one",
     "old copy of a disk put back",
     "old copy set aside",
@@ -86,17 +101,8 @@ pub const IN_CLUSTERS: &[&str] = &[
     "message lost",
     "request delivered twice",
     "stream broke off",
-    "partition: one alone",
-    "partition: two halves",
-    "partition: one way only",
-    "partition: one sees both halves",
-    "partition: flapping",
-    "firewall",
-    "one member moved",
-    "all members moved",
-    "members swapped addresses",
-    "names were stale",
-    "name resolution was slow",
+    "paused leader was replaced",
+    "quorum confirmed a read",
     "long round trips",
     "a minority stayed full",
     "a minority stayed hung",
@@ -106,12 +112,12 @@ pub const IN_CLUSTERS: &[&str] = &[
 ];
 
 /// The events that two members and a witness have to cover.
-pub const WITH_WITNESS: &[&str] = &[
+const WITH_WITNESS: &[&str] = &[
+    "paused leader was replaced",
+    "quorum confirmed a read",
     "witness added",
     "witness replaced",
     "witness removed",
-    "witness turned off or on",
-    "witness lost its records",
     "witness voted",
     "witness refused a vote during a promise",
     "witness gave its promise",
@@ -123,15 +129,11 @@ pub const WITH_WITNESS: &[&str] = &[
     "a majority served while other faults stayed",
     "disk replaced by an empty one",
     "old copy of a disk put back",
-    "power cut at every machine",
     "member added",
 ];
 
-/// The events that a few long worlds have to cover.
-pub const IN_LONG: &[&str] = &["power cut at every machine"];
-
 /// The events that a cluster on cards that stall has to cover.
-pub const IN_STALLS: &[&str] = &["disk stalled"];
+const IN_STALLS: &[&str] = &["disk stalled"];
 
 /// How often each event happened.
 #[derive(Clone, Default)]
@@ -144,6 +146,11 @@ impl Coverage {
             [ALL, IN_CLUSTERS, WITH_WITNESS].iter().any(|list| list.contains(&what)),
             "{what:?} is not in the list"
         );
+        self.count(what);
+    }
+
+    /// Counts an event or a fault.
+    pub fn count(&mut self, what: &'static str) {
         *self.0.entry(what).or_default() += 1;
     }
 

@@ -11,7 +11,8 @@ use crate::machine::Machine;
 pub const KEPT_FREE_BYTES: u64 = 64 << 20;
 
 /// One fault. Delays in calls and batches count from now on.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "Fault::")]
 pub enum Fault {
     /// The power fails between two disk calls.
     Cut,

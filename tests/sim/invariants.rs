@@ -15,6 +15,7 @@ use bramble_tests::history::{NEVER, Time};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::confirmations::Confirmations;
 use crate::coverage::Coverage;
 use crate::random;
 use crate::truth::{Truth, rows_from};
@@ -31,6 +32,7 @@ pub struct Invariants {
     /// Whether every line of the trace is printed.
     verbose: bool,
     seen: Mutex<Seen>,
+    pub confirmations: Confirmations,
 }
 
 struct Seen {
@@ -95,7 +97,13 @@ impl Invariants {
             tick: 0,
             clock_rate: 1000,
         };
-        Arc::new(Invariants { begun: Instant::now(), seed, verbose, seen: Mutex::new(seen) })
+        Arc::new(Invariants {
+            begun: Instant::now(),
+            seed,
+            verbose,
+            seen: Mutex::new(seen),
+            confirmations: Confirmations::default(),
+        })
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -135,6 +143,11 @@ impl Invariants {
     /// Counts a rare event.
     pub fn hit(&self, what: &'static str) {
         self.seen().coverage.hit(what);
+    }
+
+    /// Counts a fault at the place where it takes effect.
+    pub fn injected(&self, fault: impl Into<&'static str>) {
+        self.seen().coverage.count(fault.into());
     }
 
     /// Sets how often a thread's turn is delayed from here on.

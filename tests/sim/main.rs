@@ -17,6 +17,7 @@
 mod check;
 mod clients;
 mod cluster;
+mod confirmations;
 mod convert;
 mod coroutines;
 mod coverage;

@@ -46,17 +46,17 @@ pub fn many(asked: [Option<u64>; 6]) {
         asked => asked.map(Option::unwrap_or_default),
     };
     let kinds = [
-        (Kind::Member, seeds, coverage::ALL),
-        (Kind::Cluster, clusters, coverage::IN_CLUSTERS),
-        (Kind::Long, long, coverage::IN_LONG),
-        (Kind::Minutes, minutes, coverage::IN_STALLS),
-        (Kind::Witness, witnessed, coverage::WITH_WITNESS),
-        (Kind::Hour, hours, coverage::IN_STALLS),
+        (Kind::Member, seeds),
+        (Kind::Cluster, clusters),
+        (Kind::Long, long),
+        (Kind::Minutes, minutes),
+        (Kind::Witness, witnessed),
+        (Kind::Hour, hours),
     ];
 
-    for (kind, seeds, required) in kinds {
+    for (kind, seeds) in kinds {
         if seeds > 0 {
-            some(kind, seeds, required);
+            some(kind, seeds, &coverage::required(kind));
         }
     }
 }

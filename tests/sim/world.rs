@@ -1,7 +1,7 @@
 //! One world with its machine, clients and faults, all by one seed: first faults, then a phase without any in
 //! which everything has to work, then the check of the whole history.
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{Shared, SimClient, ask};
+use crate::cluster::Pauses;
 use crate::faults::{Fault, FaultPlan};
 use crate::invariants::Invariants;
 use crate::machine::{Life, Machine, READY, after_a_cut, revision_after_a_cut};
@@ -33,6 +34,12 @@ pub struct Registry {
     media: Mutex<BTreeMap<usize, (Medium, LogOptions)>>,
     /// How many machines must have an acknowledged write on their disks: a majority, or 0 = do not check.
     pub quorum: AtomicUsize,
+    /// Whether a witness is part of each quorum, in addition to those machines.
+    pub has_witness: AtomicBool,
+    /// The lease that was last granted during a fault.
+    pub probed_lease: AtomicI64,
+    /// The machines that are paused, and so take no requests.
+    pub pauses: Pauses,
     /// Turns off the machines that a restore or recovery has left behind.
     pub stop_old_cluster: tokio::sync::Notify,
     paused: AtomicBool,
@@ -48,7 +55,8 @@ impl Registry {
             return None;
         }
         let open = self.open.lock().expect("one thread runs at a time");
-        open.values().nth(rng.below(open.len() as u64) as usize).cloned()
+        let (who, client) = open.iter().nth(rng.below(open.len() as u64) as usize)?;
+        (!self.pauses.is_paused(*who)).then(|| client.clone())
     }
 
     /// Returns all members that serve, by the number of their machine.
@@ -97,6 +105,22 @@ impl Registry {
     pub fn last_entry_on_disk(&self, who: usize) -> Option<LogId> {
         let (medium, log) = self.media.lock().expect("one thread runs at a time").get(&who)?.clone();
         after_a_cut(&medium, &log).ok()?.0.applied()
+    }
+
+    /// Checks an answered read or renewal: see [`crate::confirmations`].
+    pub fn confirmed(&self, invariants: &Invariants, began: Instant) {
+        let quorum =
+            self.quorum.load(Ordering::SeqCst) + usize::from(self.has_witness.load(Ordering::SeqCst));
+        let voters = invariants.confirmations.since(began);
+
+        if voters < quorum {
+            invariants.violated(format_args!(
+                "a request was answered when {voters} voters had confirmed the leader"
+            ));
+        }
+        if quorum > 1 {
+            invariants.hit("quorum confirmed a read");
+        }
     }
 
     /// Checks an acknowledged write: a majority must have it on their disks at this instant.
@@ -210,19 +234,17 @@ impl World {
     async fn inject(&mut self, mut life: Life, fault: &Fault) -> Life {
         let machine = &mut self.machines[0];
         let invariants = self.shared.invariants.clone();
+        invariants.injected(fault);
         match fault {
             Fault::Cut => {
-                invariants.hit("power cut while idle");
                 life = self.die(life, true).await;
             }
             Fault::Kill => {
-                invariants.hit("process killed");
                 life = self.die(life, false).await;
             }
             Fault::Stop => {
                 self.shared.registry.remove(0);
                 machine.stop(life).await;
-                invariants.hit("stopped and started");
                 invariants.hit("log sealed by a stop");
                 life = self.begin_life().await;
             }
@@ -232,16 +254,13 @@ impl World {
                 machine.latency.lock().expect("one thread runs at a time").stall = Some(*time)
             }
             Fault::FlushBehind(batches) => {
-                invariants.hit("engine flushed by itself");
                 machine.engine.flush_behind(*batches);
             }
             Fault::FlushThenCut(batches, calls) => {
-                invariants.hit("engine flushed by itself");
                 machine.engine.flush_behind(*batches);
                 machine.disk.cut_at_call(Some(machine.disk.calls() + calls));
             }
             Fault::Pause(time) => {
-                invariants.hit("whole machine paused");
                 tokio::time::advance(*time).await;
             }
             Fault::Full(left) => machine.set_free_bytes(*left),

@@ -62,7 +62,7 @@ pub(crate) fn client_config(pin: Pin) -> Result<ClientConfig, rustls::Error> {
         }
     });
 
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring_provider()))
-        .with_protocol_versions(&[&TLS13])?;
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(ring_provider())).with_protocol_versions(&[&TLS13])?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }

@@ -9,7 +9,8 @@ use super::net::Conditions;
 use super::witnessed::WitnessFault;
 use crate::faults::{Fault, some_left};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "ClusterFault::")]
 pub enum ClusterFault {
     /// A fault at one machine.
     One(usize, Fault),
@@ -37,12 +38,13 @@ pub enum ClusterFault {
     Restore,
     /// A fault that involves the witness.
     Witness(WitnessFault),
-    /// Nothing happens.
-    Quiet,
+    /// The leader is paused in the middle of writes.
+    PauseLeader,
 }
 
 /// Which links are cut.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "Shape::")]
 pub enum Shape {
     /// One member is cut off.
     One,
@@ -66,6 +68,7 @@ pub struct FaultPlan {
     stops: bool,
     errors: bool,
     pub stalls: bool,
+    pub pauses: bool,
     flushes: bool,
     house: bool,
     partitions: bool,
@@ -154,6 +157,7 @@ impl FaultPlan {
                 break_permille: if breaks { 1 + rng.below(20) } else { 0 },
                 distance_ms: 0,
             },
+            pauses: rng.chance(50),
             ..FaultPlan::default()
         }
     }
@@ -222,7 +226,10 @@ impl FaultPlan {
             (self.relapses, ClusterFault::Witness(WitnessFault::Relapse(who))),
             (self.relapses, ClusterFault::Witness(WitnessFault::Relapse(who))),
             (self.relapses, ClusterFault::Witness(WitnessFault::Relapse(who))),
-            (true, ClusterFault::Quiet),
+            (self.pauses, one(Fault::Pause(time))),
+            (self.pauses, ClusterFault::PauseLeader),
+            (self.pauses, ClusterFault::PauseLeader),
+            (true, one(Fault::Quiet)),
         ];
         let on: Vec<_> = kinds.into_iter().filter_map(|(on, fault)| on.then_some(fault)).collect();
         on[rng.below(on.len() as u64) as usize]
@@ -251,16 +258,5 @@ impl Shape {
         let ways = all.filter(|(from, to)| from != to && is_cut(*from, *to)).collect();
         let flapping = matches!(self, Shape::Flapping).then(|| Duration::from_millis(50 + rng.below(3000)));
         (ways, flapping)
-    }
-
-    /// Returns the name under which the coverage counts it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Shape::One => "partition: one alone",
-            Shape::Halves => "partition: two halves",
-            Shape::OneWay => "partition: one way only",
-            Shape::Bridge => "partition: one sees both halves",
-            Shape::Flapping => "partition: flapping",
-        }
     }
 }

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::net::Conditions;
 use super::supervisor::Order;
-use super::witnessed;
 use super::world::World;
+use super::{probe, witnessed};
 use crate::clients::{Shared, ask};
 use crate::record::{Op, Outcome};
 use crate::world::until;
@@ -32,6 +32,7 @@ const HEALER: usize = 99;
 /// Ends all faults and checks that the cluster works. All clients and members have stopped afterwards.
 pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) {
     let shared = world.shared.clone();
+    probe::during(&shared, Duration::from_secs(1)).await;
     shared.invariants.note(format_args!("no more faults from here on"));
     world.net.mend();
     let Conditions { delay_ms, distance_ms, .. } = world.plan.conditions;

@@ -16,6 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heal::put;
+use super::probe;
 use super::supervisor::Order;
 use super::world::World;
 use crate::clients::ask;
@@ -104,7 +105,8 @@ fn sicken_others(world: &mut World, majority: &BTreeSet<usize>, time: Duration) 
 pub async fn calm(world: &World, machines: &BTreeSet<usize>) -> bool {
     world.shared.invariants.note(format_args!("the machines {machines:?} are repaired"));
     machines.iter().for_each(|who| world.order(*who, Order::Calm));
-    sleep(if world.plan.stalls { STALL_MAX } else { SETTLES }).await;
+    let may_hang = world.plan.stalls || world.plan.pauses;
+    probe::during(&world.shared, if may_hang { STALL_MAX } else { SETTLES }).await;
     let all_run = async {
         while !machines.iter().all(|who| world.shared.registry.clients().contains_key(who)) {
             sleep(RETRY_EVERY).await;
@@ -119,7 +121,7 @@ fn machine_of(world: &World, members: &Members, id: u64) -> Option<usize> {
     world.net.machine_of(&peer.name, &peer.peer_urls)
 }
 
-fn leader(world: &World) -> Option<usize> {
+pub fn leader(world: &World) -> Option<usize> {
     let id = world.net.raft.leader()?;
     world
         .shared

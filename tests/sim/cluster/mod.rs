@@ -16,6 +16,8 @@ mod left_behind;
 mod liveness;
 mod net;
 mod network_faults;
+mod pauses;
+mod probe;
 mod raft_invariants;
 pub mod setup;
 mod stalls;
@@ -25,5 +27,9 @@ mod witness;
 mod witnessed;
 mod world;
 
+pub use fault_plan::{ClusterFault, Shape};
+pub use network_faults::NetworkFault;
+pub use pauses::Pauses;
 pub use stalls::live as live_with_stalls;
+pub use witnessed::WitnessFault;
 pub use world::{live, live_with_witness};

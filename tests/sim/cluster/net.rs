@@ -14,13 +14,18 @@ use bramble_store::members::Witness;
 use bramble_witness::{Request, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::addresses::Addresses;
+use super::pauses::Pauses;
 use super::raft_invariants::RaftInvariants;
+use super::setup::ELECTION;
 use super::streams;
 use super::witness::{self, SimWitness};
 use crate::invariants::Invariants;
+
+/// The time over which the messages of a paused machine are released, in milliseconds.
+const RELEASE_SPREAD_MS: u64 = 30;
 
 /// How the network treats messages.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,6 +59,7 @@ pub enum Direction {
 
 pub struct Net {
     state: Mutex<State>,
+    pauses: Pauses,
     pub raft: RaftInvariants,
     pub witness: SimWitness,
     pub invariants: Arc<Invariants>,
@@ -85,7 +91,7 @@ impl State {
 }
 
 impl Net {
-    pub fn new(seed: u64, conditions: Conditions, invariants: Arc<Invariants>) -> Arc<Net> {
+    pub fn new(seed: u64, conditions: Conditions, pauses: Pauses, invariants: Arc<Invariants>) -> Arc<Net> {
         let state = State {
             rng: Rng::new(seed ^ 0x2e7),
             conditions,
@@ -101,6 +107,7 @@ impl Net {
 
         Arc::new(Net {
             state: Mutex::new(state),
+            pauses,
             raft: RaftInvariants::default(),
             witness: SimWitness::new(seed),
             invariants,
@@ -258,13 +265,33 @@ impl Net {
         state.rng.below(1000) < among && !state.is_repaired(from.at, to)
     }
 
+    /// Holds a message that a machine sends or receives until a random moment after its pause.
+    pub async fn until_awake(&self, machine: usize) {
+        while let Some(end) = self.pauses.end_of(machine) {
+            let turn = Duration::from_millis(self.state().rng.below(RELEASE_SPREAD_MS));
+            sleep_until(end + turn).await;
+        }
+    }
+
+    /// Waits until a message on a stream is delivered. Those that have piled up follow each other at random intervals.
+    pub async fn until_delivered(&self, to: usize, arrives_at: Instant) {
+        sleep_until(arrives_at).await;
+        self.until_awake(to).await;
+        if arrives_at.elapsed() > ELECTION {
+            let interval = Duration::from_millis(self.state().rng.below(3));
+            sleep(interval).await;
+        }
+    }
+
     pub async fn carry(&self, from: End, to: usize, direction: Direction) -> bool {
+        self.until_awake(from.at).await;
         if self.happens((from, to), |conditions| conditions.loss_percent * 10) {
             self.invariants.hit("message lost");
             return false;
         }
         let Some(delay) = self.passes(from, to, direction) else { return false };
         sleep(delay).await;
+        self.until_awake(to).await;
         true
     }
 
@@ -275,6 +302,7 @@ impl Net {
         url: &str,
         question: Question,
     ) -> Result<Answer, PeerError> {
+        let sent_at = Instant::now();
         let to = self.dial(from, url).await?;
         let question = self.clone().squeeze([from.at, to], question).await;
         if !self.carry(from, to, Direction::Out).await {
@@ -299,7 +327,10 @@ impl Net {
         // The member goes on with the request even if nobody waits for the answer any more.
         let answer = tokio::spawn(inbox.ask(question)).await;
         match answer {
-            Ok(answer) if self.carry(there, from.at, Direction::Back).await => Ok(answer),
+            Ok(answer) if self.carry(there, from.at, Direction::Back).await => {
+                self.invariants.confirmations.answered(from.at, to, sent_at, &answer);
+                Ok(answer)
+            }
             Ok(_) => std::future::pending().await,
             Err(panicked) => self.invariants.violated(format_args!("member {to} panicked: {panicked}")),
         }

@@ -17,8 +17,9 @@ pub struct NetworkFaults {
     names: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum NetworkFault {
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "NetworkFault::")]
+pub enum NetworkFault {
     Firewall,
     /// One machine restarts at a new address.
     Move,
@@ -86,31 +87,27 @@ pub async fn inject(world: &mut World) {
     let one = rng.below(machines as u64) as usize;
     let all = (0..machines).collect::<Vec<_>>();
     invariants.note(format_args!("next: {fault:?} at m{one}"));
+    invariants.injected(fault);
 
     let restarted = match fault {
         NetworkFault::Firewall => {
-            invariants.hit("firewall");
             world.net.block(world.network.firewall(machines, one));
             Vec::new()
         }
         NetworkFault::Move => {
-            invariants.hit("one member moved");
             world.net.addresses(|addresses| addresses.renumber(one));
             vec![one]
         }
         NetworkFault::MoveAll => {
-            invariants.hit("all members moved");
             world.net.addresses(|addresses| all.iter().for_each(|who| addresses.renumber(*who)));
             all
         }
         NetworkFault::Swap => {
-            invariants.hit("members swapped addresses");
             let these = if rng.chance(50) { vec![one, (one + 1) % machines] } else { all };
             world.net.addresses(|addresses| addresses.rotate(&these));
             these
         }
         NetworkFault::StaleNames => {
-            invariants.hit("names were stale");
             let until = invariants.now() + Duration::from_millis(2000 + rng.below(8000));
             for who in 0..machines {
                 let to = rng.chance(80).then_some((who + 1) % machines);
@@ -119,7 +116,6 @@ pub async fn inject(world: &mut World) {
             all
         }
         NetworkFault::SlowNames => {
-            invariants.hit("name resolution was slow");
             world.net.addresses(|addresses| addresses.lookup = Duration::from_millis(200 + rng.below(2800)));
             Vec::new()
         }

@@ -7,7 +7,7 @@ use bramble_server::peer::{Answers, PeerError, Questions};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::net::{Direction, End, Net};
 use super::setup::ELECTION;
@@ -33,9 +33,21 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
     let (ask, asked) = mpsc::channel(UNDER_WAY_MAX);
     let (say, said) = mpsc::channel(UNDER_WAY_MAX);
     let checked = net.clone();
-    let questions = questions.inspect(move |question| checked.check(from, question));
+    let (note_sent, mut send_times) = mpsc::unbounded_channel();
+    let questions = questions.inspect(move |question| {
+        checked.check(from, question);
+        let _ = note_sent.send(Instant::now());
+    });
     let narrow = net.clone();
     let questions = questions.then(move |question| narrow.clone().squeeze([from.at, to], question)).boxed();
+    let asked = arriving(net.clone(), to, asked);
+    let invariants = net.invariants.clone();
+    let said = arriving(net.clone(), from.at, said).inspect(move |answer| {
+        if let (Ok(answer), Ok(sent_at)) = (answer, send_times.try_recv()) {
+            invariants.confirmations.answered(from.at, to, sent_at, answer);
+        }
+    });
+
     let back = net.clone();
     let broken = say.clone();
     tokio::spawn(async move {
@@ -44,13 +56,13 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
         }
     });
 
-    let answers = inbox.talk(arriving(asked).boxed());
+    let answers = inbox.talk(asked.boxed());
     tokio::spawn(async move {
         if carry(&back, (there, from.at, Direction::Back), answers, &say, Ok).await.is_err() {
             breaks(&say).await;
         }
     });
-    Ok(arriving(said).boxed())
+    Ok(said.boxed())
 }
 
 struct Broken;
@@ -91,6 +103,7 @@ async fn carry<T, S>(
 
 /// Returns the delay of a message as soon as the link is open, or `None` if it stays cut for too long.
 async fn way(net: &Net, (from, to, direction): (End, usize, Direction)) -> Option<Duration> {
+    net.until_awake(from.at).await;
     let begun = Instant::now();
     while begun.elapsed() < ELECTION {
         if let Some(delay) = net.passes(from, to, direction) {
@@ -101,10 +114,14 @@ async fn way(net: &Net, (from, to, direction): (End, usize, Direction)) -> Optio
     None
 }
 
-fn arriving<T: Send + 'static>(words: Receiver<Sent<T>>) -> impl Stream<Item = T> + Send {
-    stream::unfold(words, |mut words| async move {
+fn arriving<T: Send + 'static>(
+    net: Arc<Net>,
+    to: usize,
+    words: Receiver<Sent<T>>,
+) -> impl Stream<Item = T> + Send {
+    stream::unfold((net, words), move |(net, mut words)| async move {
         let (at, word) = words.recv().await?;
-        sleep_until(at).await;
-        Some((word, words))
+        net.until_delivered(to, at).await;
+        Some((word, (net, words)))
     })
 }

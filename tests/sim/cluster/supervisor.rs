@@ -10,6 +10,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::left_behind::{self, LeftBehind};
+use super::probe;
 use super::setup::Setup;
 use crate::clients::Shared;
 use crate::faults::Fault;
@@ -311,6 +312,7 @@ impl Supervisor {
         let is_outside = self.behind.is_some_and(|behind| !behind.awaited);
         if !is_behind {
             self.shared.registry.add(self.machine.number(), life, self.machine.log_options());
+            probe::read_and_renew(&self.shared, life.node.client());
         }
 
         loop {
@@ -444,13 +446,10 @@ impl Supervisor {
         }
 
         let machine = &self.machine;
-        let invariants = &self.shared.invariants;
-        match fault {
-            Fault::Cut => invariants.hit("power cut while idle"),
-            Fault::Kill => invariants.hit("process killed"),
-            Fault::Stop => invariants.hit("stopped and started"),
-            Fault::FlushBehind(_) | Fault::FlushThenCut(..) => invariants.hit("engine flushed by itself"),
-            _ => {}
+        self.shared.invariants.injected(fault);
+        if let Fault::Stall(time) | Fault::Pause(time) = fault {
+            let shared = self.shared.clone();
+            tokio::spawn(async move { probe::during(&shared, time).await });
         }
 
         match fault {
@@ -471,7 +470,8 @@ impl Supervisor {
             // The invariants keep counting the volume as full: while links are cut, the other members learn
             // late that there is space.
             Fault::Room => machine.disk.set_free_bytes(u64::MAX),
-            Fault::Pause(_) | Fault::Quiet => {}
+            Fault::Pause(time) => self.shared.registry.pauses.pause(machine.number(), time),
+            Fault::Quiet => {}
         }
         None
     }

@@ -115,6 +115,9 @@ fn execute(net: &Net, from: End, request: Request) -> Option<(Result<Reply, Deni
     }
 
     drop(machine);
+    if record.promise != before.promise {
+        net.invariants.confirmations.promise_changed(request.id, record.promise.is_some());
+    }
     if record.is_stale {
         net.invariants.violated(format_args!("m{} takes the witness's record for a stale copy", from.at));
     }

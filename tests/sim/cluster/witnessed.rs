@@ -10,10 +10,10 @@ use bramble_witness::{LogPosition, Secret, WitnessRecord, WitnessToken};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heal::put;
-use super::liveness;
 use super::supervisor::Order;
 use super::witness::WITNESS;
 use super::world::World;
+use super::{liveness, probe};
 use crate::clients::{Shared, ask};
 use crate::faults::Fault;
 use crate::world::until;
@@ -29,7 +29,8 @@ const IDLE: Duration = Duration::from_secs(30);
 /// The client number of the requests in this file.
 const WRITER: usize = 97;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "WitnessFault::")]
 pub enum WitnessFault {
     /// Its machine is turned off, or on again.
     Power,
@@ -44,15 +45,13 @@ pub enum WitnessFault {
 }
 
 pub async fn inject(world: &mut World, fault: WitnessFault) {
-    let invariants = world.shared.invariants.clone();
+    world.shared.invariants.injected(fault);
     match fault {
         WitnessFault::Power => {
-            invariants.hit("witness turned off or on");
             let is_on = world.net.witness.machine().end.is_some();
             set_power(world, !is_on);
         }
         WitnessFault::Lose => {
-            invariants.hit("witness lost its records");
             world.net.witness.machine().records.clear();
         }
         WitnessFault::Add | WitnessFault::Remove => {
@@ -113,6 +112,7 @@ async fn add(world: &mut World) {
 /// Turns the witness on and adds it.
 pub async fn begin(world: &mut World) {
     world.shared.registry.quorum.store(1, Ordering::SeqCst);
+    world.shared.registry.has_witness.store(true, Ordering::SeqCst);
     {
         let mut machine = world.net.witness.machine();
         machine.sync_ms = [0, 10, 200][world.rng.below(3) as usize];
@@ -138,7 +138,8 @@ async fn relapse(world: &mut World, away: usize) {
     let holder = (away + 1) % world.orders.len();
     let round_trip_ms = 2 * world.plan.conditions.distance_ms;
     net.cut(isolated(world, away), None);
-    sleep(Duration::from_millis(1500 + world.rng.below(1500) + 3 * round_trip_ms)).await;
+    probe::during(&world.shared, Duration::from_millis(1500 + world.rng.below(1500) + 3 * round_trip_ms))
+        .await;
     net.cut(BTreeSet::new(), None);
 
     let revision = world.shared.invariants.revision();
@@ -184,7 +185,7 @@ async fn relapse(world: &mut World, away: usize) {
     }
 
     world.shared.invariants.hit("second fault as a member returned");
-    sleep(Duration::from_millis(1000 + world.rng.below(3000))).await;
+    probe::during(&world.shared, Duration::from_millis(1000 + world.rng.below(3000))).await;
     net.cut(BTreeSet::new(), None);
 }
 

@@ -19,7 +19,7 @@ use super::network_faults::{self, NetworkFaults};
 use super::setup::Setup;
 use super::supervisor::{Order, Supervisor};
 use super::witness::WITNESS;
-use super::{disaster, heal, liveness, witnessed};
+use super::{disaster, heal, liveness, pauses, probe, witnessed};
 use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::invariants::Invariants;
@@ -120,7 +120,7 @@ impl World {
             invariants.hit("started with one member");
         }
 
-        let net = Net::new(seed, plan.conditions, invariants);
+        let net = Net::new(seed, plan.conditions, shared.registry.pauses.clone(), invariants);
         let supervisors = JoinSet::new();
         let orders = Vec::new();
         let mut world = World {
@@ -190,7 +190,8 @@ impl World {
 
             self.shared.invariants.note(format_args!("next: {fault:?}"));
             self.inject(fault).await;
-            sleep(Duration::from_millis(100 + self.rng.below(3500))).await;
+            // The next fault may end this one.
+            probe::during(&self.shared, Duration::from_millis(100 + self.rng.below(3500))).await;
             network_faults::inject(self).await;
         }
     }
@@ -200,11 +201,10 @@ impl World {
         match fault {
             ClusterFault::One(who, fault) => self.order(who, Order::Do(fault)),
             ClusterFault::AllPower => {
-                invariants.hit("power cut at every machine");
                 self.order_all(Order::Do(Fault::Cut));
             }
             ClusterFault::Partition(shape) => {
-                invariants.hit(shape.name());
+                invariants.injected(shape);
                 let members = self.orders.len();
                 let (ways, flapping) = shape.ways(members + usize::from(self.plan.witness), &mut self.rng);
                 let machine = |at| if at == members { WITNESS } else { at };
@@ -236,8 +236,10 @@ impl World {
             ClusterFault::Add => self.add().await,
             ClusterFault::Remove(who) => self.remove(who).await,
             ClusterFault::Witness(fault) => witnessed::inject(self, fault).await,
-            ClusterFault::Wipe(_) | ClusterFault::Back(_) | ClusterFault::Quiet => {}
+            ClusterFault::PauseLeader => pauses::pause_leader(self).await,
+            ClusterFault::Wipe(_) | ClusterFault::Back(_) => return,
         }
+        invariants.injected(fault);
     }
 
     async fn may_lose_disk(&self, who: usize) -> bool {
