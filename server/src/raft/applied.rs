@@ -47,6 +47,11 @@ impl AppliedState {
         self.inner.lock().durable
     }
 
+    /// Returns the index of the first entry that is not applied.
+    pub(super) fn next_index(&self) -> u64 {
+        self.inner.lock().applied.map_or(0, |applied| applied.index + 1)
+    }
+
     /// Returns the last applied entry and the newest membership.
     pub(super) fn applied(&self) -> (Option<LogId>, RaftMembership) {
         let inner = self.inner.lock();

@@ -29,6 +29,7 @@ use super::log_thread::{self, LogCounts, Notes, SharedLog};
 use super::machine::{Inbox, StateMachine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
+use super::role::{self, Role};
 use super::single_member::SingleMember;
 use super::standing::{ConsensusError, Metrics, Standing};
 use super::tail::Tail;
@@ -41,6 +42,9 @@ use crate::metrics::LogMeter;
 use crate::peer::PeerNet;
 use crate::threads::{Tasks, Thread, Threads, run_blocking};
 use bramble_store::members::Members;
+
+/// Number of election timeouts after which a write to the log counts as hung.
+const HUNG_DISK_ELECTIONS: u32 = 5;
 
 /// A check that runs before a sole voter becomes leader. It receives the member's current membership and that
 /// membership's log id, if any. If it returns an error, the member must not become leader.
@@ -122,6 +126,8 @@ pub struct Consensus {
     pub(super) images: Weak<Images>,
     raft: Raft<TypeConfig, StateMachine>,
     metrics: Metrics,
+    role: Role,
+    clock: Arc<dyn Clock>,
     pub(super) applied: Arc<AppliedState>,
     pub(super) eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
@@ -156,14 +162,14 @@ impl Consensus {
         let failure = start.failure.clone();
         let shared = SharedLog::new(&log, &recovered, tail, threads.bell(), failure, start.meter);
         let tasks = start.tasks;
-        let log_thread = spawn_log(&*threads, log, &shared, start.clock, start.notes)?;
+        let log_thread = spawn_log(&*threads, log, &shared, start.clock.clone(), start.notes)?;
         let config = Arc::new(settings(start.election)?);
         let ids = start.ids;
         let net = start.net;
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
         let single = SingleMember::new(threads.clone());
 
-        let mut store = LogStore::new(
+        let store = LogStore::new(
             shared.clone(),
             applied.clone(),
             threads.clone(),
@@ -175,13 +181,14 @@ impl Consensus {
             applied.clone(),
             start.apply,
             start.apply_in_place,
-            shared.clone(),
+            store.clone(),
             eligibility.clone(),
             single.clone(),
         );
 
         let images = Arc::downgrade(&start.images);
         let metrics_cell = Arc::new(OnceLock::new());
+        let role_cell = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());
         let witness =
             WitnessState::new(WitnessClient::new(net.clone(), start.environment.clone(), start.data_dir));
@@ -191,13 +198,14 @@ impl Consensus {
             net: net.clone(),
             images: start.images,
             metrics: metrics_cell.clone(),
+            role: role_cell.clone(),
             elections: elections.clone(),
             heartbeat: start.heartbeat,
             witness: witness.clone(),
         };
 
         let created = tasks.handle().spawn(async move {
-            store.replay(&mut machine).await.map_err(state_error)?;
+            machine.replay().await.map_err(state_error)?;
             Raft::new(ids.member, config, links, store, machine).await.map_err(state_error)
         });
         let raft = match created.await.map_err(state_error).flatten() {
@@ -208,7 +216,11 @@ impl Consensus {
             }
         };
 
+        let (role, publish_role) = role::follow(raft.server_metrics());
+        tasks.handle().spawn(publish_role);
+        let _ = role_cell.set(role.clone());
         let _ = metrics_cell.set(raft.metrics());
+
         let consensus = Consensus {
             ids,
             election: start.election,
@@ -216,6 +228,8 @@ impl Consensus {
             net,
             images,
             metrics: raft.metrics(),
+            role,
+            clock: start.clock,
             raft,
             applied,
             eligibility,
@@ -246,10 +260,7 @@ impl Consensus {
 
         self.init_eligibility(alone.filter(|_| first.is_none())).await?;
         drop(self.spawn(log_thread::write_in_place(self.log.clone())));
-        let single = self.single.clone();
-        let raft = self.raft.clone();
-        let closed = self.closed.clone();
-        drop(self.spawn(closed.run_until_cancelled_owned(single.track(raft))));
+        drop(self.spawn(self.single.clone().track(self.role.clone())));
 
         match first {
             // All initial members start with the same membership and then elect a leader.
@@ -278,7 +289,8 @@ impl Consensus {
         let raft = self.raft.clone();
         let state = self.witness.clone();
         let elections = self.elections.clone();
-        let keeper = Keeper { raft, state, elections, heartbeat, election: self.election };
+        let keeper =
+            Keeper { raft, role: self.role.clone(), state, elections, heartbeat, election: self.election };
         drop(self.spawn(self.closed.clone().run_until_cancelled_owned(keeper.run())));
     }
 
@@ -319,10 +331,9 @@ impl Consensus {
     /// Trips `failure` if openraft stops because of a storage error.
     fn watch_for_fatal_error(&self, failure: Failure) {
         let metrics = self.metrics.clone();
-        let mut server = self.raft.server_metrics();
+        let mut role = self.role.clone();
         self.tasks.handle().spawn(async move {
-            // The server metrics channel closes when openraft stops, and changes less often than the full metrics.
-            while server.changed().await.is_ok() {}
+            while role.changed().await.is_ok() {}
             match &metrics.borrow_watched().running_state {
                 Ok(()) | Err(openraft::errors::Fatal::Stopped) => {}
                 Err(fatal) => failure.trip(fatal),
@@ -465,10 +476,10 @@ impl Consensus {
     /// stopped.
     pub async fn standing_change(&self, seen: Standing) -> Option<Standing> {
         let mut metrics = self.metrics.clone();
-        let mut server = self.raft.server_metrics();
-        let mut server_changed = false;
+        let mut role = self.role.clone();
+        let mut role_changed = false;
         loop {
-            drop(server.borrow_and_update());
+            drop(role.borrow_and_update());
             let (now, leader) = {
                 let metrics = metrics.borrow_and_update();
                 (self.standing_from(&metrics), metrics.current_leader)
@@ -477,22 +488,23 @@ impl Consensus {
                 return Some(now);
             }
 
-            // The full metrics change with every entry, and many callers may be waiting here, so wait on the server
-            // metrics instead. The full metrics are still needed in two cases: while the reported leader appears to be
-            // down, and once after each change of the server metrics, which are published just before the full metrics.
-            let waits_on_server = now.leader == leader && !server_changed;
-            let change =
-                async { if waits_on_server { server.changed().await } else { metrics.changed().await } };
+            // The full metrics change with every entry, and many callers may be waiting here, so wait on the role
+            // instead. The full metrics are still needed in two cases: while the reported leader appears to be down,
+            // and once after each change of the role, which may be published just before the full metrics.
+            let waits_on_role = now.leader == leader && !role_changed;
+            let change = async {
+                if waits_on_role { role.changed().await.ok() } else { metrics.changed().await.ok() }
+            };
 
             // The timeout is needed because no metric changes when a leader falls silent. A single member cannot lose
             // its leader, so it waits without a timeout, which avoids wake-ups for its watch streams.
             let changed = match self.sole_leader() {
-                Some(_) if waits_on_server => Ok(change.await),
+                Some(_) if waits_on_role => Ok(change.await),
                 _ => timeout(self.election, change).await,
             };
-            server_changed = waits_on_server && changed.is_ok();
+            role_changed = waits_on_role && changed.is_ok();
             if let Ok(changed) = changed {
-                changed.ok()?;
+                changed?;
             }
         }
     }
@@ -516,6 +528,16 @@ impl Consensus {
     /// Returns the usage statistics of the log.
     pub fn log_counts(&self) -> LogCounts {
         self.log.counts()
+    }
+
+    /// Returns how long the log has been waiting for the disk; zero if it is idle.
+    pub(crate) fn log_wait(&self) -> Duration {
+        self.log.counts().waits_since.map_or(Duration::ZERO, |since| self.clock.now().saturating_sub(since))
+    }
+
+    /// Returns whether the log's disk counts as failed for now, rather than as slow.
+    pub(crate) fn has_hung_disk(&self) -> bool {
+        self.log_wait() >= self.election * HUNG_DISK_ELECTIONS
     }
 
     /// Returns a log reader that works independently of the log thread.
@@ -593,7 +615,7 @@ fn settings(election: Duration) -> Result<Config, StartError> {
         election_timeout_max: lease_ms,
         enable_pre_vote: Some(true),
         enable_elect: false,
-        // If this were enabled, a restarted leader would serve stale state before it has replayed the rest of its log.
+        // A restarted leader would otherwise campaign at once, before `eligibility` and the check of a sole voter.
         enable_leader_restore: Some(false),
         // Snapshots are triggered by engine flushes, which depend on bytes written; openraft's policy counts entries.
         snapshot_policy: SnapshotPolicy::Never,

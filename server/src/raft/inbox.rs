@@ -38,7 +38,12 @@ impl Consensus {
             PeerRequest::Append(append) => {
                 self.elections.leader_contact.record();
                 self.note_commit(&append);
-                append_one(self.core(), append).await
+                let appended = append_one(self.core(), append).await;
+                // openraft answers heartbeats without the disk, so the leader would count this member as healthy.
+                if self.has_hung_disk() {
+                    return decline(Reason::NotNow, "the member's log disk does not respond");
+                }
+                appended
             }
             PeerRequest::Ballot(ballot) => {
                 self.elections.record_vote_request(&ballot);
@@ -131,7 +136,8 @@ async fn append_one(raft: &RunningRaft, append: pb::Append) -> io::Result<PeerRe
 
 async fn vote(raft: &RunningRaft, ballot: pb::Ballot) -> io::Result<PeerResponse> {
     let is_pre_vote = ballot.trial;
-    let ballot = messages::vote_request_from_proto(ballot)?;
+    let own_vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(io_error)?;
+    let ballot = messages::vote_request_from_proto(ballot, own_vote)?;
     let response = if is_pre_vote { raft.pre_vote(ballot).await } else { raft.vote(ballot).await };
     Ok(PeerResponse::Balloted(messages::vote_response_to_proto(&response.map_err(io_error)?)))
 }

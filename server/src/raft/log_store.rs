@@ -7,14 +7,13 @@ use std::sync::Arc;
 use bramble_store::command::Entry;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
 
 use super::applied::AppliedState;
 use super::eligibility::Eligibility;
 use super::log_thread::{LogOp, SharedLog};
-use super::machine::StateMachine;
 use super::single_member::SingleMember;
 use super::types::{self, RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::threads::{Threads, run_blocking};
@@ -25,7 +24,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// openraft's access to the log, for writing and reading.
 #[derive(Clone)]
 pub(super) struct LogStore {
-    log: Arc<SharedLog>,
+    pub(super) log: Arc<SharedLog>,
     applied: Arc<AppliedState>,
     threads: Arc<dyn Threads>,
     eligibility: Arc<Eligibility>,
@@ -69,21 +68,13 @@ impl LogStore {
     }
 
     /// Streams the existing entries of `start..end`, with one batch in memory at a time.
-    fn stream(&self, start: u64, end: u64) -> BoxStream<'static, io::Result<RaftEntry>> {
+    pub(super) fn stream(&self, start: u64, end: u64) -> BoxStream<'static, io::Result<RaftEntry>> {
         let batches = stream::try_unfold((self.clone(), start), move |(store, next)| async move {
             let batch = if next < end { store.read(next, end, BATCH_BYTES_MAX).await? } else { Vec::new() };
             let Some(last) = batch.last().map(|entry| entry.id.index) else { return io::Result::Ok(None) };
             Ok(Some((stream::iter(batch).map(types::raft_entry), (store, last + 1))))
         });
         batches.try_flatten().boxed()
-    }
-
-    /// Applies the committed entries that the state lacks at startup. openraft would read 64 of them at once, whatever
-    /// their size.
-    pub(super) async fn replay(&mut self, machine: &mut StateMachine) -> io::Result<()> {
-        let start = machine.applied_state().await?.0.next_index();
-        let end = self.read_committed().await?.next_index();
-        machine.apply(self.stream(start, end).map_ok(|entry| (entry, None))).await
     }
 }
 
@@ -110,6 +101,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.stream(start, end).try_collect().await
     }
 
+    /// Returns the entries without their commands. openraft calls this only to apply entries, and collects them all in
+    /// memory first, whatever their size. The state machine reads the commands again, one batch at a time.
     async fn entries_stream<R>(
         &mut self,
         range: R,
@@ -118,7 +111,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(range);
-        self.stream(start, end)
+        self.stream(start, end).map_ok(|entry| match entry.payload {
+            EntryPayload::Normal(_) => RaftEntry { payload: EntryPayload::Blank, ..entry },
+            _ => entry,
+        })
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
@@ -191,6 +187,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let kept = last_kept.as_ref().map(types::log_id);
         self.eligibility.truncated(kept);
         self.log.submit(LogOp::Truncate(kept), |visible| {
+            debug_assert!(visible.committed.min(visible.last) <= kept, "a committed entry is truncated");
             visible.tail.truncate(last_kept.next_index());
             visible.last = kept;
         });
@@ -224,10 +221,12 @@ mod tests {
     use std::pin::pin;
     use std::time::Duration;
 
+    use bramble_store::command::Payload;
     use bramble_store::data_dir::Ids;
     use bramble_store::disk::sim::SimDisk;
-    use bramble_store::log::{Log, LogOptions, Vote};
+    use bramble_store::log::{Log, LogOptions, Recovered, Vote};
     use bramble_store::seams::Clock;
+    use bramble_store::types::LogId;
     use futures_util::FutureExt;
 
     use super::super::log_thread;
@@ -246,22 +245,42 @@ mod tests {
         }
     }
 
+    fn open(disk: SimDisk) -> (Log, Recovered) {
+        Log::open(Arc::new(disk), Path::new("/log"), LogOptions::default()).expect("it opens")
+    }
+
+    fn store_of(log: &Log, recovered: &Recovered) -> LogStore {
+        let meter = Metrics::new(Duration::from_secs(1)).0.log.clone();
+        let threads = Arc::new(SystemThreads);
+        let failure = Failure::new(Path::new("/log"));
+        let shared = SharedLog::new(log, recovered, Tail::new(1 << 20), threads.bell(), failure, meter);
+        let applied = Arc::new(AppliedState::new(None, RaftMembership::default()));
+        let ids = Ids { cluster: 1, member: 7, instance: 1 };
+        let eligibility = Arc::new(Eligibility::new(ids, false));
+        LogStore::new(shared, applied, threads.clone(), eligibility, SingleMember::new(threads))
+    }
+
+    #[tokio::test]
+    async fn what_openraft_collects_for_applying_holds_no_commands() {
+        let disk = SimDisk::new(1);
+        let (mut log, _) = open(disk.clone());
+        let payload = Payload::Command(vec![7; 1000].into());
+        log.append(&[Entry { id: LogId { term: 1, index: 0 }, payload }]).expect("appended");
+        log.flush().expect("flushed");
+
+        let (log, recovered) = open(disk.survivor());
+        let mut store = store_of(&log, &recovered);
+        let collected: Vec<_> = store.entries_stream(0..1).await.try_collect().await.expect("read");
+        assert!(matches!(collected[..], [RaftEntry { payload: EntryPayload::Blank, .. }]));
+    }
+
     /// A member that votes, forgets its vote in a power cut and votes again can elect a second leader.
     #[tokio::test]
     async fn a_vote_is_answered_only_once_it_is_durable() {
         let disk = SimDisk::new(1);
-        let dir = Path::new("/log");
-        let open = |disk: SimDisk| Log::open(Arc::new(disk), dir, LogOptions::default()).expect("it opens");
         let (log, recovered) = open(disk.clone());
-        let meter = Metrics::new(Duration::from_secs(1)).0.log.clone();
-        let threads = Arc::new(SystemThreads);
-        let failure = Failure::new(dir);
-        let shared = SharedLog::new(&log, &recovered, Tail::new(1 << 20), threads.bell(), failure, meter);
-        let applied = Arc::new(AppliedState::new(None, RaftMembership::default()));
-        let ids = Ids { cluster: 1, member: 7, instance: 1 };
-        let eligibility = Arc::new(Eligibility::new(ids, false));
-        let mut store =
-            LogStore::new(shared.clone(), applied, threads.clone(), eligibility, SingleMember::new(threads));
+        let mut store = store_of(&log, &recovered);
+        let shared = store.log.clone();
         let vote = Vote { term: 3, node: 7, committed: false };
         let raft_vote = types::raft_vote(vote);
         let mut saved = pin!(store.save_vote(&raft_vote));

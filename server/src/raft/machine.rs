@@ -4,22 +4,25 @@
 //! The state machine's own snapshot is only metadata: the last entry that the engine has flushed, and the membership at
 //! that entry. openraft needs this snapshot to purge the log. Full snapshots are created when a member needs one (see
 //! `image`), and are installed here.
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
 use bramble_store::command::Entry;
 use bramble_store::types::LogId;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{
-    ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
+    ApplyResponder, EntryResponder, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine, Snapshot,
+    SnapshotMeta,
 };
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use openraft::{EntryPayload, OptionalSend};
+use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
 
 use super::applied::AppliedState;
 use super::eligibility::Eligibility;
-use super::log_thread::{LogOp, SharedLog};
+use super::log_store::LogStore;
+use super::log_thread::LogOp;
 use super::single_member::{Executor, SingleMember};
 use super::stored::Arrived;
 use super::tail::entry_bytes;
@@ -58,7 +61,7 @@ pub(super) struct StateMachine {
     applied: Arc<AppliedState>,
     apply: Inbox,
     apply_in_place: Inbox,
-    log: Arc<SharedLog>,
+    store: LogStore,
     eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
 }
@@ -68,11 +71,40 @@ impl StateMachine {
         applied: Arc<AppliedState>,
         apply: Inbox,
         apply_in_place: Inbox,
-        log: Arc<SharedLog>,
+        store: LogStore,
         eligibility: Arc<Eligibility>,
         single: Arc<SingleMember>,
     ) -> StateMachine {
-        StateMachine { applied, apply, apply_in_place, log, eligibility, single }
+        StateMachine { applied, apply, apply_in_place, store, eligibility, single }
+    }
+
+    /// Applies the committed entries that the state lacks at startup. openraft would read 64 of them at once, whatever
+    /// their size.
+    pub(super) async fn replay(&mut self) -> io::Result<()> {
+        let end = self.store.read_committed().await?.next_index();
+        self.apply_up_to(end, VecDeque::new()).await
+    }
+
+    /// Applies the entries below the index `end`. `responders` has one item for each of them, or none at all.
+    async fn apply_up_to(
+        &self,
+        end: u64,
+        mut responders: VecDeque<Option<ApplyResponder<TypeConfig>>>,
+    ) -> io::Result<()> {
+        let start = self.applied.next_index();
+        let mut entries = self.store.stream(start, end);
+        let mut group = PendingGroup::default();
+
+        for index in start..end {
+            let entry = entries.try_next().await?.filter(|entry| entry.log_id.index == index);
+            let entry = entry
+                .ok_or_else(|| io::Error::other(format!("the log lacks the committed entry {index}")))?;
+            group.push(entry, responders.pop_front().flatten());
+            if group.is_full() {
+                self.apply_group(std::mem::take(&mut group)).await?;
+            }
+        }
+        self.apply_group(group).await
     }
 
     async fn apply_group(&self, group: PendingGroup) -> io::Result<()> {
@@ -93,7 +125,7 @@ impl StateMachine {
         self.applied.note_applied(last, group.memberships);
         if executor == Executor::InPlace {
             // Without followers, applied entries are not read again.
-            self.log.visible(|visible| visible.tail.release(last.index + 1));
+            self.store.log.visible(|visible| visible.tail.release(last.index + 1));
         }
 
         for responder in group.responders {
@@ -136,19 +168,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((applied.map(types::raft_log_id), membership))
     }
 
+    /// These entries lack their commands: see `LogStore::entries_stream`.
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut group = PendingGroup::default();
-        while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            group.push(entry, responder);
-            if group.is_full() {
-                self.apply_group(std::mem::take(&mut group)).await?;
-            }
+        let mut end = self.applied.next_index();
+        let mut responders = VecDeque::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            assert_eq!(entry.log_id.index, end, "entries are applied once and in order");
+            end += 1;
+            responders.push_back(responder);
         }
-        self.apply_group(group).await
+        self.apply_up_to(end, responders).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<MetadataSnapshotBuilder> {
@@ -175,7 +207,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.applied.installed(last, meta.last_membership.clone());
 
         // This operation must reach the log before openraft's purge, which resets the log to begin after the snapshot.
-        self.log.submit(LogOp::Durable(last), |_| {});
+        self.store.log.submit(LogOp::Durable(last), |_| {});
         Ok(())
     }
 

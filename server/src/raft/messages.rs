@@ -6,8 +6,7 @@ use bramble_store::command::{Entry, Payload};
 use bramble_store::log::Vote;
 use bramble_store::types::LogId;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
 use super::types::{self, RaftEntry, RaftLogId, RaftVote, TypeConfig};
@@ -83,24 +82,24 @@ pub(super) fn append_from_proto(append: pb::Append) -> io::Result<Append> {
     })
 }
 
-pub(super) fn append_response_to_proto(appended: StreamAppendResult<TypeConfig>) -> pb::Appended {
+pub(super) fn append_response_to_proto(appended: AppendResult<TypeConfig>) -> pb::Appended {
     use pb::appended::Outcome;
     let outcome = match appended {
         Ok(matching) => Outcome::Matching(pb::Position { id: matching.as_ref().map(id_to_proto) }),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(id_to_proto(&at)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::Higher(vote_to_proto(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(id_to_proto(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::Higher(vote_to_proto(&vote)),
     };
     pb::Appended { outcome: Some(outcome) }
 }
 
-pub(super) fn append_response_from_proto(
-    appended: pb::Appended,
-) -> io::Result<StreamAppendResult<TypeConfig>> {
+pub(super) fn append_response_from_proto(appended: pb::Appended) -> io::Result<AppendResult<TypeConfig>> {
     use pb::appended::Outcome;
     match appended.outcome {
         Some(Outcome::Matching(position)) => Ok(Ok(position.id.map(id_from_proto))),
-        Some(Outcome::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(id_from_proto(at)))),
-        Some(Outcome::Higher(vote)) => Ok(Err(StreamAppendError::HigherVote(vote_from_proto(Some(vote))?))),
+        Some(Outcome::Conflict(at)) => {
+            Ok(Err(AppendError::Conflict { log_id: id_from_proto(at), hint: None }))
+        }
+        Some(Outcome::Higher(vote)) => Ok(Err(AppendError::HigherVote(vote_from_proto(Some(vote))?))),
         None => Err(malformed("AppendEntries response has no outcome")),
     }
 }
@@ -114,14 +113,22 @@ pub(super) fn vote_request_to_proto(
         vote: Some(vote_to_proto(&ballot.vote)),
         last: ballot.last_log_id.as_ref().map(id_to_proto),
         trial: is_pre_vote,
-        handover: ballot.leadership_transfer,
+        handover: ballot.leadership_transfer_from.is_some(),
         voter_by: voter_by.as_ref().map(id_to_proto),
     }
 }
 
-pub(super) fn vote_request_from_proto(ballot: pb::Ballot) -> io::Result<VoteRequest<TypeConfig>> {
-    let mut request = VoteRequest::new(vote_from_proto(ballot.vote)?, ballot.last.map(id_from_proto));
-    request.leadership_transfer = ballot.handover;
+/// A leadership transfer overrides the lease of only the leader that began it. The wire does not name that leader, but
+/// it is the one of the term before the ballot's.
+pub(super) fn vote_request_from_proto(
+    ballot: pb::Ballot,
+    own_vote: RaftVote,
+) -> io::Result<VoteRequest<TypeConfig>> {
+    let mut request =
+        VoteRequest::<TypeConfig>::new(vote_from_proto(ballot.vote)?, ballot.last.map(id_from_proto));
+    if ballot.handover && own_vote.committed && own_vote.leader_id.term + 1 == request.vote.leader_id.term {
+        request.leadership_transfer_from = Some(own_vote);
+    }
     Ok(request)
 }
 
@@ -157,6 +164,21 @@ pub(super) fn transfer_from_proto(handover: pb::Handover) -> io::Result<Transfer
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_began_it() {
+        let overrides = |handover, own_vote| {
+            let vote = Some(pb::Vote { term: 5, node: 2, committed: false });
+            let ballot = pb::Ballot { vote, handover, ..pb::Ballot::default() };
+            vote_request_from_proto(ballot, own_vote).expect("valid").leadership_transfer_from
+                == Some(own_vote)
+        };
+
+        assert!(overrides(true, RaftVote::new_committed(4, 1)));
+        assert!(!overrides(false, RaftVote::new_committed(4, 1)), "an ordinary election");
+        assert!(!overrides(true, RaftVote::new_committed(3, 1)), "an earlier leader");
+        assert!(!overrides(true, RaftVote::new_committed(5, 3)), "a late ballot");
+    }
 
     #[test]
     fn non_consecutive_entries_are_rejected() {

@@ -14,8 +14,8 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use tokio::time::Instant;
@@ -25,7 +25,8 @@ use super::hedged::hedged;
 use super::image::{self, ImageTarget, Images, SendImageError};
 use super::machine::SnapshotImage;
 use super::messages::{self, malformed};
-use super::revocable::revocable;
+use super::read_ahead::read_ahead;
+use super::role::Role;
 use super::standing::Metrics;
 use super::types::{self, RaftLogId, RaftNode, RaftVote, TypeConfig};
 use super::witness::{WitnessLink, WitnessState};
@@ -40,6 +41,7 @@ pub(super) struct PeerLinks {
     pub(super) images: Arc<Images>,
     /// openraft's metrics, available once openraft is running.
     pub(super) metrics: Arc<OnceLock<Metrics>>,
+    pub(super) role: Arc<OnceLock<Role>>,
     pub(super) elections: Arc<Elections>,
     /// Time between heartbeats.
     pub(super) heartbeat: Duration,
@@ -51,6 +53,8 @@ pub(super) struct PeerLink {
     net: Arc<dyn PeerNet>,
     images: Arc<Images>,
     elections: Arc<Elections>,
+    metrics: Arc<OnceLock<Metrics>>,
+    role: Arc<OnceLock<Role>>,
     remote: LinkTarget,
     /// The time between heartbeats, if this link carries them.
     heartbeat: Option<Duration>,
@@ -58,14 +62,11 @@ pub(super) struct PeerLink {
     witness: Option<WitnessLink>,
 }
 
-/// The member at the other end of a link. openraft keeps a link for as long as the member exists, so the member's
-/// address and instance id may change during its lifetime.
+/// The member at the other end of a link. openraft creates a new link when the member's record changes.
 #[derive(Clone)]
 struct LinkTarget {
-    metrics: Arc<OnceLock<Metrics>>,
     ids: Ids,
     id: u64,
-    /// The member's record at the time the link was created.
     peer: Peer,
 }
 
@@ -88,7 +89,9 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
             net,
             images,
             elections,
-            remote: LinkTarget { metrics, ids: self.ids, id: target, peer },
+            role: self.role.clone(),
+            metrics,
+            remote: LinkTarget { ids: self.ids, id: target, peer },
             heartbeat: None,
             witness,
         }
@@ -100,24 +103,16 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
 }
 
 impl LinkTarget {
-    /// Reads the member's record in the newest membership.
-    fn with_peer<T>(&self, read: impl Fn(&Peer) -> T) -> T {
-        let newest = self.metrics.get().and_then(|metrics| {
-            types::peer_in(metrics.borrow_watched().membership_config.membership(), self.id).map(&read)
-        });
-        newest.unwrap_or_else(|| read(&self.peer))
-    }
-
     fn address(&self) -> Address {
-        Address { id: self.id, urls: self.with_peer(|peer| peer.peer_urls.clone()), pin: None }
+        Address { id: self.id, urls: self.peer.peer_urls.clone(), pin: None }
     }
 
     fn greeting(&self) -> Greeting {
-        self.with_peer(|peer| Greeting {
-            to_start: peer.start,
-            incarnation: peer.incarnation.id,
-            ..greeting(self.ids, self.id, peer.instance)
-        })
+        Greeting {
+            to_start: self.peer.start,
+            incarnation: self.peer.incarnation.id,
+            ..greeting(self.ids, self.id, self.peer.instance)
+        }
     }
 
     fn question(&self, request: PeerRequest) -> Question {
@@ -149,9 +144,7 @@ fn payload(answer: Result<Answer, PeerError>) -> Result<PeerResponse, RPCError<T
     }
 }
 
-fn appended(
-    answer: Result<Answer, PeerError>,
-) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+fn appended(answer: Result<Answer, PeerError>) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     match payload(answer)? {
         PeerResponse::Appended(appended) => {
             messages::append_response_from_proto(appended).map_err(|error| network_error(&error))
@@ -175,37 +168,20 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         &mut self,
         append: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let last = append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id);
-        let PeerResponse::Appended(appended) =
-            self.ask(PeerRequest::Append(messages::append_to_proto(append)), &option).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(match messages::append_response_from_proto(appended).map_err(|error| network_error(&error))? {
-            Ok(matching) if matching == last => AppendEntriesResponse::Success,
-            Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let question = self.remote.question(PeerRequest::Append(messages::append_to_proto(append)));
+        appended(self.net.ask(&self.remote.address(), question, option.hard_ttl()).await)
     }
 
     /// Pipelines the requests. Otherwise each request would wait for the network round trip and follower flush of the
     /// previous request.
-    ///
-    /// The input stream is closed when openraft drops the response stream. All input streams for a member share one log
-    /// cursor. If the network kept reading a stale stream, it would consume entries meant for the next stream, and
-    /// those entries would never be resent.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -225,18 +201,20 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         }
 
         let remote = self.remote.clone();
-        let (input, revoker) = revocable(input);
+        let (input, reader) = read_ahead(input);
         let questions =
             input.map(move |append| remote.question(PeerRequest::Append(messages::append_to_proto(append))));
         let call = self.net.talk(&self.remote.address(), questions.boxed());
+        let next_term = self.next_term();
 
         async move {
             let answers = call.await.map_err(|error| Unreachable::from_string(error.to_string()))?;
             let answers = answers.map(move |answer| {
-                let _keep_revoker_alive = &revoker;
+                let _keep_reading = &reader;
                 appended(answer)
             });
-            Ok(answers.boxed())
+            // openraft waits for all responses on a stream that it has closed, and a hung follower sends none.
+            Ok(answers.take_until(next_term).boxed())
         }
         .boxed()
     }
@@ -330,23 +308,33 @@ fn refusal(ballot: &pb::Ballot, response: &PeerResponse) -> Option<String> {
 
 impl PeerLink {
     /// Resends the current heartbeat until it is acknowledged. openraft sends the next heartbeat only after that
-    /// acknowledgement, so on a slow link, or while the follower's disk stalls, the follower would otherwise receive no
-    /// heartbeats.
+    /// acknowledgement, so on a slow or lossy link the follower would otherwise receive too few.
     fn send_heartbeat(
         &self,
         append: AppendEntriesRequest<TypeConfig>,
         interval: Duration,
         within: Duration,
-    ) -> impl Future<Output = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + use<> {
+    ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> + use<> {
         let net = self.net.clone();
         let to = self.remote.address();
         let question = self.remote.question(PeerRequest::Append(messages::append_to_proto(append)));
         async move { appended(hedged(interval, || net.ask(&to, question.clone(), within)).await) }
     }
 
+    /// Completes when this member is in a later term than now.
+    fn next_term(&self) -> impl Future<Output = ()> + use<> {
+        let role = self.role.get().cloned();
+        let term = self.metrics.get().map(|metrics| metrics.borrow_watched().current_term);
+        async move {
+            if let Some((mut role, term)) = role.zip(term) {
+                drop(role.wait_for(|now| now.vote.leader_id.term > term).await);
+            }
+        }
+    }
+
     /// Returns the log id of the latest local membership, if this member's instance is a voter in it.
     fn voter_by(&self) -> Option<RaftLogId> {
-        let metrics = self.remote.metrics.get()?.borrow_watched();
+        let metrics = self.metrics.get()?.borrow_watched();
         let members = types::to_members(metrics.membership_config.membership());
         let Ids { member, instance, .. } = self.remote.ids;
         let is_this_instance = members.peers.get(&member)?.instance == instance;

@@ -11,11 +11,10 @@
 //! Proposals that arrive during a flush wait in openraft's queue, which delivers them as one batch.
 use std::sync::Arc;
 
-use openraft::async_runtime::WatchReceiver;
-use openraft::{Raft, ServerState};
+use openraft::ServerState;
 use tokio::sync::watch;
 
-use super::types::TypeConfig;
+use super::role::Role;
 use crate::threads::Threads;
 
 /// The thread that writes entries to the log, or applies them.
@@ -49,19 +48,15 @@ impl SingleMember {
     }
 
     /// Tracks the membership and the leader until openraft stops.
-    pub(super) async fn track<M>(self: Arc<Self>, raft: Raft<TypeConfig, M>)
-    where
-        M: openraft::storage::RaftStateMachine<TypeConfig>,
-    {
-        let mut server = raft.server_metrics();
+    pub(super) async fn track(self: Arc<Self>, mut role: Role) {
         loop {
             let is_single = {
-                let now = server.borrow_and_update();
+                let now = role.borrow_and_update();
                 now.state == ServerState::Leader
                     && now.membership_config.nodes().map(|(id, _)| *id).eq([now.id])
             };
             self.is_single.send_replace(is_single);
-            if server.changed().await.is_err() {
+            if role.changed().await.is_err() {
                 return;
             }
         }

@@ -1,9 +1,7 @@
 //! Raft's timers: heartbeats, elections, and the step-down of a leader without a quorum.
 //!
-//! openraft's own timers are disabled. openraft also uses its heartbeat interval and minimum election timeout as RPC
-//! timeouts, so every heartbeat and vote request would time out on a link whose round-trip time exceeds them. With the
-//! timers implemented here, those two settings are only RPC timeouts, and can be almost as long as the election
-//! timeout.
+//! openraft's own timers are disabled. They know nothing of members that must not campaign, of the witness, or of slow
+//! links, and they would wake a single member.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -141,10 +139,14 @@ impl Timers {
 
     /// openraft has no step-down API, so the leader votes for a nonexistent member in the next term.
     async fn step_down(&self) {
-        let term = self.with_metrics(|now| now.current_term) + 1;
+        let own_vote = self.with_metrics(|now| now.vote);
+        let term = own_vote.leader_id.term + 1;
         let last_log_id = Some(RaftLogId::new_term_index(term, 0));
-        let ballot =
-            VoteRequest { vote: RaftVote::new(term, NO_MEMBER), last_log_id, leadership_transfer: true };
+        let ballot = VoteRequest {
+            vote: RaftVote::new(term, NO_MEMBER),
+            last_log_id,
+            leadership_transfer_from: Some(own_vote),
+        };
         let _ = self.raft.vote(ballot).await;
     }
 

@@ -7,11 +7,10 @@ use bramble_store::command::{Entry, Payload};
 use bramble_store::log::Vote;
 use bramble_store::types::LogId;
 use bytes::Bytes;
-use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
+use openraft::impls::{BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::type_config::alias::{LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{EntryPayload, Membership, OptionalSend, RaftTypeConfig, StoredMembership};
-use openraft_rt_tokio::TokioRuntime;
 
 use bramble_store::members::{self, Members, Peer, Witness};
 
@@ -45,7 +44,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<EncodedCommand, u64, RaftNode>;
+    type Membership = Membership<u64, RaftNode>;
+    type MembershipEdit = openraft::ChangeMembers<u64, RaftNode>;
+    type Payload = EntryPayload<EncodedCommand, Self::Membership>;
     type Entry = openraft::Entry<openraft::vote::leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>

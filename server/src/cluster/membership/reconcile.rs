@@ -22,9 +22,6 @@ use bramble_store::members::{Members, Peer};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The check interval in a single-member cluster.
 const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(2);
-/// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
-/// unaffected, because the followers persist the writes and the leader buffers them in memory.
-const DISK_STALL_ELECTIONS: u32 = 5;
 /// How long a member must be unreachable before its NOSPACE alarm stops blocking writes.
 const ALARM_OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -137,13 +134,11 @@ pub(crate) fn is_joining(cluster: &Cluster) -> bool {
 
 fn is_disk_stalled(cluster: &Cluster) -> bool {
     let raft = &cluster.replica.raft;
-    let Some(since) = raft.log_counts().waits_since else { return false };
 
     // A witness stores no entries, and a full buffer delays proposals.
     let clients_wait =
         raft.witness_status().is_some_and(|witness| witness.is_voter) || raft.log_backlog_bytes() > 0;
-    let elections = if clients_wait { 1 } else { DISK_STALL_ELECTIONS };
-    cluster.environment.clock.now().saturating_sub(since) >= cluster.replica.timing.election * elections
+    raft.has_hung_disk() || clients_wait && raft.log_wait() >= cluster.replica.timing.election
 }
 
 /// Completes a joint-consensus change that an earlier leader started.

@@ -15,6 +15,7 @@ use super::{WitnessState, position};
 use crate::raft::elections::Elections;
 use crate::raft::hedged::hedged;
 use crate::raft::machine::StateMachine;
+use crate::raft::role::Role;
 use crate::raft::types::{self, TypeConfig};
 
 /// The interval between two reads of the record.
@@ -28,6 +29,7 @@ const STOPPING_ELECTIONS: u32 = 2;
 
 pub(in crate::raft) struct Keeper {
     pub(in crate::raft) raft: Raft<TypeConfig, StateMachine>,
+    pub(in crate::raft) role: Role,
     pub(in crate::raft) state: Arc<WitnessState>,
     pub(in crate::raft) elections: Arc<Elections>,
     pub(in crate::raft) heartbeat: Duration,
@@ -62,13 +64,13 @@ struct LeaderView {
 impl Keeper {
     /// Runs until Raft stops. Sleeps while the cluster has no witness.
     pub(in crate::raft) async fn run(self) {
-        let mut server = self.raft.server_metrics();
+        let mut role = self.role.clone();
         let mut current = async |other_than: Option<&Witness>| loop {
-            let found = types::witness_in(server.borrow_and_update().membership_config.membership()).cloned();
+            let found = types::witness_in(role.borrow_and_update().membership_config.membership()).cloned();
             if found.as_ref() != other_than {
                 return Some(found);
             }
-            server.changed().await.ok()?;
+            role.changed().await.ok()?;
         };
 
         let mut witness = None;
@@ -113,11 +115,11 @@ impl Keeper {
 
     async fn lead(&self, witness: &Witness) {
         let metrics = self.raft.metrics();
-        let mut server = self.raft.server_metrics();
+        let mut role = self.role.clone();
         let mut tenure: Option<Tenure> = None;
         loop {
             let leads_in = {
-                let now = server.borrow_and_update();
+                let now = role.borrow_and_update();
                 (now.state == ServerState::Leader).then_some(now.vote.leader_id.term)
             };
             if tenure.take_if(|tenure| Some(tenure.term) != leads_in).is_some() {
@@ -125,7 +127,7 @@ impl Keeper {
             }
 
             let Some(term) = leads_in else {
-                if server.changed().await.is_err() {
+                if role.changed().await.is_err() {
                     return;
                 }
                 continue;

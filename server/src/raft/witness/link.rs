@@ -8,7 +8,7 @@ use bramble_witness::{LogPosition, Reply, WitnessAction, WitnessRecord};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendError, AppendResult, VoteRequest, VoteResponse};
 use tokio::time::timeout;
 
 use super::{WitnessState, position};
@@ -21,7 +21,7 @@ const IDLE_RETRY: Duration = Duration::from_millis(200);
 /// If the stand-in is this many entries behind, it skips to the end of the log, so that openraft need not read them.
 const SKIP_ENTRIES: u64 = 16;
 
-type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Appended = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 #[derive(Clone)]
 pub(in crate::raft) struct WitnessLink {
@@ -60,7 +60,7 @@ impl WitnessLink {
     pub(in crate::raft) async fn heartbeat(self, heartbeat: Append) -> Appended {
         let term = heartbeat.vote.leader_id.term;
         match self.state.client.record(self.witness.id) {
-            Some(record) if record.term > term => Ok(Err(StreamAppendError::HigherVote(vote_of(&record)))),
+            Some(record) if record.term > term => Ok(Err(AppendError::HigherVote(vote_of(&record)))),
             _ if self.state.stand_in.is_on(self.witness.id, term) => Ok(Ok(heartbeat.prev_log_id)),
             _ => Err(idle().into()),
         }
@@ -79,7 +79,8 @@ impl WitnessLink {
             Some(match link.acknowledge(&append.vote, last.as_ref()).await {
                 Err(idle) => (Err(idle.into()), None),
                 // The first request may be a probe, which must be answered within its range. After a skip the stream
-                // ends, and openraft begins the next one behind the acknowledged entry.
+                // ends, and openraft begins the next one behind the acknowledged entry. openraft's contract forbids
+                // acknowledging more than was sent; the pinned version accepts it.
                 Ok(flushed) if number > 0 && flushed.index > position(last.as_ref()).index + SKIP_ENTRIES => {
                     (Ok(Ok(Some(raft_log_id(flushed)))), None)
                 }
