@@ -82,6 +82,7 @@ impl LeaseClock {
     pub(super) fn demote(&self) {
         self.term.store(0, Ordering::Release);
         self.lock().demote();
+        self.time.stop();
     }
 
     /// Returns the observer through which the apply thread reports grants, revokes and checkpoints.
@@ -120,12 +121,15 @@ impl LeaseClock {
         // The time is read under the lock, so that a lease that a scan has found expired is never renewed.
         let mut deadlines = self.lock();
         let now = self.time.now();
+        let confirmed = self.time.confirmed();
         if !deadlines.leading() {
             return Renewal::NotLeading;
         }
 
         // An expired lease cannot be renewed, so its checkpoint need not be cancelled.
-        if deadlines.is_checkpointed(id) && deadlines.remaining(id, now).is_some_and(|left| !left.is_zero()) {
+        if deadlines.is_checkpointed(id)
+            && deadlines.remaining(id, confirmed).is_some_and(|left| !left.is_zero())
+        {
             return if deadlines.checkpoint_under_way(id) {
                 Renewal::Checkpointing
             } else {
@@ -133,7 +137,7 @@ impl LeaseClock {
             };
         }
 
-        match deadlines.renew(id, now) {
+        match deadlines.renew_unless_due(id, confirmed, now) {
             Some(ttl_s) => Renewal::Renewed(ttl_s),
             None if deadlines.remaining(id, now).is_some() => Renewal::Ending,
             None => Renewal::Unknown,

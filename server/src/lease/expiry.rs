@@ -44,8 +44,11 @@ pub(super) async fn run(leases: Arc<Leases>) {
                     replica.metrics.agreement.leader_changes.inc();
                 }
                 leader_log.changed(&replica, now);
+                // Only one member leads in a term, so its deadlines stay valid while it briefly lacks a quorum.
+                if now.term != standing.term {
+                    leases.clock.demote();
+                }
                 standing = now;
-                leases.clock.demote();
             }
             Err(_) => {}
         }
@@ -64,13 +67,7 @@ pub(super) async fn run(leases: Arc<Leases>) {
 /// Takes over the leases as the new leader: applies all earlier entries, then resets every lease's deadline.
 async fn take_over(leases: &Arc<Leases>, term: u64) {
     let replica = &leases.replica;
-    // A leader that temporarily lost its quorum may resume in the same term. The revokes that it proposed earlier may
-    // still commit, and must be applied before their leases are renewed. Expiries that are still waiting to be attached
-    // to another proposal must be discarded.
-    leases.piggyback.forget();
-    if replica.barrier.pass().await.is_err()
-        || replica.applied_to(replica.raft.last_index(), replica.deadline()).await.is_err()
-    {
+    if replica.barrier.pass().await.is_err() {
         return;
     }
 

@@ -45,11 +45,6 @@ impl LeasePiggyback {
     pub(super) fn add(&self, ended: Vec<LeaseId>, term: u64, now: Duration) -> Vec<LeaseId> {
         self.ended.add(ended, term, now)
     }
-
-    /// See [`EndedLeases::forget`].
-    pub(super) fn forget(&self) {
-        self.ended.forget();
-    }
 }
 
 impl Piggyback for LeasePiggyback {
@@ -114,12 +109,6 @@ impl EndedLeases {
         if stay { Vec::new() } else { std::mem::take(&mut waiting.leases) }
     }
 
-    /// Drops all queued expiries, because a member that becomes leader resets every lease's deadline, even in the same
-    /// term.
-    fn forget(&self) {
-        *self.lock() = EndedInTerm::default();
-    }
-
     /// Removes and returns the expiries queued in `term`.
     fn take(&self, term: u64) -> Vec<LeaseId> {
         let mut waiting = self.lock();
@@ -153,8 +142,5 @@ mod tests {
         assert_eq!(ended.take(4), []);
         assert_eq!(ended.add(vec![LeaseId(2)], 5, MS(500)), []);
         assert_eq!(ended.take(5), [LeaseId(2)]);
-        assert_eq!(ended.add(vec![LeaseId(3)], 5, MS(600)), []);
-        ended.forget();
-        assert_eq!(ended.take(5), []);
     }
 }

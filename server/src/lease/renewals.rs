@@ -54,6 +54,12 @@ impl Leases {
     /// Returns `None` if this member is not the leader.
     async fn renew_as_leader(&self, ids: &[LeaseId], deadline: Instant) -> Result<Option<Ttls>, Error> {
         let Some(term) = self.clock.leading_term() else { return Ok(None) };
+        // A lease must not expire while its renewal waits for a slow quorum. Extending it is safe even if this member
+        // is no longer the leader.
+        for id in ids {
+            self.clock.renew(*id);
+        }
+
         let index = self.replica.barrier.index_unless_current(deadline).await?;
         if !self.replica.leads() || self.replica.raft.standing().term != term {
             return Ok(None);

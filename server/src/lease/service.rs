@@ -5,19 +5,20 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Leases;
+use super::lease_time::Thresholds;
 use crate::raft::QuorumAck;
 
 /// Time between two confirmations, and between two attempts while something is slow.
 const CONFIRM_EVERY: Duration = Duration::from_millis(500);
 const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// A gap between confirmations is an outage if it is as long as the election timeout and at least this long.
-const OUTAGE_MIN: Duration = Duration::from_secs(1);
+/// A gap between confirmations is a stall if it is as long as the election timeout and at least this long.
+const STALL_MIN: Duration = Duration::from_secs(1);
 
-/// How far each thing has come that a renewal may wait for; `None` if it has nothing to do.
+/// How far each thing has come that a renewal may wait for; `None` if it has nothing to do. Renewals wait
+/// neither for flushes nor for the apply thread.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ServiceProgress {
     quorum: Option<QuorumAck>,
-    applied: Option<u64>,
     lookups: Option<u64>,
 }
 
@@ -26,9 +27,7 @@ impl ServiceProgress {
         fn idle_or_moved<T: PartialEq>(now: Option<T>, earlier: Option<T>) -> bool {
             now.is_none() || now != earlier
         }
-        idle_or_moved(self.quorum, earlier.quorum)
-            && idle_or_moved(self.applied, earlier.applied)
-            && idle_or_moved(self.lookups, earlier.lookups)
+        idle_or_moved(self.quorum, earlier.quorum) && idle_or_moved(self.lookups, earlier.lookups)
     }
 }
 
@@ -48,19 +47,17 @@ impl Leases {
     /// Advances lease time if nothing that renewals need has stood still since the last confirmation.
     pub(super) fn confirm_service(&self) -> bool {
         let replica = &self.replica;
-        let committed = replica.raft.standing().committed.map_or(0, |id| id.index);
-        let applied = replica.position.borrow().map_or(0, |id| id.index);
         let progress = ServiceProgress {
             quorum: replica.raft.overdue_quorum_ack(2 * replica.timing.heartbeat),
-            applied: (applied < committed).then_some(applied),
             lookups: replica.lookups.progress(),
         };
 
         let mut last = self.progress.lock();
-        let is_serving = last.is_some_and(|earlier| progress.has_advanced_from(earlier));
+        let is_serving = replica.leads() && last.is_some_and(|earlier| progress.has_advanced_from(earlier));
         if is_serving {
             *last = Some(progress);
-            self.clock.time.confirm(replica.timing.election.max(OUTAGE_MIN));
+            let stall = replica.timing.election.max(STALL_MIN);
+            self.clock.time.confirm(Thresholds { stall, outage: replica.request_timeout() });
         }
         is_serving
     }

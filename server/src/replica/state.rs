@@ -162,7 +162,11 @@ impl ReplicaState {
 
     /// Returns the deadline of a request that arrives now: etcd's 5 s plus two election timeouts.
     pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + Duration::from_secs(5) + 2 * self.timing.election
+        Instant::now() + self.request_timeout()
+    }
+
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.timing.election
     }
 
     /// Waits until this member has applied the entry at `index`.

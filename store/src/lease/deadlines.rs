@@ -159,7 +159,13 @@ impl Deadlines {
     /// Renews a lease and returns its full TTL in seconds. Returns `None` if the lease is unknown or its deadline has
     /// passed, because its revocation may already have been proposed and cannot be cancelled.
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Option<i64> {
-        let lease = *self.leases.get(&id).filter(|lease| now < lease.at)?;
+        self.renew_unless_due(id, now, now)
+    }
+
+    /// Like [`Deadlines::renew`], for a caller whose calls of [`Deadlines::due`] lag behind `now`, and have not gone
+    /// beyond `scanned`. A lease whose deadline lies between the two is still renewed.
+    pub fn renew_unless_due(&mut self, id: LeaseId, scanned: Duration, now: Duration) -> Option<i64> {
+        let lease = *self.leases.get(&id).filter(|lease| scanned < lease.at)?;
         self.set(id, lease.ttl_s, now.saturating_add(seconds(lease.ttl_s)));
         if lease.checkpoint.is_none() {
             let next = self.next_checkpoint(id, now);

@@ -6,10 +6,9 @@ use std::time::Duration;
 use bramble_server::{Caller, Client};
 use bramble_store::disk::sim::Rng;
 use bramble_store::types::LeaseId;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::world::World;
-use crate::threads;
 
 const TTL: Duration = Duration::from_secs(20);
 /// The leader notices the beginning of an outage this precisely.
@@ -19,14 +18,14 @@ const LATE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
-    /// Applying one entry takes long on all members: a large delete, or reads from stalled cards.
-    LongApply,
+    /// All members are paused.
+    Pause,
     /// No member reaches another.
     Partition,
 }
 
 pub async fn check(world: &World, rng: &mut Rng) {
-    for outage in [Outage::LongApply, Outage::Partition] {
+    for outage in [Outage::Pause, Outage::Partition] {
         let Some(client) = world.shared.registry.client(rng) else {
             world.shared.invariants.violated(format_args!("no member serves"))
         };
@@ -48,29 +47,15 @@ async fn live_through(
     world.shared.invariants.takes_longer(length + 2 * TTL + LATE_MAX);
 
     let granted_at = Instant::now();
-    let [regular, last_moment, abandoned] =
-        [0, 1, 2].map(|number| LeaseId(100 + 10 * outage as i64 + number));
-    for id in [regular, last_moment, abandoned] {
+    let [last_moment, abandoned] = [0, 1].map(|number| LeaseId(100 + 10 * outage as i64 + number));
+    for id in [last_moment, abandoned] {
         client.lease_grant(&caller, id, TTL.as_secs() as i64).await?;
     }
     sleep_until(granted_at + before).await;
 
     let ends_at = Instant::now() + length;
     match outage {
-        Outage::LongApply => {
-            threads::hold("apply", length);
-            // The entry is committed, but its caller does not wait for it.
-            let _ =
-                tokio::time::timeout(Duration::from_secs(1), client.lease_revoke(&caller, LeaseId(1))).await;
-
-            // Clients give up a lease whose renewals get no response.
-            while Instant::now() + TTL / 3 < ends_at {
-                if client.lease_keep_alive(&caller, regular).await?.body == 0 {
-                    return Err("a lease expired while it was being renewed".into());
-                }
-                sleep(TTL / 3).await;
-            }
-        }
+        Outage::Pause => (0..3).for_each(|who| world.shared.registry.pauses.pause(who, length)),
         Outage::Partition => {
             world.net.cut((0..3).flat_map(|from| (0..3).map(move |to| (from, to))).collect(), None)
         }
