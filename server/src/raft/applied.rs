@@ -26,6 +26,7 @@ impl AppliedState {
 
     pub(super) fn note_applied(&self, applied: LogId, memberships: Vec<RaftMembership>) {
         let mut inner = self.inner.lock();
+        debug_assert!(inner.applied < Some(applied), "neither terms nor indexes decrease in a log");
         inner.applied = Some(applied);
         inner.memberships.extend(memberships);
     }
@@ -41,6 +42,7 @@ impl AppliedState {
         inner.durable = inner.durable.max(Some(durable));
         let older = inner.memberships.iter().take_while(|one| log_id_of(one) <= Some(durable)).count();
         inner.memberships.drain(..older.saturating_sub(1));
+        debug_assert!(!inner.memberships.is_empty() && inner.memberships.is_sorted_by_key(log_id_of));
     }
 
     pub(super) fn durable(&self) -> Option<LogId> {

@@ -177,6 +177,7 @@ impl Consensus {
         members: ChangeMembers<u64, RaftNode>,
         retain: bool,
     ) -> Result<(), ChangeError> {
+        debug_assert!(self.changing.try_lock().is_err(), "the caller holds the lock");
         match self.core().change_membership(members, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),

@@ -35,6 +35,7 @@ impl Consensus {
         match standing.leader {
             None => on_done(Some(ConsensusError::NotLeader)),
             Some(leader) => {
+                debug_assert_ne!(leader, self.ids().member);
                 let propose = pb::Propose { term: standing.term, command };
                 let proposal = Proposal { propose, callback: Callback::new(on_done) };
                 if let Err(Proposal { propose, callback }) = self.forward(leader, proposal) {

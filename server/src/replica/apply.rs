@@ -179,6 +179,7 @@ impl Applier {
     }
 
     fn apply_group(&mut self, group: Group) -> Result<(), Fatal> {
+        debug_assert!(!group.entries.is_empty());
         let mut rest = &group.entries[..];
         while !rest.is_empty() {
             // Report the error before the group is dropped. Otherwise Raft would first report that this thread has exited,
@@ -259,6 +260,10 @@ impl Applier {
 
         let last = applied.answers.last().map(|answer| answer.id);
         let term = last.map_or(0, |last| last.term);
+        debug_assert!(
+            *self.listeners.position.borrow() <= self.writer.applied(),
+            "the position never decreases"
+        );
         self.listeners.position.send_replace(last.or(self.writer.applied()));
 
         let member = self.listeners.member;

@@ -80,7 +80,9 @@ impl PendingProposals {
     /// Records that an entry of `term` was applied. The outcomes of all entries up to that one have been reported, so
     /// any proposal still pending from an earlier term will never appear in the log.
     pub(super) fn reached(&self, term: u64) {
-        if self.applied_term.fetch_max(term, Ordering::SeqCst) < term {
+        let earlier_term = self.applied_term.fetch_max(term, Ordering::SeqCst);
+        debug_assert!(earlier_term <= term, "terms in a log never decrease");
+        if earlier_term < term {
             self.fail_all(ConsensusError::NotLeader, |proposed_for| proposed_for < term);
         }
     }

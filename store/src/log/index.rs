@@ -192,6 +192,11 @@ impl Index {
         next >= self.next()
     }
 
+    /// Returns whether the last entry, if there is one, is in a flushed frame.
+    pub(crate) fn ends_on_device(&self) -> bool {
+        self.runs.back().map_or(self.first(), |run| run.last + 1) == self.next()
+    }
+
     /// Returns the term of an entry in the log, or of the last purged entry.
     pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
         if let Some(id) = self.purged.filter(|id| id.index >= index) {
@@ -206,6 +211,12 @@ impl Index {
 
     /// Returns where to read the first entries of `indexes`, which must be in the log.
     pub(crate) fn find(&self, indexes: Range<u64>, bytes_max: u64) -> EntrySource {
+        debug_assert!(
+            self.first() <= indexes.start && indexes.end <= self.next(),
+            "{indexes:?} is not in the log"
+        );
+        debug_assert!(self.recent.back().is_none_or(|newest| newest.id.index + 1 == self.next()));
+
         let Some(oldest) = self.recent.front().map(|entry| entry.id.index) else {
             return self.on_device(indexes, bytes_max);
         };

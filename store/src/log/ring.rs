@@ -112,6 +112,12 @@ impl Ring {
         buf: &mut AlignedBuf,
         frames: &[Body],
     ) -> Result<Vec<FrameLocation>, Fatal> {
+        debug_assert!(frames.windows(2).all(|pair| pair[0].to == pair[1].from), "frames are adjacent");
+        debug_assert!(
+            self.position.is_multiple_of(self.current().align.into()),
+            "no synced sector is written again"
+        );
+
         let (Some(first), Some(last)) = (frames.first(), frames.last()) else { return Ok(Vec::new()) };
         let from = first.from;
         let to = last.to;

@@ -51,6 +51,7 @@ impl Log {
         self.batch.clear();
         self.ring.free(self.on_device.purged);
         let mut index = self.reader.index_mut();
+        debug_assert!(index.ends_on_device(), "a flush covers every appended entry");
         index.evict(self.ring.options.recent_bytes);
         flushed.last = index.last;
         Ok(flushed)

@@ -102,6 +102,7 @@ impl<R: Read> StateView<'_, R> {
 
     /// Returns the first main revision at or after `from_main` that changed `key`. `from_main` must not be compacted.
     pub(crate) fn next_change(&self, key: &[u8], from_main: i64) -> Result<Option<i64>, Fatal> {
+        debug_assert!(from_main >= self.floor, "revision {from_main} is compacted");
         let newest = self.live(key)?.map(|newest| newest.at.main);
         if newest.is_some_and(|newest| newest < from_main) {
             return Ok(None);

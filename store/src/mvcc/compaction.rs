@@ -130,6 +130,7 @@ pub(crate) fn scrub<V: Read + Clone>(
     passed: &mut Passed,
     rows_max: usize,
 ) -> Result<u64, Fatal> {
+    debug_assert!(rows.is_empty(), "the scan would miss staged writes");
     if passed.next != progress.next {
         passed.forget();
     }
@@ -137,7 +138,8 @@ pub(crate) fn scrub<V: Read + Clone>(
     let view = rows.view().clone();
     let target = progress.target;
     let mut erased = 0;
-    let mut erase = |key: &[u8], at, tombstone| {
+    let mut erase = |key: &[u8], at: Revision, tombstone| {
+        debug_assert!(at.main < target, "no row at or above the compaction revision is erased");
         rows.delete(Family::Idx, older_row(key, at));
         rows.delete(Family::Rev, rev_row(at, tombstone));
         erased += 1;

@@ -23,6 +23,7 @@ impl<R: Read> StateView<'_, R> {
         main: i64,
         budget: AnswerBudget<'_>,
     ) -> Result<i64, Stopped> {
+        debug_assert!((self.floor..=self.revision).contains(&main), "revision {main} was not validated");
         if range.is_empty() {
             return Ok(0);
         }

@@ -215,6 +215,7 @@ impl<'a> Best<'a> {
     /// Considers the next key for the result. Keys must be passed in key order. Among keys that compare equal, the
     /// earlier key takes precedence.
     fn offer(&mut self, key: FoundKey) -> Result<(), Stopped> {
+        debug_assert!(self.found.last().is_none_or(|last| last.key < key.key), "keys arrive in key order");
         if self.trimmed
             && self.order.is_some_and(|(order, target)| {
                 compare(order, target, &key, &self.found[self.keep - 1]).is_ge()

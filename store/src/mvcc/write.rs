@@ -171,6 +171,7 @@ impl<V: Read> WriteTxn<'_, V> {
     /// Stages the rows of a version, and moves the superseded version to the older-versions table. A record with
     /// version 0 is a tombstone and contains only the key.
     fn write(&mut self, mut kv: KeyValue, old: Option<Version>, own_bytes: usize) -> Result<(), Fatal> {
+        debug_assert!(old.is_none_or(|old| old.at < self.next), "history is only appended to");
         let at = self.next;
         if at.sub > 0 {
             self.sink.relieve(self.rows)?;
