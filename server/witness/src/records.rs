@@ -45,6 +45,10 @@ impl Directory {
         Ok(file)
     }
 
+    pub(crate) fn record(&self, id: u64) -> Option<WitnessRecord> {
+        self.read(id).ok().map(|file| file.record)
+    }
+
     /// Executes a request. Requests for the same record must not run concurrently, nor may two admissions.
     ///
     /// # Errors

@@ -38,14 +38,20 @@ const LOCKS: usize = 64;
 const SLOW_WRITE: Duration = Duration::from_millis(500);
 const RETIME_INTERVAL: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct LastWrite {
     took: Duration,
     rehearsed_at: Option<Instant>,
 }
 
+impl LastWrite {
+    fn needs_retiming(self) -> bool {
+        self.took >= SLOW_WRITE && self.rehearsed_at.is_none_or(|at| at.elapsed() >= RETIME_INTERVAL)
+    }
+}
+
 struct Server {
-    last_write: Mutex<LastWrite>,
+    last_write: Mutex<Option<LastWrite>>,
     directory: Directory,
     tls: TlsAcceptor,
     locks: [Mutex<()>; LOCKS],
@@ -144,11 +150,16 @@ impl Server {
             return None;
         }
 
+        let before = self.directory.record(request.id);
         let begun = Instant::now();
         let executed = self.directory.execute(request);
         self.has_failed.fetch_or(executed.is_err(), Ordering::SeqCst);
-        if let (Ok(Ok(Reply { granted: true, .. })), Some(event)) = (&executed, event(request.action)) {
-            *self.last_write.lock() = LastWrite { took: begun.elapsed(), rehearsed_at: None };
+
+        // A repeated request is granted again without a write, and says nothing about the disk.
+        if let (Ok(Ok(Reply { granted: true, .. })), Some(event)) = (&executed, event(request.action))
+            && self.directory.record(request.id) != before
+        {
+            *self.last_write.lock() = Some(LastWrite { took: begun.elapsed(), rehearsed_at: None });
             (self.report)(&format!("record {:016x}: {event}", request.id));
         }
         Some(
@@ -164,17 +175,15 @@ impl Server {
         }
         let record = self.directory.record_path(request.id);
 
-        let last = *self.last_write.lock();
-        let is_due =
-            last.took >= SLOW_WRITE && last.rehearsed_at.is_none_or(|at| at.elapsed() >= RETIME_INTERVAL);
+        let is_due = self.last_write.lock().is_none_or(LastWrite::needs_retiming);
         let begun = Instant::now();
         if is_due && request.action == WitnessAction::Read && reserve::rehearse(&record).is_ok() {
-            *self.last_write.lock() = LastWrite { took: begun.elapsed(), rehearsed_at: Some(begun) };
+            *self.last_write.lock() = Some(LastWrite { took: begun.elapsed(), rehearsed_at: Some(begun) });
         }
 
         Readiness {
             lacks_space: !reserve::replenish(&record),
-            write_ms: self.last_write.lock().took.as_millis() as u64,
+            write_ms: self.last_write.lock().map_or(0, |last| last.took.as_millis() as u64),
         }
     }
 }
