@@ -86,7 +86,8 @@ impl Machine {
             step_rows_max: 1 + rng.below(8) as usize,
             ..HubOptions::default()
         });
-        let latency = DiskLatency { rng: Rng::new(seed ^ 0xd15c), sync_ms: 0, stall: None };
+        let latency =
+            DiskLatency { rng: Rng::new(seed ^ 0xd15c), sync_ms: 0, slow_sync: Duration::ZERO, stall: None };
         let disk = SimDisk::new(seed);
         let engine = Mem::new();
         let latency = Arc::new(Mutex::new(latency));

@@ -19,6 +19,8 @@ pub struct DiskLatency {
     pub rng: Rng,
     /// The longest sync in milliseconds; 0 = no time passes at all.
     pub sync_ms: u64,
+    /// The time that every sync takes in addition.
+    pub slow_sync: Duration,
     /// The next write or sync takes this long.
     pub stall: Option<Duration>,
 }
@@ -43,8 +45,12 @@ impl Medium {
         let quick = latency.rng.below(most / 4 + 1);
         let time = if latency.rng.chance(5) { latency.rng.below(most + 1) } else { quick };
         let stall = latency.stall.take();
+        let slow_sync = latency.slow_sync;
         drop(latency);
 
+        if sync && !slow_sync.is_zero() {
+            pass(slow_sync);
+        }
         if let Some(stall) = stall {
             self.invariants.hit("disk stalled");
             pass(stall);

@@ -43,9 +43,6 @@ use crate::peer::PeerNet;
 use crate::threads::{Tasks, Thread, Threads, run_blocking};
 use bramble_store::members::Members;
 
-/// Number of election timeouts after which a write to the log counts as hung.
-const HUNG_DISK_ELECTIONS: u32 = 5;
-
 /// A check that runs before a sole voter becomes leader. It receives the member's current membership and that
 /// membership's log id, if any. If it returns an error, the member must not become leader.
 pub type Alone = Box<dyn FnOnce(Members, Option<LogId>) -> BoxFuture<'static, Result<(), String>> + Send>;
@@ -119,7 +116,7 @@ pub enum StartError {
 /// A running Raft.
 pub struct Consensus {
     ids: Ids,
-    election: Duration,
+    pub(super) election: Duration,
     pub(super) elections: Arc<Elections>,
     net: Arc<dyn PeerNet>,
     /// Weak, because a strong reference would keep the underlying store open.
@@ -201,6 +198,7 @@ impl Consensus {
             role: role_cell.clone(),
             elections: elections.clone(),
             heartbeat: start.heartbeat,
+            election: start.election,
             witness: witness.clone(),
         };
 
@@ -279,6 +277,8 @@ impl Consensus {
             eligibility: self.eligibility.clone(),
             single: self.single.clone(),
             witness: self.witness.clone(),
+            log: self.log.clone(),
+            clock: self.clock.clone(),
             entropy,
             heartbeat,
             slack: self.tasks.coalesce_timers(timer_slack(heartbeat)),
@@ -532,12 +532,7 @@ impl Consensus {
 
     /// Returns how long the log has been waiting for the disk; zero if it is idle.
     pub(crate) fn log_wait(&self) -> Duration {
-        self.log.counts().waits_since.map_or(Duration::ZERO, |since| self.clock.now().saturating_sub(since))
-    }
-
-    /// Returns whether the log's disk counts as failed for now, rather than as slow.
-    pub(crate) fn has_hung_disk(&self) -> bool {
-        self.log_wait() >= self.election * HUNG_DISK_ELECTIONS
+        self.log.wait_time(&*self.clock)
     }
 
     /// Returns a log reader that works independently of the log thread.
@@ -607,7 +602,7 @@ fn settings(election: Duration) -> Result<Config, StartError> {
     let lease_ms = (leader_lease(election).as_millis() as u64).max(3);
     let config = Config {
         cluster_name: "bramble".into(),
-        // See `timers`. With ticks disabled, the three values below are the heartbeat RPC timeout, the vote RPC timeout
+        // See `timers`. With ticks disabled, the three values below are the timeouts of heartbeats and pre-votes,
         // and the leader lease. openraft requires them to be strictly increasing.
         enable_tick: false,
         heartbeat_interval: lease_ms - 2,

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::known_commit::KnownCommit;
+use super::slow_votes::SlowVotes;
 use crate::peer::proto as pb;
 
 /// A leadership transfer is considered failed if no vote request follows within this time.
@@ -50,6 +51,7 @@ pub struct Election {
 pub(super) struct Elections {
     pub(super) leader_contact: LeaderContact,
     pub(super) commit: KnownCommit,
+    pub(super) votes: SlowVotes,
     newest: Mutex<NewestElection>,
     /// When the leader announced a leadership transfer.
     transfer_at: Mutex<Option<Instant>>,
@@ -72,6 +74,7 @@ impl Elections {
         Elections {
             leader_contact: LeaderContact::now(),
             commit: KnownCommit::default(),
+            votes: SlowVotes::default(),
             newest: Mutex::default(),
             transfer_at: Mutex::default(),
             reason: Mutex::default(),

@@ -11,11 +11,13 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use openraft::Raft;
 use openraft::storage::{Snapshot, SnapshotMeta};
+use tokio::time::Instant;
 
 use super::consensus::Consensus;
 use super::machine::StateMachine;
 use super::messages;
 use super::stored::Arrived;
+use super::timers::HUNG_AFTER;
 use super::types::{self, TypeConfig};
 use crate::peer::greeting::decline;
 use crate::peer::{Answer, PeerRequest, PeerResponse};
@@ -40,7 +42,7 @@ impl Consensus {
                 self.note_commit(&append);
                 let appended = append_one(self.core(), append).await;
                 // openraft answers heartbeats without the disk, so the leader would count this member as healthy.
-                if self.has_hung_disk() {
+                if self.log_wait() >= self.election * HUNG_AFTER {
                     return decline(Reason::NotNow, "the member's log disk does not respond");
                 }
                 appended
@@ -50,7 +52,7 @@ impl Consensus {
                 if let Err(reason) = self.elections.commit.check(&ballot) {
                     return decline(Reason::NotNow, reason);
                 }
-                vote(self.core(), ballot).await
+                self.vote(ballot).await
             }
             PeerRequest::Handover(handover) => {
                 let term = handover.vote.map_or(0, |vote| vote.term);
@@ -60,6 +62,24 @@ impl Consensus {
             _ => return decline(Reason::Unknown, "not a Raft request"),
         };
         answer(result)
+    }
+
+    async fn vote(&self, ballot: pb::Ballot) -> io::Result<PeerResponse> {
+        let raft = self.core();
+        let own_vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(io_error)?;
+        let request = messages::vote_request_from_proto(ballot, own_vote)?;
+
+        if ballot.trial && self.elections.votes.expects_winner() {
+            return Err(io_error("it has just voted, and that election may still succeed"));
+        }
+
+        let begun = Instant::now();
+        let response = if ballot.trial { raft.pre_vote(request).await } else { raft.vote(request).await };
+        let response = response.map_err(io_error)?;
+        if response.vote_granted && !ballot.trial {
+            self.elections.votes.granted(begun.elapsed(), self.election);
+        }
+        Ok(PeerResponse::Balloted(messages::vote_response_to_proto(&response)))
     }
 
     /// Records the commit position in a leader's message: see `known_commit`.
@@ -132,14 +152,6 @@ async fn append_one(raft: &RunningRaft, append: pb::Append) -> io::Result<PeerRe
     let mut appended = Box::pin(raft.stream_append(stream::iter([messages::append_from_proto(append)?])));
     let appended = appended.next().await.ok_or_else(|| io_error("Raft has stopped"))?.map_err(io_error)?;
     Ok(PeerResponse::Appended(messages::append_response_to_proto(appended)))
-}
-
-async fn vote(raft: &RunningRaft, ballot: pb::Ballot) -> io::Result<PeerResponse> {
-    let is_pre_vote = ballot.trial;
-    let own_vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(io_error)?;
-    let ballot = messages::vote_request_from_proto(ballot, own_vote)?;
-    let response = if is_pre_vote { raft.pre_vote(ballot).await } else { raft.vote(ballot).await };
-    Ok(PeerResponse::Balloted(messages::vote_response_to_proto(&response.map_err(io_error)?)))
 }
 
 async fn transfer_leader(raft: &RunningRaft, handover: pb::Handover) -> io::Result<PeerResponse> {

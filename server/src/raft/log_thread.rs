@@ -103,6 +103,8 @@ struct SharedLogState {
     visible: VisibleLog,
     closing: bool,
     counts: LogCounts,
+    /// How long the last batch took.
+    last_write: Duration,
 }
 
 /// The log state that is shared with other threads.
@@ -144,6 +146,7 @@ impl SharedLog {
             visible,
             closing: false,
             counts,
+            last_write: Duration::ZERO,
         };
 
         let state = Mutex::new(state);
@@ -196,6 +199,17 @@ impl SharedLog {
 
     fn note_waiting(&self, since: Option<Duration>) {
         self.state.lock().counts.waits_since = since;
+    }
+
+    /// Returns how long the log has been waiting for the disk; zero if it is idle.
+    pub(super) fn wait_time(&self, clock: &dyn Clock) -> Duration {
+        self.counts().waits_since.map_or(Duration::ZERO, |since| clock.now().saturating_sub(since))
+    }
+
+    /// Returns how long a write takes at present.
+    pub(super) fn write_time(&self, clock: &dyn Clock) -> Duration {
+        let last_write = self.state.lock().last_write;
+        last_write.max(self.wait_time(clock))
     }
 
     pub(super) fn counts(&self) -> LogCounts {
@@ -310,7 +324,9 @@ impl LogWriter {
             self.sealed = false;
             self.last_write = now;
             attach_note(&mut self.log, &self.notes, Occasion::Frames);
-            write_batch(&mut self.log, shared, batch)
+            let written = write_batch(&mut self.log, shared, batch);
+            shared.state.lock().last_write = self.clock.now().saturating_sub(now);
+            written
         } else if closing || (!self.sealed && self.idle_for() >= SEAL_AFTER) {
             self.sealed = true;
             let occasion = if self.log.is_sealed() { Occasion::Nothing } else { Occasion::Seal };
@@ -408,6 +424,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<(
             }
 
             drop(state);
+            debug_assert!(!log.pending(), "no operation is done before its flush");
             waiting.complete(None);
             Ok(())
         }

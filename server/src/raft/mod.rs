@@ -34,6 +34,7 @@ mod purge;
 mod read_ahead;
 mod role;
 mod single_member;
+mod slow_votes;
 mod standing;
 mod stored;
 mod tail;
@@ -48,6 +49,7 @@ pub use elections::Election;
 pub use image::{Images, Offer};
 pub use log_thread::{LogCounts, Notes, Occasion};
 pub use machine::{Delivery, Group, Inbox};
+pub(crate) use slow_votes::vote_timeout;
 #[doc(hidden)]
 pub use standing::ConsensusError as Setback; // the released name
 pub use standing::{ConsensusError, Standing};

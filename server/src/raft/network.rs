@@ -27,6 +27,7 @@ use super::machine::SnapshotImage;
 use super::messages::{self, malformed};
 use super::read_ahead::read_ahead;
 use super::role::Role;
+use super::slow_votes::vote_timeout;
 use super::standing::Metrics;
 use super::types::{self, RaftLogId, RaftNode, RaftVote, TypeConfig};
 use super::witness::{WitnessLink, WitnessState};
@@ -45,6 +46,7 @@ pub(super) struct PeerLinks {
     pub(super) elections: Arc<Elections>,
     /// Time between heartbeats.
     pub(super) heartbeat: Duration,
+    pub(super) election: Duration,
     pub(super) witness: Arc<WitnessState>,
 }
 
@@ -56,6 +58,7 @@ pub(super) struct PeerLink {
     metrics: Arc<OnceLock<Metrics>>,
     role: Arc<OnceLock<Role>>,
     remote: LinkTarget,
+    election: Duration,
     /// The time between heartbeats, if this link carries them.
     heartbeat: Option<Duration>,
     /// Set if the other end is the witness, which then handles all messages.
@@ -92,6 +95,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
             role: self.role.clone(),
             metrics,
             remote: LinkTarget { ids: self.ids, id: target, peer },
+            election: self.election,
             heartbeat: None,
             witness,
         }
@@ -222,9 +226,10 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     async fn vote(
         &mut self,
         ballot: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(ballot, false, &option).await
+        let request = || self.request_vote(&ballot, false, vote_timeout(self.election));
+        self.elections.votes.awaiting(self.remote.id, hedged(self.election / 2, request)).await
     }
 
     async fn pre_vote(
@@ -232,7 +237,11 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         ballot: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(ballot, true, &option).await
+        let response = self.request_vote(&ballot, true, option.hard_ttl()).await?;
+        if response.vote_granted && !self.elections.votes.counts_pre_vote_of(self.remote.id) {
+            return Err(Unreachable::from_string("the current election may still succeed").into());
+        }
+        Ok(response)
     }
 
     /// This method needs no timeout, because the transport closes an unresponsive connection.
@@ -343,21 +352,21 @@ impl PeerLink {
 
     async fn request_vote(
         &self,
-        request: VoteRequest<TypeConfig>,
+        request: &VoteRequest<TypeConfig>,
         is_pre_vote: bool,
-        option: &RPCOption,
+        within: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ballot = messages::vote_request_to_proto(&request, is_pre_vote, self.voter_by());
+        let ballot = messages::vote_request_to_proto(request, is_pre_vote, self.voter_by());
         self.elections.record_vote_request(&ballot);
         self.elections.commit.check(&ballot).map_err(Unreachable::from_string)?;
         if let Some(link) = &self.witness {
-            return link.vote(&request, is_pre_vote, option.hard_ttl()).await;
+            return link.vote(request, is_pre_vote, within).await;
         }
 
         let to = self.remote.address();
         let question = self.remote.question(PeerRequest::Ballot(ballot));
         let sent_at = Instant::now();
-        let answer = self.net.ask(&to, question, option.hard_ttl()).await;
+        let answer = self.net.ask(&to, question, within).await;
         if let Ok(Answer { say: Some(response) }) = &answer {
             self.elections.record_vote_response(to.id, sent_at.elapsed(), refusal(&ballot, response));
         }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_store::seams::Entropy;
+use bramble_store::seams::{Clock, Entropy};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::VoteRequest;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::elections::Elections;
 use super::eligibility::Eligibility;
+use super::log_thread::SharedLog;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
 use super::types::{RaftLogId, RaftVote, TypeConfig};
@@ -25,6 +26,10 @@ const STEP_DOWN_AFTER: u32 = 2;
 /// Number of election timeouts without a commit after which a leader that is not needed for a quorum steps down. Its
 /// link may pass heartbeats and drop entries.
 const STUCK_AFTER: u32 = 5;
+/// Number of election timeouts after which a write to the log counts as hung, rather than as slow.
+pub(super) const HUNG_AFTER: u32 = 15;
+/// A write that begins a new segment of the log takes this many flushes.
+const FLUSHES_PER_WRITE_MAX: u32 = 4;
 /// Maximum backoff of a candidate that keeps losing, in election timeouts.
 const BACKOFF_MAX: u32 = 3;
 /// No member has this id.
@@ -74,6 +79,8 @@ pub(super) struct Timers {
     pub(super) eligibility: Arc<Eligibility>,
     pub(super) single: Arc<SingleMember>,
     pub(super) witness: Arc<WitnessState>,
+    pub(super) log: Arc<SharedLog>,
+    pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) heartbeat: Duration,
     /// How late a timer may fire.
@@ -106,7 +113,7 @@ impl Timers {
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))
         {
             without_quorum = if has_quorum { Duration::ZERO } else { without_quorum + self.heartbeat };
-            if without_quorum >= self.election * STEP_DOWN_AFTER + self.witness.time_for_promise() {
+            if without_quorum >= self.time_for_quorum() {
                 self.step_down().await;
             }
 
@@ -115,7 +122,7 @@ impl Timers {
             let is_stuck =
                 !has_committed && self.with_metrics(|now| is_replaceable_and_waiting(now, self.election * 2));
             without_commit = if is_stuck { without_commit + self.heartbeat } else { Duration::ZERO };
-            if without_commit >= self.election * STUCK_AFTER {
+            if without_commit >= self.election * STUCK_AFTER + self.time_for_write() {
                 return self.make_way().await;
             }
 
@@ -123,6 +130,25 @@ impl Timers {
             self.single.until_replicated().await;
             sleep(self.heartbeat - self.slack).await;
         }
+    }
+
+    /// Returns how long a write may take on a follower whose disk is as slow as this member's. Another leader would not
+    /// make it faster.
+    fn time_for_write(&self) -> Duration {
+        (self.log.write_time(&*self.clock) * FLUSHES_PER_WRITE_MAX).min(self.election * HUNG_AFTER)
+    }
+
+    /// Returns how long a leader may be without a quorum.
+    fn time_for_quorum(&self) -> Duration {
+        // The first acknowledgement in a term follows a flush by the leader and one by the voter.
+        let is_new = self.with_metrics(|now| now.last_quorum_acked.is_none());
+        let flushes = if is_new {
+            self.time_for_write().max(self.elections.votes.latency() * 2)
+        } else {
+            Duration::ZERO
+        };
+
+        self.election * STEP_DOWN_AFTER + flushes.max(self.witness.time_for_promise())
     }
 
     /// Steps down and lets the others campaign first, because this member's longer log would win again.
@@ -185,6 +211,17 @@ impl Timers {
             let due = timeout.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
             if !due.is_zero() {
                 sleep(due.min(self.heartbeat)).await;
+                continue;
+            }
+
+            // openraft publishes no metrics while it flushes a vote, and would start the next election right after that.
+            if self
+                .raft
+                .with_raft_state(|state| *state.vote_ref())
+                .await
+                .is_ok_and(|newest| newest.leader_id != vote.leader_id)
+            {
+                sleep(self.heartbeat).await;
                 continue;
             }
 

@@ -20,6 +20,7 @@ mod pauses;
 mod probe;
 mod raft_invariants;
 pub mod setup;
+mod slowness;
 mod stalls;
 mod streams;
 mod supervisor;

@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(10);
 /// The time within which a cluster is as fast as before.
 const RECOVERS: Duration = Duration::from_secs(15);
 /// The time within which members with slow flushes replace their leader and serve.
-const ELECTED: Duration = Duration::from_secs(25);
+const ELECTED: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 enum Slow {
@@ -39,6 +39,15 @@ impl Slow {
             Slow::Links => 200 + rng.below(200),
             Slow::Acknowledgements => 1000 + rng.below(1200),
         })
+    }
+
+    /// Returns the longest time for a commit.
+    fn commit_time(self, delay: Duration) -> Duration {
+        match self {
+            // A write that begins a new segment of the log takes four.
+            Slow::Flushes => delay * 4,
+            _ => delay,
+        }
     }
 
     /// Keeps the cluster slow and writing. Never returns.
@@ -63,7 +72,12 @@ impl Slow {
 
 pub async fn check(world: &World, rng: &mut Rng) {
     for slow in [Slow::Flushes, Slow::Apply, Slow::Links, Slow::Acknowledgements] {
-        let client = world.shared.registry.client(rng).expect("all members run");
+        let asked = match slow {
+            // The followers' own requests would be lost.
+            Slow::Acknowledgements => liveness::leader(world).expect("a leader"),
+            _ => rng.below(3) as usize,
+        };
+        let client = world.shared.registry.clients().remove(&asked).expect("all members run");
         let delay = slow.delay(rng);
         if let Err(why) = check_leases(slow, delay, world, &client).await {
             world.shared.invariants.violated(format_args!("{slow:?} of {delay:?}: {why}"));
@@ -71,7 +85,7 @@ pub async fn check(world: &World, rng: &mut Rng) {
         speed_up(world).await;
     }
 
-    check_election(world, Duration::from_millis(500 + rng.below(1000))).await;
+    check_election(world, Duration::from_millis(500 + rng.below(2000))).await;
     speed_up(world).await;
 }
 
@@ -106,7 +120,7 @@ async fn check_leases(
         if !is_locked().await? {
             return Err("a lease expired early".into());
         }
-        sleep(TTL + delay).await;
+        sleep(TTL + slow.commit_time(delay)).await;
         if is_locked().await? { Err("an abandoned lease has not expired".into()) } else { Ok(()) }
     };
     let keep_renewing = async {

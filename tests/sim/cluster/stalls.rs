@@ -55,6 +55,7 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
     }
 
     super::lease_outages::check(&world, &mut rng).await;
+    super::slowness::check(&world, &mut rng).await;
     world.order_all(Order::End);
     while world.supervisors.join_next().await.is_some() {}
     world.shared.invariants.report();

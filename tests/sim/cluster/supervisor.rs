@@ -51,6 +51,8 @@ pub enum Order {
     Return,
     /// Make every flush slow, until the faults end.
     SlowDown,
+    /// Add this time to every flush.
+    DelayFlushes(Duration),
     /// End all faults.
     Calm,
     /// Stop the member for good.
@@ -268,7 +270,13 @@ impl Supervisor {
             (Order::Return, _) => self.join_anew(),
             // Faults do not matter to a member that does not run.
             (
-                Order::Do(_) | Order::SlowDown | Order::Copy { .. } | Order::Back | Order::On | Order::Off,
+                Order::Do(_)
+                | Order::SlowDown
+                | Order::DelayFlushes(_)
+                | Order::Copy { .. }
+                | Order::Back
+                | Order::On
+                | Order::Off,
                 _,
             ) => {}
         }
@@ -340,6 +348,10 @@ impl Supervisor {
                 Some(Order::Calm) => self.calm(),
                 Some(Order::SlowDown) => {
                     self.machine.latency.lock().expect("one thread runs at a time").sync_ms = 4000;
+                    None
+                }
+                Some(Order::DelayFlushes(time)) => {
+                    self.machine.latency.lock().expect("one thread runs at a time").slow_sync = time;
                     None
                 }
                 Some(Order::Retire) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bramble_store::disk::sim::Rng;
 use bramble_witness::{Denial, Reply, Request, WitnessAction, WitnessError, WitnessRecord};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::net::{Direction, End, Net};
 
@@ -28,6 +28,8 @@ pub struct WitnessMachine {
     pub records: BTreeMap<u64, WitnessRecord>,
     /// The longest time that a flush takes, in milliseconds.
     pub sync_ms: u64,
+    /// When the writes so far are durable.
+    flushed_at: Instant,
     /// The percentage of writes after which an earlier request arrives again.
     pub replay_percent: u64,
     earlier: Vec<(End, Request)>,
@@ -38,6 +40,11 @@ pub struct WitnessMachine {
 }
 
 impl WitnessMachine {
+    fn begin_flush(&mut self) {
+        let time = Duration::from_millis(self.rng.below(self.sync_ms + 1));
+        self.flushed_at = self.flushed_at.max(Instant::now()) + time;
+    }
+
     /// Loses the requests that a machine has sent so far. A promise for a disk that is then lost would need a recovery.
     pub fn silence(&mut self, machine: usize) {
         self.silenced.extend(self.lives.get(&machine));
@@ -52,6 +59,7 @@ impl SimWitness {
             end: None,
             records: BTreeMap::new(),
             sync_ms: 0,
+            flushed_at: Instant::now(),
             replay_percent: 0,
             earlier: Vec::new(),
             lives: BTreeMap::new(),
@@ -80,13 +88,12 @@ pub async fn exchange(net: Arc<Net>, from: End, request: Request) -> Result<Repl
         let (response, has_written) = execute(&net, from, request)?;
         if has_written {
             replay(&net, from, request);
-            let flush_ms = {
-                let mut machine = net.witness.machine();
-                let most = machine.sync_ms;
-                machine.rng.below(most + 1)
-            };
-            sleep(Duration::from_millis(flush_ms)).await;
+            net.witness.machine().begin_flush();
         }
+
+        // No response overtakes a write, not even that to a repeated request.
+        let flushed_at = net.witness.machine().flushed_at;
+        sleep_until(flushed_at).await;
         net.carry(there, from.at, Direction::Back).await.then(|| response.map_err(WitnessError::Denied))
     });
 

@@ -115,7 +115,7 @@ pub async fn begin(world: &mut World) {
     world.shared.registry.has_witness.store(true, Ordering::SeqCst);
     {
         let mut machine = world.net.witness.machine();
-        machine.sync_ms = [0, 10, 200][world.rng.below(3) as usize];
+        machine.sync_ms = [0, 10, 200, 1500][world.rng.below(4) as usize];
         machine.replay_percent = 50 * world.rng.below(3);
     }
     set_power(world, true);
@@ -252,7 +252,10 @@ pub async fn check_liveness(world: &mut World) -> bool {
         world.net.repair(BTreeSet::from([stays, WITNESS]));
         world.shared.invariants.note(format_args!("m{goes} is gone; m{stays} and the witness are repaired"));
 
-        let within = RESUMES + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
+        let round_trip = Duration::from_millis(2 * world.plan.conditions.distance_ms);
+        // The witness stores its vote and its promise.
+        let flushes = Duration::from_millis(2 * world.net.witness.machine().sync_ms);
+        let within = RESUMES + round_trip * ROUND_TRIPS + flushes;
         let could = can_continue(world, stays);
         match timeout(within, liveness::serves(world, stays, false)).await {
             Ok(()) => world.shared.invariants.hit("one member served with the witness"),

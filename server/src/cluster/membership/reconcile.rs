@@ -9,7 +9,7 @@ use crate::replica::Rounds;
 use tokio::time::sleep;
 
 use super::{changes, versions};
-use crate::cluster::reachability::leadership;
+use crate::cluster::reachability::leadership::{self, StallDetector};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::members::own_row;
 use crate::cluster::state::rows;
@@ -28,6 +28,7 @@ const ALARM_OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Checks the membership for as long as the node runs.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut led_for = 0;
+    let mut stall = StallDetector::default();
     let mut rounds = Rounds::every(CHECK_INTERVAL, &cluster.replica).starting_now();
 
     while rounds.next().await {
@@ -36,7 +37,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         led_for = if cluster.replica.leads() { led_for + 1 } else { 0 };
         if cluster.replica.leads() {
             update_sole_peer_urls(&cluster, &members).await;
-            if members.peers.len() > 1 && is_disk_stalled(&cluster) {
+            if stall.calls_for_transfer(&cluster.replica, &members) {
                 tracing::warn!("the log disk is stalled; transferring leadership");
                 leadership::resign(&cluster.replica, "its log disk is stalled").await;
             }
@@ -130,15 +131,6 @@ pub(crate) fn is_joining(cluster: &Cluster) -> bool {
     awaits_promotion(&cluster.replica.raft.members())
         || applied.as_ref().is_some_and(awaits_promotion)
         || cluster.awaited_from_etcd().is_some()
-}
-
-fn is_disk_stalled(cluster: &Cluster) -> bool {
-    let raft = &cluster.replica.raft;
-
-    // A witness stores no entries, and a full buffer delays proposals.
-    let clients_wait =
-        raft.witness_status().is_some_and(|witness| witness.is_voter) || raft.log_backlog_bytes() > 0;
-    raft.has_hung_disk() || clients_wait && raft.log_wait() >= cluster.replica.timing.election
 }
 
 /// Completes a joint-consensus change that an earlier leader started.

@@ -13,7 +13,7 @@ use crate::cluster::state::Cluster;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{PeerRequest, PeerResponse};
-use crate::raft::{Standing, WitnessStatus};
+use crate::raft::{Standing, WitnessStatus, vote_timeout};
 use crate::version;
 
 /// The window over which leader changes are counted.
@@ -31,8 +31,6 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     let mut refusals = replica.raft.refusals();
     let mut links = cluster.contacts.book().links(Instant::now());
     links.iter_mut().for_each(|link| link.vote_refusal = refusals.remove(&link.to));
-    let log_wait =
-        replica.raft.log_counts().waits_since.map(|since| environment.clock.now().saturating_sub(since));
 
     let own = cluster.health.lock();
     let read_error = if replica.raft.is_withdrawn() {
@@ -65,7 +63,7 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
         clock_s: Some(environment.calendar.now_s()),
         election_timeout_s: replica.timing.election.as_secs_f64(),
         timer_delay_s: replica.lateness.longest().as_secs_f64(),
-        log_wait_s: log_wait.unwrap_or_default().as_secs_f64(),
+        log_wait_s: replica.raft.log_wait().as_secs_f64(),
         resources: own.resources.clone(),
         witness: replica
             .raft
@@ -92,7 +90,8 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
             peers.filter_map(|(id, peer)| Some((id, wire.dial_failure(peer.peer_urls)?))).collect();
 
         let witness = wire.witness_readiness();
-        let is_slow = Duration::from_millis(witness.write_ms) >= replica.timing.election * 9 / 10;
+        // A vote may have to wait for one other write.
+        let is_slow = Duration::from_millis(witness.write_ms) * 2 >= vote_timeout(replica.timing.election);
         seen.witness_obstacle = if witness.lacks_space {
             Some(WitnessObstacle::CannotWrite)
         } else {

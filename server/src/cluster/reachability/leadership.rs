@@ -1,6 +1,7 @@
-//! Transfers leadership to another member, at an operator's request or before the leader stops.
+//! Transfers leadership to another member, at an operator's request, before the leader stops, or when its disk stalls.
 use std::time::Duration;
 
+use bramble_store::members::Members;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{Error, NotNow};
@@ -8,6 +9,39 @@ use crate::replica::Replica;
 
 /// How long a successor may take to catch up. A refusal must arrive within the 5 s that etcdctl waits.
 const FIT_WITHIN: Duration = Duration::from_secs(3);
+/// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
+/// unaffected, because the followers persist the writes and the leader buffers them in memory.
+const DISK_STALL_ELECTIONS: u32 = 5;
+
+/// Tells a leader's stalled disk from a cluster whose disks are all slow. There, transfers would only restart the TTLs
+/// of all leases, again and again.
+#[derive(Default)]
+pub(crate) struct StallDetector {
+    /// The end of the log at the previous check.
+    last_index: u64,
+    /// When no other voter had flushed that far.
+    all_lagged_at: Option<Instant>,
+}
+
+impl StallDetector {
+    /// Returns whether the leader's disk has stalled while another voter has kept up. Call it regularly.
+    pub(crate) fn calls_for_transfer(&mut self, replica: &Replica, members: &Members) -> bool {
+        let raft = &replica.raft;
+        let earlier_index = std::mem::replace(&mut self.last_index, raft.last_index());
+        let mut others =
+            members.peers.keys().filter(|id| members.is_voter(**id) && **id != replica.ids.member);
+        if !others.any(|id| raft.progress(*id).is_some_and(|(matched, _)| matched > earlier_index)) {
+            self.all_lagged_at = Some(Instant::now());
+        }
+
+        // A witness stores no entries, and a full buffer delays proposals.
+        let clients_wait =
+            raft.witness_status().is_some_and(|witness| witness.is_voter) || raft.log_backlog_bytes() > 0;
+        let limit = replica.timing.election * if clients_wait { 1 } else { DISK_STALL_ELECTIONS };
+
+        raft.log_wait() >= limit && self.all_lagged_at.is_none_or(|at| at.elapsed() >= limit)
+    }
+}
 
 /// If this member is the leader, transfers leadership to the most up-to-date active voter, so that the cluster need not
 /// wait for an election timeout. `reason` appears in the logs.

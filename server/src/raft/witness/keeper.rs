@@ -16,14 +16,13 @@ use crate::raft::elections::Elections;
 use crate::raft::hedged::hedged;
 use crate::raft::machine::StateMachine;
 use crate::raft::role::Role;
+use crate::raft::slow_votes::vote_timeout;
 use crate::raft::types::{self, TypeConfig};
 
 /// The interval between two reads of the record.
 const READ_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout of a read. It is long enough to open the connection on a slow link, which later requests then use.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a leader's request, in election timeouts.
-const REQUEST_ELECTIONS: u32 = 3;
 /// For this many election timeouts, a member that has announced its stop counts as missing although it answers.
 const STOPPING_ELECTIONS: u32 = 2;
 
@@ -208,10 +207,15 @@ impl Keeper {
             return false;
         }
 
+        // Another leader may have truncated the log during that request.
+        let floor = self.state.stand_in.flushed();
+        if floor.term != tenure.term {
+            return false;
+        }
+
         tenure.counter += 1;
         tenure.may_be_out = true;
         let Tenure { term, counter, .. } = *tenure;
-        let floor = self.state.stand_in.flushed();
         let now_s = self.state.client.environment.calendar.now_s();
         let granted = self
             .send(witness, WitnessAction::Promise { term, leader: view.leader, counter, floor, now_s })
@@ -239,6 +243,7 @@ impl Keeper {
         let term = tenure.term;
         let counter = tenure.counter;
         let floor = tenure.acknowledged.max(view.committed);
+        debug_assert!(!self.state.stand_in.is_on(witness.id, term), "the floor covers every acknowledgement");
         let granted =
             self.send(witness, WitnessAction::Release { term, leader: view.leader, counter, floor }).await;
         tenure.may_be_out &= !granted;
@@ -247,7 +252,7 @@ impl Keeper {
 
     /// Returns whether the action was granted.
     async fn send(&self, witness: &Witness, action: WitnessAction) -> bool {
-        let ask = || self.state.client.ask(witness, action, self.election * REQUEST_ELECTIONS);
+        let ask = || self.state.client.ask(witness, action, vote_timeout(self.election));
         hedged(self.election / 2, ask).await.is_ok_and(|reply| reply.granted)
     }
 }
