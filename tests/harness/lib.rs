@@ -24,6 +24,7 @@ pub mod samples;
 mod skip;
 #[cfg(test)]
 mod skip_tests;
+pub mod slow_flushes;
 pub mod small_boards;
 pub mod small_disk;
 pub mod stalls;

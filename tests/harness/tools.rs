@@ -112,8 +112,10 @@ impl Release {
     pub const FIRST: Release = Release { commit: "96860a6" };
     /// The release that added state version 3 and repository format 1.
     pub const SECOND: Release = Release { commit: "13507b2" };
-    /// The most recent release, which added `bramble init`, the witness and repository format 2.
-    pub const LAST: Release = Release { commit: "4ee9946" };
+    /// The release that added `bramble init`, the witness and repository format 2.
+    pub const THIRD: Release = Release { commit: "4ee9946" };
+    /// The most recent release, 0.1.1, which added the directory's markers and the rotation of CAs.
+    pub const LAST: Release = Release { commit: "42117901" };
 
     /// Returns its server.
     pub fn server(self) -> Option<PathBuf> {
@@ -263,6 +265,11 @@ pub fn go_client() -> Option<PathBuf> {
 /// Returns the generator of honest traffic (`tests/clients/go/traffic`).
 pub fn traffic() -> Option<PathBuf> {
     cached("traffic")
+}
+
+/// Returns the driver of etcd's robustness tests (`tests/histories/robustness`).
+pub fn robustness() -> Option<PathBuf> {
+    cached("robustness")
 }
 
 /// Returns a Python with the package `etcd3` (`tests/clients/python`).

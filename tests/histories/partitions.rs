@@ -4,13 +4,14 @@ use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
 use bramble_tests::cluster::Cluster;
-use bramble_tests::history::{Op, Outcome, Property, Put, Request};
+use bramble_tests::history::{Op, Outcome, Property, Put, Range, Request, Span};
 use bramble_tests::networks::Networks;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::{Witness, until_protected};
+use futures_util::future::join_all;
 
 use crate::killed::{CLIENTS, check_history, record_history};
 use crate::run::Run;
@@ -63,14 +64,14 @@ async fn disturb(mut cluster: Cluster, run: &Run, seed: u64) -> Cluster {
         }
         round.goes_on(what, seat(2)).await;
         pause().await;
-        cluster.networks().heal();
+        round.end_fault(seat(2), || cluster.networks().heal()).await;
         round.is_whole(what).await;
     }
 
     let leads = cluster.leader().await;
     cluster.server(leads).pause();
     round.goes_on("the leader is paused", (leads + 1) % 3).await;
-    cluster.server(leads).resume();
+    round.end_fault((leads + 1) % 3, || cluster.server(leads).resume()).await;
     round.is_whole("the leader is paused").await;
     cluster
 }
@@ -122,11 +123,9 @@ async fn split(cluster: Cluster, run: &Run, partitions: &[u32]) -> Cluster {
         let machine = [leads, 1 - leads, 2];
         lost.iter().for_each(|(from, to)| cluster.networks().drop_packets(machine[*from], machine[*to]));
         tokio::time::sleep(Duration::from_secs(3)).await;
-        if (bits | bits >> 3) & 7 != 7 {
-            round.one_goes_on(&what).await;
-        }
+        let serving = if (bits | bits >> 3) & 7 == 7 { leads } else { round.one_goes_on(&what).await };
 
-        cluster.networks().heal();
+        round.end_fault(serving, || cluster.networks().heal()).await;
         round.is_whole(&what).await;
         let url = round.urls[0].clone();
         tokio::task::spawn_blocking(move || until_protected(&url)).await.expect("no panic");
@@ -149,17 +148,38 @@ impl Writes<'_> {
         self.led();
     }
 
-    /// Waits until one of two members accepts a write.
-    async fn one_goes_on(&mut self, what: &str) {
+    /// Waits until one of two members accepts a write, and returns which.
+    async fn one_goes_on(&mut self, what: &str) -> usize {
         let begun = Instant::now();
         loop {
             self.puts += 1;
-            let outcomes = tokio::join!(self.put(0), self.put(1));
-            if matches!(outcomes, (Outcome::Answered(_), _) | (_, Outcome::Answered(_))) {
-                return self.led();
+            let outcomes = join_all([self.put(0), self.put(1)]).await;
+            if let Some(serving) = outcomes.iter().position(|outcome| matches!(outcome, Outcome::Answered(_)))
+            {
+                self.led();
+                return serving;
             }
             assert!(begun.elapsed() < WRITTEN_WITHIN, "{what}: no member takes a write");
         }
+    }
+
+    /// Grants a lease through a member that has just written, and calls `end` while a read of that write and a renewal
+    /// are on their way to every member.
+    async fn end_fault(&self, serving: usize, end: impl FnOnce()) {
+        let members: Vec<_> = self.urls.iter().map(|url| Wire::connect_later(url)).collect();
+        let lease = self.run.new_lease();
+        self.run.ask(&members[serving], CLIENTS + 1, Request::Grant { lease, ttl_s: 3 }).await;
+
+        let keys = Span::Key(format!("y{serving}").into());
+        let read = Request::Op(Op::Range(Range { keys, revision: 0, limit: 0, serializable: false }));
+        let requests = members.iter().flat_map(|wire| {
+            [read.clone(), Request::KeepAlive(lease)].map(|request| self.run.ask(wire, CLIENTS + 1, request))
+        });
+        let ended = async {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            end();
+        };
+        tokio::join!(join_all(requests), ended);
     }
 
     async fn put(&self, at: usize) -> Outcome {

@@ -75,11 +75,11 @@ impl Run {
 
     /// Returns the id of a new lease, or of one of the last few.
     pub fn lease(&self, new: bool, rng: &mut Rng) -> i64 {
-        if new {
-            self.leases.fetch_add(1, Ordering::Relaxed) + 1
-        } else {
-            (self.leases.load(Ordering::Relaxed) - rng.between(0, 7)).max(1)
-        }
+        if new { self.new_lease() } else { (self.leases.load(Ordering::Relaxed) - rng.between(0, 7)).max(1) }
+    }
+
+    pub fn new_lease(&self) -> i64 {
+        self.leases.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     pub fn leases(&self) -> i64 {

@@ -16,14 +16,14 @@ use bramble_tests::wire::Wire;
 use super::reasons::leads_because;
 use super::{agree, eventually, here, patient, put, status, votes_again};
 
-async fn list(url: &str) -> Vec<pb::Member> {
+pub async fn list(url: &str) -> Vec<pb::Member> {
     let asked =
         Wire::connect(url).await.cluster().member_list(pb::MemberListRequest { linearizable: true }).await;
     asked.expect("a list").into_inner().members
 }
 
 /// Adds a member. A cluster that has just started or changed refuses this until it counts as healthy.
-async fn add(url: &str, peer_url: &str, is_learner: bool) -> pb::Member {
+pub async fn add(url: &str, peer_url: &str, is_learner: bool) -> pb::Member {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner };
     let wire = Wire::connect(url).await;
     let added =

@@ -209,8 +209,8 @@ fn a_rotation_survives_kills() {
 }
 
 #[test]
-fn the_cas_of_the_last_release_are_rotated_once_all_members_are_upgraded() {
-    let Some((released, etcdctl)) = Release::LAST.server().zip(tools::etcdctl_newest()) else { return };
+fn the_cas_of_version_0_1_0_are_rotated_once_all_members_are_upgraded() {
+    let Some((released, etcdctl)) = Release::THIRD.server().zip(tools::etcdctl_newest()) else { return };
     let Some(mut cluster) = Cluster::secure_with(released, 2) else { return };
     cluster.ctl(0, "cert issue app --dir app").expect("issued");
     assert_refused(cluster.ctl(0, "cert issue a --role data"), "an earlier version");

@@ -81,8 +81,9 @@ async fn members_of_the_last_release_are_upgraded_and_go_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_second_release_are_upgraded_and_go_back() {
+async fn members_of_earlier_releases_are_upgraded_and_go_back() {
     upgrade_and_go_back(Release::SECOND).await;
+    upgrade_and_go_back(Release::THIRD).await;
 }
 
 async fn upgrade_and_go_back(release: Release) {
@@ -111,11 +112,20 @@ async fn upgrade_and_go_back(release: Release) {
     has_all(&urls[0], &acknowledged).await;
 }
 
-/// The last release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
-/// member continues while the other is down, and a client keeps its certificate.
 #[test]
 fn a_cluster_from_init_with_a_witness_is_upgraded() {
-    let Some((old_server, old_witness)) = Release::LAST.server().zip(Release::LAST.witness()) else { return };
+    upgrade_with_a_witness(Release::LAST);
+}
+
+#[test]
+fn a_cluster_from_init_of_version_0_1_0_is_upgraded() {
+    upgrade_with_a_witness(Release::THIRD);
+}
+
+/// The release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
+/// member continues while the other is down, and a client keeps its certificate.
+fn upgrade_with_a_witness(release: Release) {
+    let Some((old_server, old_witness)) = release.server().zip(release.witness()) else { return };
     let Some(mut cluster) = Cluster::secure_with(old_server, 2) else { return };
     let mut witness = Witness::start_program_in(old_witness, cluster.networks(), 0);
     let add_witness = witness.invite();

@@ -19,11 +19,12 @@ use bramble_tests::tools;
 use bramble_tests::wait::retry;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::{Witness, bramblectl, until_protected, until_status_says};
+use futures_util::{StreamExt, stream};
 
 use super::failover::{has_all, write};
 use super::{agree, assert_lacks_quorum, eventually, put};
 
-fn pair() -> (Cluster, Vec<String>, Witness) {
+pub fn pair() -> (Cluster, Vec<String>, Witness) {
     let cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
     let witness = Witness::start();
     let urls = cluster.all_endpoints();
@@ -53,6 +54,21 @@ fn page(url: &str, path: &str) -> String {
 fn record(witness: &Witness) -> PathBuf {
     let id = witness.run(&["list"]).lines().nth(1).expect("a record")[..16].to_owned();
     witness.dir().join(format!("record-{id}"))
+}
+
+/// The leader acknowledges these entries for the witness without reading them, which openraft does not promise to accept.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_continues_alone_after_many_writes_that_the_witness_never_saw() {
+    let (mut cluster, urls, _witness) = pair();
+    let leader = cluster.leader().await;
+    let wire = Wire::connect(&urls[leader]).await;
+    let write = async |_| drop(wire.kv().put(put("k", "v")).await.expect("written"));
+    stream::iter(0..2000).for_each_concurrent(50, write).await;
+
+    cluster.kill(1 - leader);
+    writes(&urls[leader], "alone").await;
+    cluster.restart(1 - leader);
+    assert!(agree(&urls).await > 2000);
 }
 
 /// `BRAMBLE_KILLS` sets the number of kills.
