@@ -6,7 +6,7 @@ on:
     tags: ["v*"]
   pull_request:
   schedule:
-    - cron: "17 3 * * 1" # weekly: the release check, and new advisories
+    - cron: "17 3 * * 1" # weekly: the release check, new advisories and outdated dependencies
 
 permissions:
   contents: read
@@ -90,3 +90,11 @@ jobs:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/audit --advisories
+
+  outdated:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/outdated >>"$GITHUB_STEP_SUMMARY"
