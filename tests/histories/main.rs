@@ -4,5 +4,6 @@
 mod killed;
 mod partitions;
 mod requests;
+mod robustness;
 mod run;
 mod watches;
