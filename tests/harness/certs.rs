@@ -36,7 +36,7 @@ impl Certs {
 
     /// Like [`Certs::make`], with a certificate for a client of each of these common names.
     pub fn make_for(dir: &Path, names: &[&str]) -> Certs {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(Vec::new()).expect("an authority has no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "bramble tests");
@@ -96,7 +96,7 @@ fn leaf(
     purposes: Vec<ExtendedKeyUsagePurpose>,
     issuer: &Issuer<'_, KeyPair>,
 ) -> (PathBuf, PathBuf) {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let names = vec!["localhost".to_string(), "127.0.0.1".to_string()];
     let mut params = CertificateParams::new(names).expect("names of loopback");
     params.distinguished_name = DistinguishedName::new();

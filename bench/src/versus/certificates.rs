@@ -44,8 +44,8 @@ impl Certificates {
 }
 
 fn generate() -> Result<[(&'static str, String); 3], rcgen::Error> {
-    let authority_key = KeyPair::generate()?;
-    let key = KeyPair::generate()?;
+    let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.distinguished_name.push(DnType::CommonName, "benchmark CA");

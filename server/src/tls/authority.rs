@@ -6,7 +6,7 @@ use bramble_machine::credentials::{AuthoritySet, CertificateRole, RotationStage,
 use bramble_tls::{Authorities, Clients, Revoked};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SerialNumber,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
 };
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
@@ -30,7 +30,7 @@ pub(crate) enum AuthorityKind {
 
 impl AuthorityKind {
     pub(crate) fn create(self, generation: u16) -> Result<String, TlsError> {
-        let key = KeyPair::generate().map_err(made)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(made)?;
         let mut params = self.params(&key);
         params.serial_number = Some(serial_for(&key, generation));
         Ok(key.serialize_pem() + &params.self_signed(&key).map_err(made)?.pem())

@@ -15,6 +15,7 @@ use bramble_machine::credentials::first_certificate;
 use bramble_machine::part_file::{self, directory_of};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256,
 };
 use tracing::info;
 
@@ -91,7 +92,7 @@ fn signed(own: &SelfSigned, authority: Option<&str>) -> Result<(String, String),
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = match authority {
         Some(authority) => {
             params.serial_number = Some(serial_for(&key, generation_of(authority.as_bytes())));

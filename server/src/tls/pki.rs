@@ -16,8 +16,8 @@ use bramble_machine::credentials::{
 use bramble_machine::layout;
 use parking_lot::Mutex;
 use rcgen::{
-    CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SerialNumber, SignatureAlgorithm,
+    CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm,
 };
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
@@ -370,7 +370,7 @@ fn is_older(record: &CertificateRecord, set: &AuthoritySet) -> bool {
 
 /// Returns a new certificate and its key.
 fn key_pair(params: &CertificateParams, authority: &str) -> Result<String, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.signed_by(&key, &AuthorityKind::Client.issuer(authority)?)?;
     Ok(certificate.pem() + &key.serialize_pem())
 }

@@ -29,8 +29,10 @@ fn unusable(error: impl std::fmt::Display) -> DirectoryError {
 
 impl KeyAndCertificate {
     pub(crate) fn generate() -> Result<KeyAndCertificate, DirectoryError> {
-        let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).map_err(unusable)?;
-        Ok(KeyAndCertificate { key: made.signing_key.serialize_pem(), certificate: made.cert.pem() })
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(unusable)?;
+        let params = rcgen::CertificateParams::new([NAME.to_owned()]).map_err(unusable)?;
+        let certificate = params.self_signed(&key).map_err(unusable)?;
+        Ok(KeyAndCertificate { key: key.serialize_pem(), certificate: certificate.pem() })
     }
 
     fn certificate(&self) -> Result<CertificateDer<'static>, DirectoryError> {

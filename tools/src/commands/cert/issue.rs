@@ -10,7 +10,7 @@ use bramble_machine::credentials::{CertificateRole, Serial};
 use bramble_machine::layout::quoted;
 use bramble_proto::bramblepb::{IssueRequest, IssuedCertificate};
 use bramble_proto::bramblepb::{IssueResponse, IssueWithRoleRequest};
-use rcgen::{KeyPair, PublicKeyData};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 use serde_json::{Value, json};
 
 use super::call::call;
@@ -94,7 +94,7 @@ impl IssueArguments {
         }
 
         // The key comes first, so that no certificate is issued if the directory is not writable.
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let key = prepare(&files.key, &pair.serialize_pem(), 0o600)?;
         let answer = self.request(session, &pair).await?;
         let issued = answer.issued.unwrap_or_default();
