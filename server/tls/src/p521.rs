@@ -15,8 +15,6 @@ use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
-/// The size of a field element, in bytes.
-const FIELD_BYTES: usize = 66;
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
 /// The algorithms for certificates signed by a P-521 key. OpenSSL uses SHA-256 by default.
@@ -29,17 +27,13 @@ pub(crate) const ALL: &[&dyn SignatureVerificationAlgorithm] = &[
 pub(crate) const MAPPING: &[(SignatureScheme, &[&dyn SignatureVerificationAlgorithm])] =
     &[(SCHEME, &[&Algorithm { signed_with: ECDSA_SHA512, hash: hash::<Sha512> }])];
 
-/// Returns the hash, padded with leading zeros to the size of a field element.
-fn hash<D: Digest>(message: &[u8]) -> [u8; FIELD_BYTES] {
-    let mut number = [0; FIELD_BYTES];
-    let hash = D::digest(message);
-    number[FIELD_BYTES - hash.len()..].copy_from_slice(&hash);
-    number
+fn hash<D: Digest>(message: &[u8]) -> Vec<u8> {
+    D::digest(message).to_vec()
 }
 
 struct Algorithm {
     signed_with: AlgorithmIdentifier,
-    hash: fn(&[u8]) -> [u8; FIELD_BYTES],
+    hash: fn(&[u8]) -> Vec<u8>,
 }
 
 impl fmt::Debug for Algorithm {
