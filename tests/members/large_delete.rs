@@ -72,7 +72,8 @@ async fn all_go_at_once(members: usize, by_lease: bool) {
     eventually("the files are small again", is_small).await;
     let ended = stalled.message().await;
     let events = ended.map(|response| response.map(|response| response.events.len()));
-    assert_eq!(events.map_err(|status| status.code()), Err(tonic::Code::Unavailable));
+    // gRPC clients report a truncated message with this code, after which etcd's client resumes the watch.
+    assert_eq!(events.map_err(|status| status.code()), Err(Code::Internal));
     boards.assert_within_memory();
 }
 
