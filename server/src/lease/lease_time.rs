@@ -25,17 +25,17 @@ const CATCH_UP: Duration = Duration::from_millis(500);
 /// See the module documentation.
 pub(super) struct LeaseTime {
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<LeaseTimeState>,
 }
 
 /// The shortest intervals between two confirmations that are a stall and an outage.
 #[derive(Clone, Copy)]
-pub(super) struct Thresholds {
+pub(super) struct OutageThresholds {
     pub(super) stall: Duration,
     pub(super) outage: Duration,
 }
 
-struct State {
+struct LeaseTimeState {
     /// `None` until this leader has served.
     last: Option<Confirmation>,
     /// The lease time at the last confirmation.
@@ -54,7 +54,7 @@ struct Confirmation {
     counts_below: Duration,
 }
 
-impl State {
+impl LeaseTimeState {
     fn lease_time_at(&self, clock_time: Duration) -> Duration {
         match self.last {
             Some(last) if last.at.elapsed() < last.counts_below => {
@@ -69,13 +69,18 @@ impl LeaseTime {
     pub(super) fn new(clock: Arc<dyn Clock>) -> LeaseTime {
         let now = Instant::now();
         let lease_time = clock.now();
-        let state =
-            State { last: None, lease_time, expiry_time: lease_time, slow_until: now, caught_up_at: now };
+        let state = LeaseTimeState {
+            last: None,
+            lease_time,
+            expiry_time: lease_time,
+            slow_until: now,
+            caught_up_at: now,
+        };
         LeaseTime { clock, state: Mutex::new(state) }
     }
 
     /// Records that renewals are being served.
-    pub(super) fn confirm(&self, thresholds: Thresholds) {
+    pub(super) fn confirm(&self, thresholds: OutageThresholds) {
         let mut state = self.state.lock();
         let now = Instant::now();
         let clock_time = self.clock.now();
@@ -115,8 +120,8 @@ impl LeaseTime {
 mod tests {
     use super::*;
 
-    const THRESHOLDS: Thresholds =
-        Thresholds { stall: Duration::from_secs(1), outage: Duration::from_secs(7) };
+    const THRESHOLDS: OutageThresholds =
+        OutageThresholds { stall: Duration::from_secs(1), outage: Duration::from_secs(7) };
 
     struct TokioClock(Instant);
 

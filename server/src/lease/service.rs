@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Leases;
-use super::lease_time::Thresholds;
+use super::lease_time::OutageThresholds;
 use crate::raft::QuorumAck;
 
 /// Time between two confirmations, and between two attempts while something is slow.
@@ -57,7 +57,7 @@ impl Leases {
         if is_serving {
             *last = Some(progress);
             let stall = replica.timing.election.max(STALL_MIN);
-            self.clock.time.confirm(Thresholds { stall, outage: replica.request_timeout() });
+            self.clock.time.confirm(OutageThresholds { stall, outage: replica.request_timeout() });
         }
         is_serving
     }

@@ -29,7 +29,7 @@ use super::log_thread::{self, LogCounts, Notes, SharedLog};
 use super::machine::{Inbox, StateMachine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
-use super::role::{self, Role};
+use super::role::{self, RoleWatch};
 use super::single_member::SingleMember;
 use super::standing::{ConsensusError, Metrics, Standing};
 use super::tail::Tail;
@@ -123,7 +123,7 @@ pub struct Consensus {
     pub(super) images: Weak<Images>,
     raft: Raft<TypeConfig, StateMachine>,
     metrics: Metrics,
-    role: Role,
+    role: RoleWatch,
     clock: Arc<dyn Clock>,
     pub(super) applied: Arc<AppliedState>,
     pub(super) eligibility: Arc<Eligibility>,

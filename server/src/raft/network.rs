@@ -26,7 +26,7 @@ use super::image::{self, ImageTarget, Images, SendImageError};
 use super::machine::SnapshotImage;
 use super::messages::{self, malformed};
 use super::read_ahead::read_ahead;
-use super::role::Role;
+use super::role::RoleWatch;
 use super::slow_votes::vote_timeout;
 use super::standing::Metrics;
 use super::types::{self, RaftLogId, RaftNode, RaftVote, TypeConfig};
@@ -42,7 +42,7 @@ pub(super) struct PeerLinks {
     pub(super) images: Arc<Images>,
     /// openraft's metrics, available once openraft is running.
     pub(super) metrics: Arc<OnceLock<Metrics>>,
-    pub(super) role: Arc<OnceLock<Role>>,
+    pub(super) role: Arc<OnceLock<RoleWatch>>,
     pub(super) elections: Arc<Elections>,
     /// Time between heartbeats.
     pub(super) heartbeat: Duration,
@@ -56,7 +56,7 @@ pub(super) struct PeerLink {
     images: Arc<Images>,
     elections: Arc<Elections>,
     metrics: Arc<OnceLock<Metrics>>,
-    role: Arc<OnceLock<Role>>,
+    role: Arc<OnceLock<RoleWatch>>,
     remote: LinkTarget,
     election: Duration,
     /// The time between heartbeats, if this link carries them.

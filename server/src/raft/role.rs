@@ -12,12 +12,12 @@ use super::types::TypeConfig;
 type ServerMetrics = RaftServerMetrics<TypeConfig>;
 
 /// openraft's server metrics without the time of the last contact. The channel closes when openraft stops.
-pub(super) type Role = watch::Receiver<ServerMetrics>;
+pub(super) type RoleWatch = watch::Receiver<ServerMetrics>;
 
 /// Returns the channel, and the task that feeds it.
 pub(super) fn follow(
     mut server: WatchReceiverOf<TypeConfig, ServerMetrics>,
-) -> (Role, impl Future<Output = ()>) {
+) -> (RoleWatch, impl Future<Output = ()>) {
     let (sender, role) = watch::channel(without_contact(&server.borrow_and_update()));
     let publish = async move {
         while server.changed().await.is_ok() {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use openraft::ServerState;
 use tokio::sync::watch;
 
-use super::role::Role;
+use super::role::RoleWatch;
 use crate::threads::Threads;
 
 /// The thread that writes entries to the log, or applies them.
@@ -48,7 +48,7 @@ impl SingleMember {
     }
 
     /// Tracks the membership and the leader until openraft stops.
-    pub(super) async fn track(self: Arc<Self>, mut role: Role) {
+    pub(super) async fn track(self: Arc<Self>, mut role: RoleWatch) {
         loop {
             let is_single = {
                 let now = role.borrow_and_update();

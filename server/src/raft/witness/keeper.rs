@@ -15,7 +15,7 @@ use super::{WitnessState, position};
 use crate::raft::elections::Elections;
 use crate::raft::hedged::hedged;
 use crate::raft::machine::StateMachine;
-use crate::raft::role::Role;
+use crate::raft::role::RoleWatch;
 use crate::raft::slow_votes::vote_timeout;
 use crate::raft::types::{self, TypeConfig};
 
@@ -28,7 +28,7 @@ const STOPPING_ELECTIONS: u32 = 2;
 
 pub(in crate::raft) struct Keeper {
     pub(in crate::raft) raft: Raft<TypeConfig, StateMachine>,
-    pub(in crate::raft) role: Role,
+    pub(in crate::raft) role: RoleWatch,
     pub(in crate::raft) state: Arc<WitnessState>,
     pub(in crate::raft) elections: Arc<Elections>,
     pub(in crate::raft) heartbeat: Duration,
