@@ -26,6 +26,15 @@ pub struct NodeFailure {
     /// Whether this member was excluded from the cluster. If so, a restart does not help; an operator must add the
     /// member again.
     pub excluded: bool,
+    /// Whether this member has yielded to another cluster. After a restart, it joins that cluster or waits for the
+    /// operator's choice.
+    pub yielded: bool,
+}
+
+impl NodeFailure {
+    fn new(reason: &dyn std::fmt::Display) -> NodeFailure {
+        NodeFailure { reason: reason.to_string().into(), excluded: false, yielded: false }
+    }
 }
 
 /// The failure latch of a node. Clones share the same latch.
@@ -78,20 +87,25 @@ impl Failure {
 
     /// Trips the latch. Only the first reason is kept.
     pub(crate) fn trip(&self, reason: &dyn std::fmt::Display) {
-        self.set(reason, false);
+        self.set(NodeFailure::new(reason));
     }
 
     /// Trips the latch because this member was excluded from the cluster.
     pub(crate) fn exclude(&self, reason: &dyn std::fmt::Display) {
-        self.set(reason, true);
+        self.set(NodeFailure { excluded: true, ..NodeFailure::new(reason) });
     }
 
-    fn set(&self, reason: &dyn std::fmt::Display, excluded: bool) {
+    /// Trips the latch because this member has yielded to another cluster.
+    pub(crate) fn give_way(&self, reason: &dyn std::fmt::Display) {
+        self.set(NodeFailure { yielded: true, ..NodeFailure::new(reason) });
+    }
+
+    fn set(&self, failure: NodeFailure) {
         self.state.send_if_modified(|state| {
             let first = state.is_none();
             if first {
-                tracing::error!("fatal error, stopping this member: {reason}");
-                *state = Some(NodeFailure { reason: reason.to_string().into(), excluded });
+                tracing::error!("fatal error, stopping this member: {failure}");
+                *state = Some(failure);
             }
             first
         });
@@ -128,7 +142,7 @@ mod tests {
         failure.trip(&"disk");
         failure.clone().exclude(&"later");
         assert!(failure.tripped());
-        assert_eq!(failure.wait().await, NodeFailure { reason: "disk".into(), excluded: false });
+        assert_eq!(failure.wait().await, NodeFailure::new(&"disk"));
     }
 
     #[tokio::test]

@@ -142,6 +142,15 @@ enum Command {
         /// Also puts back etcd's files as they were before the import, so that etcd can start on them
         #[arg(long)]
         restore_etcd: bool,
+        /// Leaves it to the member, which moves its data only when it finds the other cluster serving
+        #[arg(long, conflicts_with = "restore_etcd")]
+        if_superseded: bool,
+    },
+    /// Lets a member serve its own data after it has yielded to another cluster; stop that cluster first
+    Keep {
+        /// The data directory of a server that is stopped or waiting
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
     },
     /// Shows the version of this program and of the etcd API that it uses
     Version,
@@ -310,8 +319,10 @@ async fn run_bramble(
                 .and_then(done)
         }
         Command::Recover(recover) => recover.run(),
-        Command::SetAside { data_dir, restore_etcd: false } => set_aside::run(&data_dir),
-        Command::SetAside { data_dir, restore_etcd: true } => set_aside::restore_etcd(&data_dir),
+        Command::SetAside { data_dir, restore_etcd: true, .. } => set_aside::restore_etcd(&data_dir),
+        Command::SetAside { data_dir, if_superseded: true, .. } => set_aside::if_superseded(&data_dir),
+        Command::SetAside { data_dir, .. } => set_aside::run(&data_dir),
+        Command::Keep { data_dir } => set_aside::keep(&data_dir),
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. } => Ok(None),
     };
     let given_back = owner.map_or(Ok(()), |owner| owner.take_back());

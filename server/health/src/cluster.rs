@@ -22,6 +22,7 @@ pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     }
 
     let witness = WitnessViews::of(network);
+    found.extend(lost_quorum(network));
     found.extend(leader(network));
     found.extend(WitnessViews::voting(network).map_or_else(|| quorum(network), |witness| witness.quorum()));
     found.extend(witness.as_ref().map(WitnessViews::reachability));
@@ -43,9 +44,10 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
         let (text, advice) = if facts.voters().count() == 0 {
             (
                 "No leader has contacted this member",
-                "Check that the other members are running and can connect to it.",
+                "Check that the other members are running and can connect to it. If a majority has lost its data, the \
+                 quorum is lost: stop a member that has its data, and run `bramblectl recover --data-dir DIR` there.",
             )
-        } else if facts.voters().filter(|voter| network.is_running(voter)).count() < network.majority() {
+        } else if network.electors() < network.majority() {
             (
                 "No leader: writes and linearizable reads fail",
                 "A leader is elected as soon as there is a quorum.",
@@ -87,17 +89,44 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
     }
 }
 
+/// Reports that no leader can ever be elected, because too many voters have lost their data.
+fn lost_quorum(network: &Network<'_>) -> Option<Finding> {
+    let blank: Vec<_> = network
+        .facts
+        .voters()
+        .filter(|voter| network.has_lost_data(voter))
+        .map(|voter| &voter.name)
+        .collect();
+    let voters = network.facts.voters().count() + usize::from(WitnessViews::voting(network).is_some());
+    if network.leader.is_some() || blank.is_empty() || 2 * blank.len() < voters {
+        return None;
+    }
+
+    let text = format!(
+        "The quorum is lost: the data of {} is gone, and a member cannot vote without it",
+        list(blank)
+    );
+    let advice = "Put the old data directories back if they exist. Otherwise stop a member that has its data, and run \
+                  `bramblectl recover --data-dir DIR` there.";
+    Some(Finding::new(Severity::Outage, "quorum", text, advice))
+}
+
 fn quorum(network: &Network<'_>) -> Option<Finding> {
     let facts = network.facts;
     let voters = Some(facts.voters().count()).filter(|voters| *voters > 0)?;
-    let up = facts.voters().filter(|voter| network.is_running(voter)).count();
+    let up = network.electors();
     let majority = network.majority();
 
     if network.leader.is_none() {
-        let text = format!("No quorum: {up} of {voters} voters can be reached, and {majority} are needed");
+        let with_data =
+            if facts.voters().any(|voter| network.has_lost_data(voter)) { " with their data" } else { "" };
+        let text = format!(
+            "No quorum: {up} of {voters} voters can be reached{with_data}, and {majority} are needed"
+        );
         let advice = "Bring the other voters back. They may still be running on the other side of a network partition, so \
-             check each machine before you follow \"When a board dies\" in the manual.";
-        return (up < majority).then(|| Finding::new(Severity::Outage, "quorum", text, advice));
+             check each machine before you follow \"When a board dies\" in the manual, which begins with `bramblectl recover`.";
+        return (up < majority && lost_quorum(network).is_none())
+            .then(|| Finding::new(Severity::Outage, "quorum", text, advice));
     }
 
     let tolerated = network.tolerated_failures()?;

@@ -139,6 +139,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
         WitnessViews::of(&network).and_then(|witness| witness.headline()).into_iter().collect();
     findings.extend(storage::withdrawn(&network));
     findings.extend(reachability::check(&network));
+    findings.extend(store::waiting_outsiders(&network));
     findings.extend(cluster::check(&network));
     findings.extend(certificates::issued(&network));
 

@@ -59,6 +59,15 @@ impl<'a> Network<'a> {
         member.report.is_some() || { links }.any(shows_life)
     }
 
+    pub(crate) fn has_lost_data(&self, member: &MemberFacts) -> bool {
+        self.observations.get(&member.id).is_some_and(|seen| seen.has_lost_data)
+    }
+
+    /// Returns the number of voters that can take part in an election.
+    pub(crate) fn electors(&self) -> usize {
+        self.facts.voters().filter(|voter| self.is_running(voter) && !self.has_lost_data(voter)).count()
+    }
+
     /// Returns the seconds since any peer last heard from `member`.
     pub(crate) fn seen_s(&self, member: &'a MemberFacts) -> Option<f64> {
         let heard = self.links_to(member).filter_map(|(_, link)| link.heard_s);

@@ -24,6 +24,13 @@ impl ClusterReport {
     pub fn assess(&self) -> Assessment {
         crate::assess_with(&self.facts, &self.observations)
     }
+
+    /// Returns whether two reports are about one store, as far as their versions tell.
+    pub fn is_same_store(&self, other: &ClusterReport) -> bool {
+        let incarnation = |report: &ClusterReport| report.observations.get(&report.observer?)?.incarnation;
+        let incarnations = incarnation(self).zip(incarnation(other));
+        self.cluster == other.cluster && incarnations.is_none_or(|(own, theirs)| own == theirs)
+    }
 }
 
 impl From<Facts> for ClusterReport {
@@ -73,6 +80,14 @@ pub struct Observations {
     pub damage: Option<String>,
     /// The peer URLs of former peers that serve another cluster.
     pub rivals: Vec<String>,
+    /// The incarnation of its store. Cluster IDs are derived from flags, and do not tell stores apart.
+    pub incarnation: Option<u64>,
+    /// The present and former peers that wait instead of starting.
+    pub waiting: Vec<WaitingPeer>,
+    /// Whether it was started with `--force-new-cluster`.
+    pub has_force_flag: bool,
+    /// Whether it runs without the data directory that the membership records, and therefore cannot vote.
+    pub has_lost_data: bool,
     /// Set if its store was created empty although there were backups: their dates and restore commands.
     pub unrestored_backups: Option<String>,
     /// Whether it has stopped replicating because its disk is full.
@@ -91,6 +106,24 @@ pub struct Observations {
     pub undervoltages: Option<usize>,
     /// For each name that the cluster has issued a certificate to, the last expiry in Unix time.
     pub issued_until_s: BTreeMap<String, u64>,
+}
+
+/// A machine that does not start until the operator acts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WaitingPeer {
+    /// Its peer URLs, separated by commas.
+    pub urls: String,
+    /// Its reason in the first sentence, followed by the ways out.
+    pub reason: String,
+}
+
+impl WaitingPeer {
+    /// Describes the machine at these URLs.
+    pub fn new(urls: &str, reason: &str) -> WaitingPeer {
+        WaitingPeer { urls: urls.to_owned(), reason: reason.to_owned() }
+    }
 }
 
 /// A series of failures of one kind.

@@ -4,7 +4,7 @@ use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::{Network, link};
 use crate::text::{latency, list};
-use crate::witness;
+use crate::{store, witness};
 
 /// Removing a member is recommended only if the cluster has a quorum and the member has been unreachable for this long.
 const REMOVAL_AFTER_S: u64 = 3600;
@@ -65,6 +65,11 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     // If the first election needs a voter that has never started, treat that voter like any other unreachable voter:
     // report an outage and its reason.
     let is_needed = member.seat == Seat::Voter && network.leader.is_none();
+    let severity = if is_needed { Severity::Outage } else { Severity::Fault };
+    if let Some(waiting) = store::waiting_member(network, member, severity) {
+        return waiting;
+    }
+
     if !member.has_started && !is_needed {
         let text = format!("{name} ({urls}) was added to the cluster and has not started");
         let advice =
@@ -101,7 +106,6 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
         advice += &format!(" If it will not return, run `bramblectl member remove {:x}`.", member.id);
     }
 
-    let severity = if is_needed { Severity::Outage } else { Severity::Fault };
     // A member that has lost its data presents a certificate from a newly generated CA.
     let text = if cause == LinkCause::UnknownAuthority {
         format!(

@@ -1,6 +1,9 @@
 //! Checks that a member serves the right store, and that the store is intact.
+use std::collections::BTreeMap;
+
+use crate::network::Network;
 use crate::text::list;
-use crate::{Finding, Observations, Severity};
+use crate::{Finding, MemberFacts, Observations, Severity, WaitingPeer};
 
 pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
     let mut found: Vec<_> = seen.damage.iter().map(|what| damage(name, what)).collect();
@@ -9,9 +12,19 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         found.push(Finding::new(
             Severity::Outage,
             "second cluster",
-            format!("Two clusters accept writes: that of {name}, and another on its former peers at {}", list(&seen.rivals)),
+            format!("Two clusters accept writes: that of {name}, and another on its peers at {}", list(&seen.rivals)),
             "Choose the one to keep. Stop all members of the other, run `bramblectl set-aside --data-dir DIR` on each, \
-             and start them.",
+             and start them. Add those that were never in the kept cluster with `bramblectl member add` first.",
+        ));
+    }
+
+    if seen.has_force_flag {
+        found.push(Finding::new(
+            Severity::Warning,
+            "forced",
+            format!("{name} was started with --force-new-cluster"),
+            "Remove the flag from its settings. Otherwise it leaves the cluster if it restarts while no other voter \
+             answers for two minutes. This finding ends with its next start.",
         ));
     }
 
@@ -28,6 +41,39 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         )
     }));
     found
+}
+
+/// Explains why a member does not start, if it has told a peer.
+pub(crate) fn waiting_member(
+    network: &Network<'_>,
+    member: &MemberFacts,
+    severity: Severity,
+) -> Option<Finding> {
+    let peer = waiting_peers(network).find(|peer| is_at(peer, member))?;
+    Some(waiting(&format!("{} ({})", member.name, peer.urls), peer, severity, "missing"))
+}
+
+/// Reports the waiting machines that are not members.
+pub(crate) fn waiting_outsiders(network: &Network<'_>) -> Vec<Finding> {
+    let outsiders =
+        waiting_peers(network).filter(|peer| !network.facts.members.iter().any(|member| is_at(peer, member)));
+    outsiders
+        .map(|peer| waiting(&format!("The former peer at {}", peer.urls), peer, Severity::Warning, "waiting"))
+        .collect()
+}
+
+fn waiting_peers<'a>(network: &Network<'a>) -> impl Iterator<Item = &'a WaitingPeer> {
+    let reported = network.observations.values().flat_map(|seen| &seen.waiting);
+    reported.map(|peer| (&peer.urls, peer)).collect::<BTreeMap<_, _>>().into_values()
+}
+
+fn is_at(peer: &WaitingPeer, member: &MemberFacts) -> bool {
+    peer.urls.split(',').any(|url| member.peer_urls.iter().any(|own| own == url))
+}
+
+fn waiting(who: &str, peer: &WaitingPeer, severity: Severity, check: &'static str) -> Finding {
+    let (reason, ways_out) = peer.reason.split_once(". ").unwrap_or((&peer.reason, "Read its log"));
+    Finding::new(severity, check, format!("{who} waits: {reason}"), format!("On that machine: {ways_out}."))
 }
 
 /// Reports the damage that is on record for the machine `name`.

@@ -13,7 +13,7 @@ use bramble_store::types::LeaseId;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
-use super::identity::exchange;
+use super::identity::{exchange, rivals, roll_call};
 use super::membership::{changes, join_request, versions, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
@@ -73,6 +73,9 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
         )),
         PeerRequest::Change(change) => {
             respond(PeerResponse::Changed(changes::handle_change(&cluster, change).await))
+        }
+        PeerRequest::Identify(theirs) if roll_call::is_question(&theirs) => {
+            respond(rivals::answer(&cluster).await)
         }
         PeerRequest::Identify(theirs) => {
             respond(PeerResponse::Identity(exchange::answer(&cluster, theirs).await))

@@ -3,11 +3,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bramble_machine::startup::PeerDetails;
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::identity::roll_call;
 use crate::peer::greeting::decline;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
@@ -53,22 +55,28 @@ struct StartupState {
     /// The member's inbox, set once the member is running.
     member: OnceLock<Inbox>,
     /// What this machine says about itself; `None` until it has inspected its data directory.
-    own: Mutex<Option<pb::Identity>>,
+    own: Mutex<Option<Presentation>>,
     /// The position in etcd's log at which the data was imported, and this member's vote.
     etcd_log: watch::Sender<Option<pb::EtcdLog>>,
     heard: watch::Sender<StartupEvidence>,
     stalled: watch::Sender<String>,
 }
 
+#[derive(Clone, Default)]
+struct Presentation {
+    identity: pb::Identity,
+    details: PeerDetails,
+}
+
 impl StartupInbox {
     /// Returns the identity that this machine reports until it runs.
     pub(crate) fn identity(&self) -> pb::Identity {
-        self.0.own.lock().clone().unwrap_or_default()
+        self.0.own.lock().clone().unwrap_or_default().identity
     }
 
     /// Reports this identity from now on.
-    pub(crate) fn present(&self, own: pb::Identity) {
-        *self.0.own.lock() = Some(own);
+    pub(crate) fn present(&self, identity: pb::Identity, details: PeerDetails) {
+        *self.0.own.lock() = Some(Presentation { identity, details });
     }
 
     /// Forgets the cluster that a peer has reported, because it may have stopped since.
@@ -76,7 +84,7 @@ impl StartupInbox {
         self.0.heard.send_modify(|heard| heard.identity = None);
     }
 
-    /// Tells clients why the member does not serve them.
+    /// Tells clients and peers why the member does not serve.
     pub(crate) fn set_stalled(&self, why: &str) {
         self.0.stalled.send_replace(why.to_owned());
     }
@@ -160,15 +168,13 @@ impl StartupInbox {
         }
 
         if let Some(PeerRequest::Identify(theirs)) = question.ask {
+            let answer = self.identify(&theirs);
             if theirs.at.is_some() {
                 self.0.heard.send_modify(|heard| heard.identity = Some(theirs));
             } else if theirs.has_data {
                 self.0.heard.send_modify(|heard| heard.has_data = true);
             }
-            return match self.0.own.lock().clone() {
-                Some(own) => Answer { say: Some(PeerResponse::Identity(own)) },
-                None => decline(Reason::NotNow, "the member is still starting"),
-            };
+            return answer;
         }
 
         match &question.greeting {
@@ -178,6 +184,30 @@ impl StartupInbox {
             None => self.0.heard.send_modify(|heard| heard.failed_handshakes += 1),
             Some(_) => {}
         }
-        decline(Reason::NotNow, "the member is still starting")
+        self.decline()
+    }
+
+    fn identify(&self, theirs: &pb::Identity) -> Answer {
+        let Some(Presentation { identity, mut details }) = self.0.own.lock().clone() else {
+            return self.decline();
+        };
+
+        let response = if roll_call::is_question(theirs) {
+            details.waits_for = self.0.stalled.borrow().clone();
+            roll_call::answer(identity, &details)
+        } else if details.has_yielded {
+            // Earlier versions would wait for their successor, and founders would count on the restored data.
+            PeerResponse::Identity(pb::Identity { replaces: 0, restored: None, ..identity })
+        } else {
+            PeerResponse::Identity(identity)
+        };
+        Answer { say: Some(response) }
+    }
+
+    fn decline(&self) -> Answer {
+        match self.0.stalled.borrow().as_str() {
+            "" => decline(Reason::NotNow, "the member is still starting"),
+            why => decline(Reason::NotNow, format!("the member waits: {why}")),
+        }
     }
 }

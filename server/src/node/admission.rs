@@ -1,4 +1,4 @@
-//! Gathers what [`decide`] needs, and acts on its verdict until the member may open its store.
+//! Gathers what [`decision`] needs, and acts on its verdict until the member may open its store.
 //!
 //! ```text
 //!   inspect ─► ask, decide ─► agree on the IDs ─► announce the start ─► ask, decide ─► serve
@@ -10,10 +10,13 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use bramble_health::LinkCause;
-use bramble_machine::startup::{IfBlank, PeerPhase, Situation, StartVerdict, TokenState, decide};
+use bramble_machine::startup::{
+    IfBlank, PeerAnswer, PeerPhase, RecordChange, Situation, StartVerdict, TokenState, clear_records,
+    decision, shares_url,
+};
 use bramble_store::data_dir::aside::set_aside_for;
-use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
-use bramble_store::data_dir::{DataDirError, DirectoryState, replacement};
+use bramble_store::data_dir::peers::{FORMER, PeerNote};
+use bramble_store::data_dir::{DataDirError, DirectoryState, note, replacement};
 use bramble_store::disk::Disk;
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep};
@@ -41,18 +44,26 @@ const PAUSE: Duration = Duration::from_millis(500);
 const STORAGE_PAUSE: Duration = Duration::from_secs(5);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Returns the member's IDs once it may serve.
+/// A member that may serve.
+pub(super) struct Admitted {
+    pub(super) placement: Placement,
+    /// What the verdict was based on.
+    pub(super) situation: Situation,
+}
+
+/// Waits until the member may serve.
 pub(super) async fn run(
     builder: &mut Builder,
     network: &PeerNetwork,
     inbox: &StartupInbox,
-) -> Result<Placement, StartError> {
+) -> Result<Admitted, StartError> {
     let configured = builder.settings.cluster.clone();
-    let mut admission = Admission { builder, network, inbox, summary: None, last_wait: None };
+    let mut admission =
+        Admission { builder, network, inbox, summary: None, last_wait: None, silent_since: None };
 
     loop {
         match admission.attempt().await {
-            Ok(Some(place)) => return Ok(place),
+            Ok(Some(admitted)) => return Ok(admitted),
             Ok(None) => {}
             // The operator is running the command that ends the wait.
             Err(StartError::DataDir(DataDirError::Locked { .. })) if admission.last_wait.is_some() => {
@@ -68,6 +79,7 @@ pub(super) async fn run(
 pub(super) fn local_situation(config: &Settings, disk: &dyn Disk) -> Result<Situation, DataDirError> {
     let mut situation = Situation::of_directory(disk, &config.data_dir)?;
     situation.is_forced = config.cluster.forced;
+    situation.own_urls = config.advertise_peer.clone();
     situation.has_cofounders = config.others().next().is_some();
     situation.if_blank = config.if_blank;
     Ok(situation)
@@ -81,13 +93,14 @@ pub(super) async fn look_for_backups(situation: &mut Situation, config: &Setting
 }
 
 /// Fences the witness of a replaced store. A drill on a copy, at another address, leaves it to the original.
-pub(super) async fn fence_witness(builder: &Builder, net: &dyn PeerNet) {
+pub(super) async fn fence_witness(builder: &Builder, admitted: &Situation, net: &dyn PeerNet) {
     let config = &builder.settings;
     let disk = builder.disk();
     let Some(mut former) = PeerNote::read(&*disk, &config.data_dir, FORMER) else { return };
 
-    let is_in_place = config.cluster.forced || shares_url(&former.own_urls, &config.advertise_peer);
-    if let Some(witness) = former.witness.take().filter(|_| is_in_place)
+    let is_sole_survivor = admitted.forces() && admitted.peers.is_empty();
+    if (is_sole_survivor || shares_url(&former.own_urls, &config.advertise_peer))
+        && let Some(witness) = former.witness.take()
         && witness::fence(net, &witness).await
     {
         // If this fails, the next start fences the witness again.
@@ -102,13 +115,18 @@ struct Admission<'a> {
     /// Kept while the member waits, because it takes a scan of all restored data.
     summary: Option<Summarized>,
     last_wait: Option<LoggedWait>,
+    /// See [`Situation::awaits_voters`].
+    silent_since: Option<Instant>,
 }
 
 struct Summarized {
     /// Tells whether another restore has replaced the data since.
-    store: Option<u64>,
+    store: StoreStamp,
     data: pb::Restored,
 }
+
+/// The inodes of the files that a restore and a recovery replace.
+type StoreStamp = [Option<u64>; 2];
 
 struct LoggedWait {
     why: String,
@@ -120,28 +138,41 @@ struct Evidence {
     situation: Situation,
     /// The answers from which `situation.peers` were derived, in the same order.
     sightings: Vec<Sighting>,
-    /// The other machines of this store's cluster and of its predecessors.
+    /// The store that was inspected: see [`Admission::store_stamp`].
+    store: StoreStamp,
+    /// The machines to ask.
     known: PeerNote,
     cofounders: Vec<Vec<String>>,
     etcd: Option<EtcdCluster>,
     restored: Option<pb::Restored>,
 }
 
+impl Evidence {
+    fn interpret(&self, seen: &Sighting) -> PeerAnswer {
+        let Situation { state, dir, own_urls, .. } = &self.situation;
+        let instance = state.ids(dir).ok().flatten().map(|ids| ids.instance);
+
+        let mut answer = seen.seen_by(own_urls, instance);
+        answer.is_cofounder = answer.is_at(self.cofounders.iter().flatten());
+        answer
+    }
+}
+
 impl Admission<'_> {
     /// Returns `None` if the member must decide again.
-    async fn attempt(&mut self) -> Result<Option<Placement>, StartError> {
+    async fn attempt(&mut self) -> Result<Option<Admitted>, StartError> {
         let mut evidence = self.inspect().await?;
-        let inspected = self.store_inode();
         self.present(&evidence, PeerPhase::Waiting);
 
         // An ordinary restart asks only once.
-        let is_restart =
-            matches!(evidence.situation.state, DirectoryState::Member(_)) && self.last_wait.is_none();
+        let is_restart = matches!(evidence.situation.state, DirectoryState::Member(_))
+            && self.last_wait.is_none()
+            && evidence.situation.yielded.is_none();
         if !is_restart && !self.may_serve(&mut evidence).await? {
             return Ok(None);
         }
 
-        let Some(place) = self.place(&mut evidence).await? else { return Ok(None) };
+        let Some(placement) = self.place(&mut evidence).await? else { return Ok(None) };
         if !self.builder.settings.cluster.joining {
             look_for_backups(&mut evidence.situation, &self.builder.settings, &*self.builder.threads).await;
         }
@@ -149,7 +180,7 @@ impl Admission<'_> {
         evidence.situation.is_set_aside = false;
         self.present(&evidence, PeerPhase::Starting);
         let may_serve = self.may_serve(&mut evidence).await?;
-        Ok((may_serve && self.store_inode() == inspected).then_some(place))
+        Ok(may_serve.then_some(Admitted { placement, situation: evidence.situation }))
     }
 
     /// Finishes pending changes to the data directory, and reads it.
@@ -170,12 +201,14 @@ impl Admission<'_> {
 
         etcd_dir::import(self.builder).await?;
         outdated::apply_note(&*disk, &mut self.builder.settings)?;
-        if self.last_wait.is_none() {
-            fence_witness(self.builder, &*self.network.net).await;
-        }
+
+        let mut situation = local_situation(&self.builder.settings, &*disk)?;
+        // A member that cannot ask its peers cannot wait for their answers either.
+        situation.was_forced &= self.network.wire.is_some();
+        situation.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
+        self.builder.settings.cluster.forced = situation.forces();
 
         let config = &self.builder.settings;
-        let mut situation = local_situation(config, &*disk)?;
         if let DirectoryState::Unfinished(_) = situation.state {
             look_for_backups(&mut situation, config, &*self.builder.threads).await;
         }
@@ -184,34 +217,46 @@ impl Admission<'_> {
         let cofounders: Vec<_> =
             match etcd.as_ref().filter(|etcd| join::etcd_membership_applies(config, etcd)) {
                 _ if situation.state.has_run() => Vec::new(),
+                Some(etcd) if situation.forces() => {
+                    situation.former.add_machines(etcd.others());
+                    Vec::new()
+                }
                 Some(etcd) => etcd.others(),
                 None => config.others().map(|other| other.peer_urls.clone()).collect(),
             };
 
-        let mut known = PeerNote::read(&*disk, &dir, PEERS).unwrap_or_default();
+        situation.cluster.add_machines(cofounders.clone());
+
+        let mut known = situation.cluster.clone();
         known.own_urls = config.advertise_peer.clone();
-        known.add_machines(PeerNote::read(&*disk, &dir, FORMER).unwrap_or_default().others);
-        known.add_machines(cofounders.clone());
-        if known.others.is_empty() {
-            known.add_machines(config.others().map(|other| other.peer_urls.clone()));
-        }
+        known.add_machines(situation.former.others.clone());
+        known.add_machines(config.others().map(|other| other.peer_urls.clone()));
+        known.add_machines(situation.yielded.iter().flat_map(|record| record.voters.clone()));
 
         let mut restored = None;
         if situation.state == DirectoryState::Restored && self.builder.has_peers() {
             restored = Some(self.summarize().await?);
             situation.backup = restored.map(|data| data.history);
-            known.voters = 1;
         }
-        Ok(Evidence { situation, sightings: Vec::new(), known, cofounders, etcd, restored })
+        Ok(Evidence {
+            situation,
+            sightings: Vec::new(),
+            store: self.store_stamp(),
+            known,
+            cofounders,
+            etcd,
+            restored,
+        })
     }
 
     /// Changes whenever the store is replaced, because the old one is kept.
-    fn store_inode(&self) -> Option<u64> {
-        self.builder.settings.data_dir.join("IDENTITY").metadata().ok().map(|file| file.ino())
+    fn store_stamp(&self) -> StoreStamp {
+        let dir = &self.builder.settings.data_dir;
+        ["IDENTITY", note::ORIGIN].map(|name| dir.join(name).metadata().ok().map(|file| file.ino()))
     }
 
     async fn summarize(&mut self) -> Result<pb::Restored, StartError> {
-        let store = self.store_inode();
+        let store = self.store_stamp();
         if let Some(summary) = self.summary.as_ref().filter(|summary| summary.store == store) {
             return Ok(summary.data);
         }
@@ -219,14 +264,15 @@ impl Admission<'_> {
         // Founders must not take this machine for one without data meanwhile.
         self.network.net.listen(self.inbox.inbox());
         let data = read_restored(self.builder).await?;
-        self.summary = Some(Summarized { store, data });
+        // Opening restored data rewrites IDENTITY.
+        self.summary = Some(Summarized { store: self.store_stamp(), data });
         Ok(data)
     }
 
     /// Tells the machines that ask how far this one has come.
     fn present(&self, evidence: &Evidence, phase: PeerPhase) {
-        let Evidence { situation, known, cofounders, restored, .. } = evidence;
-        self.inbox.present(match situation.state {
+        let Evidence { situation, cofounders, restored, .. } = evidence;
+        let identity = match situation.state {
             DirectoryState::Blank if situation.is_set_aside => {
                 roll_call::starting(Default::default(), 0, phase)
             }
@@ -239,8 +285,9 @@ impl Admission<'_> {
                     ..pb::Identity::default()
                 }
             }
-            _ => roll_call::starting(situation.incarnation, known.voters, phase),
-        });
+            _ => roll_call::starting(situation.candidate(), situation.voters(), phase),
+        };
+        self.inbox.present(identity, roll_call::own_details(situation, &self.builder.settings));
 
         // Peers dial an invited machine before it has the cluster's CA. Their connections are left pending, not refused.
         let is_invited = self.builder.settings.cluster.invitation.is_some() && !situation.state.has_store();
@@ -252,7 +299,11 @@ impl Admission<'_> {
     /// Asks the peers, and acts on the verdict.
     async fn may_serve(&mut self, evidence: &mut Evidence) -> Result<bool, StartError> {
         self.ask(evidence).await;
-        let verdict = decide(&evidence.situation);
+        if self.store_stamp() != evidence.store {
+            return Ok(false);
+        }
+
+        let verdict = self.decide(&mut evidence.situation)?;
         if verdict == StartVerdict::Serve {
             return Ok(true);
         }
@@ -263,7 +314,7 @@ impl Admission<'_> {
                 self.wait(why, if evidence.situation.backups.is_some() { STORAGE_PAUSE } else { PAUSE }).await
             }
             StartVerdict::Join(peer) => self.join(&evidence.sightings[peer]).await?,
-            StartVerdict::JoinByToken => self.set_aside(None)?,
+            StartVerdict::JoinByToken | StartVerdict::SetAside => self.set_aside(None)?,
             StartVerdict::Restore(source) => self.restore(&source).await?,
             StartVerdict::Excluded(why) => return Err(StartError::Excluded(why)),
             StartVerdict::Refuse(why) => {
@@ -274,6 +325,23 @@ impl Admission<'_> {
             other => return Err(StartError::Refused(other.to_string())),
         }
         Ok(false)
+    }
+
+    /// Returns the verdict once all that must outlast it is on disk.
+    fn decide(&mut self, situation: &mut Situation) -> Result<StartVerdict, DataDirError> {
+        let disk = self.builder.disk();
+        let decision = decision(situation);
+        self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
+
+        match decision.record {
+            Some(RecordChange::Write(record)) => {
+                record.write(&*disk, &situation.dir, situation.incarnation)?;
+                situation.yielded = Some(record);
+            }
+            Some(RecordChange::Clear) => clear_records(&*disk, &situation.dir)?,
+            None => {}
+        }
+        Ok(decision.verdict)
     }
 
     async fn ask(&self, evidence: &mut Evidence) {
@@ -298,19 +366,14 @@ impl Admission<'_> {
         }
 
         let config = &self.builder.settings;
-        let (token, sightings) = tokio::join!(
+        let (token, sightings, hears_witness) = tokio::join!(
             rejoin::check_token(config, situation, &*self.network.net),
-            self.roll_call(evidence)
+            self.roll_call(evidence),
+            self.hears_witness(situation)
         );
-        let Some(sightings) = sightings else { return evidence.known.others.clear() };
 
-        let instance = situation.state.ids(&situation.dir).ok().flatten().map(|ids| ids.instance);
-        let interpret = |seen: &Sighting| {
-            let mut answer = seen.seen_by(&config.advertise_peer, instance);
-            answer.is_cofounder = evidence.cofounders.iter().any(|urls| shares_url(urls, &seen.urls));
-            answer
-        };
-        evidence.situation.peers = sightings.iter().map(interpret).collect();
+        evidence.situation.peers = sightings.iter().map(|seen| evidence.interpret(seen)).collect();
+        evidence.situation.hears_witness = hears_witness;
         let is_locked_out = token == TokenState::Unneeded && self.has_missed_rotation().await;
         evidence.situation.token = if is_locked_out { TokenState::Related } else { token };
         evidence.sightings = sightings;
@@ -324,43 +387,29 @@ impl Admission<'_> {
         self.network.wire.as_ref().and_then(|wire| wire.dial_failure(urls)) == Some(LinkCause::MissedRotation)
     }
 
-    /// Returns `None` for a drill on a copy of a directory whose original still runs.
-    async fn roll_call(&self, evidence: &Evidence) -> Option<Vec<Sighting>> {
-        let config = &self.builder.settings;
-        let disk = self.builder.disk();
-        let former = PeerNote::read(&*disk, &config.data_dir, FORMER).unwrap_or_default();
-        let mut machines = evidence.known.clone();
-        machines.add_machines((!former.others.is_empty()).then(|| former.own_urls.clone()));
+    async fn hears_witness(&self, situation: &Situation) -> bool {
+        match &situation.cluster.witness {
+            Some(own) if situation.has_spent_flag() => witness::answers(&*self.network.net, own).await,
+            _ => false,
+        }
+    }
 
+    async fn roll_call(&self, evidence: &Evidence) -> Vec<Sighting> {
+        let situation = &evidence.situation;
         let mut sightings = Vec::new();
-        let mut answers = roll_call::ask(machines.others, &*self.network.net);
-        while let Some(seen) = answers.next().await {
-            let theirs = Some(seen.identity.incarnation).filter(|_| seen.identity.at.is_some());
-            let is_original =
-                seen.urls == former.own_urls && theirs.is_some() && theirs == former.incarnation.agreed();
-            if is_original
-                && evidence.situation.state.has_store()
-                && theirs != evidence.situation.incarnation.agreed()
-            {
-                tracing::info!(
-                    original = seen.urls.join(","),
-                    "the member that this directory was copied from still runs; leaving its cluster alone"
-                );
-                let _ = disk.unlink(&config.data_dir.join(FORMER));
-                return None;
-            }
+        let mut answers = roll_call::ask(evidence.known.others.clone(), &*self.network.net);
 
-            // Do not wait for a machine that is down if the verdict is certain.
-            let is_own_and_serves = evidence.situation.state.has_run()
-                && seen.identity.current
-                && theirs == Some(evidence.situation.incarnation.id);
+        while let Some(seen) = answers.next().await {
+            let peer = evidence.interpret(&seen);
             sightings.push(seen);
-            if is_own_and_serves {
+
+            // The verdict is certain then, so do not wait for a machine that is down.
+            if situation.state.has_run() && peer.phase == PeerPhase::Serving && situation.is_own(&peer) {
                 break;
             }
         }
         sightings.sort_by(|one, other| one.urls.cmp(&other.urls));
-        Some(sightings)
+        sightings
     }
 
     /// Determines the IDs, which may take until other founders have started. Returns `None` if the verdict changes
@@ -389,7 +438,7 @@ impl Admission<'_> {
         }
 
         if evidence.situation.is_set_aside {
-            self.inbox.present(pb::Identity::default());
+            self.inbox.present(Default::default(), Default::default());
         }
 
         if self.last_wait.is_some() {
@@ -458,8 +507,4 @@ impl Admission<'_> {
             StartError::Refused(format!("--if-blank=restore: cannot restore {source}: {error}"))
         })
     }
-}
-
-fn shares_url(one: &[String], other: &[String]) -> bool {
-    one.iter().any(|url| other.contains(url))
 }

@@ -86,7 +86,19 @@ pub(super) struct Contact {
 /// registered before any entry is applied.
 pub(super) async fn assemble(
     shared: &SharedParts,
-    OpenedDirectory { dir, starts, media, device, memory, backups, remote_backups, earlier, since, .. }: OpenedDirectory,
+    OpenedDirectory {
+        dir,
+        starts,
+        situation,
+        media,
+        device,
+        memory,
+        backups,
+        remote_backups,
+        earlier,
+        since,
+        ..
+    }: OpenedDirectory,
     data: replica::OpenedStore,
     contact: Contact,
 ) -> Result<(Arc<Services>, Arc<overview::Overview>, Parts), StartError> {
@@ -149,6 +161,7 @@ pub(super) async fn assemble(
         pki,
         peer_tls,
         starts,
+        situation,
         client_urls,
         restored,
         handover,

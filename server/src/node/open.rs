@@ -3,6 +3,7 @@ use super::builder::{Builder, StartError, Storage};
 use super::devices::{device, devices, log_place};
 use crate::backups::{Backups, RemoteBackups, check};
 use crate::cluster::bootstrap::force_new;
+use crate::cluster::bootstrap::starting_member::continue_after;
 use crate::cluster::identity::boot::{self, SinceLastStart};
 use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored;
@@ -16,7 +17,8 @@ use crate::peer::proto as pb;
 use crate::replica;
 use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
-use bramble_store::data_dir::peers::{FORMER, PeerNote};
+use bramble_machine::startup::{Situation, clear_records};
+use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDir, DataDirError, Ids, etcd_guard, note};
 use bramble_store::disk::Disk;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 pub(super) struct OpenedDirectory {
     pub(super) dir: DataDir,
     pub(super) starts: Starts,
+    pub(super) situation: Situation,
     pub(super) media: FoundDevice,
     pub(super) device: Option<Device>,
     pub(super) memory: Memory,
@@ -63,28 +66,32 @@ pub(super) fn panicked() -> StartError {
 pub(super) async fn open_store(
     builder: Builder,
     placement: Placement,
+    admitted: Situation,
     metrics: Arc<Metrics>,
     apply_meter: ApplyMeter,
 ) -> Result<(OpenedDirectory, replica::OpenedStore, Builder), StartError> {
     let threads = builder.threads.clone();
-    let opening = run_blocking(&*threads, move || match open(&builder, placement, &metrics, apply_meter) {
-        Ok((opened, data)) => Ok((opened, data, builder)),
-        Err(error) => {
-            if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &builder.storage)
-                && fatal.is_damage()
-            {
-                // For the doctor. The next start finds this damage again anyway.
-                let _ = note::record_damage(&*builder.disk(), &builder.settings.data_dir, &fatal.to_string());
+    let opening =
+        run_blocking(&*threads, move || match open(&builder, placement, &admitted, &metrics, apply_meter) {
+            Ok((opened, data)) => Ok((opened, data, builder)),
+            Err(error) => {
+                if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &builder.storage)
+                    && fatal.is_damage()
+                {
+                    // For the doctor. The next start finds this damage again anyway.
+                    let _ =
+                        note::record_damage(&*builder.disk(), &builder.settings.data_dir, &fatal.to_string());
+                }
+                Err(error.advised(&builder.settings))
             }
-            Err(error.advised(&builder.settings))
-        }
-    });
+        });
     opening.await.ok_or_else(panicked)?
 }
 
 fn open(
     builder: &Builder,
     placement: Placement,
+    admitted: &Situation,
     metrics: &Metrics,
     apply_meter: ApplyMeter,
 ) -> Result<(OpenedDirectory, replica::OpenedStore), StartError> {
@@ -136,6 +143,12 @@ fn open(
     };
 
     if config.cluster.forced {
+        if let Some(etcd) = &placement.etcd
+            && writer.membership().is_none()
+        {
+            continue_after(etcd.last, dir.ids().member, &mut writer, &mut log, &mut recovered)?;
+        }
+
         let left = force_new::force_new_cluster(
             config,
             dir.ids(),
@@ -153,6 +166,12 @@ fn open(
         )?;
     }
 
+    let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
+    if config.cluster.forced && !known.peers.is_empty() {
+        PeerNote::of(&known, None, dir.ids().member).write(&*builder.disk(), dir.path(), PEERS)?;
+    }
+    let situation = record_admission(&*builder.disk(), admitted)?;
+
     let device = device(builder);
     let devices = devices(device.as_ref(), config);
     metrics.add_source(move |scrape| Device::export_metrics(&devices, scrape));
@@ -160,15 +179,54 @@ fn open(
         metrics.add_source(move |scrape| settings.export_metrics(scrape));
     }
 
-    let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
     let backups = open_backups(builder, dir.ids(), known.incarnation().id)?;
     let remote_backups = open_remote_backups(builder)?;
 
     let data = replica::OpenedStore { writer, home, reader, log, recovered, apply_meter };
     Ok((
-        OpenedDirectory { dir, starts, media, device, memory, backups, remote_backups, earlier, since },
+        OpenedDirectory {
+            dir,
+            starts,
+            situation,
+            media,
+            device,
+            memory,
+            backups,
+            remote_backups,
+            earlier,
+            since,
+        },
         data,
     ))
+}
+
+/// Records what later starts must know about this one. Returns the situation of the opened store.
+fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, DataDirError> {
+    let dir = &admitted.dir;
+    if admitted.yielded.is_some() || admitted.may_set_aside {
+        clear_records(disk, dir)?;
+    }
+
+    let lacks_origin = admitted.made_at.is_none() && !admitted.incarnation.is_original();
+    if admitted.state.has_store() && !admitted.own_urls.is_empty() && (lacks_origin || admitted.forces()) {
+        let urls: String = admitted.own_urls.iter().map(|url| format!("{url}\n")).collect();
+        // A member must be able to start on a full disk.
+        match note::write(disk, dir, note::ORIGIN, &urls) {
+            Err(DataDirError::Full { .. }) => {}
+            written => written?,
+        }
+    }
+
+    if admitted.is_forced && note::read(disk, dir, note::FORCED).ok().flatten().is_none() {
+        note::write(disk, dir, note::FORCED, "")?;
+    } else if !admitted.is_forced && admitted.was_forced {
+        note::remove(disk, dir, note::FORCED)?;
+    }
+
+    let mut situation = Situation::of_directory(disk, dir)?;
+    situation.was_forced = admitted.is_forced;
+    situation.has_joined |= !admitted.state.has_store();
+    Ok(situation)
 }
 
 /// Locks the data directory, and creates it at the first start.

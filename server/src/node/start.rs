@@ -5,6 +5,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use super::Node;
+use super::admission::Admitted;
 use super::assemble::{Contact, SharedParts, assemble};
 use super::builder::{Builder, StartError, Storage};
 use super::client_tls;
@@ -55,15 +56,15 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     let hints = take_hints(&mut builder.settings);
     let inbox = StartupInbox::default();
     let admitted = admission::run(&mut builder, &network, &inbox);
-    let placement = listeners.refusing_during(admitted, inbox.stalled()).await?;
+    let Admitted { placement, situation } = listeners.refusing_during(admitted, inbox.stalled()).await?;
     let startup = builder.has_peers().then_some(inbox);
 
     let pki = client_tls::open(&builder, &placement, &network).await?;
     let listeners = listeners.with_identity(client_tls::made(&builder.settings, pki.clone())?);
 
     let (mut opened, data, builder) =
-        open_store(builder, placement.clone(), metrics.clone(), apply_meter).await?;
-    admission::fence_witness(&builder, &*network.net).await;
+        open_store(builder, placement.clone(), situation.clone(), metrics.clone(), apply_meter).await?;
+    admission::fence_witness(&builder, &situation, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 

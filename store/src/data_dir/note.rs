@@ -52,6 +52,14 @@ pub const BLANK: &str = "BLANK";
 pub const CRASHES: &str = "CRASHES";
 /// The CAs that a restore has chosen. The file is JSON, and has no checksum line.
 pub const TRUST: &str = "TRUST";
+/// The store to which this one has yielded.
+pub const YIELDED: &str = "YIELDED";
+/// The marker with which the operator allows the member to set its store aside for another one that serves.
+pub const ASIDE: &str = "ASIDE";
+/// The peer URLs at which a restored or recovered store was first opened; empty until then.
+pub const ORIGIN: &str = "ORIGIN";
+/// The marker of a machine whose last start had `--force-new-cluster`.
+pub const FORCED: &str = "FORCED";
 
 /// Records damage until the store is repaired or replaced.
 ///
@@ -144,6 +152,19 @@ pub fn read(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>, D
 /// [`DataDirError`]: an I/O error occurred; the error names the file.
 pub fn write(disk: &dyn Disk, dir: &Path, name: &str, body: &str) -> Result<(), DataDirError> {
     write_whole(disk, dir, name, &sealed(body))
+}
+
+/// Removes the metadata file `name` durably, if it exists.
+///
+/// # Errors
+/// An I/O error occurred.
+pub fn remove(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), DataDirError> {
+    let path = dir.join(name);
+    match disk.unlink(&path) {
+        Ok(()) => disk.sync_dir(dir).map_err(failed("sync", dir)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(failed("remove", &path)(error)),
+    }
 }
 
 fn sealed(body: &str) -> String {

@@ -23,6 +23,8 @@ pub struct PeerNote {
     pub own_urls: Vec<String>,
     /// The peer URLs of each other machine.
     pub others: Vec<Vec<String>>,
+    /// The peer URLs of those members that do not vote.
+    pub learner_urls: Vec<String>,
     /// The number of voting members; 0 if this member is not one of them.
     pub voters: usize,
     /// In [`FORMER`], set only as long as the witness has not been fenced.
@@ -36,7 +38,9 @@ impl PeerNote {
     pub fn of(members: &Members, witness: Option<Witness>, own: u64) -> PeerNote {
         let others = members.peers.iter().filter(|(id, _)| **id != own);
         let voters = members.peers.keys().filter(|id| members.is_voter(**id));
+        let learners = members.peers.iter().filter(|(id, _)| !members.is_voter(**id));
         PeerNote {
+            learner_urls: learners.flat_map(|(_, peer)| peer.peer_urls.clone()).collect(),
             incarnation: members.incarnation(),
             own_urls: members.peers.get(&own).map(|own| own.peer_urls.clone()).unwrap_or_default(),
             others: others.map(|(_, peer)| peer.peer_urls.clone()).collect(),
@@ -83,6 +87,7 @@ impl PeerNote {
                 ["revision", revision] => found.revision = revision.parse().ok()?,
                 ["voters", voters] => found.voters = voters.parse().ok()?,
                 ["own", urls] => found.own_urls = list(urls),
+                ["learner", url] => found.learner_urls.push(url.to_owned()),
                 ["other", urls] => found.others.push(list(urls)),
                 ["witness", id, address, pin, secret] => {
                     found.witness = Some(Witness {
@@ -111,7 +116,10 @@ impl PeerNote {
         if let Some(Witness { id, address, pin, secret }) = &self.witness {
             body += &format!("witness {id:x} {address} {} {}\n", hex::encode(pin), hex::encode(secret));
         }
-        for line in self.others.iter().map(|urls| format!("other {}\n", urls.join(","))) {
+
+        let others = self.others.iter().map(|urls| format!("other {}\n", urls.join(",")));
+        let learners = self.learner_urls.iter().map(|url| format!("learner {url}\n"));
+        for line in others.chain(learners) {
             if body.len() + line.len() <= BODY_BYTES_MAX {
                 body += &line;
             }

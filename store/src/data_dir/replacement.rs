@@ -33,7 +33,7 @@ const SCRATCH: &str = "scratch";
 pub(crate) const EXAMINATION: &str = "repair.new";
 
 /// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 15] = [
+const STORE_FILES: [&str; 18] = [
     "FORMAT",
     "IDENTITY",
     "log",
@@ -46,6 +46,9 @@ const STORE_FILES: [&str; 15] = [
     note::BLANK,
     note::CRASHES,
     note::TRUST,
+    note::YIELDED,
+    note::ASIDE,
+    note::ORIGIN,
     peers::PEERS,
     START,
     REPLACED,

@@ -292,6 +292,7 @@ impl Examination {
         }
         if let Some(recovery) = recovery {
             recovery.current.write(&*self.disk, &stage, data_dir::peers::PEERS)?;
+            data_dir::note::write(&*self.disk, &stage, data_dir::note::ORIGIN, "")?;
         }
 
         // A repaired member stays in its cluster, but its witness must not elect it without the lost writes.

@@ -33,7 +33,7 @@ pub(crate) struct Survey {
     pub(crate) facts: Option<ClusterReport>,
     /// The errors of the endpoints that failed to respond.
     pub(crate) failures: Vec<String>,
-    /// The endpoints that belong to a different cluster, each with that cluster's id.
+    /// The endpoints that have a different store, each with its cluster ID.
     pub(crate) foreign: Vec<(String, u64)>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn combine(
         match (answer, &mut survey.facts) {
             (Err(why), _) => survey.failures.push(why.to_string()),
             (Ok(first), None) => survey.facts = Some(first),
-            (Ok(more), Some(facts)) if more.cluster == facts.cluster => merge(facts, more),
+            (Ok(more), Some(facts)) if more.is_same_store(facts) => merge(facts, more),
             (Ok(other), Some(_)) => survey.foreign.push((endpoint, other.cluster)),
         }
     }
@@ -78,7 +78,7 @@ async fn ask_silent_members(connection: &Connection, facts: &mut ClusterReport) 
     let silent = facts.members.iter().filter(|member| member.report.is_none());
     for (url, answer) in ask_all(connection, silent.flat_map(|member| &member.client_urls)).await {
         match answer {
-            Ok(more) if more.cluster == facts.cluster => merge(facts, more),
+            Ok(more) if more.is_same_store(facts) => merge(facts, more),
             // A remote member is not reachable at a loopback URL, so this failure does not indicate a problem with that
             // member.
             Err(why) if facts.observer.is_none() && !is_shared(facts, &url) => {

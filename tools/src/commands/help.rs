@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster", &["member", "witness", "move-leader", "compaction", "defrag", "downgrade"]),
     ("Backups", &["snapshot", "backup", "keys", "cat", "history", "export"]),
     ("Migration", &["migrate", "import", "make-mirror"]),
-    ("Repair of a stopped member", &["check", "repair", "recover", "set-aside", "log"]),
+    ("Repair of a stopped member", &["check", "repair", "recover", "set-aside", "keep", "log"]),
 ];
 /// The heading for all commands that are not listed in [`GROUPS`].
 const REST: &str = "Access control and other commands";

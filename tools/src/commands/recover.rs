@@ -29,7 +29,7 @@ pub struct Recover {
     /// Does not ask for confirmation
     #[arg(long, requires = "single")]
     yes: bool,
-    /// Leaves the cluster's witness alone, for a drill on a copy; otherwise --single deletes its record
+    /// Leaves the cluster's witness alone, for a drill on a copy; otherwise the recovered member deletes its record
     #[arg(long, requires = "single")]
     keep_witness: bool,
     /// Keeps revisions and history, even if the other members may have used the next revisions
@@ -87,7 +87,7 @@ impl Recover {
             options.keep_witness = keep_witness;
             let done = examination.recover(options)?;
             report.alone = Some((done.kept_at, done.revision));
-            report.witness = former_witness::fence(&report.data_dir);
+            report.witness = former_witness::announce_fence(&report.data_dir);
         }
         done(report)
     }

@@ -1,8 +1,9 @@
-//! `bramblectl set-aside`: makes a member give up its data, so that it joins the cluster that its former peers run.
+//! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
+use bramble_machine::startup::{Situation, allow_set_aside, clear_records};
 use bramble_store::data_dir::aside::set_aside_for;
-use bramble_store::data_dir::{DirectoryState, etcd_guard};
+use bramble_store::data_dir::etcd_guard;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::repair::former_cluster;
 use serde_json::{Value, json};
@@ -20,9 +21,7 @@ struct SetAsideReport {
 /// # Errors
 /// The directory holds no store, or a member uses it.
 pub fn run(data_dir: &Path) -> CommandResult {
-    if !DirectoryState::inspect(&RealDisk, data_dir)?.has_store() {
-        return Err(Failure::new(format!("{} holds no store; check --data-dir", data_dir.display())));
-    }
+    inspect(data_dir)?;
 
     let former = former_cluster(data_dir);
     let next_step = if former.others.is_empty() {
@@ -44,6 +43,61 @@ pub fn restore_etcd(data_dir: &Path) -> CommandResult {
     let next_step =
         "member/ holds etcd's files again, without the writes since the import. Do the same on all members.";
     done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
+}
+
+/// Allows the member to do what [`run`] does, once it finds a rival serving. Only the member can ask its peers.
+///
+/// # Errors
+/// The directory holds no store, or cannot be written.
+pub fn if_superseded(data_dir: &Path) -> CommandResult {
+    allow_set_aside(&RealDisk, data_dir, inspect(data_dir)?.incarnation)?;
+
+    let text = "The member moves its data to a subdirectory and joins the other cluster as soon as it finds that cluster \
+                serving. Start it, unless it is waiting already. Until then, `bramblectl keep` cancels this.";
+    done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
+}
+
+/// Releases a member that has yielded.
+///
+/// # Errors
+/// The directory holds no store, or cannot be written.
+pub fn keep(data_dir: &Path) -> CommandResult {
+    let situation = inspect(data_dir)?;
+    clear_records(&RealDisk, data_dir)?;
+
+    let is_changed = situation.yielded.is_some() || situation.may_set_aside;
+    let text = if is_changed {
+        "The member decides again, and yields again if the other cluster still serves. Run this on each member that has \
+         this data. If they are no longer a majority, run `bramblectl recover` on one of them."
+    } else {
+        "This member has not yielded, so nothing was changed."
+    };
+    done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed, text })
+}
+
+fn inspect(data_dir: &Path) -> Result<Situation, Failure> {
+    let situation = Situation::of_directory(&RealDisk, data_dir)?;
+    if !situation.state.has_store() {
+        return Err(Failure::new(format!("{} holds no store; check --data-dir", data_dir.display())));
+    }
+    Ok(situation)
+}
+
+/// A choice that the member acts on.
+struct ChoiceReport {
+    data_dir: PathBuf,
+    is_changed: bool,
+    text: &'static str,
+}
+
+impl Report for ChoiceReport {
+    fn text(&self) -> String {
+        format!("{}\n", self.text)
+    }
+
+    fn json(&self) -> Value {
+        json!({ "data_dir": self.data_dir, "changed": self.is_changed })
+    }
 }
 
 impl Report for SetAsideReport {

@@ -19,6 +19,7 @@ use bramble_witness::{
 use super::cluster_record::ClusterRecord;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const ADD_AGAIN: &str = "Add a witness again once the cluster has two members.";
 
 /// Sends a request from a thread of its own, because the caller may or may not be inside a runtime.
 fn ask(witness: &Witness, action: WitnessAction) -> Result<WitnessRecord, WitnessError> {
@@ -87,7 +88,28 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
     }
 }
 
-/// Fences the witness that a replacement has recorded in `data_dir`, and describes the result. If that fails, the
+/// Says what becomes of the witness of a store that was restored or recovered. The new store may yet have to yield, so
+/// only the member that is about to serve it fences the witness.
+pub(crate) fn announce_fence(data_dir: &Path) -> Option<String> {
+    let former = PeerNote::read(&RealDisk, data_dir, FORMER)?;
+    let witness = former.witness.as_ref()?;
+    left_alone(&former, witness).or(Some(format!(
+        "Once this member serves, the witness no longer votes for the old cluster. {ADD_AGAIN}"
+    )))
+}
+
+/// Returns advice if the data directory is a copy on another machine.
+fn left_alone(former: &PeerNote, witness: &Witness) -> Option<String> {
+    former.own_urls.iter().all(|url| is_of_another_machine(url)).then(|| {
+        format!(
+            "This machine does not have the member's address, so the witness at {} was left alone. Unless this is a \
+             drill, run `bramble-witness forget {:016x}` there.",
+            witness.address, witness.id
+        )
+    })
+}
+
+/// Fences the witness that a repair has recorded in `data_dir`, and describes the result. If that fails, the
 /// server tries again at each start.
 pub(crate) fn fence(data_dir: &Path) -> Option<String> {
     let mut former = PeerNote::read(&RealDisk, data_dir, FORMER)?;
@@ -95,22 +117,18 @@ pub(crate) fn fence(data_dir: &Path) -> Option<String> {
     let forget = format!("`bramble-witness forget {:016x}`", witness.id);
     let address = &witness.address;
 
-    if former.own_urls.iter().all(|url| is_of_another_machine(url)) {
-        return Some(format!(
-            "This machine does not have the member's address, so the witness at {address} was left alone. Unless this is \
-             a drill, run {forget} there."
-        ));
+    if let Some(advice) = left_alone(&former, &witness) {
+        return Some(advice);
     }
 
-    let next = "Add a witness again once the cluster has two members.";
     Some(match ask(&witness, WitnessAction::Forget) {
         Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => {
             let _ = former.write(&RealDisk, data_dir, FORMER);
-            format!("The witness no longer votes for the old cluster. {next}")
+            format!("The witness no longer votes for the old cluster. {ADD_AGAIN}")
         }
         Err(error) => format!(
             "The witness at {address} could not be told: {error}. It could elect a member of the old cluster, so run \
-             {forget} there. {next}"
+             {forget} there. {ADD_AGAIN}"
         ),
     })
 }

@@ -1,10 +1,13 @@
 //! What a start is decided from.
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::{DataDirError, DirectoryState, note};
 use bramble_store::disk::Disk;
 use bramble_store::members::Incarnation;
+
+use super::records::{self, YieldRecord};
 
 /// Everything that [`decide`](super::decide) considers.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +25,28 @@ pub struct Situation {
     pub backup: Option<u32>,
     /// Whether `--force-new-cluster` is set.
     pub is_forced: bool,
+    /// Whether it was set at the last start too.
+    pub was_forced: bool,
+    /// How long the member has waited in vain for another voter, because of that.
+    pub silent_for: Duration,
+    /// Whether the witness of the store's cluster answers.
+    pub hears_witness: bool,
+    /// The peer URLs that this machine advertises.
+    pub own_urls: Vec<String>,
+    /// The store's cluster. For a restored store, `others` are its cofounders.
+    pub cluster: PeerNote,
+    /// The cluster of the store that was in the directory before.
+    pub former: PeerNote,
+    /// The peer URLs at which a restored or recovered store was first opened.
+    pub made_at: Option<Vec<String>>,
+    /// Whether `bramblectl recover` has made the store, and no member has opened it since.
+    pub is_just_recovered: bool,
+    /// Whether the store was copied from a leader.
+    pub has_joined: bool,
+    /// The rival to which the store has yielded.
+    pub yielded: Option<YieldRecord>,
+    /// Whether the operator has run `set-aside --if-superseded`.
+    pub may_set_aside: bool,
     /// Whether the member would found its cluster together with others.
     pub has_cofounders: bool,
     /// What became of the token of `join`.
@@ -41,20 +66,40 @@ impl Situation {
     /// As for [`DirectoryState::inspect`].
     pub fn of_directory(disk: &dyn Disk, dir: &Path) -> Result<Situation, DataDirError> {
         let state = DirectoryState::inspect(disk, dir)?;
-        let noted = |name| PeerNote::read(disk, dir, name).unwrap_or_default();
+        let read = |name| note::read(disk, dir, name).ok().flatten();
+        let cluster = PeerNote::read(disk, dir, PEERS).unwrap_or_default();
+        let former = PeerNote::read(disk, dir, FORMER).unwrap_or_default();
 
+        let replaced = note::replaced_incarnation(disk, dir);
+        let restored = Incarnation { id: 0, ..Incarnation::restored(0, replaced) };
         let incarnation = match state {
-            DirectoryState::Restored => {
-                Incarnation { id: 0, ..Incarnation::restored(0, note::replaced_incarnation(disk, dir)) }
-            }
-            DirectoryState::Blank => noted(FORMER).incarnation,
-            _ => noted(PEERS).incarnation,
+            DirectoryState::Restored => restored,
+            DirectoryState::Blank => former.incarnation,
+            _ if cluster.incarnation.agreed().is_none() && replaced.is_some() => restored,
+            _ => cluster.incarnation,
         };
-        let has_cluster = || matches!(note::read(disk, dir, note::BELONGS), Ok(Some(_)));
-        let is_set_aside =
-            state == DirectoryState::Blank && !noted(FORMER).others.is_empty() && !has_cluster();
 
-        Ok(Situation { dir: dir.to_owned(), state, incarnation, is_set_aside, ..Situation::default() })
+        let origin: Option<Vec<_>> = read(note::ORIGIN).map(|urls| urls.lines().map(str::to_owned).collect());
+        // Earlier versions did not record a forced start.
+        let may_have_been_forced = origin.is_none() && incarnation.was_recovered_from(former.incarnation);
+
+        Ok(Situation {
+            dir: dir.to_owned(),
+            incarnation,
+            is_set_aside: state == DirectoryState::Blank
+                && !former.others.is_empty()
+                && read(note::BELONGS).is_none(),
+            was_forced: read(note::FORCED).is_some() || may_have_been_forced,
+            is_just_recovered: origin.as_ref().is_some_and(Vec::is_empty),
+            made_at: origin.filter(|urls| !urls.is_empty()),
+            has_joined: read(note::JOINED).is_some(),
+            yielded: if state.has_store() { YieldRecord::read(disk, dir, incarnation)? } else { None },
+            may_set_aside: records::may_set_aside(disk, dir, incarnation),
+            state,
+            cluster,
+            former,
+            ..Situation::default()
+        })
     }
 }
 
@@ -91,6 +136,44 @@ pub struct PeerAnswer {
     pub backup: Option<u32>,
     /// Whether this member's flags name it as a founder.
     pub is_cofounder: bool,
+    /// The peer URLs of each voter of its cluster, once it runs.
+    pub voter_urls: Vec<Vec<String>>,
+    /// `None` from earlier versions.
+    pub details: Option<PeerDetails>,
+}
+
+impl PeerAnswer {
+    /// Returns whether the peer has one of these URLs.
+    pub fn is_at<'a>(&self, urls: impl IntoIterator<Item = &'a String>) -> bool {
+        urls.into_iter().any(|url| self.urls.split(',').any(|own| own == url))
+    }
+
+    pub(super) fn has_yielded(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.has_yielded)
+    }
+}
+
+/// What a machine tells the others about its store: see [`Situation::details`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PeerDetails {
+    /// The peer URLs that its store claims.
+    pub claims: Vec<String>,
+    /// Whether its store was restored or recovered at its present address.
+    pub is_made_here: bool,
+    /// Whether its store has yielded.
+    pub has_yielded: bool,
+    /// Whether it is about to open a new store as the only member.
+    pub starts_alone: bool,
+    /// Whether a witness may vote for it.
+    pub has_witness: bool,
+    /// The hash of the backup, if its store is restored and has never been opened.
+    pub backup: Option<u32>,
+    /// The peer URLs of the other machines in its `--initial-cluster`.
+    pub configured: Vec<String>,
+    /// Why it does not start; empty if it does.
+    pub waits_for: String,
 }
 
 /// How far a member has started.

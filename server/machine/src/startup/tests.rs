@@ -1,4 +1,6 @@
 use bramble_store::data_dir::Ids;
+use bramble_store::disk::real::RealDisk;
+use bramble_store::members::Incarnation;
 
 use super::PeerPhase::{Running, Serving, Starting, Waiting};
 use super::*;
@@ -18,7 +20,9 @@ fn peer(incarnation: Incarnation, phase: PeerPhase) -> PeerAnswer {
 fn with_store(incarnation: Incarnation) -> Situation {
     let member = DirectoryState::Member(Ids { cluster: 1, member: 1, instance: 1 });
     let state = if incarnation == UNSTARTED { DirectoryState::Restored } else { member };
-    Situation { state, incarnation, backup: Some(7), ..Situation::default() }
+    let mut situation = Situation { state, incarnation, backup: Some(7), ..Situation::default() };
+    situation.former.others = vec![vec![PeerAnswer::default().urls]];
+    situation
 }
 
 #[track_caller]
@@ -27,8 +31,9 @@ fn assert_verdict(situation: &Situation, expected: &str) {
     assert!(verdict.starts_with(expected), "{verdict} instead of {expected}: {situation:#?}");
 }
 
+/// These peers report no details. `search` covers those that do.
 #[test]
-fn one_of_two_related_clusters_serves() {
+fn one_store_serves_beside_earlier_versions() {
     let restored_from =
         |backup, listing| PeerAnswer { backup: Some(backup), listing, ..peer(RESTORED, Serving) };
     let cofounder = |peer| PeerAnswer { is_cofounder: true, ..peer };
@@ -59,30 +64,51 @@ fn one_of_two_related_clusters_serves() {
         (Incarnation::default(), vec![restored_from(7, Listed::WithThisData)], "Serve"),
         (RESTORED, vec![peer(OLD, Serving)], "Wait"),
         (RESTORED, vec![peer(OLD, Running)], "Serve"),
-        (RECOVERED, vec![peer(OLD, Serving)], "Serve"),
+        (RECOVERED, vec![peer(OLD, Serving)], "Wait"),
         (RECOVERED, vec![peer(RECOVERED_TOO, Starting)], "Wait"),
         (RECOVERED, vec![peer(RECOVERED_TOO, Waiting)], "Serve"),
     ] {
         let situation = Situation { peers, ..with_store(own) };
         assert_verdict(&situation, expected);
-        assert_verdict(&Situation { is_forced: true, ..situation }, "Serve");
     }
 }
 
 #[test]
-fn data_is_not_given_up_for_a_cluster_that_may_still_yield() {
-    for (own, peers, is_advised) in [
-        (UNSTARTED, vec![peer(OLD, Running), peer(OLD, Starting)], false),
-        (UNSTARTED, vec![peer(OLD, Running), peer(OLD, Running)], true),
-        (UNSTARTED, vec![peer(UNSTARTED, Starting)], false),
-        (OLD, vec![peer(UNSTARTED, Waiting)], true),
-        (RECOVERED, vec![peer(RECOVERED_TOO, Starting)], false),
-        (RECOVERED, vec![peer(RECOVERED_TOO, Serving)], true),
+fn a_spent_flag_acts_again_only_after_two_minutes_of_silence() {
+    let mut situation = Situation { is_forced: true, was_forced: true, ..with_store(OLD) };
+    situation.cluster.others = situation.former.others.clone();
+    situation.cluster.voters = 2;
+
+    for (seconds, peers, hears_witness, expected) in [
+        (119, vec![], false, "Wait"),
+        (119, vec![peer(OLD, Waiting)], false, "Serve"),
+        (119, vec![], true, "Serve"),
+        (120, vec![], false, "Serve"),
+        (120, vec![peer(OLD, Waiting)], false, "Wait"),
     ] {
-        let situation = Situation { peers, ..with_store(own) };
-        assert_verdict(&situation, "Wait");
-        assert_eq!(decide(&situation).to_string().contains("set-aside"), is_advised, "{situation:#?}");
+        let silent_for = std::time::Duration::from_secs(seconds);
+        let situation = Situation { silent_for, peers, hears_witness, ..situation.clone() };
+        assert_verdict(&situation, expected);
+        assert_eq!(situation.forces(), seconds == 120);
     }
+}
+
+#[test]
+fn a_record_holds_for_its_own_store_even_if_it_is_damaged() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let dir = temporary.path();
+    let read = |store| YieldRecord::read(&RealDisk, dir, store).expect("readable");
+
+    let record = YieldRecord::new(RESTORED, vec![vec!["http://a".to_owned(), "http://b".to_owned()]]);
+    record.write(&RealDisk, dir, OLD).expect("written");
+    assert_eq!(read(OLD), Some(record));
+    assert_eq!(read(RECOVERED), None);
+
+    std::fs::write(dir.join("YIELDED"), "sto").expect("damaged");
+    assert_verdict(&Situation { yielded: read(OLD), ..with_store(OLD) }, "Wait");
+
+    clear_records(&RealDisk, dir).expect("cleared");
+    assert_eq!(read(OLD), None);
 }
 
 #[test]

@@ -186,18 +186,28 @@ enum LaunchError {
 /// Starts a member and runs it until a signal arrives or the member fails.
 async fn live(config: &Settings) -> Result<Stop, LaunchError> {
     let mut stops = Stops::new().map_err(LaunchError::Signals)?;
-    let starting = Node::builder().settings(config.clone()).build();
-    let node = tokio::select! {
-        started = starting => started.map_err(|error| LaunchError::Start(Box::new(error)))?,
-        stop = stops.next() => return Ok(stop),
-    };
-    let stop = tokio::select! {
-        // Exit the process here. Returning would close the engine, which waits for its threads.
-        why = node.failure() => fail(config, &why.reason, if why.excluded { EXCLUDED } else { FAILED }),
-        stop = stops.next() => stop,
-        never = serve(config, &node) => match never {},
-    };
 
+    loop {
+        let starting = Node::builder().settings(config.clone()).build();
+        let node = tokio::select! {
+            started = starting => started.map_err(|error| LaunchError::Start(Box::new(error)))?,
+            stop = stops.next() => return Ok(stop),
+        };
+        let why = tokio::select! {
+            why = node.failure() => why,
+            stop = stops.next() => return Ok(shut_down(node, stop, stops).await),
+            never = serve(config, &node) => match never {},
+        };
+
+        // Exit the process here. Returning would close the engine, which waits for its threads.
+        if !why.yielded || tokio::time::timeout(STOP_WITHIN, node.shutdown()).await.is_err() {
+            fail(config, &why.reason, if why.excluded { EXCLUDED } else { FAILED });
+        }
+        info!("restarting the member");
+    }
+}
+
+async fn shut_down(node: Node, stop: Stop, mut stops: Stops) -> Stop {
     notify(NotifyState::Stopping);
     info!(signal = stop.name(), "stopping");
     tokio::select! {
@@ -207,7 +217,7 @@ async fn live(config: &Settings) -> Result<Stop, LaunchError> {
         },
         _ = stops.next() => warn!("received a second signal; exiting immediately"),
     }
-    Ok(stop)
+    stop
 }
 
 /// Waits until the member is ready and reports that to the log, systemd and the terminal. Never returns.

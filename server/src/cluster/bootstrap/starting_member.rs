@@ -133,17 +133,19 @@ impl StartingMember<'_> {
 
 /// Continues etcd's term and log index. The cluster ID is kept, and clients such as Patroni take a lower term for a
 /// stale member. Only the founder does this; the others receive its state.
-fn continue_after(
+pub(crate) fn continue_after(
     last: LogId,
     own: u64,
     writer: &mut Writer<AnyEngine>,
     log: &mut Log,
     recovered: &mut Recovered,
 ) -> Result<(), Fatal> {
-    let vote = Vote { term: last.term, node: own, committed: false };
-    log.save_vote(vote);
-    log.flush()?;
-    recovered.vote = Some(vote);
+    if recovered.vote.is_none_or(|vote| vote.term < last.term) {
+        let vote = Vote { term: last.term, node: own, committed: false };
+        log.save_vote(vote);
+        log.flush()?;
+        recovered.vote = Some(vote);
+    }
 
     writer.begin_behind(last)
 }

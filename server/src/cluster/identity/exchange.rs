@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bramble_machine::startup::YieldRecord;
 use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::disk::Disk;
-use bramble_store::members::Members;
+use bramble_store::members::{Incarnation, Members};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::outdated;
 use super::rules::{LocalIdentity, Verdict, check_identity};
+use super::{outdated, roll_call, yielding};
 use crate::cluster::call;
 use crate::cluster::origin::placement::placement_from_flags;
 use crate::cluster::startup_inbox::StartupInbox;
@@ -60,7 +61,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let answers = join_all(targets.iter().map(|other| exchange(&cluster, other, own.clone()))).await;
         for (other, answer) in targets.iter().zip(&answers) {
             if let Some(theirs) = answer
-                && check_against(&cluster, theirs, &other.urls.join(",")) == Verdict::Unregistered
+                && check_against(&cluster, theirs, &other.urls.join(",")).await == Verdict::Unregistered
             {
                 announce(&cluster, other).await;
             }
@@ -158,13 +159,21 @@ pub(crate) async fn own_identity(cluster: &Cluster) -> pb::Identity {
 
 /// Validates this member's data against a peer's view, and returns this member's view.
 pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: pb::Identity) -> pb::Identity {
+    // The check comes first: a removed member would wait in vain for its leader.
+    check_against(cluster, &theirs, "another member").await;
+    own_identity(cluster).await
+}
+
+/// Tells a member that its removal is committed. Raft sends it nothing more, and it would find out only by asking, which
+/// takes a leader.
+pub(crate) async fn announce_removal(cluster: &Cluster, removed: Address) {
     let own = own_identity(cluster).await;
-    check_against(cluster, &theirs, "another member");
-    own
+    let patience = cluster.contacts.plus_round_trips(cluster.replica.timing.heartbeat * MISSED_HEARTBEATS, 4);
+    let _ = timeout(patience, exchange(cluster, &removed, own)).await;
 }
 
 /// Compares this member's data with a peer's view, and acts on the verdict.
-fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
+async fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
     let replica = &cluster.replica;
     let config = &cluster.config;
     // Use the membership in the log: after startup, the applied state lags behind the log until there is a leader.
@@ -184,7 +193,12 @@ fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict
     let verdict = check_identity(&own, theirs);
     let Some(why) = explain(verdict, config, who) else { return verdict };
     match verdict {
-        Verdict::Removed | Verdict::Excluded => replica.failure.exclude(&why),
+        Verdict::Removed => replica.failure.exclude(&why),
+        Verdict::Excluded => {
+            let recovery = Incarnation { id: theirs.incarnation, replaces: theirs.replaces };
+            yielding::record(cluster, YieldRecord::new(recovery, roll_call::voter_urls(theirs))).await;
+            replica.failure.exclude(&why);
+        }
         Verdict::Duplicate | Verdict::Ambiguous => replica.failure.trip(&why),
         // Several peers may report this concurrently, but only one thread may write the BELONGS file.
         Verdict::Outdated if !cluster.is_outdated.swap(true, Ordering::Relaxed) => {

@@ -7,3 +7,4 @@ pub(crate) mod roll_call;
 pub(crate) mod rules;
 #[cfg(test)]
 mod table;
+mod yielding;

@@ -36,15 +36,8 @@ pub(crate) fn apply_note(disk: &dyn Disk, config: &mut Config) -> Result<(), Dat
     let Ok(Some(body)) = note::read(disk, dir, note::BELONGS) else { return Ok(()) };
     if is_unclaimed(disk, dir) {
         // An in-place restore leaves these files behind, but they describe the store that the restore replaced.
-        for path in [note::JOINED, note::BELONGS].map(|name| dir.join(name)) {
-            match disk.unlink(&path) {
-                Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(DataDirError::Io { call: "remove", path, source });
-                }
-                _ => {}
-            }
-        }
-        return Ok(());
+        note::remove(disk, dir, note::JOINED)?;
+        return note::remove(disk, dir, note::BELONGS);
     }
 
     let outdated = body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("data ")?, 16).ok());

@@ -2,15 +2,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::startup::{PeerPhase, is_rival};
-use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
+use bramble_health::WaitingPeer;
+use bramble_machine::startup::{PeerAnswer, PeerPhase, Situation, YieldRecord, shares_url};
+use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{exchange, roll_call};
+use super::{exchange, roll_call, yielding};
 use crate::cluster::state::{Cluster, rows};
-use crate::peer::Address;
+use crate::peer::{Address, PeerResponse};
 use crate::replica::Rounds;
 use crate::threads::run_blocking;
 
@@ -18,6 +19,8 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 /// Adding a member wakes the tasks early.
 const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(3600);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+/// Applies while a member is unresponsive, there is no leader, or a machine waits.
+const URGENT_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records the membership whenever it changes, so that the next start knows whom to ask.
 pub(crate) async fn record_peers(cluster: Arc<Cluster>) {
@@ -57,60 +60,122 @@ async fn save(cluster: &Cluster, note: PeerNote) -> Option<PeerNote> {
 /// Tells the former peers about a recovery, so that they stop before this member accepts writes. A drill at another
 /// address tells nobody.
 pub(crate) async fn announce_recovery(cluster: &Cluster) {
-    let former = former(cluster);
-    let is_in_place = cluster.contacts.own_urls().iter().any(|url| former.own_urls.contains(url));
+    let former = &cluster.situation.former;
+    let is_in_place = shares_url(&cluster.contacts.own_urls(), &former.own_urls);
     if !is_in_place || !cluster.replica.raft.incarnation().was_recovered_from(former.incarnation) {
         return;
     }
 
     let own = exchange::own_identity(cluster).await;
     let others: Vec<_> =
-        outsiders(cluster, &former).into_iter().map(|urls| Address { urls, ..Address::default() }).collect();
+        outsiders(cluster, former).into_iter().map(|urls| Address { urls, ..Address::default() }).collect();
     let told = others.iter().map(|other| exchange::exchange(cluster, other, own.clone()));
     let _ = timeout(roll_call::ANSWER_TIMEOUT, join_all(told)).await;
 }
 
-/// Reports the present and former peers that serve another cluster while this member leads its own.
+/// Answers another machine's roll call.
+pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
+    let identity = exchange::own_identity(cluster).await;
+    roll_call::answer(identity, &roll_call::own_details(&situation(cluster), &cluster.config))
+}
+
+fn situation(cluster: &Cluster) -> Situation {
+    let raft = &cluster.replica.raft;
+    let usable_witness =
+        raft.witness_status().filter(|status| status.failure.is_none() && !status.is_refused);
+    let witness = usable_witness.map(|status| status.witness);
+
+    let mut situation = cluster.situation.clone();
+    situation.own_urls = cluster.contacts.own_urls();
+    situation.cluster = PeerNote::of(&raft.members(), witness, cluster.replica.ids.member);
+    situation.incarnation = situation.cluster.incarnation;
+    situation
+}
+
+/// Asks the present, former and configured peers that take no part in this cluster. A leader reports those that serve
+/// a rival, and a leaderless member yields to them. Both report the machines that wait.
 pub(crate) async fn search(cluster: Arc<Cluster>) {
     let replica = &cluster.replica;
-    let former = former(&cluster);
-    let when_single = if former.others.is_empty() { SINGLE_MEMBER_INTERVAL } else { SEARCH_INTERVAL };
+    let mut known = cluster.situation.former.clone();
+    known.add_machines(cluster.config.others().map(|other| other.peer_urls.clone()));
 
-    let mut rounds = Rounds::every(SEARCH_INTERVAL, replica).when_single(when_single);
+    let when_single = if known.others.is_empty() { SINGLE_MEMBER_INTERVAL } else { URGENT_SEARCH_INTERVAL };
+    let mut rounds = Rounds::every(URGENT_SEARCH_INTERVAL, replica).when_single(when_single);
+    let mut due = Instant::now();
 
     while rounds.next().await {
-        let mut machines = Vec::new();
-        if replica.leads() {
-            machines = outsiders(&cluster, &former);
-            machines.extend(
-                exchange::unresponsive_peers(&cluster, &replica.raft.members())
-                    .into_iter()
-                    .map(|peer| peer.urls),
-            );
+        let unresponsive = exchange::unresponsive_peers(&cluster, &replica.raft.members());
+        if unresponsive.is_empty() && Instant::now() < due {
+            continue;
         }
-        let sightings: Vec<_> = roll_call::ask(machines, &**replica.raft.net()).collect().await;
 
-        let own_urls = cluster.contacts.own_urls();
-        let answers = sightings.iter().map(|seen| seen.seen_by(&own_urls, Some(replica.ids.instance)));
-        let rivals = answers
-            .filter(|peer| peer.phase == PeerPhase::Serving && is_rival(replica.raft.incarnation(), peer));
-        let mut rivals: Vec<_> = rivals.map(|peer| peer.urls).collect();
-        rivals.sort();
+        let mut machines: Vec<_> = unresponsive.into_iter().map(|peer| peer.urls).collect();
+        if replica.leads() || !machines.is_empty() {
+            machines.extend(outsiders(&cluster, &known));
+        }
+        let situation = ask(&cluster, machines).await;
 
-        let is_serving = !rivals.is_empty() && replica.barrier.pass().await.is_ok();
-        cluster.health.lock().observations.rivals = if is_serving { rivals } else { Vec::new() };
+        let waiting: Vec<_> = situation.peers.iter().filter_map(waiting_peer).collect();
+        due = Instant::now() + if waiting.is_empty() { SEARCH_INTERVAL } else { Duration::ZERO };
+        cluster.health.lock().observations.waiting = waiting;
+        judge_rivals(&cluster, &situation).await;
     }
 }
 
-fn former(cluster: &Cluster) -> PeerNote {
-    PeerNote::read(&*cluster.environment.disk, &cluster.config.data_dir, FORMER).unwrap_or_default()
+async fn ask(cluster: &Cluster, mut machines: Vec<Vec<String>>) -> Situation {
+    machines.sort();
+    machines.dedup();
+    let sightings: Vec<_> = roll_call::ask(machines, &**cluster.replica.raft.net()).collect().await;
+
+    let mut situation = situation(cluster);
+    let instance = Some(cluster.replica.ids.instance);
+    situation.peers = sightings.iter().map(|seen| seen.seen_by(&situation.own_urls, instance)).collect();
+    situation.peers.sort_by(|one, other| one.urls.cmp(&other.urls));
+    situation
 }
 
-/// Returns the former peers that are not members.
-fn outsiders(cluster: &Cluster, former: &PeerNote) -> Vec<Vec<String>> {
+fn waiting_peer(peer: &PeerAnswer) -> Option<WaitingPeer> {
+    let reason = &peer.details.as_ref()?.waits_for;
+    (!reason.is_empty()).then(|| WaitingPeer::new(&peer.urls, reason))
+}
+
+async fn judge_rivals(cluster: &Cluster, situation: &Situation) {
+    // Settings are no claims, or a stray store could stop a cluster. But these machines were meant to be one cluster.
+    let is_configured_together = |peer: &PeerAnswer| {
+        peer.is_at(cluster.config.others().flat_map(|other| &other.peer_urls))
+            && peer.details.as_ref().is_some_and(|theirs| shares_url(&theirs.configured, &situation.own_urls))
+    };
+    let serving =
+        situation.peers.iter().filter(|peer| peer.phase == PeerPhase::Serving && !situation.is_own(peer));
+    let rivals = serving.filter(|peer| situation.is_rival(peer) || is_configured_together(peer));
+    let rivals: Vec<_> = rivals.map(|peer| peer.urls.clone()).collect();
+
+    let is_serving = !rivals.is_empty() && exchange::own_identity(cluster).await.current;
+    cluster.health.lock().observations.rivals = if is_serving { rivals } else { Vec::new() };
+
+    if !is_serving && let Some(record) = situation.serving_rival() {
+        yield_to(cluster, record).await;
+    }
+}
+
+async fn yield_to(cluster: &Cluster, record: YieldRecord) {
+    // After a recovery, `exchange` excludes this member.
+    let is_recovery = record.rival.was_recovered_from(cluster.replica.raft.incarnation());
+    let why = format!(
+        "this member has no leader, and another cluster serves at {}. Restart the member: it then prints how to choose \
+         between the two",
+        record.voters.concat().join(", ")
+    );
+    if !is_recovery && yielding::record(cluster, record).await {
+        cluster.replica.failure.give_way(&why);
+    }
+}
+
+/// Returns those of the known machines that are not members.
+fn outsiders(cluster: &Cluster, known: &PeerNote) -> Vec<Vec<String>> {
     let members = cluster.replica.raft.members();
     let is_member = |urls: &[String]| {
         members.peers.values().flat_map(|peer| &peer.peer_urls).any(|url| urls.contains(url))
     };
-    former.others.iter().filter(|urls| !is_member(urls)).cloned().collect()
+    known.others.iter().filter(|urls| !is_member(urls)).cloned().collect()
 }

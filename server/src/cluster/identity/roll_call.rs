@@ -2,14 +2,19 @@
 //!
 //! A member that is still starting answers with an identity that has no log position. Earlier versions read that as
 //! "has data, and is still starting".
+//!
+//! The types of the peer protocol are frozen. So the question is an identity that is `current` without having members,
+//! and the answer is a [`DetailedAnswer`] in a report. Earlier versions answer with their identity alone.
 use std::time::Duration;
 
-use bramble_machine::startup::{Listed, PeerAnswer, PeerPhase};
+use bramble_machine::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
 use bramble_store::members::Incarnation;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
+use prost::Message;
 
 use super::rules::by_url;
 use crate::cluster::call;
+use crate::config::Config;
 use crate::peer::{Address, PeerNet, PeerRequest, PeerResponse, proto as pb};
 
 /// Covers a TLS handshake, and the read with which the other member confirms that it has a leader.
@@ -19,6 +24,42 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Sighting {
     pub(crate) urls: Vec<String>,
     pub(crate) identity: pb::Identity,
+    /// `None` from earlier versions.
+    pub(crate) details: Option<PeerDetails>,
+}
+
+#[derive(Message)]
+struct DetailedAnswer {
+    #[prost(message, required, tag = "1")]
+    identity: pb::Identity,
+    #[prost(bytes = "vec", tag = "2")]
+    details_json: Vec<u8>,
+}
+
+fn question() -> pb::Identity {
+    pb::Identity { current: true, ..pb::Identity::default() }
+}
+
+/// Returns whether the sender of this identity expects an [`answer`].
+pub(crate) fn is_question(theirs: &pb::Identity) -> bool {
+    *theirs == question()
+}
+
+pub(crate) fn answer(identity: pb::Identity, details: &PeerDetails) -> PeerResponse {
+    let answer = DetailedAnswer { identity, details_json: serde_json::to_vec(details).unwrap_or_default() };
+    PeerResponse::Report(pb::Report { json: answer.encode_to_vec().into() })
+}
+
+pub(crate) fn own_details(situation: &Situation, config: &Config) -> PeerDetails {
+    let mut details = situation.details();
+    details.configured = config.others().flat_map(|other| other.peer_urls.clone()).collect();
+    details
+}
+
+/// Returns the peer URLs of each voter in a running member's identity.
+pub(crate) fn voter_urls(identity: &pb::Identity) -> Vec<Vec<String>> {
+    let rows = identity.members.iter().flat_map(|members| &members.members);
+    rows.filter(|row| row.votes).map(|row| row.peer_urls.clone()).collect()
 }
 
 /// Asks all machines at once, and yields the answers as they arrive.
@@ -29,8 +70,12 @@ pub(crate) fn ask(machines: Vec<Vec<String>>, net: &dyn PeerNet) -> impl Stream<
 
 async fn ask_one(urls: Vec<String>, net: &dyn PeerNet) -> Option<Sighting> {
     let to = Address { urls, ..Address::default() };
-    match call::request(&to, PeerRequest::Identify(pb::Identity::default()), ANSWER_TIMEOUT, net).await {
-        Ok(PeerResponse::Identity(identity)) => Some(Sighting { urls: to.urls, identity }),
+    match call::request(&to, PeerRequest::Identify(question()), ANSWER_TIMEOUT, net).await {
+        Ok(PeerResponse::Identity(identity)) => Some(Sighting { urls: to.urls, identity, details: None }),
+        Ok(PeerResponse::Report(report)) => {
+            let DetailedAnswer { identity, details_json } = DetailedAnswer::decode(report.json).ok()?;
+            Some(Sighting { urls: to.urls, identity, details: serde_json::from_slice(&details_json).ok() })
+        }
         _ => None,
     }
 }
@@ -56,6 +101,8 @@ impl Sighting {
 
         let mut answer = PeerAnswer::default();
         answer.urls = self.urls.join(",");
+        answer.details = self.details.clone();
+        answer.voter_urls = voter_urls(theirs);
         answer.backup = theirs.restored.map(|data| data.history);
         answer.incarnation = Incarnation { id: theirs.incarnation, replaces: theirs.replaces };
         if answer.incarnation == Incarnation::default() && theirs.restored.is_some() {

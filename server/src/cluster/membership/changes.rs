@@ -12,6 +12,7 @@ use crate::peer::proto::changed::Outcome;
 use tokio::time::{Instant, sleep};
 
 use super::witness_rules;
+use crate::cluster::identity::exchange;
 use crate::cluster::origin::ids;
 use crate::cluster::reachability::hello;
 use crate::cluster::state::Cluster;
@@ -20,7 +21,7 @@ use crate::cluster::state::members;
 use crate::cluster::state::rows::{self, peer, row};
 use crate::config::urls::{as_meant, check_advertised};
 use crate::error::{Error, MembersError, Unknown};
-use crate::peer::{PeerRequest, PeerResponse};
+use crate::peer::{Address, PeerRequest, PeerResponse};
 use crate::raft::{Change, ChangeError};
 use bramble_store::data_dir::start;
 use bramble_store::members::{Members, Peer};
@@ -40,6 +41,8 @@ type CheckResult = Result<(), MembersError>;
 pub(crate) async fn change(cluster: &Cluster, requested: MemberChange) -> Result<(), Error> {
     cluster.replica.alive()?;
     let deadline = cluster.replica.deadline();
+    let leaving = removed_follower(cluster, &requested);
+
     while Instant::now() < deadline {
         // An earlier attempt may have applied the change, so report the outcome as unknown.
         cluster.replica.alive().map_err(|_| Unknown::Stopped)?;
@@ -55,12 +58,27 @@ pub(crate) async fn change(cluster: &Cluster, requested: MemberChange) -> Result
         };
 
         match outcome {
-            Outcome::Done => return Ok(()),
+            Outcome::Done => {
+                if let Some(removed) = leaving {
+                    exchange::announce_removal(cluster, removed).await;
+                }
+                return Ok(());
+            }
             Outcome::NotLeader => sleep(RETRY_PAUSE).await,
             refused => return Err(error(refused).into()),
         }
     }
     Err(Unknown::TimedOut.into())
+}
+
+/// Returns the other member that a change removes. A leader knows of its own removal.
+fn removed_follower(cluster: &Cluster, requested: &MemberChange) -> Option<Address> {
+    let MemberChange::Remove(id) = *requested else { return None };
+    let raft = &cluster.replica.raft;
+    if id == cluster.replica.ids.member || raft.standing().leader == Some(id) {
+        return None;
+    }
+    Some(Address { id, urls: raft.peer(id)?.peer_urls, pin: None })
 }
 
 /// Handles a membership change request from a peer.

@@ -77,6 +77,8 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     let own = cluster.health.lock();
     let mut seen = own.observations.clone();
 
+    seen.incarnation = replica.raft.incarnation().agreed();
+    seen.has_force_flag = cluster.situation.was_forced;
     seen.is_withdrawn = replica.raft.is_withdrawn();
     seen.client_failures = replica.metrics.calls.failures.sustained();
     seen.unclean_starts = own.unclean_starts.within(EVENTS_WINDOW);
@@ -184,6 +186,11 @@ pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullRep
             if matches!(declined.reason(), Reason::OtherCluster | Reason::OtherMember) =>
         {
             Err(PeerCallError::Declined(declined.text))
+        }
+        PeerResponse::Declined(declined) if declined.reason() == Reason::OtherInstance => {
+            let mut full = FullReport::default();
+            full.observations.get_or_insert_default().has_lost_data = true;
+            Ok(full)
         }
         _ => Ok(FullReport::default()),
     }

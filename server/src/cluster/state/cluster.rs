@@ -2,6 +2,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use bramble_machine::startup::Situation;
 use bramble_store::data_dir::start::Starts;
 use parking_lot::Mutex;
 
@@ -31,6 +32,8 @@ pub(crate) struct Cluster {
     pub(crate) media: Media,
     /// The start ids recorded in the data directory. Peers use them to detect a stale copy of the directory.
     pub(crate) starts: Starts,
+    /// What the data directory said about its store when it was opened.
+    pub(crate) situation: Situation,
     /// The summary of the restored data from which the cluster was bootstrapped.
     pub(crate) restored: Option<pb::Restored>,
     handover: EtcdHandover,
@@ -67,6 +70,7 @@ pub(crate) struct ClusterParts {
     pub(crate) pki: Option<Arc<Pki>>,
     pub(crate) peer_tls: Option<PeerTls>,
     pub(crate) starts: Starts,
+    pub(crate) situation: Situation,
     pub(crate) client_urls: Vec<String>,
     pub(crate) restored: Option<pb::Restored>,
     pub(crate) handover: EtcdHandover,
@@ -86,6 +90,7 @@ impl Cluster {
             environment: parts.environment,
             media: parts.media,
             starts: parts.starts,
+            situation: parts.situation,
             restored,
             handover: parts.handover,
             client_urls: parts.client_urls,

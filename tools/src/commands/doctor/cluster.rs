@@ -24,7 +24,11 @@ pub(super) async fn check(survey: &Survey, connection: &Connection) -> Vec<Fact>
     for (endpoint, id) in &survey.foreign {
         let advice = "Check --endpoints. If that member should belong to this cluster, save a snapshot of \
                       it, stop it, and add it with an empty data directory.";
-        cluster.bad("data", format!("{endpoint} belongs to another cluster, {id:x}"), advice);
+        cluster.bad(
+            "data",
+            format!("{endpoint} belongs to another cluster, {id:x}, and has other data"),
+            advice,
+        );
     }
 
     own_certificates(&mut cluster, connection);

@@ -355,6 +355,10 @@ fn start(facts: &mut Facts<'_>, situation: &Situation) {
             let (what, advice) = why.split_once(": ").unwrap_or((&why, "see `bramblectl check`"));
             facts.bad("data", format!("the member would refuse to start: {what}"), advice);
         }
+        StartVerdict::Wait(why) if situation.yielded.is_some() => {
+            let (what, advice) = why.split_once(". ").unwrap_or((&why, "see the member's log"));
+            facts.bad("data", format!("the member waits: {what}"), advice);
+        }
         verdict => facts.look("data", value, format!("unless a peer answers, the member would {verdict}")),
     }
 }

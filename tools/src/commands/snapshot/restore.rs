@@ -130,7 +130,10 @@ impl Restore {
         former.add_machines(named.into_iter().flat_map(|cluster| cluster.peer_urls.into_iter().skip(1)));
 
         let report = self.restore(data_dir, data_dir, given, former, connection).await?;
-        former_witness::fence(data_dir).or(unknown_witness).iter().for_each(|text| eprintln!("{text}"));
+        former_witness::announce_fence(data_dir)
+            .or(unknown_witness)
+            .iter()
+            .for_each(|text| eprintln!("{text}"));
         Ok(report)
     }
 

@@ -1,16 +1,18 @@
 //! Presents the results of the health checks as a table of members, followed by any problems.
 use bramble_health::text::{duration, size, tolerance};
-use bramble_health::{Assessment, ClusterReport, Facts, Finding, MemberFacts, MemberRole, MemberState};
+use bramble_health::{
+    Assessment, ClusterReport, Facts, Finding, MemberFacts, MemberRole, MemberState, Severity,
+};
 use serde_json::{Value, json};
 
 const HEAD: [&str; 7] = ["NAME", "ID", "ROLE", "STATE", "PEER URL", "DATA", "LAG"];
 
 /// Returns the member table and the overall health assessment.
 pub fn cluster_text(facts: &Facts) -> String {
-    text(&facts.clone().into())
+    text(&facts.clone().into(), &[])
 }
 
-pub(super) fn text(facts: &ClusterReport) -> String {
+pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)]) -> String {
     let assessment = facts.assess();
     let rows = facts.members.iter().map(|member| row(member, &assessment));
     let rows: Vec<_> = [HEAD.map(str::to_owned)].into_iter().chain(rows).collect();
@@ -29,8 +31,17 @@ pub(super) fn text(facts: &ClusterReport) -> String {
         lines.push(format!("{}: {}{since}\n  → {}", problem.severity.name(), problem.text, problem.advice));
     }
 
-    if let (true, Some(failures)) = (problems.is_empty(), assessment.tolerated_failures) {
-        lines.push(format!("No problem found. The cluster {}.", tolerance(failures)));
+    for (endpoint, _) in foreign {
+        lines.push(format!("{endpoint} belongs to another cluster, and has other data. Check --endpoints."));
+    }
+
+    let has_only_warnings = problems.iter().all(|problem| problem.severity == Severity::Warning);
+    if has_only_warnings
+        && foreign.is_empty()
+        && let Some(failures) = assessment.tolerated_failures
+    {
+        let verdict = if problems.is_empty() { "No problem found. " } else { "" };
+        lines.push(format!("{verdict}The cluster {}.", tolerance(failures)));
     }
     lines.join("\n")
 }

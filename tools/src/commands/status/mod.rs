@@ -133,7 +133,7 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
     let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
     match (&survey.facts, output) {
-        (Some(facts), Output::Text) => println!("{}\n", cluster::text(facts)),
+        (Some(facts), Output::Text) => println!("{}\n", cluster::text(facts, &survey.foreign)),
         (None, _) if statuses.iter().any(Result::is_ok) => {
             eprintln!("Warning: the state of the cluster is unknown: {}", survey.failures.join("; "));
         }
@@ -146,9 +146,10 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
             (Ok(status), Output::Text) => println!("{}", status.text()),
             (Ok(status), Output::Json) => {
                 let mut json = status.json();
-                let facts = survey.facts.as_ref();
-                json["cluster"] =
-                    facts.filter(|facts| facts.cluster == status.cluster_id).map(cluster::json).into();
+                let is_foreign = survey.foreign.iter().any(|(endpoint, _)| *endpoint == status.endpoint);
+                let facts =
+                    survey.facts.as_ref().filter(|facts| facts.cluster == status.cluster_id && !is_foreign);
+                json["cluster"] = facts.map(cluster::json).into();
                 println!("{json}");
             }
             (Err(error), _) => eprintln!("Error: {error}"),

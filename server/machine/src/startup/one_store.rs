@@ -1,0 +1,146 @@
+//! Keeps two stores from serving the same clients, together or in turn.
+//!
+//! 1. **Claims.** A store claims its members' addresses. A restore or recovery that was made at a member's address
+//!    inherits the claims of the store that it replaced. A *rival* is another store that claims this machine, or, until
+//!    this store has served, one that runs at an address that this store claims.
+//! 2. **Yield durably.** A starting or leaderless member that finds a rival serving, and its own cluster not serving,
+//!    records that on disk. It then neither votes, serves nor blocks anyone.
+//! 3. **Silence releases nobody.** The record ends with the data, or with `bramblectl keep`. For a restore that has
+//!    never served, it also ends once a majority of the rival's voters have been restored from the same backup.
+//! 4. **Announce, then ask.** Unless its own cluster serves, a starting member pauses, without a record, while a rival
+//!    has a quorum starting or running, or has replaced this store and not yielded, or runs on a cofounder.
+//! 5. **Force acts once.** `--force-new-cluster` proposes a new store, which obeys these rules before any data changes.
+//! 6. **The printed `set-aside` is conditional**, because both sides can yield at once.
+//!
+//! Of two connected starters, one sees the other's announcement, so at most one opens its store. The loser's record
+//! survives any failure, and only operators produce the evidence that clears it. Strangers and drills claim no address
+//! of a healthy cluster, so they never stop one.
+//!
+//! A witness counts towards a quorum unless its member knows better. Stores that have never met can both serve, because a
+//! dead peer and an unreachable one look alike; the leaders report that as `second cluster`. `search` checks the rules.
+use bramble_store::data_dir::DirectoryState;
+
+use super::advice;
+use super::claims::{replaces, shares_url};
+use super::facts::{Listed, PeerAnswer, PeerPhase, Situation};
+use super::records::YieldRecord;
+use super::verdict::{Decision, RecordChange, StartVerdict};
+
+/// Decides the start of a member that has a store.
+pub(super) fn decide(situation: &Situation) -> Decision {
+    if let Some(verdict) = leave_for_rival(situation) {
+        return verdict.into();
+    }
+
+    if let Some(record) = situation.serving_rival() {
+        let verdict = if record.rival.was_recovered_from(situation.candidate()) {
+            StartVerdict::Excluded(advice::excluded(&record, situation))
+        } else {
+            StartVerdict::Wait(advice::yielded(&record, situation))
+        };
+        let is_recorded = situation.yielded.as_ref() == Some(&record);
+        return Decision { verdict, record: (!is_recorded).then_some(RecordChange::Write(record)) };
+    }
+
+    if let Some(record) = situation.yield_record() {
+        if is_overwritten(record, situation) {
+            let verdict =
+                StartVerdict::Wait("the other cluster was restored from the same backup".to_owned());
+            return Decision { verdict, record: Some(RecordChange::Clear) };
+        }
+        return StartVerdict::Wait(advice::yielded(record, situation)).into();
+    }
+
+    let pause = situation.rivals().find_map(|(_, rival)| reason_to_pause(rival, situation));
+    match pause {
+        Some(why) => StartVerdict::Wait(why).into(),
+        // The member may start as usual if it hears a voter, and by force if it has heard none for long enough.
+        None if situation.has_spent_flag() && situation.awaits_voters() != situation.forces() => {
+            StartVerdict::Wait(advice::spent_flag(situation)).into()
+        }
+        None => StartVerdict::Serve.into(),
+    }
+}
+
+impl Situation {
+    /// Rule 2: returns the rival to which a starting or leaderless member must yield.
+    pub fn serving_rival(&self) -> Option<YieldRecord> {
+        let (_, rival) = self.rivals().find(|(_, rival)| rival.phase == PeerPhase::Serving)?;
+        Some(YieldRecord::new(rival.incarnation, rival.voter_urls.clone()))
+    }
+
+    /// A forced start that has yielded to its own cluster has changed nothing. Without the flag, the record is void.
+    pub(super) fn yield_record(&self) -> Option<&YieldRecord> {
+        self.yielded.as_ref().filter(|record| self.candidate().agreed() != Some(record.rival.id))
+    }
+
+    /// Returns the rivals with their indexes. None counts if the own cluster serves, because waiting would not stop it.
+    fn rivals(&self) -> impl Iterator<Item = (usize, &PeerAnswer)> {
+        let own_serves = self.peers.iter().any(|peer| peer.phase == PeerPhase::Serving && self.is_own(peer));
+        let peers = if own_serves { &[] } else { &self.peers[..] };
+        peers.iter().enumerate().filter(|(_, peer)| !peer.has_yielded() && self.is_rival(peer))
+    }
+}
+
+/// Returns how the member gives up its store, if the operator has chosen a rival.
+fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
+    let own = situation.candidate();
+
+    situation.rivals().find_map(|(index, rival)| {
+        let is_successor = replaces(rival.incarnation, own);
+        if rival.phase != PeerPhase::Serving {
+            // Restored founders cannot serve until each of their cofounders has the same data or none.
+            let awaits_this_machine =
+                rival.details.as_ref().is_none_or(|it| shares_url(&it.configured, &situation.own_urls));
+            let is_founder =
+                rival.backup.is_some() && rival.incarnation.agreed().is_none() && awaits_this_machine;
+            return (situation.may_set_aside && is_successor && is_founder).then_some(StartVerdict::SetAside);
+        }
+
+        // A cluster that has run on this machine is the one that a restore is meant to replace.
+        let is_twin = has_same_backup(rival, situation)
+            && rival.listing != Listed::WithOtherData
+            && !own.was_restored_from(rival.incarnation);
+        let was_added = is_successor && rival.listing != Listed::No;
+        (is_twin || was_added || situation.may_set_aside).then_some(StartVerdict::Join(index))
+    })
+}
+
+fn has_same_backup(peer: &PeerAnswer, situation: &Situation) -> bool {
+    let backup = peer.backup.or(peer.details.as_ref().and_then(|details| details.backup));
+    situation.state == DirectoryState::Restored && backup.is_some() && backup == situation.backup
+}
+
+/// Rule 3: returns whether this member's backup has been restored over a majority of the recorded voters.
+fn is_overwritten(record: &YieldRecord, situation: &Situation) -> bool {
+    let is_restored =
+        |peer: &&PeerAnswer| peer.incarnation != record.rival && has_same_backup(peer, situation);
+    let restored = record.voters.iter().filter(|urls| {
+        shares_url(urls, &situation.own_urls)
+            || situation.peers.iter().filter(is_restored).any(|peer| peer.is_at(*urls))
+    });
+    situation.state == DirectoryState::Restored && 2 * restored.count() > record.voters.len()
+}
+
+/// Rule 4.
+fn reason_to_pause(rival: &PeerAnswer, situation: &Situation) -> Option<String> {
+    if has_quorum(rival, &situation.peers) {
+        Some(advice::rival_starts(rival))
+    } else if replaces(rival.incarnation, situation.candidate()) {
+        Some(advice::replaced(rival, situation))
+    } else if rival.is_cofounder && rival.phase == PeerPhase::Running {
+        Some(advice::cofounder_runs(rival))
+    } else {
+        None
+    }
+}
+
+/// Returns whether enough voters of a peer's cluster are starting or running to elect a leader.
+fn has_quorum(peer: &PeerAnswer, all: &[PeerAnswer]) -> bool {
+    let is_active = |other: &PeerAnswer| {
+        other.incarnation == peer.incarnation && other.voters > 0 && other.phase >= PeerPhase::Starting
+    };
+    let witnesses = usize::from(peer.details.as_ref().is_some_and(|details| details.has_witness));
+    let active = all.iter().filter(|other| is_active(other)).count();
+    is_active(peer) && 2 * (active + witnesses) > peer.voters + witnesses
+}

@@ -1,0 +1,88 @@
+//! The files that carry a decision across restarts. Each names its store, so that it is void once the store has been
+//! replaced, even by a version that does not know the file.
+use std::path::Path;
+
+use bramble_store::data_dir::{DataDirError, note};
+use bramble_store::disk::Disk;
+use bramble_store::members::Incarnation;
+
+/// The rival to which a store has yielded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct YieldRecord {
+    /// The rival's incarnation.
+    pub rival: Incarnation,
+    /// The peer URLs of each of its voters.
+    pub voters: Vec<Vec<String>>,
+}
+
+impl YieldRecord {
+    /// Returns the record for a rival.
+    pub fn new(rival: Incarnation, voters: Vec<Vec<String>>) -> YieldRecord {
+        YieldRecord { rival, voters }
+    }
+
+    /// Reads the record of `store`. A damaged file does not release the member.
+    pub(super) fn read(
+        disk: &dyn Disk,
+        dir: &Path,
+        store: Incarnation,
+    ) -> Result<Option<YieldRecord>, DataDirError> {
+        let body = match note::read(disk, dir, note::YIELDED) {
+            Err(DataDirError::Damaged { .. }) => store_line(store),
+            read => read?.unwrap_or_default(),
+        };
+        let Some(lines) = body.strip_prefix(&store_line(store)) else { return Ok(None) };
+
+        let number = |hex| u64::from_str_radix(hex, 16).unwrap_or_default();
+        let mut record = YieldRecord::default();
+        for line in lines.lines() {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["rival", id, replaces] => {
+                    record.rival = Incarnation { id: number(id), replaces: number(replaces) }
+                }
+                ["voter", urls] => record.voters.push(urls.split(',').map(str::to_owned).collect()),
+                _ => {}
+            }
+        }
+        Ok(Some(record))
+    }
+
+    /// Records that `store`, which is in `dir`, has yielded.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write(&self, disk: &dyn Disk, dir: &Path, store: Incarnation) -> Result<(), DataDirError> {
+        let mut body = store_line(store);
+        body += &format!("rival {:x} {:x}\n", self.rival.id, self.rival.replaces);
+        for urls in &self.voters {
+            body += &format!("voter {}\n", urls.join(","));
+        }
+        note::write(disk, dir, note::YIELDED, &body)
+    }
+}
+
+fn store_line(store: Incarnation) -> String {
+    format!("store {:x} {:x}\n", store.id, store.replaces)
+}
+
+/// Allows the member to set `store` aside as soon as a rival serves.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn allow_set_aside(disk: &dyn Disk, dir: &Path, store: Incarnation) -> Result<(), DataDirError> {
+    note::write(disk, dir, note::ASIDE, &store_line(store))
+}
+
+pub(super) fn may_set_aside(disk: &dyn Disk, dir: &Path, store: Incarnation) -> bool {
+    note::read(disk, dir, note::ASIDE).is_ok_and(|body| body == Some(store_line(store)))
+}
+
+/// Removes both records, so that the member decides again.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn clear_records(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    note::remove(disk, dir, note::ASIDE)?;
+    note::remove(disk, dir, note::YIELDED)
+}

@@ -1,0 +1,99 @@
+//! What a member learns from its directory and its peers.
+use bramble_store::data_dir::{DirectoryState, Ids};
+use bramble_store::members::Witness;
+
+use super::world::{BoardSet, Boards, Cuts, ForceFlag, ORIGINAL, ProcessPhase, StoreId, WitnessRole};
+use crate::startup::{Listed, PeerAnswer, PeerPhase, Situation, YieldRecord};
+
+pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {
+    boards.iter().map(|at| vec![at.to_string()]).collect()
+}
+
+pub(super) fn board_of(peer: &PeerAnswer) -> usize {
+    peer.urls.parse().expect("a board")
+}
+
+pub(super) fn situation(world: &Boards, at: usize, cuts: Cuts) -> Situation {
+    let heard = BoardSet::of(|peer| {
+        peer != at && world.boards[peer].phase != ProcessPhase::Off && cuts.connects(at, peer)
+    });
+    Situation {
+        peers: heard.iter().map(|peer| answer(world, peer, at, cuts)).collect(),
+        ..local(world, at, cuts)
+    }
+}
+
+fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
+    let board = world.boards[at];
+    let others = |boards: BoardSet| urls(BoardSet::of(|other| other != at && boards.has(other)));
+
+    let mut situation = Situation {
+        own_urls: vec![at.to_string()],
+        is_set_aside: board.store.is_none(),
+        is_forced: board.flag != ForceFlag::Unset && board.phase != ProcessPhase::Running,
+        was_forced: board.flag == ForceFlag::Spent,
+        hears_witness: world.hears_witness(at, cuts),
+        made_at: board.is_made_elsewhere.then(|| vec!["elsewhere".to_owned()]),
+        has_joined: board.has_joined,
+        yielded: board.yielded.map(|rival| YieldRecord::new(rival.store.incarnation(), urls(rival.voters))),
+        may_set_aside: board.may_set_aside,
+        ..Situation::default()
+    };
+    situation.former.incarnation.id = board.former_id;
+    situation.former.own_urls = situation.own_urls.clone();
+    situation.former.others = others(board.former_peers);
+    situation.cluster.others = others(board.voters);
+    situation.cluster.voters = board.voters.count();
+    situation.incarnation = board.store.map_or(situation.former.incarnation, StoreId::incarnation);
+
+    let had_witness = world.witness != WitnessRole::Absent && board.store == Some(ORIGINAL);
+    if had_witness && (board.phase != ProcessPhase::Running || situation.hears_witness) {
+        situation.cluster.witness =
+            Some(Witness { id: 1, address: String::new(), pin: [0; _], secret: [0; _] });
+    }
+
+    if board.is_restored() {
+        situation.state = DirectoryState::Restored;
+        situation.incarnation.id = 0;
+        situation.backup = board.store.and_then(StoreId::backup);
+    } else if board.store.is_some() {
+        situation.state = DirectoryState::Member(Ids { cluster: 1, member: 1, instance: 1 });
+        situation.is_just_recovered = !board.was_opened;
+    }
+    situation
+}
+
+fn answer(world: &Boards, at: usize, asker_at: usize, cuts: Cuts) -> PeerAnswer {
+    let board = world.boards[at];
+    let asker = world.boards[asker_at];
+    let mut answer =
+        PeerAnswer { urls: at.to_string(), is_cofounder: asker.is_founder(), ..PeerAnswer::default() };
+    let Some(store) = board.store else { return answer };
+
+    let situation = local(world, at, cuts);
+    let mut details = situation.details();
+    if board.is_founder() {
+        details.configured = urls(board.voters).concat();
+    }
+    answer.details = Some(details);
+    answer.incarnation = situation.candidate();
+    answer.voters = situation.voters();
+
+    match board.phase {
+        ProcessPhase::Waiting if board.is_founder() => answer.backup = store.backup(),
+        ProcessPhase::Off | ProcessPhase::Waiting => {}
+        ProcessPhase::Starting => answer.phase = PeerPhase::Starting,
+        ProcessPhase::Running => {
+            answer.phase = if world.serving(cuts).has(at) { PeerPhase::Serving } else { PeerPhase::Running };
+            answer.backup = store.backup();
+            answer.voter_urls = urls(board.voters);
+            answer.listing = match asker.store {
+                _ if !board.voters.has(asker_at) => Listed::No,
+                Some(own) if own == store && asker.is_restored() => Listed::Awaited,
+                Some(own) if own == store || own.replaces == store.id => Listed::WithThisData,
+                _ => Listed::WithOtherData,
+            };
+        }
+    }
+    answer
+}

@@ -1,0 +1,85 @@
+//! Switches one rule off, by falsifying the fact on which it depends.
+use std::time::Duration;
+
+use bramble_store::members::Incarnation;
+
+use crate::startup::{PeerPhase, Situation};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Weakening {
+    EveryStoreIsARival,
+    ClaimsAreNotInherited,
+    NewStoresDisplaceOthers,
+    BlankCardsClaimNothing,
+    RecordIsNotDurable,
+    LeaderlessMembersStay,
+    YieldedStoresBlock,
+    SilenceReleases,
+    NothingReleases,
+    AnyDataReleases,
+    NoAnnouncement,
+    NoPauseForQuorum,
+    WitnessDoesNotCount,
+    NoPauseForSuccessor,
+    NoPauseForCofounder,
+    FlagAlwaysActs,
+    FlagActsOnAnySilence,
+    SetAsideIsUnconditional,
+}
+
+use Weakening::*;
+
+pub(super) const WEAKENINGS: [Weakening; 18] = [
+    EveryStoreIsARival,
+    ClaimsAreNotInherited,
+    NewStoresDisplaceOthers,
+    BlankCardsClaimNothing,
+    RecordIsNotDurable,
+    LeaderlessMembersStay,
+    YieldedStoresBlock,
+    SilenceReleases,
+    NothingReleases,
+    AnyDataReleases,
+    NoAnnouncement,
+    NoPauseForQuorum,
+    WitnessDoesNotCount,
+    NoPauseForSuccessor,
+    NoPauseForCofounder,
+    FlagAlwaysActs,
+    FlagActsOnAnySilence,
+    SetAsideIsUnconditional,
+];
+
+impl Weakening {
+    pub(super) fn distort(self, own: &mut Situation) {
+        match self {
+            NewStoresDisplaceOthers => own.former.others.clear(),
+            SilenceReleases if own.serving_rival().is_none() => own.yielded = None,
+            FlagAlwaysActs => own.was_forced = false,
+            FlagActsOnAnySilence if own.awaits_voters() => own.silent_for = Duration::MAX,
+            _ => {}
+        }
+
+        for peer in &mut own.peers {
+            let Some(details) = &mut peer.details else { continue };
+            let is_serving = peer.phase == PeerPhase::Serving;
+            match self {
+                EveryStoreIsARival => details.claims.extend(own.own_urls.clone()),
+                ClaimsAreNotInherited if peer.voters == 1 => details.claims.clear(),
+                BlankCardsClaimNothing => details.is_made_here = false,
+                YieldedStoresBlock => details.has_yielded = false,
+                AnyDataReleases if !is_serving => details.backup = own.backup,
+                NoAnnouncement if peer.phase == PeerPhase::Starting => peer.phase = PeerPhase::Waiting,
+                NoPauseForQuorum => peer.voters = 99,
+                WitnessDoesNotCount => details.has_witness = false,
+                NoPauseForSuccessor if !is_serving && !peer.incarnation.is_original() => {
+                    peer.incarnation.replaces = Incarnation::UNKNOWN
+                }
+                NoPauseForCofounder if peer.backup.is_none() && peer.phase == PeerPhase::Running => {
+                    peer.is_cofounder = false
+                }
+                _ => {}
+            }
+        }
+    }
+}
