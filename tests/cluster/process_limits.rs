@@ -24,7 +24,7 @@ fn get(address: SocketAddr, path: &str) -> (String, TcpStream) {
 fn assert_fails_with(mut server: Server, advice: &str) {
     let status = server.wait_exit(PATIENCE).expect("it ends");
     assert_eq!(status.code(), Some(1), "{status}");
-    assert!(server.log().contains(advice));
+    assert!(server.log().contains(advice), "{}", server.log());
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ mod mixed;
 mod moving;
 mod names;
 mod old_copy;
+mod one_store;
 mod pauses;
 mod peer_checks;
 mod pressure;

@@ -132,8 +132,9 @@ async fn a_member_waits_for_the_one_that_wrote_alone_until_it_is_recovered() {
             let told = bramblectl(&urls[1], &recover).expect("a report");
             assert!(told.contains("n1 began to write alone"), "{told}");
             bramblectl(&urls[1], &format!("{recover} --single --yes")).expect("recovered");
-            assert_eq!(witness.run(&["list"]).lines().count(), 1, "it could still elect n1");
             cluster.restart(1);
+            cluster.wait_all();
+            assert_eq!(witness.run(&["list"]).lines().count(), 1, "it could still elect n1");
         } else {
             cluster.restart(0);
             until_protected(&urls[1]);
@@ -159,10 +160,12 @@ async fn a_forced_cluster_and_a_restore_delete_the_record() {
         if is_restore {
             let restore = format!("snapshot restore {} --data-dir {}", image.display(), dir.display());
             bramblectl(&urls[1], &restore).expect("restored");
+            assert_eq!(witness.run(&["list"]).lines().count(), 2, "the restore may yet have to yield");
+            cluster.start_with_command(1, &[]);
         } else {
             cluster.force_new(1);
-            cluster.wait_all();
         }
+        cluster.wait_all();
         assert_eq!(witness.run(&["list"]).lines().count(), 1, "restore: {is_restore}");
     }
 }

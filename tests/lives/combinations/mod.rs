@@ -1,8 +1,10 @@
 //! Generated lives: each way to make a cluster, followed by the steps of an operator who makes the usual mistakes, and
-//! who runs whatever command a member prints. A [ledger](ledger) checks what clients see meanwhile.
+//! who runs whatever command a member prints, but only after a [mishap](mishaps). A [ledger](ledger)
+//! checks what clients see meanwhile.
 //!
 //! `BRAMBLE_STEPS="Init+witness RestoreOne:0 Wipe:1"` runs one life; the numbers are boards.
 mod ledger;
+mod mishaps;
 mod site;
 mod steps;
 
@@ -27,9 +29,15 @@ fn live(life: &str) {
     let Some(mut site) = Site::new(named(&ORIGINS, origin.trim_end_matches("+witness")), has_witness) else {
         return;
     };
+    site.rng = Rng::from_seed(life.bytes().map(u64::from).fold(Rng::first_seed(), u64::wrapping_add));
     site.settle();
 
-    for word in steps.split(' ') {
+    for (index, word) in steps.split(' ').enumerate() {
+        if index > 0 {
+            site.suffer_mishap(&site.boards.clone());
+            site.settle();
+        }
+
         let (step, board) = word.split_once(':').expect("a step and a board");
         site.take(named(&STEPS, step), board.parse().expect("a number"));
         site.settle();
@@ -65,7 +73,8 @@ fn chosen_lives() {
     let usual = "Init RestoreEverywhere:0 RestoreAndJoin:1,\
         Flags+witness RestoreByEtcdutl:0 RecoverBehind:1,\
         Invitation RestoreKilled:0 RestoreWithoutStopping:2,\
-                 Init Rotate:0 RotateHalfway:1 RestoreOne:2";
+        Flags ForceLeftOn:0 RecoverWithoutStopping:1,\
+        Init Rotate:0 RotateHalfway:1 RestoreOne:2";
     let lives = std::env::var("BRAMBLE_STEPS").unwrap_or_else(|_| usual.to_owned());
     live_all(lives.split(',').map(str::to_owned).collect());
 }

@@ -3,13 +3,14 @@ use std::time::{Duration, Instant};
 
 use bramble_tests::cluster::{Cluster, join_line};
 use bramble_tests::process::Setup;
+use bramble_tests::rng::Rng;
 use bramble_tests::wait::until;
 use bramble_tests::witness::Witness;
 
 use super::ledger::Ledger;
 
 pub const DIR: &str = "default.bramble";
-const PATIENCE: Duration = Duration::from_secs(90);
+const PATIENCE: Duration = Duration::from_secs(120);
 /// The operator reads the log of a board that has not served for this long.
 const REACTION: Duration = Duration::from_secs(4);
 
@@ -31,6 +32,8 @@ pub struct Site {
     /// The restore that was run last, for a message that asks to repeat it.
     pub last_restore: String,
     pub first_lines: Vec<String>,
+    /// Chooses the mishaps.
+    pub rng: Rng,
     origin: Origin,
     witness: Option<Witness>,
 }
@@ -46,6 +49,7 @@ impl Site {
             boards,
             last_restore: String::new(),
             first_lines: Vec::new(),
+            rng: Rng::from_seed(0),
             origin,
             witness,
         };
@@ -143,6 +147,8 @@ impl Site {
     pub fn settle(&mut self) {
         let begun = Instant::now();
         let mut looked_at = begun;
+        let mut has_hesitated = false;
+
         loop {
             let serving = self.check();
             if serving == self.boards && self.is_protected() {
@@ -151,8 +157,14 @@ impl Site {
             assert!(begun.elapsed() < PATIENCE, "only boards {serving:?} serve: {}", self.diagnostics());
 
             if looked_at.elapsed() > REACTION {
-                for board in self.boards.clone().into_iter().filter(|board| !serving.contains(board)) {
-                    self.follow_advice(board, serving.first().copied());
+                let waiting: Vec<_> =
+                    self.boards.iter().copied().filter(|board| !serving.contains(board)).collect();
+                if waiting.is_empty() || std::mem::replace(&mut has_hesitated, true) {
+                    waiting.iter().for_each(|board| self.follow_advice(*board, serving.first().copied()));
+                } else if !serving.is_empty() && waiting.iter().all(|board| self.has_met_rival(*board)) {
+                    self.suffer_mishap(&serving);
+                } else {
+                    self.machines.restart(waiting[0]);
                 }
                 self.start_all();
                 looked_at = Instant::now();
@@ -178,11 +190,15 @@ impl Site {
         status.contains("tolerates 1 failure")
     }
 
-    pub fn follow_advice(&mut self, board: usize, serving: Option<usize>) {
+    /// Advice counts only until the member has moved on, or waits for another reason.
+    pub fn current_advice(&self, board: usize) -> String {
         let log = self.machines.log(board);
-        // Advice counts only until the member has moved on, or waits for another reason.
         let log = log.rsplit("joining the cluster").next().unwrap_or_default();
-        let log = log.rsplit("waiting: ").next().unwrap_or_default();
+        log.rsplit("waiting: ").next().unwrap_or_default().to_owned()
+    }
+
+    pub fn follow_advice(&mut self, board: usize, serving: Option<usize>) {
+        let log = self.current_advice(board);
         let printed = log.lines().rev().find_map(|line| {
             line.split_once("`bramblectl ")?.1.split('`').next().filter(|words| !words.starts_with("recover"))
         });

@@ -32,13 +32,15 @@ pub enum Step {
     RecoverEverywhere,
     RecoverWithoutStopping,
     ForceNewCluster,
+    /// The flag stays while the cluster grows again, and through a mishap.
+    ForceLeftOn,
     /// Both CAs are replaced while one board is down, if the cluster can spare it.
     Rotate,
     /// The rotation is never finished.
     RotateHalfway,
 }
 
-pub const STEPS: [Step; 16] = [
+pub const STEPS: [Step; 17] = [
     Step::PowerCut,
     Step::Wipe,
     Step::OldCopy,
@@ -53,6 +55,7 @@ pub const STEPS: [Step; 16] = [
     Step::RecoverEverywhere,
     Step::RecoverWithoutStopping,
     Step::ForceNewCluster,
+    Step::ForceLeftOn,
     Step::Rotate,
     Step::RotateHalfway,
 ];
@@ -105,19 +108,30 @@ impl Site {
             Step::RecoverWithoutStopping => {
                 self.machines.kill(board);
                 self.recover(board);
-                // The writes that the others accept until then are lost, as the recovery has warned.
-                self.machines.restart(board);
-                until("the recovered board is ready", || self.machines.log(board).contains("ready to serve"));
             }
-            Step::ForceNewCluster => {
-                self.stop_all();
-                let usual = self.machines.members[board].line.clone();
-                self.machines.members[board].line += " --force-new-cluster";
-                until("the forced board serves", || self.start_first(board));
-                self.machines.members[board].line = usual;
-            }
+            Step::ForceNewCluster => self.force(board, |_| {}),
+            Step::ForceLeftOn => self.force(board, |site| {
+                site.start_all();
+                site.settle();
+                site.suffer_mishap(&[board]);
+                site.machines.restart(board);
+                site.settle();
+            }),
         }
         self.start_all();
+    }
+
+    fn force(&mut self, board: usize, while_set: impl FnOnce(&mut Site)) {
+        let usual = self.machines.members[board].line.clone();
+        // An earlier step may have used the flag, and only a start without it arms it again.
+        self.machines.restart(board);
+        self.settle();
+        self.stop_all();
+
+        self.machines.members[board].line += " --force-new-cluster";
+        until("the forced board serves", || self.start_first(board));
+        while_set(self);
+        self.machines.members[board].line = usual;
     }
 
     fn rotate(&mut self, absent: usize, flags: &[&str]) {
