@@ -168,6 +168,7 @@ pub const LAYERS: &[Layers] = &[
         folder: "server/src/cluster",
         layers: &[
             &["inbox", "withdrawal"],
+            &["out_of_service"],
             &["bootstrap", "membership", "transfer"],
             &["reachability"],
             &["identity"],

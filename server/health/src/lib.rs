@@ -30,7 +30,7 @@ pub use machine::throttling;
 use network::Network;
 pub use observations::*;
 pub use reachability::why_no_leader;
-pub use storage::{device_setting, emmc_life, flush_time, is_slow};
+pub use storage::{device_setting, emmc_life, flush_time, is_slow, lack_of_space};
 pub use store::damage;
 use witness::WitnessViews;
 
@@ -150,6 +150,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
             store::check(&member.name, &seen),
             certificates::check(member, report),
             storage::check(facts, member, report),
+            storage::inodes(&member.name, &seen),
             machine::check(facts, member, report),
             reachability::round_trips(facts, member, report),
             backups::check(member, report),

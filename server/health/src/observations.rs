@@ -92,6 +92,12 @@ pub struct Observations {
     pub unrestored_backups: Option<String>,
     /// Whether it has stopped replicating because its disk is full.
     pub is_withdrawn: bool,
+    /// The free space that it needs for the snapshot that it has declined.
+    pub snapshot_needs_bytes: Option<u64>,
+    /// The sizes of the replaced stores in its data directory, by name, if space is short.
+    pub replaced_stores: BTreeMap<String, u64>,
+    /// `None` if the file system has no limit.
+    pub free_inodes: Option<u64>,
     /// The failures of its clients that have lasted, and have not ended.
     pub client_failures: Vec<ClientFailure>,
     /// Why its attempts to connect to peers fail, by member ID.
@@ -156,8 +162,14 @@ pub enum FailureKind {
     Timeout,
     /// The member returned an error that is not the client's fault.
     #[default]
-    #[serde(other)]
     Error,
+    /// The TLS handshake failed before a certificate was judged, as with a load balancer's check.
+    AnonymousHandshake,
+    /// A limit refused a call, or closed the connection.
+    OverLimit,
+    /// The request is malformed, unsupported or not allowed.
+    #[serde(other)]
+    Refused,
 }
 
 /// Why a member cannot connect to a peer, most specific first.

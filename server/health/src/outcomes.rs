@@ -4,6 +4,8 @@ use crate::{ClientFailure, FailureKind, Finding, MemberFacts, MemberReport, Obse
 
 /// This many crashes or address changes in ten minutes are a problem.
 const REPEATS: f64 = 4.0;
+/// Failures are rare if they are further apart than this on average.
+const RARE_AFTER_S: u64 = 8;
 
 pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
     let repeated = |check, count: usize, problem: String, advice| {
@@ -46,10 +48,18 @@ fn undervoltage(name: &str, count: usize) -> Finding {
 }
 
 fn clients(name: &str, failure: &ClientFailure) -> Finding {
+    // Probes and scanners fail in these ways too. Rare failures may be a person's.
+    let may_be_harmless = matches!(
+        failure.kind,
+        FailureKind::AnonymousHandshake | FailureKind::Refused | FailureKind::OverLimit
+    ) || failure.kind == FailureKind::Denied
+        && failure.for_s > failure.count * RARE_AFTER_S;
+    let severity = if may_be_harmless { Severity::Warning } else { Severity::Fault };
+
     let found = |check, problem: &str, advice: &str| {
         let text =
             format!("Clients of {name} {problem}: {} times, such as {}", failure.count, failure.example);
-        Finding::new(Severity::Fault, check, text, advice).since(Some(failure.for_s))
+        Finding::new(severity, check, text, advice).since(Some(failure.for_s))
     };
     let unexplained = "If no other finding explains this, check that member's log, and that large packets pass between \
         the machines (MTU).";
@@ -60,6 +70,17 @@ fn clients(name: &str, failure: &ClientFailure) -> Finding {
             "keep failing the TLS handshake",
             "Check that client's certificate, the CA that it trusts, and the clocks of both machines.",
         ),
+        FailureKind::AnonymousHandshake => found(
+            "handshakes",
+            "keep connecting without TLS or a certificate",
+            "Check that client's TLS settings. If it is a load balancer's check, point it at /readyz on --listen-metrics-urls.",
+        ),
+        FailureKind::OverLimit => {
+            found("limits", "keep exceeding a limit", "That member's log says how to raise it.")
+        }
+        FailureKind::Refused => {
+            found("requests", "keep sending invalid requests", "Check that client's settings and its log.")
+        }
         FailureKind::Denied => found(
             "logins",
             "keep being denied access",

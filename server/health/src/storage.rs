@@ -1,8 +1,9 @@
 //! Checks a member's storage device: latency, settings, space and wear.
+use crate::Observations;
 use crate::facts::{DeviceFacts, DeviceSetting, Facts, MemberFacts, MemberReport, Resources};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
-use crate::text::{device, latency, size};
+use crate::text::{device, latency, list, size};
 
 /// Thresholds for the p99 flush latency, matching the alert rules.
 const FLUSH_P99_S: [f64; 2] = [0.5, 1.0];
@@ -17,6 +18,7 @@ const STALL_S: f64 = 1.0;
 pub(crate) const FREE_BYTES_AGAIN: u64 = 80 << 20;
 /// Below this much free space, the disk counts as nearly full.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+const FREE_INODES_MIN: u64 = 1000;
 /// Warning and fault thresholds for the fraction of the quota in use.
 const QUOTA_SHARES: [f64; 2] = [0.8, 0.95];
 /// A device should be replaced when its remaining life falls below this many days.
@@ -32,22 +34,40 @@ pub(crate) const SLOW_DEVICE: &str =
 const WORN: &str = "Keep backups on another device, and replace this one soon.";
 
 pub(crate) fn withdrawn(network: &Network<'_>) -> Vec<Finding> {
-    let finding = |id: u64| {
-        Finding::new(
-            Severity::Outage,
-            "disk full",
-            format!(
-                "The disk of {} is full, so the other members continue without it",
-                network.facts.name(id)
-            ),
-            format!(
-                "Free up disk space. It catches up and serves again once {} is free.",
-                size(FREE_BYTES_AGAIN)
-            ),
-        )
-        .about(id)
+    let finding =
+        |(id, seen): (&u64, &Observations)| Some(lack_of_space(&network.facts.name(*id), seen)?.about(*id));
+    network.observations.iter().filter_map(finding).collect()
+}
+
+/// Reports that the member `name` has withdrawn, or has declined a snapshot.
+pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
+    let problem = match seen.snapshot_needs_bytes {
+        Some(_) => "is too full for the leader's snapshot",
+        None if seen.is_withdrawn => "is full",
+        None => return None,
     };
-    network.observations.iter().filter(|(_, seen)| seen.is_withdrawn).map(|(id, _)| finding(*id)).collect()
+    let text = format!("The disk of {name} {problem}, so the other members continue without it");
+
+    let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(FREE_BYTES_AGAIN));
+    let mut advice = format!(
+        "Free up disk space, or delete keys and compact. It catches up and serves again once {needed} is free."
+    );
+    if !seen.replaced_stores.is_empty() {
+        let stores =
+            seen.replaced_stores.iter().map(|(folder, bytes)| format!("{folder} ({})", size(*bytes)));
+        advice += &format!(
+            " Its data directory holds replaced data, which you can move to another disk: {}.",
+            list(&stores.collect::<Vec<_>>())
+        );
+    }
+    Some(Finding::new(Severity::Outage, "disk full", text, advice))
+}
+
+pub(crate) fn inodes(name: &str, seen: &Observations) -> Vec<Finding> {
+    let Some(free) = seen.free_inodes.filter(|free| *free < FREE_INODES_MIN) else { return Vec::new() };
+    let text = format!("The file system of {name} has only {free} free inodes");
+    let advice = "Delete files; `du --inodes` finds them. Without inodes, the disk counts as full.";
+    vec![Finding::new(Severity::Warning, "inodes", text, advice)]
 }
 
 pub(crate) fn is_stalled(report: &MemberReport) -> bool {

@@ -112,6 +112,10 @@ impl Client {
         crate::cluster::membership::reconcile::is_joining(&self.services.cluster)
     }
 
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        !self.services.cluster.out_of_service.borrow().is_empty()
+    }
+
     /// Returns whether auth is enabled, as far as this member knows.
     pub(crate) fn auth_is_on(&self) -> Result<bool, Error> {
         Ok(self.replica().view()?.auth().enabled)

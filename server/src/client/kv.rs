@@ -1,14 +1,12 @@
 //! The in-process client's key-value methods: etcd's KV service.
-use std::cell::Cell;
 use std::time::Duration;
 
 use bramble_store::auth::{Need, needs_of_txn};
 use bramble_store::command::Action;
-use bramble_store::error::ReadError;
 use bramble_store::mvcc::check::{self, TxnLimits};
 use bramble_store::store::{AnswerBudget, Reply};
 use bramble_store::types::{
-    DeleteReply, DeleteRequest, PutReply, RangeReply, RangeRequest, TxnReply, TxnRequest,
+    DeleteReply, DeleteRequest, PutReply, RangeEnd, RangeReply, RangeRequest, TxnReply, TxnRequest,
 };
 use tokio::time::sleep;
 
@@ -17,14 +15,11 @@ use super::handle::Client;
 use crate::error::{Error, Unknown};
 use crate::limits::budget::Kind;
 use crate::replica::answers::{Answer, Caller, Consistency};
-use crate::replica::{COPIES, Larger, Size, UserView, View};
+use crate::replica::{Larger, Size, UserView, View};
 use crate::trace;
 
 /// Delay before retrying a flush request when the queue is full.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);
-
-/// Once a range request has read this many bytes, the size of its whole response is estimated.
-const ESTIMATE_AFTER_BYTES: usize = 1 << 20;
 
 impl Client {
     /// Reads a range.
@@ -40,7 +35,7 @@ impl Client {
         self.range_or(Larger::Alone, caller, request, consistency).await
     }
 
-    /// Reads a range like [`Client::range`], but fails if the response would exceed the per-connection limit. The
+    /// Reads a range like [`Client::range`], but fails if the response is large or would have to wait. The
     /// caller then reads the range in chunks.
     ///
     /// # Errors
@@ -51,7 +46,8 @@ impl Client {
         request: RangeRequest,
         consistency: Consistency,
     ) -> Result<Answer<RangeReply>, Error> {
-        self.range_or(Larger::Refused, caller, request, consistency).await
+        let larger = if request.range.end == RangeEnd::Single { Larger::Alone } else { Larger::Refused };
+        self.range_or(larger, caller, request, consistency).await
     }
 
     async fn range_or(
@@ -67,12 +63,8 @@ impl Client {
         let UserView { view, user } = self.fresh(caller, consistency, || range_needs(&request)).await?;
         let size = Size::of(&request);
         let metrics = self.replica().metrics.clone();
-        let bytes_max = permit.most(Kind::AnswerBytes) / COPIES;
         let read = move |view: &View, room: AnswerBudget<'_>| {
-            metrics.reads.range(|| match larger {
-                Larger::Alone => view.range_within(&request, room),
-                Larger::Refused => range_unless_larger(view, &request, room, bytes_max),
-            })
+            metrics.reads.range(|| view.range_within(&request, room))
         };
 
         let body = self.replica().reads.read(&permit, view, size, larger, read).await?;
@@ -204,24 +196,6 @@ impl Client {
             sleep(QUEUE_FULL_PAUSE).await;
         }
     }
-}
-
-/// Reads a range, but aborts early if the response would be larger than `bytes_max`.
-fn range_unless_larger(
-    view: &View,
-    request: &RangeRequest,
-    room: AnswerBudget<'_>,
-    bytes_max: usize,
-) -> Result<Option<RangeReply>, ReadError> {
-    let asked = Cell::new(0);
-    view.range_within(request, &|bytes| {
-        let before = asked.replace(asked.get() + bytes);
-        let is_time = before < ESTIMATE_AFTER_BYTES && asked.get() >= ESTIMATE_AFTER_BYTES;
-        // Estimation errors are ignored, because the read itself reports errors. If the estimate is too large, request
-        // all of it from the memory budget, so that the budget knows why the read was aborted.
-        let estimate = is_time.then(|| view.estimate_range(request).ok()).flatten();
-        room(estimate.filter(|estimate| *estimate > bytes_max).map_or(bytes, |estimate| estimate.max(bytes)))
-    })
 }
 
 fn range_needs(request: &RangeRequest) -> Vec<Need> {

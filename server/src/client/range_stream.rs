@@ -6,7 +6,7 @@
 //! ```
 //! The revision is fixed when the stream is opened; each chunk is read at that revision from the latest view. A reader
 //! that stalls or never starts reading therefore does not block compaction. It receives an error once its revision is
-//! compacted.
+//! compacted. Only the parts of one message come from one view, because a client cannot resume a message.
 use std::sync::Arc;
 
 use bramble_store::auth::Need;
@@ -15,7 +15,8 @@ use bramble_store::store::AnswerBudget;
 use bramble_store::types::{Detail, KeyRange, KeyValue, RangeRequest};
 
 use super::handle::Client;
-use crate::error::{Error, Refusal};
+use super::pinned_view::PinnedView;
+use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::{Caller, Consistency, Header};
 use crate::replica::{COPIES, CheckedUser, Larger, Size, UserView, View};
@@ -56,6 +57,8 @@ pub struct RangeStream {
     user: CheckedUser,
     /// The unread part of the range; `None` after the last chunk or an error.
     rest: Option<KeyRange>,
+    /// The view for all chunks, if they are parts of one message.
+    pinned: Option<Arc<PinnedView>>,
     detail: Detail,
     read_at: i64,
     /// The revision that was current when the stream began.
@@ -64,6 +67,13 @@ pub struct RangeStream {
     /// The target size of a chunk.
     chunk_bytes: usize,
     /// Number of records that may still be returned before the request's limit is reached.
+    left: u64,
+    sent: i64,
+}
+
+/// A position to which a [`RangeStream`] can return.
+pub(crate) struct RangePosition {
+    rest: Option<KeyRange>,
     left: u64,
     sent: i64,
 }
@@ -79,11 +89,32 @@ impl Client {
         request: RangeRequest,
         consistency: Consistency,
     ) -> Result<RangeStream, Error> {
+        Ok(self.open_range(caller, request, consistency).await?.0)
+    }
+
+    /// Like [`Client::range_stream`], but neither a compaction nor a change of users ends the stream.
+    pub(crate) async fn range_in_parts(
+        &self,
+        caller: &Caller,
+        request: RangeRequest,
+        consistency: Consistency,
+    ) -> Result<RangeStream, Error> {
+        let (stream, view) = self.open_range(caller, request, consistency).await?;
+        Ok(RangeStream { pinned: Some(PinnedView::new(view, self.replica().closed.clone())), ..stream })
+    }
+
+    async fn open_range(
+        &self,
+        caller: &Caller,
+        request: RangeRequest,
+        consistency: Consistency,
+    ) -> Result<(RangeStream, View), Error> {
         check::paged(&request)?;
         let permit = self.replica().permit(caller, Kind::OtherStreams).await?;
         let needs = || vec![Need::Read(request.range.clone())];
         let seen = self.fresh(caller, consistency, needs).await?;
-        Ok(RangeStream::new(self.clone(), caller.clone(), permit, request, seen))
+        let view = seen.view.clone();
+        Ok((RangeStream::new(self.clone(), caller.clone(), permit, request, seen), view))
     }
 }
 
@@ -97,8 +128,8 @@ impl RangeStream {
     ) -> RangeStream {
         let UserView { view, user } = seen;
         let current = view.revision();
-        // etcd aims at the size of the largest request. Under a memory limit, several chunks must fit at once.
-        let chunk_bytes = client.services.config.request_bytes_max.min(permit.most(Kind::AnswerBytes) / 32);
+        // etcd aims at the size of the largest request. Under a memory limit, dozens of slow readers must fit at once.
+        let chunk_bytes = client.services.config.request_bytes_max.min(permit.most(Kind::AnswerBytes) / 128);
         RangeStream {
             client,
             permit,
@@ -106,6 +137,7 @@ impl RangeStream {
             caller,
             user,
             rest: Some(request.range),
+            pinned: None,
             detail: request.detail,
             read_at: if request.revision <= 0 { current } else { request.revision },
             current,
@@ -126,26 +158,50 @@ impl RangeStream {
         Some(self.read(rest).await.map_err(|error| self.client.replica().end_of_stream(error)))
     }
 
-    /// Reserves memory to retain `bytes` of data that was already read, provided that the budget still has room to read
-    /// the next chunk.
+    /// Reserves memory to retain `bytes`, if that leaves room for any chunk. A page may exceed its limit by one record.
     pub(crate) fn borrow_spare(&self, bytes: usize) -> Option<Loan> {
-        self.permit.borrow_spare(bytes, self.reading_bytes())
+        self.permit.borrow_spare(
+            bytes,
+            COPIES * (2 * self.chunk_bytes + self.client.services.config.request_bytes_max),
+        )
     }
 
-    /// Returns an upper bound on the memory needed to read a chunk. A page may exceed its limit by one record.
-    fn reading_bytes(&self) -> usize {
-        COPIES * (2 * self.chunk_bytes + self.client.services.config.request_bytes_max)
+    pub(crate) fn permit(&self) -> &Arc<BudgetPermit> {
+        &self.permit
+    }
+
+    /// Returns the position before the next chunk.
+    pub(crate) fn position(&self) -> RangePosition {
+        // A key shares its allocation with its value.
+        let rest =
+            self.rest.as_ref().map(|rest| KeyRange { start: rest.start.to_vec().into(), ..rest.clone() });
+        RangePosition { rest, left: self.left, sent: self.sent }
+    }
+
+    pub(crate) fn seek(&mut self, position: RangePosition) {
+        RangePosition { rest: self.rest, left: self.left, sent: self.sent } = position;
+    }
+
+    /// Hands over the memory of the last chunk.
+    pub(crate) fn take_memory(&mut self) -> Option<Loan> {
+        self.taken.take()
+    }
+
+    fn view(&self) -> Result<View, NotNow> {
+        self.pinned.as_ref().and_then(|pinned| pinned.get()).map_or_else(|| self.client.replica().view(), Ok)
     }
 
     async fn read(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
-        self.client.replica().access.still_holds(&self.caller, &self.user)?;
+        if self.pinned.is_none() {
+            self.client.replica().access.still_holds(&self.caller, &self.user)?;
+        }
         if self.read_at > self.current {
             return Err(Refusal::Future { wanted: self.read_at, current: self.current }.into());
         }
 
         match self.detail {
             Detail::CountOnly => {
-                let count = self.count(self.client.replica().view()?, rest).await?;
+                let count = self.count(rest).await?;
                 Ok(self.last(Vec::new(), false, count))
             }
             Detail::Full | Detail::KeysOnly => self.chunk(rest).await,
@@ -162,20 +218,7 @@ impl RangeStream {
             bytes_max: 2 * self.chunk_bytes,
         };
 
-        self.taken = None;
-        let mut taken = self.permit.borrow_answer(self.reading_bytes()).await;
-        // Acquire the view after the wait for memory, because that wait has no deadline and a view pins its data on
-        // disk.
-        let view = self.client.replica().view()?;
-        let metrics = self.client.replica().metrics.clone();
-        let read = move || metrics.reads.range(|| view.page(&request)).map(|page| (view, page));
-        let read = self.client.replica().reads.run_for(&self.permit, read).await?;
-        let (view, page) = read.map_err(|error| self.client.replica().read_error(error))?;
-        self.client.replica().metrics.reads.ops.range();
-
-        let Page { kvs, more, bytes } = page;
-        taken.shrink(COPIES * bytes);
-        self.taken = Some(taken);
+        let Page { kvs, more, bytes } = self.page(request).await?;
         self.sent += kvs.len() as i64;
         self.left -= kvs.len() as u64;
 
@@ -184,7 +227,7 @@ impl RangeStream {
             Some(_) | None => return Ok(self.last(kvs, false, self.sent)),
         };
         if self.left == 0 {
-            let count = self.sent + self.count(view, behind).await?;
+            let count = self.sent + self.count(behind).await?;
             return Ok(self.last(kvs, true, count));
         }
 
@@ -193,7 +236,43 @@ impl RangeStream {
         Ok(RangeChunk { kvs, end: None })
     }
 
-    async fn count(&self, view: View, range: KeyRange) -> Result<i64, Error> {
+    /// Reads a page within the budget. A page with a large record may have to be read again when its memory is free.
+    async fn page(&mut self, request: PageRequest) -> Result<Page, Error> {
+        let replica = self.client.replica();
+        let limit = self.permit.most(Kind::AnswerBytes);
+        let mut needed = request.bytes_max;
+        self.taken = None;
+
+        loop {
+            let mut memory = replica.reads.reserve(&self.permit, needed).await?;
+            // Acquire the view after the wait, because that has no deadline and a view pins its data on disk.
+            let view = self.view()?;
+            let metrics = replica.metrics.clone();
+            let request = request.clone();
+            let read = move || {
+                let page = metrics.reads.range(|| view.page(&request))?;
+                let needed = limit.min(COPIES * page.bytes);
+                Ok(if memory.resize(needed) { Ok((page, memory)) } else { Err(needed) })
+            };
+
+            match replica
+                .reads
+                .run_for(&self.permit, read)
+                .await?
+                .map_err(|error| replica.read_error(error))?
+            {
+                Ok((page, memory)) => {
+                    replica.metrics.reads.ops.range();
+                    self.taken = Some(memory);
+                    return Ok(page);
+                }
+                Err(more) => needed = more,
+            }
+        }
+    }
+
+    async fn count(&self, range: KeyRange) -> Result<i64, Error> {
+        let view = self.view()?;
         let request =
             RangeRequest { revision: self.read_at, detail: Detail::CountOnly, ..RangeRequest::new(range) };
         let read = move |view: &View, room: AnswerBudget<'_>| view.range_within(&request, room);

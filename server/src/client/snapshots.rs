@@ -53,6 +53,7 @@ pub struct SnapshotStream {
     taken: Option<(Loan, Loan)>,
     remaining: u64,
     ended: bool,
+    _timer: prometheus::HistogramTimer,
 }
 
 impl Client {
@@ -103,7 +104,17 @@ impl Client {
         let held = self.services.snapshots.open(export);
         let replica = self.replica().clone();
         let ready = Bytes::new();
-        Ok(SnapshotStream { replica, permit, held, revision, ready, taken: None, remaining: 0, ended: false })
+        Ok(SnapshotStream {
+            _timer: replica.metrics.snapshots.backup.start_timer(),
+            replica,
+            permit,
+            held,
+            revision,
+            ready,
+            taken: None,
+            remaining: 0,
+            ended: false,
+        })
     }
 }
 

@@ -13,12 +13,13 @@ use bramble_store::types::LeaseId;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
-use super::identity::{exchange, rivals, roll_call};
+use super::identity::{exchange, rivals};
 use super::membership::{changes, join_request, versions, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
-use crate::peer::greeting::{check, decline, declined, unheard};
+use crate::peer::details;
+use crate::peer::greeting::{DISK_FULL, check, decline, declined, unheard};
 use crate::peer::{Answer, Greeting, Inbox, PeerRequest, PeerResponse, Question, Questions};
 use crate::raft::ConsensusError;
 
@@ -74,7 +75,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
         PeerRequest::Change(change) => {
             respond(PeerResponse::Changed(changes::handle_change(&cluster, change).await))
         }
-        PeerRequest::Identify(theirs) if roll_call::is_question(&theirs) => {
+        PeerRequest::Identify(theirs) if details::is_question(&theirs) => {
             respond(rivals::answer(&cluster).await)
         }
         PeerRequest::Identify(theirs) => {
@@ -215,10 +216,14 @@ fn validate(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) -> Result
     }
     check(cluster.replica.ids, greeting)?;
     check_incarnation(cluster, greeting, ask)?;
-    if cluster.replica.raft.is_withdrawn()
-        && matches!(ask, PeerRequest::Append(_) | PeerRequest::Image(_) | PeerRequest::Handover(_))
-    {
-        return Err(declined(Reason::NotNow, "the member's disk is full"));
+
+    let lacks_space = match ask {
+        PeerRequest::Append(_) | PeerRequest::Image(_) => !cluster.replica.raft.replicates(),
+        PeerRequest::Handover(_) => cluster.replica.raft.is_withdrawn(),
+        _ => false,
+    };
+    if lacks_space {
+        return Err(declined(Reason::NotNow, DISK_FULL));
     }
 
     let is_member = greeting.from != 0;

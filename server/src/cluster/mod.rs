@@ -11,6 +11,7 @@ pub(crate) mod identity;
 pub(crate) mod inbox;
 pub(crate) mod membership;
 pub(crate) mod origin;
+pub(crate) mod out_of_service;
 pub(crate) mod reachability;
 pub(crate) mod startup_inbox;
 pub(crate) mod state;

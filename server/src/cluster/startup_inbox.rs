@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::identity::roll_call;
+use crate::peer::details;
 use crate::peer::greeting::decline;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
@@ -192,9 +192,9 @@ impl StartupInbox {
             return self.decline();
         };
 
-        let response = if roll_call::is_question(theirs) {
+        let response = if details::is_question(theirs) {
             details.waits_for = self.0.stalled.borrow().clone();
-            roll_call::answer(identity, &details)
+            details::answer(identity, &details)
         } else if details.has_yielded {
             // Earlier versions would wait for their successor, and founders would count on the restored data.
             PeerResponse::Identity(pb::Identity { replaces: 0, restored: None, ..identity })

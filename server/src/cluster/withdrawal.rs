@@ -4,6 +4,8 @@
 //!   disk full ─┬─ the others have a leader, and a quorum with space ─► withdraw until there is space
 //!              └─ they do not ─► take part on the reserve, and raise NOSPACE: reads and deletions still work
 //! ```
+//! A withdrawn member misses the deletions that would free its space. So it replicates on the reserve once the others
+//! have shrunk enough.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +13,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::out_of_service;
 use super::reachability::leadership;
 use super::state::Cluster;
-use crate::limits::DISK_RESERVE_BYTES;
+use super::transfer::state_transfer;
+use crate::limits::{DISK_FLOOR_BYTES, DISK_RESERVE_BYTES};
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::replica::Rounds;
@@ -21,6 +25,8 @@ use crate::upkeep::quota::Quota;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(10);
+/// Applies while the member catches up on the reserve.
+const FLOOR_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A withdrawn member leaves the others this many election timeouts to elect a leader.
 const RETURN_AFTER_ELECTIONS: u32 = 3;
 
@@ -33,10 +39,19 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
     let mut rounds =
         Rounds::every(CHECK_INTERVAL, replica).when_single(SINGLE_MEMBER_INTERVAL).starting_now();
 
+    state_transfer::discard_partial(&cluster).await;
+
     while rounds.next().await {
         if !quota.is_disk_full() {
             rejoin(&cluster, "the disk has space again");
-        } else if hand_over_to_others(&cluster).await {
+            continue;
+        }
+
+        state_transfer::discard_partial(&cluster).await;
+        let others = conditions(&cluster).await;
+        if raft.is_withdrawn() && would_regain_space(&cluster, &quota, &others) {
+            shrink(&cluster, &quota).await;
+        } else if hand_over_to_others(&cluster, others).await {
             spared_at = Instant::now();
             withdraw(&cluster, &quota).await;
         } else if raft.is_withdrawn() {
@@ -49,11 +64,40 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
     }
 }
 
+/// Returns whether the disk would no longer be full if this member's data was as small as another member's.
+fn would_regain_space(cluster: &Cluster, quota: &Quota, others: &BTreeMap<u64, pb::Condition>) -> bool {
+    let own_bytes = cluster.replica.db_bytes();
+    let Some(newest) = others.values().max_by_key(|other| other.applied) else { return false };
+    let is_ahead = cluster.replica.position.borrow().is_some_and(|own| own.index < newest.applied);
+
+    // Equal data differs in size between members, too.
+    let gain = own_bytes.saturating_sub(newest.data_bytes);
+    is_ahead && gain > own_bytes / 4 && quota.would_have_room_with(gain) && is_above_floor(quota)
+}
+
+fn is_above_floor(quota: &Quota) -> bool {
+    quota.free_bytes() > DISK_FLOOR_BYTES
+}
+
+/// Replicates on the reserve until there is space, the floor is reached, or it is time to compare again.
+async fn shrink(cluster: &Cluster, quota: &Quota) {
+    const PATIENCE: Duration = Duration::from_secs(30);
+    let until = Instant::now() + PATIENCE;
+
+    tracing::info!("the other members have less data; catching up on the reserve");
+    cluster.replica.raft.set_shrinking(true);
+    while quota.is_disk_full() && is_above_floor(quota) && Instant::now() < until {
+        tokio::time::sleep(FLOOR_CHECK_INTERVAL).await;
+    }
+    cluster.replica.raft.set_shrinking(false);
+}
+
 async fn withdraw(cluster: &Cluster, quota: &Quota) {
     let replica = &cluster.replica;
     if !replica.raft.is_withdrawn() {
         quota.clear_disk_alarm(replica).await;
         replica.raft.set_withdrawn(true);
+        out_of_service::announce_withdrawal(cluster);
         tracing::warn!(
             free = quota.free_bytes(),
             "the disk is full; the other members continue without this one until it has space"
@@ -69,9 +113,8 @@ fn rejoin(cluster: &Cluster, reason: &str) {
 }
 
 /// Returns whether the cluster works without this member. A leader first transfers its leadership.
-async fn hand_over_to_others(cluster: &Cluster) -> bool {
+async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condition>) -> bool {
     let raft = &cluster.replica.raft;
-    let others = conditions(cluster).await;
     let members = raft.members();
 
     // This member may be unable to reach a peer that the leader hears from.

@@ -136,7 +136,7 @@ mod tests {
         let share = budget.connection().expect("a share");
         let hog = budget.in_process();
         let hogged = hog.permit(Kind::Requests).expect("a permit");
-        assert!(hogged.take(Kind::AnswerBytes, hogged.most(Kind::AnswerBytes)));
+        hogged.take_anyway(Kind::AnswerBytes, hogged.most(Kind::AnswerBytes));
 
         let permit = share.permit(Kind::WatchStreams).expect("a permit");
         // The connection has also used up its guaranteed part.

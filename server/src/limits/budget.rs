@@ -14,6 +14,8 @@
 //! A call that does not fit waits: see `queue`.
 mod calls;
 mod queue;
+#[cfg(test)]
+mod tests;
 
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -172,6 +174,13 @@ impl Budget {
         self.limits[kind as usize]
     }
 
+    /// Returns the member's limit for a connection that would use `own`. The last sixteenth of the bytes is kept for
+    /// connections that use little, so that their small calls never wait for slow transfers.
+    fn limit_for(&self, kind: Kind, own: usize) -> usize {
+        let all = self.limit(kind).all;
+        if kind.is_bytes() && own > all / 32 { all - all / 16 } else { all }
+    }
+
     /// Returns the share of a new connection; `None` if there are too many connections.
     pub fn connection(self: &Arc<Budget>) -> Option<Arc<Share>> {
         let n = Kind::Connections as usize;
@@ -267,8 +276,12 @@ impl Share {
 
     /// Returns the number of requests and streams in progress on this connection.
     pub fn open_calls(&self) -> usize {
-        let kinds = [Kind::Requests, Kind::WatchStreams, Kind::OtherStreams];
-        kinds.into_iter().map(|kind| self.used(kind)).sum()
+        self.used(Kind::Requests) + self.open_streams()
+    }
+
+    /// Returns the number of its calls that may never end.
+    pub(crate) fn open_streams(&self) -> usize {
+        self.used(Kind::WatchStreams) + self.used(Kind::OtherStreams)
     }
 
     /// The earlier name of [`Share::open_calls`].
@@ -331,10 +344,9 @@ impl BudgetPermit {
     pub fn take(&self, kind: Kind, amount: usize) -> bool {
         let limit = self.share.budget.limit(kind);
         let (own, all) = self.add(kind, amount);
-        // Other streams may overdraw the pool, so that watchers never keep a lease from being renewed.
-        let is_pool_short =
-            matches!(kind, Kind::WatchStreams | Kind::Watches) && self.share.budget.is_pool_overdrawn();
-        let is_within_limits = own <= self.share.most(kind) && all <= limit.all && !is_pool_short;
+        let budget = &self.share.budget;
+        let is_within_limits =
+            own <= self.share.most(kind) && all <= budget.limit_for(kind, own) && !budget.is_pool_short(kind);
         let fits = amount == 0 || own <= limit.sure || is_within_limits;
         if !fits {
             self.give(kind, amount);
@@ -349,14 +361,13 @@ impl BudgetPermit {
     }
 
     /// Reserves `bytes` of additional response memory for an optional cache. Fails if another request is waiting, or if
-    /// the remaining budget would be less than `reserve` or less than a quarter of the per-connection limit.
-    pub(crate) fn borrow_spare(self: &Arc<BudgetPermit>, bytes: usize, reserve: usize) -> Option<Loan> {
-        let reserve = reserve.max(self.most(Kind::AnswerBytes) / 4);
-        if self.others_wait() || !self.take(Kind::AnswerBytes, bytes + reserve) {
-            return None;
-        }
-        self.give(Kind::AnswerBytes, reserve);
-        Some(Loan { permit: self.clone(), kind: Kind::AnswerBytes, amount: bytes })
+    /// it would leave less than half of the per-connection limit, or less than `needed`.
+    pub(crate) fn borrow_spare(self: &Arc<BudgetPermit>, bytes: usize, needed: usize) -> Option<Loan> {
+        let budget = &self.share.budget;
+        let limit = self.most(Kind::AnswerBytes).min(budget.limit_for(Kind::AnswerBytes, usize::MAX));
+        let leaves_enough = budget.used(Kind::AnswerBytes) + bytes + needed.max(limit / 2) <= limit;
+        let is_taken = leaves_enough && !self.others_wait() && self.take(Kind::AnswerBytes, bytes);
+        is_taken.then(|| self.loan_of_taken(Kind::AnswerBytes, bytes))
     }
 
     /// Reserves `bytes` of additional response memory even if that exceeds the limits, because the memory is already
@@ -470,6 +481,16 @@ impl Loan {
         }
     }
 
+    /// Changes the reservation to `bytes`, unless that needs more than is available now.
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        self.shrink(bytes);
+        let fits = self.permit.try_reserve(self.kind, bytes - self.amount);
+        if fits {
+            self.amount = bytes;
+        }
+        fits
+    }
+
     /// Keeps the reservation until the permit is dropped.
     pub(crate) fn keep(mut self) {
         self.amount = 0;
@@ -484,115 +505,3 @@ impl Drop for Loan {
 
 /// The result of [`BudgetPermit::turn`].
 pub struct Turn<'a>(PhantomData<&'a ()>);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A budget with the same small limits for every kind.
-    fn small() -> Arc<Budget> {
-        Budget::new([Limit { all: 10, one: 6, sure: 2 }; KINDS.len()])
-    }
-
-    #[test]
-    fn a_connection_has_its_bound_and_the_member_its_own() {
-        let budget = small();
-        let hog = budget.connection();
-        let other = budget.connection();
-        let quiet = budget.connection();
-        let shares = [hog, other, quiet].map(|share| share.expect("room for three"));
-        let permits = shares.each_ref().map(|share| share.permit(Kind::Requests).expect("a permit"));
-        let [hog, other, quiet] = &permits;
-        assert!(hog.take(Kind::AnswerBytes, 6) && !hog.take(Kind::AnswerBytes, 1), "its own bound");
-        assert!(other.take(Kind::AnswerBytes, 4) && !other.take(Kind::AnswerBytes, 1), "the one of all");
-        assert!(quiet.take(Kind::AnswerBytes, 2) && !quiet.take(Kind::AnswerBytes, 1), "what is sure");
-        assert!(quiet.take(Kind::AnswerBytes, 0), "nothing is always there");
-
-        hog.give(Kind::AnswerBytes, 3);
-        assert!(other.take(Kind::AnswerBytes, 1), "9 of 10 were left");
-        assert_eq!(budget.usage(Kind::AnswerBytes).used, 10);
-        drop((permits, shares));
-        for kind in KINDS {
-            assert_eq!(budget.usage(kind), Usage { used: 0, max: 10, refused: 0 }, "{kind:?}");
-        }
-    }
-
-    #[test]
-    fn places_and_connections_are_counted_and_refused() {
-        let budget = small();
-        let share = budget.connection().expect("a share");
-        let permits: Vec<_> = (0..8).map(|_| share.permit(Kind::WatchStreams)).collect();
-        assert_eq!(permits.iter().flatten().count(), 6);
-        assert_eq!(share.open_calls(), 6);
-        assert_eq!(budget.usage(Kind::WatchStreams), Usage { used: 6, max: 10, refused: 2 });
-
-        let more: Vec<_> = (0..12).map(|_| budget.connection()).collect();
-        assert_eq!(more.iter().flatten().count(), 9);
-        drop((permits, more));
-        assert_eq!(share.open_calls(), 0);
-        drop(share);
-        assert_eq!(budget.usage(Kind::Connections), Usage { used: 0, max: 10, refused: 3 });
-    }
-
-    #[test]
-    fn loans_of_one_place_are_given_back_one_by_one() {
-        let budget = small();
-        let permit = budget.in_process().permit(Kind::OtherStreams).expect("a permit");
-        let used = || budget.usage(Kind::AnswerBytes).used;
-        let more_than_all = permit.borrow_anyway(12);
-        let mut chunk = permit.borrow_anyway(8);
-        chunk.shrink(3);
-        chunk.shrink(5);
-        assert_eq!(used(), 15);
-
-        drop(more_than_all);
-        assert_eq!(used(), 3);
-        drop(chunk);
-        assert_eq!(used(), 0);
-    }
-
-    #[test]
-    fn a_part_of_a_place_gives_back_what_it_took() {
-        let budget = small();
-        let share = budget.connection().expect("a share");
-        let permit = share.permit(Kind::OtherStreams).expect("a permit");
-        assert!(permit.take(Kind::AnswerBytes, 1));
-        let part = permit.part();
-        assert_eq!((part.kind(), share.open_calls()), (Kind::OtherStreams, 1), "it is no other stream");
-        assert!(part.take(Kind::AnswerBytes, 5) && !part.take(Kind::AnswerBytes, 1), "the same bound");
-        drop(part);
-        assert_eq!(budget.usage(Kind::AnswerBytes).used, 1);
-        assert_eq!(budget.usage(Kind::OtherStreams).used, 1);
-    }
-
-    #[test]
-    fn callers_in_this_process_are_bounded_in_total_only() {
-        let budget = small();
-        let permit = budget.in_process().permit(Kind::Requests).expect("a permit");
-        assert!(permit.take(Kind::AnswerBytes, 10) && !permit.take(Kind::AnswerBytes, 1));
-        assert_eq!(budget.usage(Kind::Connections).used, 0);
-    }
-
-    #[test]
-    fn calls_wait_until_the_pool_is_exhausted_and_locks_do_not() {
-        use futures_util::FutureExt;
-        let budget =
-            Budget::with_pool([Limit { all: 1, one: 1, sure: 0 }; KINDS.len()], 100 * WAITING_CALL_BYTES);
-        let share = budget.connection().expect("a share");
-        let call =
-            |is_open_ended| Box::pin(share.admit(CallClass { kind: Kind::Requests, is_open_ended }, || 0));
-
-        let running = call(false).now_or_never();
-        let mut waiting: Vec<_> = (0..100).map(|_| call(false)).collect();
-        assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
-        assert!(matches!(call(false).now_or_never(), Some(Err(_))));
-        assert_eq!(budget.refusals.total(Exceeded::WaitingBytes), 1);
-
-        let lock = call(true).now_or_never();
-        assert!(matches!((&lock, call(true).now_or_never()), (Some(Ok(_)), Some(Err(_)))));
-
-        drop(running);
-        assert!(waiting.into_iter().all(|call| matches!(call.now_or_never(), Some(Ok(_)))));
-        assert_eq!(budget.waiting_bytes(), 0);
-    }
-}

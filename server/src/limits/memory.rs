@@ -150,16 +150,18 @@ impl Memory {
         self.connection_window / 2
     }
 
-    /// Returns the limit on the HTTP/2 streams of a connection. Further calls wait in the client, where they cost the
-    /// member nothing. One connection's waiting calls always fit into the pool.
+    /// Returns the limit on the HTTP/2 streams of a connection, besides its watches and keep-alives. Further calls wait
+    /// in the client, where they cost the member nothing. One connection's waiting calls fit into the pool.
     pub(crate) fn streams_max(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
+        let window = Memory::within(profile, ceiling_bytes).stream_window() as usize;
+        Memory::pool_bytes(profile, ceiling_bytes) / (2 * WAITING_CALL_BYTES + window)
+    }
+
+    /// Returns the limit on all HTTP/2 streams of a connection.
+    pub(crate) fn streams_total(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
         let memory = Memory::within(profile, ceiling_bytes);
         let calls = [Kind::Requests, Kind::WatchStreams, Kind::OtherStreams];
-        let admitted: usize = calls.iter().map(|kind| memory.clients[*kind as usize].one).sum();
-        admitted.min(
-            Memory::pool_bytes(profile, ceiling_bytes)
-                / (2 * WAITING_CALL_BYTES + memory.stream_window() as usize),
-        )
+        calls.iter().map(|kind| memory.clients[*kind as usize].one).sum()
     }
 
     /// Returns the limits for a resource kind when clients have `left` bytes in total. Each kind receives a fixed
@@ -173,7 +175,7 @@ impl Memory {
             Kind::AnswerBytes => (21, 4 * MIB),
             // These three share the remaining 39 % with waiting calls.
             Kind::WatchStreams => (22, 1),
-            Kind::OtherStreams => (5, 1),
+            Kind::OtherStreams => (30, 1),
             Kind::Watches => (30, 1),
         };
 
@@ -181,6 +183,8 @@ impl Memory {
         let one = match kind {
             // etcd's client puts all its watchers on one stream.
             Kind::Watches => whole.one.min(all / 4 * 3),
+            // Some clients open one keep-alive stream for each lease.
+            Kind::OtherStreams => whole.one.min(all / 8 * 7),
             _ => (all as f64 / whole.all as f64 * whole.one as f64) as usize,
         };
         Limit { all, one: one.clamp(least, all), sure: whole.sure }
@@ -244,7 +248,8 @@ fn limit(profile: Profile, kind: Kind) -> Limit {
         (Profile::Pi, Kind::Requests) => of(4_096, 2_048, 4),
         (Profile::Pi, Kind::RequestBytes) => of(16 * MIB, 8 * MIB, 8 << 10),
         (Profile::Pi, Kind::AnswerBytes) => of(128 * MIB, 96 * MIB, 16 << 10),
-        (Profile::Pi, Kind::WatchStreams | Kind::OtherStreams) => of(2_000, 1_000, 2),
+        (Profile::Pi, Kind::WatchStreams) => of(2_000, 1_000, 2),
+        (Profile::Pi, Kind::OtherStreams) => of(2_000, 1_750, 2),
         (Profile::Pi, Kind::Watches) => of(50_000, 25_000, 4),
     }
 }
@@ -273,12 +278,15 @@ mod tests {
                     );
                 }
 
-                let open_ended = memory.clients[Kind::WatchStreams as usize].one;
-                assert!(
-                    Memory::streams_max(profile, Some(ceiling as u64)) >= open_ended + 64,
-                    "room for an unlock"
-                );
+                assert!(Memory::streams_max(profile, Some(ceiling as u64)) >= 64, "room for an unlock");
             }
+        }
+    }
+
+    #[test]
+    fn one_client_can_hold_a_thousand_keep_alive_streams_in_128_mib() {
+        for profile in PROFILES {
+            assert!(Memory::within(profile, Some(128 << 20)).clients[Kind::OtherStreams as usize].one > 1000);
         }
     }
 

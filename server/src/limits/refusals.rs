@@ -3,8 +3,11 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bramble_health::FailureKind;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::metrics::ClientFailures;
 
 /// Minimum time between two log lines about one limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -75,7 +78,10 @@ impl Exceeded {
             Exceeded::Connections => return None,
             // Browsers and port scans do this all the time.
             Exceeded::Idle => return None,
-            Exceeded::Requests | Exceeded::OtherStreams | Exceeded::WaitingBytes => {
+            Exceeded::OtherStreams => {
+                "refused a keep-alive or other stream because too many are open; raise --memory-max"
+            }
+            Exceeded::Requests | Exceeded::WaitingBytes => {
                 "refused a request because too many are waiting; send fewer at once, or raise --memory-max"
             }
             Exceeded::RequestBytes => {
@@ -109,7 +115,11 @@ impl Exceeded {
 
 /// The refusals since startup.
 #[derive(Debug, Default)]
-pub(crate) struct RefusalCounts([RefusalCount; Exceeded::ALL.len()]);
+pub(crate) struct RefusalCounts {
+    counts: [RefusalCount; Exceeded::ALL.len()],
+    /// Tells whether clients keep being refused.
+    pub(crate) failures: ClientFailures,
+}
 
 #[derive(Debug, Default)]
 struct RefusalCount {
@@ -120,8 +130,12 @@ struct RefusalCount {
 impl RefusalCounts {
     /// Counts a refusal, and logs it with the value of the limit.
     pub(crate) fn record(&self, exceeded: Exceeded, limit: impl Display) {
-        let count = &self.0[exceeded as usize];
+        let count = &self.counts[exceeded as usize];
         let total = count.total.fetch_add(1, Ordering::Relaxed) + 1;
+
+        if exceeded != Exceeded::Idle {
+            self.failures.record(FailureKind::OverLimit, || format!("that of {} ({limit})", exceeded.name()));
+        }
 
         let mut logged_at = count.logged_at.lock();
         if let Some(message) = exceeded.warning()
@@ -135,6 +149,6 @@ impl RefusalCounts {
     }
 
     pub(crate) fn total(&self, exceeded: Exceeded) -> u64 {
-        self.0[exceeded as usize].total.load(Ordering::Relaxed)
+        self.counts[exceeded as usize].total.load(Ordering::Relaxed)
     }
 }

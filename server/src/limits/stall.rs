@@ -9,8 +9,11 @@ use super::budget::Share;
 use super::refusals::Exceeded;
 
 /// Seconds without progress after which a client is stalled. They are counted one by one, so that a pause of this
-/// process counts as one.
-const STALLED_AFTER_S: u32 = 3;
+/// process counts as one. On a congested link, TCP's retransmissions alone take several seconds.
+const STALLED_AFTER_S: u32 = 8;
+/// A message times out unless this much of it arrives within each [`PROGRESS_TIMEOUT`].
+pub(crate) const PROGRESS_BYTES: usize = 16 << 10;
+pub(crate) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Times one wait for a client.

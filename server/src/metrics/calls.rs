@@ -134,7 +134,10 @@ impl CallMeter {
     pub(crate) fn handled(&self, method: MethodId, code: Code, took: Duration) {
         self.methods[method.0].handled[code as usize].fetch_add(1, Ordering::Relaxed);
         self.handling(method).observe(seconds(took));
+    }
 
+    /// Records whether the client of a finished call has failed.
+    pub(crate) fn judge(&self, method: MethodId, code: Code, took: Duration) {
         let method = &METHODS[method.0];
         if let Some(kind) = failure_kind(method, code, took) {
             self.failures.record(kind, || {
@@ -211,6 +214,7 @@ fn failure_kind(method: &Method, code: Code, took: Duration) -> Option<FailureKi
     match code {
         Code::PermissionDenied => Some(FailureKind::Denied),
         Code::InvalidArgument if method.method == "Authenticate" => Some(FailureKind::Denied),
+        Code::InvalidArgument | Code::Unimplemented => Some(FailureKind::Refused),
         Code::Unauthenticated => Some(FailureKind::InvalidToken),
         Code::Unavailable | Code::ResourceExhausted | Code::Internal | Code::DataLoss => {
             Some(FailureKind::Error)

@@ -8,16 +8,23 @@ use tokio::time::Instant;
 
 /// A series is sustained once its first and last failure are this far apart. An election is shorter.
 const SUSTAINED_AFTER: Duration = Duration::from_secs(12);
+/// Covers a client that tries once a minute.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(70);
+/// gRPC reconnects with exponential backoff, up to two minutes plus jitter.
+const PAUSE_MAX: Duration = Duration::from_secs(150);
 /// Failures within this time count as one attempt.
 const ATTEMPT: Duration = Duration::from_secs(1);
 
 /// The current series of each kind.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct ClientFailures(Mutex<BTreeMap<FailureKind, FailureSeries>>);
 
+#[derive(Debug)]
 struct FailureSeries {
     first: Instant,
     last_attempt: Instant,
+    /// The longest recent time between two attempts. Each attempt shortens it by a quarter.
+    recent_pause: Duration,
     attempts: u64,
     report: ClientFailure,
 }
@@ -29,11 +36,10 @@ impl FailureSeries {
 
     fn has_ended(&self) -> bool {
         let pause_max = match self.report.kind {
-            // gRPC reconnects with exponential backoff, up to two minutes plus jitter.
-            FailureKind::Handshake => self.length().clamp(SUSTAINED_AFTER, Duration::from_secs(150)),
-            // `etcdctl endpoint health` expects to be denied, and probes run it every 10 s.
-            FailureKind::Denied => Duration::from_secs(8),
-            _ => SUSTAINED_AFTER,
+            // Two elections must not add up to a series.
+            FailureKind::Timeout | FailureKind::Error => SUSTAINED_AFTER,
+            _ if self.attempts == 1 => FIRST_PAUSE_MAX,
+            _ => (self.recent_pause * 3).clamp(SUSTAINED_AFTER, PAUSE_MAX),
         };
         self.last_attempt.elapsed() > pause_max
     }
@@ -51,12 +57,18 @@ impl ClientFailures {
         let mut all = self.0.lock();
         all.retain(|_, series| !series.has_ended());
 
-        let new =
-            || FailureSeries { first: now, last_attempt: now, attempts: 1, report: ClientFailure::default() };
+        let new = || FailureSeries {
+            first: now,
+            last_attempt: now,
+            recent_pause: Duration::ZERO,
+            attempts: 1,
+            report: ClientFailure::default(),
+        };
         let series = all.entry(kind).or_insert_with(new);
         series.report.kind = kind;
         series.report.count += 1;
         if now - series.last_attempt >= ATTEMPT {
+            series.recent_pause = (now - series.last_attempt).max(series.recent_pause * 3 / 4);
             series.last_attempt = now;
             series.attempts += 1;
             series.report.example = describe();
@@ -89,7 +101,9 @@ mod tests {
             (FailureKind::Handshake, &[0; 100][..], false),
             (FailureKind::Handshake, &[1, 2, 3, 4, 7, 10, 17, 27, 43, 69, 110, 120], true),
             (FailureKind::Denied, &[7, 7, 0], false),
-            (FailureKind::Denied, &[10; 10], false),
+            (FailureKind::Denied, &[60; 5], true),
+            (FailureKind::Denied, &[5, 5, 5, 5, 16], false),
+            (FailureKind::Refused, &[300; 10], false),
             (FailureKind::Denied, &[5; 5], true),
             (FailureKind::Error, &[1; 8], false),
             (FailureKind::Timeout, &[7, 7, 7], true),

@@ -28,6 +28,7 @@ mod process;
 mod recent_events;
 mod register;
 mod scrub;
+mod snapshots;
 mod work;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use prometheus::{IntCounter, Registry, TextEncoder};
 pub(crate) use apply::ApplyMeter;
 pub use calls::CallMeter;
 pub(crate) use calls::MethodId;
+pub(crate) use client_failures::ClientFailures;
 pub(crate) use defrag::DefragMeter;
 pub(crate) use device::{Device, DeviceKind, EmmcLife};
 pub(crate) use disk::{DiskMeter, MeteredDisk};
@@ -53,6 +55,7 @@ pub(crate) use process::{open_descriptors, resident_bytes};
 pub(crate) use recent_events::RecentEvents;
 use register::Register;
 pub(crate) use scrub::ScrubMeter;
+pub(crate) use snapshots::{MeteredTransfer, SnapshotMeter, TransferMeter};
 pub(crate) use work::AgreementMeter;
 pub use work::ReadMeter;
 
@@ -75,6 +78,7 @@ pub struct Metrics {
     pub(crate) history: LastHour,
     pub(crate) log: LogMeter,
     pub(crate) peers: PeerMeter,
+    pub(crate) snapshots: SnapshotMeter,
     /// Events that watch streams have dequeued for delivery to clients.
     pub(crate) events: IntCounter,
     /// Recent events, such as elections and alarms.
@@ -103,7 +107,6 @@ impl Metrics {
         );
 
         let (log, flushes, disk) = log::meters(&register);
-        let peers = peers::register(&register);
         let apply = ApplyMeter::new(&register, ops.clone(), slow.clone());
         let metrics = Metrics {
             calls: Arc::new(CallMeter::new(&register)),
@@ -114,7 +117,8 @@ impl Metrics {
             health: HealthMeter::new(&register),
             history: LastHour::default(),
             log,
-            peers,
+            peers: PeerMeter::new(&register),
+            snapshots: SnapshotMeter::new(&register),
             events: register.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers."),
             recent: RecentEvents::default(),
             reads: ReadMeter::new(&register, ops, slow, slow_after),

@@ -243,6 +243,11 @@ async fn start_replica(
     let entropy = environment.entropy.clone();
     let bytes_per_s = setup.media.settings().image_bytes_per_s;
     let images = state_transfer::snapshot_source(data.reader.clone(), scans, label, entropy, bytes_per_s);
+    let engine = data.writer.flusher();
+    let images = images.announcing(move || {
+        let size = engine.size();
+        size.in_use_bytes + size.unflushed_bytes
+    });
 
     let InitialMembership { first, joined, alone } = begun;
     let beginning = Beginning { first, joined, alone, images, net, tasks };

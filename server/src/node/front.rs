@@ -61,5 +61,10 @@ pub(super) fn serve(
         metrics = metrics.merge(http::routes::status_page::routes(overview, None));
     }
     let apps = Apps { rpc, http, metrics, access, budget: services.budget.clone() };
-    listeners.serve_on(threads, apps, services.replica.stop.clone())
+    listeners.serve_on(
+        threads,
+        apps,
+        services.cluster.out_of_service.subscribe(),
+        services.replica.stop.clone(),
+    )
 }

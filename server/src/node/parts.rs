@@ -19,6 +19,7 @@ use crate::cluster::identity::exchange;
 use crate::cluster::identity::rivals;
 use crate::cluster::membership::reconcile;
 use crate::cluster::membership::trust_exchange;
+use crate::cluster::out_of_service;
 use crate::cluster::reachability::hello;
 use crate::cluster::transfer::corruption_check;
 use crate::cluster::withdrawal;
@@ -97,6 +98,7 @@ impl Parts {
             raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),
             raft.spawn(quota::keep(replica.clone(), quota.clone())),
+            raft.spawn(out_of_service::run(cluster.clone())),
             raft.spawn(withdrawal::run(cluster.clone(), quota.clone())),
             raft.spawn(abandon_on_failure(services.clone())),
         ];

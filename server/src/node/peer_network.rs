@@ -50,7 +50,11 @@ impl PeerNetwork {
         };
 
         let routes = Routes::new(transport);
-        let net = Arc::new(Metered { net: routes.clone(), meter: metrics.peers.clone() });
+        let net = Arc::new(Metered {
+            net: routes.clone(),
+            meter: metrics.peers.clone(),
+            snapshots: metrics.snapshots.clone(),
+        });
         Ok(PeerNetwork { net, routes, wire, tls })
     }
 }

@@ -6,16 +6,40 @@ use bramble_store::members::Witness;
 use bramble_witness::Request;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message;
 
-use super::{Address, Answer, Answers, Inbox, PeerError, PeerNet, Question, Questions, WitnessCall};
-use crate::metrics::PeerMeter;
+use super::{
+    Address, Answer, Answers, Inbox, PeerError, PeerNet, PeerRequest, PeerResponse, Question, Questions,
+    WitnessCall,
+};
+use crate::metrics::{MeteredTransfer, PeerMeter, SnapshotMeter, TransferMeter};
 
 /// A network wrapper that records traffic metrics.
 pub(crate) struct Metered {
     pub(crate) net: Arc<dyn PeerNet>,
     pub(crate) meter: PeerMeter,
+    pub(crate) snapshots: SnapshotMeter,
+}
+
+/// Follows a stream that may turn out to carry a snapshot.
+#[derive(Clone, Default)]
+struct SnapshotWatch(Arc<Mutex<Option<MeteredTransfer>>>);
+
+impl SnapshotWatch {
+    fn note_first(&self, question: &Question, meter: &TransferMeter, peer: &str) {
+        if let Some(PeerRequest::Image(_)) = question.ask {
+            *self.0.lock() = Some(meter.begin(peer.to_owned()));
+        }
+    }
+
+    fn note_answer(&self, answer: &Answer) {
+        let is_installed = matches!(answer.say, Some(PeerResponse::Image(taken)) if taken.vote.is_some());
+        if is_installed && let Some(transfer) = self.0.lock().take() {
+            transfer.succeed();
+        }
+    }
 }
 
 /// Returns the sender and receiver ids, formatted as in etcd's metric labels.
@@ -39,14 +63,29 @@ impl PeerNet for Metered {
         let streaming = inbox;
         let meter = self.meter.clone();
         let stream_meter = self.meter.clone();
+        let received = self.snapshots.received.clone();
+
         self.net.listen(Inbox::new(
             move |question| {
-                meter.from(&labels(&question).0).inc_by(question.encoded_len() as u64);
+                let (from, _) = labels(&question);
+                meter.from(&from).inc_by(question.encoded_len() as u64);
+                if question.ask.is_none() {
+                    meter.received_failures.with_label_values(&[&from]).inc();
+                }
                 unary.ask(question)
             },
             move |questions| {
                 let meter = stream_meter.clone();
-                streaming.talk(counted(questions, move |question| meter.from(&labels(question).0)))
+                let received = received.clone();
+                let snapshot = SnapshotWatch::default();
+                let for_answers = snapshot.clone();
+
+                let questions = counted(questions, move |question| {
+                    let (from, _) = labels(question);
+                    snapshot.note_first(question, &received, &from);
+                    meter.from(&from)
+                });
+                streaming.talk(questions).inspect(move |answer| for_answers.note_answer(answer)).boxed()
             },
         ));
     }
@@ -60,10 +99,14 @@ impl PeerNet for Metered {
         let (local, remote) = labels(&question);
         let meter = self.meter.clone();
         meter.to(&remote).inc_by(question.encoded_len() as u64);
+        let is_heartbeat = matches!(question.ask, Some(PeerRequest::Append(_)));
         let call = self.net.ask(to, question, within);
         async move {
             let started = Instant::now();
             let result = call.await;
+            if is_heartbeat && result.is_err() {
+                meter.heartbeat_failures.inc();
+            }
             match &result {
                 Ok(_) => meter.answered(&local, &remote, started.elapsed()),
                 Err(_) => meter.failed(&local, &remote),
@@ -83,8 +126,13 @@ impl PeerNet for Metered {
         let first = Arc::new(OnceLock::new());
         let bytes_meter = meter.clone();
         let first_request = first.clone();
+        let sent = self.snapshots.sent.clone();
+        let snapshot = SnapshotWatch::default();
+        let for_answers = snapshot.clone();
+
         let counted = counted(questions, move |question| {
             let (local, remote) = labels(question);
+            snapshot.note_first(question, &sent, &remote);
             let bytes = bytes_meter.to(&remote);
             let _ = first_request.set((local, remote, Instant::now()));
             bytes
@@ -103,6 +151,7 @@ impl PeerNet for Metered {
             let answers = opening.await.inspect_err(|_| count(false))?;
             let mut answered = false;
             let answers = answers.inspect(move |answer| {
+                answer.iter().for_each(|answer| for_answers.note_answer(answer));
                 if answer.is_err() || !std::mem::replace(&mut answered, true) {
                     count(answer.is_ok());
                 }
@@ -160,7 +209,11 @@ mod tests {
     fn streamed_heartbeats_update_the_connection_metrics() {
         let (metrics, _) = Metrics::new(Duration::from_secs(1));
         let member = Arc::new(OneMember { up: AtomicBool::new(true) });
-        let net = Metered { net: member.clone(), meter: metrics.peers.clone() };
+        let net = Metered {
+            net: member.clone(),
+            meter: metrics.peers.clone(),
+            snapshots: metrics.snapshots.clone(),
+        };
         let to = Address { id: 2, urls: Vec::new(), pin: None };
         let ids = Ids { cluster: 1, member: 1, instance: 1 };
 

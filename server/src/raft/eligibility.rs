@@ -27,13 +27,25 @@ pub(super) struct Eligibility {
     known: Mutex<KnownMemberships>,
     /// Whether the member neither accepts entries nor campaigns, because its disk is full. It still votes.
     pub(super) is_withdrawn: AtomicBool,
+    /// Whether it replicates although it has withdrawn, because that will free space.
+    pub(super) is_shrinking: AtomicBool,
 }
 
 type KnownMemberships = Vec<(Option<LogId>, bool)>;
 
 impl Eligibility {
     pub(super) fn new(ids: Ids, joined: bool) -> Eligibility {
-        Eligibility { ids, joined, known: Mutex::default(), is_withdrawn: AtomicBool::new(false) }
+        Eligibility {
+            ids,
+            joined,
+            known: Mutex::default(),
+            is_withdrawn: AtomicBool::new(false),
+            is_shrinking: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn replicates(&self) -> bool {
+        !self.is_withdrawn.load(Ordering::Relaxed) || self.is_shrinking.load(Ordering::Relaxed)
     }
 
     fn lists_this_instance(&self, membership: &Membership<u64, RaftNode>) -> bool {

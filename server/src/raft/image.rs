@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::messages;
 use super::types::RaftVote;
+use crate::peer::greeting::DISK_FULL;
 use crate::peer::{Address, Answer, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question};
 
 /// How long a snapshot is kept open for an unfinished transfer. The engine cannot delete files that an open snapshot
@@ -48,6 +49,8 @@ pub struct Images {
     /// Takes a snapshot of the current state.
     make: Box<dyn Fn() -> Offer + Send + Sync>,
     bytes_per_s: u64,
+    /// Estimates the size of the current state on disk.
+    size: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The snapshot image for each member whose transfer is unfinished.
     offers: Mutex<BTreeMap<u64, Arc<Offer>>>,
     /// For each member, the last matching log id that openraft will assume once the member has installed the latest
@@ -58,7 +61,18 @@ pub struct Images {
 impl Images {
     /// Creates a sender that builds images with `make` and sends at most `bytes_per_s` bytes per second to each member.
     pub fn new(bytes_per_s: u64, make: impl Fn() -> Offer + Send + Sync + 'static) -> Images {
-        Images { make: Box::new(make), bytes_per_s, offers: Mutex::default(), sent: Mutex::default() }
+        Images {
+            make: Box::new(make),
+            bytes_per_s,
+            size: Box::new(|| 0),
+            offers: Mutex::default(),
+            sent: Mutex::default(),
+        }
+    }
+
+    /// Tells receivers the size that `size` estimates, so that they can decline an image that does not fit.
+    pub(crate) fn announcing(self, size: impl Fn() -> u64 + Send + Sync + 'static) -> Images {
+        Images { size: Box::new(size), ..self }
     }
 
     /// Returns the last matching log id that openraft will assume for a member once it has installed the latest
@@ -163,8 +177,10 @@ pub(super) async fn send(
     let ImageTarget { net, to, greeting } = target;
     let offer = images.offer(to.id, min_last);
     let image = offer.image;
+    // Earlier versions ignore the bytes of the first part.
+    let bytes = (images.size)().to_be_bytes().to_vec().into();
     let first =
-        pb::ImagePart { vote: Some(messages::vote_to_proto(vote)), image, ..pb::ImagePart::default() };
+        pb::ImagePart { vote: Some(messages::vote_to_proto(vote)), image, bytes, ..pb::ImagePart::default() };
     let (offset_sender, offset_receiver) = oneshot::channel();
 
     let rest = {
@@ -182,7 +198,13 @@ pub(super) async fn send(
         parts.map(move |part| Question { greeting: Some(greeting), ask: Some(PeerRequest::Image(part)) });
     let transfer = async {
         let mut answers = net.talk(to, parts.boxed()).await.map_err(SendImageError::Peer)?;
-        let _ = offset_sender.send(image_response(answers.next().await)?.bytes);
+        let accepted = image_response(answers.next().await);
+        if matches!(&accepted, Err(SendImageError::Peer(PeerError::Unreachable(why))) if why == DISK_FULL) {
+            // The next image may be smaller, and this one would keep deleted data on the leader's disk.
+            images.release(to.id, image);
+        }
+        let _ = offset_sender.send(accepted?.bytes);
+
         let answer = answers.next().await;
         if let Some(Ok(_)) = answer {
             // Release the image regardless of the response, because a retry should use a newer image.

@@ -30,6 +30,14 @@ impl Consensus {
         self.eligibility.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_shrinking(&self, is_shrinking: bool) {
+        self.eligibility.is_shrinking.store(is_shrinking, Ordering::Relaxed);
+    }
+
+    pub(crate) fn replicates(&self) -> bool {
+        self.eligibility.replicates()
+    }
+
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.eligibility.is_withdrawn.load(Ordering::Relaxed)
     }
@@ -95,8 +103,7 @@ impl Consensus {
         let rejection = decode_error.clone();
         let window = AppendWindow::new(self.log.clone());
         let eligibility = self.eligibility.clone();
-        let appends = appends
-            .take_while(move |_| std::future::ready(!eligibility.is_withdrawn.load(Ordering::Relaxed)));
+        let appends = appends.take_while(move |_| std::future::ready(eligibility.replicates()));
         let admitted = appends.then({
             let window = window.clone();
             move |append| window.clone().admit(append)

@@ -1,7 +1,7 @@
 //! Reads that stay within the memory budget.
 //!
 //! The size of a response is not known in advance, so a read reserves memory incrementally. If the budget is exhausted,
-//! the read aborts and releases its memory. It then waits for a multiple of what it needed, and retries. While others
+//! the read aborts and releases its memory. It then waits for twice what it needed, and retries. While others
 //! wait, a first attempt gets only the small amount that may pass them.
 //!
 //! A read whose response exceeds the per-connection limit runs exclusively. It waits until other reads have released
@@ -23,6 +23,9 @@ use crate::limits::budget::{BudgetPermit, Kind, Loan, SMALL_BYTES};
 
 /// A response is briefly held in memory twice: as the records read from the store, and in encoded form.
 pub(crate) const COPIES: usize = 2;
+/// A response that can be sent in parts is built whole only within this much memory.
+const WHOLE_BYTES_MAX: usize = 8 << 20;
+
 /// Maximum response size: Go clients reject larger messages.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 /// A range request may run on an async thread only if its limit is at most this many records.
@@ -56,12 +59,12 @@ impl Size {
     }
 }
 
-/// How to handle a response above the per-connection limit.
+/// How to handle a large response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Larger {
-    /// Run the read exclusively, while no other large read is running.
+    /// Wait for its memory. Above the per-connection limit, run the read while no other large read is running.
     Alone,
-    /// Reject the read, because the caller has a fallback.
+    /// Reject the read at once, also if memory is short, because the caller can send the response in parts.
     Refused,
 }
 
@@ -200,7 +203,11 @@ impl Reads {
         T: Send + 'static,
         R: Fn(&View, AnswerBudget<'_>) -> Result<Option<T>, ReadError> + Clone + Send + 'static,
     {
-        let bytes_max = if permit.others_wait() { permit.passing_max(Kind::AnswerBytes) } else { usize::MAX };
+        let bytes_max = match larger {
+            _ if permit.others_wait() => permit.passing_max(Kind::AnswerBytes),
+            Larger::Alone => usize::MAX,
+            Larger::Refused => (permit.most(Kind::AnswerBytes) / 16).min(WHOLE_BYTES_MAX),
+        };
         let mut attempt = Attempt { size, bytes_max, is_exclusive: false, reserved: None };
         let mut needed = 0;
         loop {
@@ -211,7 +218,11 @@ impl Reads {
                 }
                 Err(reached) => needed = needed.max(reached * COPIES),
             }
-            attempt = Box::pin(self.next_attempt(permit, size, larger, needed)).await?;
+            if larger == Larger::Refused {
+                return Err(NotNow::AnswerTooLarge { bytes: needed / COPIES, max: bytes_max / COPIES }.into());
+            }
+
+            attempt = Box::pin(self.next_attempt(permit, size, needed)).await?;
             view = self.state.view()?;
         }
     }
@@ -221,24 +232,19 @@ impl Reads {
         &self,
         permit: &Arc<BudgetPermit>,
         size: Size,
-        larger: Larger,
         needed: usize,
     ) -> Result<Attempt, NotNow> {
         // The read may have been aborted because the node is stopping.
         self.state.alive()?;
         let limit = permit.most(Kind::AnswerBytes);
         let is_exclusive = needed > limit;
-        let may_run_exclusively =
-            larger == Larger::Alone && self.may_exceed && needed / COPIES <= ANSWER_BYTES_MAX;
+        let may_run_exclusively = self.may_exceed && needed / COPIES <= ANSWER_BYTES_MAX;
         if is_exclusive && !may_run_exclusively {
-            if larger == Larger::Alone {
-                permit.count_refusal(Kind::AnswerBytes);
-            }
+            permit.count_refusal(Kind::AnswerBytes);
             return Err(NotNow::AnswerTooLarge { bytes: needed / COPIES, max: limit / COPIES });
         }
 
-        let growth = if size == Size::Small { 2 } else { 4 };
-        let reserved = Some(self.reserve(permit, needed.saturating_mul(growth)).await?);
+        let reserved = Some(self.reserve(permit, needed.saturating_mul(2)).await?);
         Ok(Attempt { size, bytes_max: COPIES * ANSWER_BYTES_MAX, is_exclusive, reserved })
     }
 

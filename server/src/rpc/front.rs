@@ -9,7 +9,6 @@
 //! Nearly all RPCs are KV requests. These are dispatched directly to their service; other RPCs go through tonic and its
 //! router.
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,7 +27,7 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use super::call::Call;
-use super::kv::{self, KvService};
+use super::kv::{self, HealthProbe, KvService};
 use super::large_range::InParts;
 use super::request_body::{RequestBody, Terms};
 use super::response_body::{CallCount, ResponseBody};
@@ -78,17 +77,11 @@ impl Front {
         Front(Services::Member(Arc::new(Member { client, limits, keys, others })))
     }
 
-    /// Records that a client's TLS handshake was refused, by either side.
-    pub(crate) fn record_refused_handshake(&self, remote: Option<SocketAddr>, reason: &str) {
-        let Services::Member(member) = &self.0 else { return };
-        let from =
-            remote.map_or("the unix socket".to_owned(), |remote| remote.ip().to_canonical().to_string());
-        member
-            .client
-            .metrics()
-            .calls
-            .failures
-            .record(FailureKind::Handshake, || format!("from {from}, where {reason}"));
+    /// Records that a client has failed before it could make a call.
+    pub(crate) fn record_failure(&self, kind: FailureKind, describe: impl FnOnce() -> String) {
+        if let Services::Member(member) = &self.0 {
+            member.client.metrics().calls.failures.record(kind, describe);
+        }
     }
 
     /// Handles an RPC whose headers have been parsed.
@@ -248,6 +241,7 @@ fn counted(
         }
 
         if let Some(count) = &mut count {
+            count.is_probe = response.extensions().get::<HealthProbe>().is_some();
             count.end(code);
             if status.message() == status::of(Refusal::UserEmpty).message() {
                 count.lacked_user();

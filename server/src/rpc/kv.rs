@@ -22,6 +22,10 @@ pub(super) const SERVICE: &str = "etcdserverpb.KV";
 /// A sorted range stream starts a new chunk once the current chunk has reached this size in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// Marks the denial of the read that `etcdctl endpoint health` makes. That command takes a denial for success.
+#[derive(Clone, Copy)]
+pub(super) struct HealthProbe;
+
 /// The KV service.
 pub(super) struct KvService {
     client: Client,
@@ -64,6 +68,7 @@ impl KvService {
                 Err(Error::NotNow(NotNow::AnswerTooLarge { .. })) => {
                     return Box::pin(large_range::range(&self.client, caller, request, consistency)).await;
                 }
+                Err(error) if request.range.start == "health" => return answer_probe(status::of(error)),
                 answer => answer,
             }
         } else {
@@ -155,6 +160,16 @@ impl KvService {
         let answer = self.client.compact(caller, revision, physical).await.map_err(status::of)?;
         Ok(messages::one(pb::CompactionResponse { header: Some(convert::header(answer.header)) }))
     }
+}
+
+fn answer_probe(refusal: Status) -> Handled {
+    if refusal.code() != tonic::Code::PermissionDenied {
+        return Err(refusal);
+    }
+
+    let mut response = refusal.into_http();
+    response.extensions_mut().insert(HealthProbe);
+    Ok(response)
 }
 
 /// Splits records into chunks. The last chunk carries the summary.

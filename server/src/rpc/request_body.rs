@@ -7,7 +7,7 @@
 //!   Decompression periodically yields to other tasks, because expanding 2 KiB to as much as 2 MiB takes milliseconds.
 //! - A message's size is charged to the connection's share of the memory budget before its body is read. Until
 //!   there is memory, flow control keeps the body in the client.
-//!   [`MESSAGE_TIMEOUT`] limits the wait for the rest of a partly received message, and for the single message of a
+//!   [`PROGRESS_TIMEOUT`] limits the wait for more of a partly received message, and for the single message of a
 //!   unary RPC.
 //! - A unary RPC needs one message. Like gRPC's Go implementation, the server ignores anything after that message.
 //!   Clients send the end-of-stream marker together with the message, so the server waits for it only for
@@ -32,7 +32,7 @@ use super::status;
 use crate::error::{NotNow, Unknown};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::limits::refusals::Exceeded;
-use crate::limits::stall::StallTimer;
+use crate::limits::stall::{PROGRESS_BYTES, PROGRESS_TIMEOUT, StallTimer};
 use crate::metrics::{CallMeter, MethodId};
 use crate::trace;
 
@@ -40,8 +40,6 @@ use crate::trace;
 const DECOMPRESSION_STEP_BYTES: usize = 16 << 10;
 /// The highest compression ratio of gzip.
 const GZIP_RATIO_MAX: usize = 1032;
-/// Time limit for receiving the rest of a message after its first bytes have arrived.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server waits for the end of a unary request after receiving its message.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,6 +65,8 @@ pub(super) struct RequestBody<B> {
     piece: Bytes,
     decompression: Option<Decompression>,
     timeout: Option<Pin<Box<Sleep>>>,
+    /// Bytes received since the timeout was last restarted for progress.
+    progress_bytes: usize,
     stall: StallTimer,
     /// The beginning of a message, which the decoder must not see before its memory is reserved.
     held: Option<Received>,
@@ -80,9 +80,20 @@ impl<B> RequestBody<B> {
             piece: Bytes::new(),
             decompression: None,
             timeout: None,
+            progress_bytes: 0,
             stall: StallTimer::default(),
             held: None,
         }
+    }
+
+    fn receive(&mut self, piece: Bytes) {
+        self.stall.reset();
+        self.progress_bytes += piece.len();
+        if self.progress_bytes >= PROGRESS_BYTES {
+            self.progress_bytes = 0;
+            self.timeout = None;
+        }
+        self.piece = piece;
     }
 
     /// Called while the call is waiting for input. Returns whether the wait has timed out.
@@ -99,9 +110,10 @@ impl<B> RequestBody<B> {
         };
 
         if has_timed_out {
-            permit
-                .share()
-                .refuse(Exceeded::StalledClient, format_args!("{MESSAGE_TIMEOUT:?} for one message"));
+            permit.share().refuse(
+                Exceeded::StalledClient,
+                format_args!("{PROGRESS_TIMEOUT:?} without progress in a message"),
+            );
         }
         has_timed_out || self.stall.poll(context, permit.share(), || permit.holds_up_others()).is_ready()
     }
@@ -191,10 +203,7 @@ where
 
             match frame.into_data() {
                 Ok(_) if is_complete => {}
-                Ok(piece) => {
-                    this.piece = piece;
-                    this.stall.reset();
-                }
+                Ok(piece) => this.receive(piece),
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
@@ -258,7 +267,7 @@ impl Messages {
         if self.is_complete() {
             Some(END_TIMEOUT)
         } else {
-            (!self.reader.is_between() || !self.terms.is_stream).then_some(MESSAGE_TIMEOUT)
+            (!self.reader.is_between() || !self.terms.is_stream).then_some(PROGRESS_TIMEOUT)
         }
     }
 

@@ -35,6 +35,8 @@ pub(super) struct CallCount {
     begun: Instant,
     deadline: Option<Instant>,
     has_ended: bool,
+    /// Whether the client takes the error for a sign of health.
+    pub(super) is_probe: bool,
 }
 
 impl CallCount {
@@ -46,7 +48,7 @@ impl CallCount {
         deadline: Option<Instant>,
     ) -> CallCount {
         meter.started(method, version);
-        CallCount { meter, method, begun: Instant::now(), deadline, has_ended: false }
+        CallCount { meter, method, begun: Instant::now(), deadline, has_ended: false, is_probe: false }
     }
 
     /// Records a refusal whose code does not show that access was denied.
@@ -56,7 +58,11 @@ impl CallCount {
 
     pub(super) fn end(&mut self, code: Code) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            self.meter.handled(self.method, code, self.begun.elapsed());
+            let took = self.begun.elapsed();
+            self.meter.handled(self.method, code, took);
+            if !self.is_probe {
+                self.meter.judge(self.method, code, took);
+            }
         }
     }
 }

@@ -148,6 +148,11 @@ impl Quota {
         is_full
     }
 
+    /// Returns whether the disk would no longer count as full with so many more free bytes.
+    pub(crate) fn would_have_room_with(&self, bytes: u64) -> bool {
+        self.free_bytes().saturating_add(bytes) >= DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES
+    }
+
     /// Clears this member's alarm, unless the quota is its cause.
     pub(crate) async fn clear_disk_alarm(&self, replica: &Replica) {
         if replica.view().is_ok_and(|view| view.over_quota(replica.ids.member))

@@ -126,6 +126,12 @@ impl Disk for RealDisk {
         if stat.f_blocks == 0 {
             return Err(io::ErrorKind::Unsupported.into());
         }
+
+        // Without inodes, no flush can use the free blocks.
+        const INODES_MIN: u64 = 64;
+        if stat.f_files > 0 && stat.f_favail < INODES_MIN {
+            return Ok(0);
+        }
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 

@@ -19,6 +19,8 @@ pub(crate) enum Cause {
     NothingListens(String),
     #[error("{0}; check the address and the network")]
     Unreachable(String),
+    #[error("the member does not serve: {0}")]
+    OutOfService(String),
     #[error(
         "no answer within {0:.1?}: the machine is off, or a firewall drops the packets; on a slow link, raise \
          --dial-timeout"
@@ -132,7 +134,15 @@ impl Cause {
     pub(crate) fn is_transient(&self) -> bool {
         use Cause::{Closed, ClosedAfterHandshake, NoHttp2, NothingListens, Unreachable};
         self.is_timeout()
-            || matches!(self, NothingListens(_) | Unreachable(_) | Closed | ClosedAfterHandshake | NoHttp2)
+            || matches!(
+                self,
+                NothingListens(_)
+                    | Unreachable(_)
+                    | Closed
+                    | ClosedAfterHandshake
+                    | NoHttp2
+                    | Cause::OutOfService(_)
+            )
     }
 
     /// Returns whether the attempt timed out.

@@ -62,6 +62,7 @@ impl Tls {
         let socket = shaken.map_err(|error| Cause::of_tls(&error, self.own).unwrap_or(Cause::Closed))?;
         match preface::exchange(Box::new(socket)).await {
             Ok(FirstBytes::Http2(greeted)) => Ok(greeted),
+            Ok(FirstBytes::OutOfService(why)) => Err(Cause::OutOfService(why)),
             Ok(FirstBytes::TlsAlert | FirstBytes::Other) => Err(Cause::NotGrpc),
             Err(error) => Err(Cause::of_tls(&error, self.own).unwrap_or(Cause::ClosedAfterHandshake)),
         }
@@ -71,6 +72,7 @@ impl Tls {
 async fn greet_in_plaintext(socket: Box<dyn Socket>) -> Result<Greeted, Cause> {
     match preface::exchange(socket).await {
         Ok(FirstBytes::Http2(greeted)) => Ok(greeted),
+        Ok(FirstBytes::OutOfService(why)) => Err(Cause::OutOfService(why)),
         Ok(FirstBytes::TlsAlert) => Err(Cause::ExpectsTls),
         Ok(FirstBytes::Other) => Err(Cause::NotGrpc),
         Err(_) => Err(Cause::Closed),

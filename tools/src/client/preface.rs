@@ -24,6 +24,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 pub(super) enum FirstBytes {
     Http2(Greeted),
     TlsAlert,
+    /// Why a member does not serve.
+    OutOfService(String),
     Other,
 }
 
@@ -41,8 +43,25 @@ pub(super) async fn exchange(mut socket: Box<dyn Socket>) -> io::Result<FirstByt
             FirstBytes::Http2(Greeted { socket, read: Cursor::new(first), sent: MAGIC.len() })
         }
         _ if first.starts_with(&TLS_ALERT) => FirstBytes::TlsAlert,
+        _ if first == *b"HTTP" => {
+            out_of_service(socket).await.map_or(FirstBytes::Other, FirstBytes::OutOfService)
+        }
         _ => FirstBytes::Other,
     })
+}
+
+/// Reads the rest of an HTTP/1.1 response, and returns its text if it is a member's refusal.
+async fn out_of_service(mut socket: Box<dyn Socket>) -> Option<String> {
+    const HEAD: &[u8] = b"/1.1 503 Service Unavailable\r\nServer: bramble\r\n\r\n";
+    const REASON_BYTES_MAX: u64 = 4096;
+
+    // Another server may send less, and keep the connection open.
+    for expected in HEAD {
+        socket.read_u8().await.ok().filter(|byte| byte == expected)?;
+    }
+    let mut reason = String::new();
+    socket.take(REASON_BYTES_MAX).read_to_string(&mut reason).await.ok()?;
+    Some(reason)
 }
 
 /// Wraps a connection after [`exchange`] so that it appears unused to hyper.

@@ -1,6 +1,8 @@
 //! Measures a member's device, machine, certificates and backups.
 use std::cell::OnceCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, DirEntry};
+use std::path::Path;
 
 use bramble_health::{BackupFacts, DeviceFacts, DeviceSetting, Resources, Usage};
 use bramble_machine::throttling::{Reading, Throttling};
@@ -60,6 +62,7 @@ impl Sensors {
         let throttled =
             self.marks.front().map(|mark| mark.throttling.held_back(&sensors.look())).unwrap_or_default();
         let (used, limit) = open_descriptors();
+        self.observe(services);
 
         Resources {
             device: self.device(services),
@@ -79,6 +82,26 @@ impl Sensors {
             certificates: validities(config),
             backups: Some(backups(services)),
         }
+    }
+
+    /// Measures what [`Resources`] has no field for.
+    fn observe(&self, services: &Services) {
+        let health = &services.cluster.health;
+        health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
+        if self.settings.is_none() {
+            return;
+        }
+
+        let dir = &services.config.data_dir;
+        let free_inodes =
+            rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_files > 0).map(|stat| stat.f_favail);
+        let lacks_space =
+            services.replica.raft.is_withdrawn() || health.lock().snapshot_needs_bytes().is_some();
+        let replaced_stores = if lacks_space { replaced_stores(dir) } else { BTreeMap::new() };
+
+        let seen = &mut health.lock().observations;
+        seen.free_inodes = free_inodes;
+        seen.replaced_stores = replaced_stores;
     }
 
     fn device(&self, services: &Services) -> DeviceFacts {
@@ -106,6 +129,25 @@ impl Sensors {
                 .collect(),
             ..services.wear().device_facts()
         }
+    }
+}
+
+fn replaced_stores(data_dir: &Path) -> BTreeMap<String, u64> {
+    let measure = |entry: DirEntry| {
+        let name = entry.file_name().into_string().ok()?;
+        let is_replaced =
+            ["aside-", "old-", "damaged-", "etcd-"].iter().any(|prefix| name.starts_with(prefix));
+        is_replaced.then(|| (name, bytes_in(entry)))
+    };
+    fs::read_dir(data_dir).into_iter().flatten().flatten().filter_map(measure).collect()
+}
+
+fn bytes_in(entry: DirEntry) -> u64 {
+    match entry.metadata() {
+        Ok(folder) if folder.is_dir() => {
+            fs::read_dir(entry.path()).into_iter().flatten().flatten().map(bytes_in).sum()
+        }
+        file => file.map_or(0, |file| file.len()),
     }
 }
 

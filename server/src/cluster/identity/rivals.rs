@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{exchange, roll_call, yielding};
 use crate::cluster::state::{Cluster, rows};
-use crate::peer::{Address, PeerResponse};
+use crate::peer::{Address, PeerResponse, details};
 use crate::replica::Rounds;
 use crate::threads::run_blocking;
 
@@ -76,7 +76,7 @@ pub(crate) async fn announce_recovery(cluster: &Cluster) {
 /// Answers another machine's roll call.
 pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     let identity = exchange::own_identity(cluster).await;
-    roll_call::answer(identity, &roll_call::own_details(&situation(cluster), &cluster.config))
+    details::answer(identity, &roll_call::own_details(&situation(cluster), &cluster.config))
 }
 
 fn situation(cluster: &Cluster) -> Situation {

@@ -2,20 +2,16 @@
 //!
 //! A member that is still starting answers with an identity that has no log position. Earlier versions read that as
 //! "has data, and is still starting".
-//!
-//! The types of the peer protocol are frozen. So the question is an identity that is `current` without having members,
-//! and the answer is a [`DetailedAnswer`] in a report. Earlier versions answer with their identity alone.
 use std::time::Duration;
 
 use bramble_machine::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
 use bramble_store::members::Incarnation;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
-use prost::Message;
 
 use super::rules::by_url;
 use crate::cluster::call;
 use crate::config::Config;
-use crate::peer::{Address, PeerNet, PeerRequest, PeerResponse, proto as pb};
+use crate::peer::{Address, PeerNet, PeerRequest, details, proto as pb};
 
 /// Covers a TLS handshake, and the read with which the other member confirms that it has a leader.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,28 +22,6 @@ pub(crate) struct Sighting {
     pub(crate) identity: pb::Identity,
     /// `None` from earlier versions.
     pub(crate) details: Option<PeerDetails>,
-}
-
-#[derive(Message)]
-struct DetailedAnswer {
-    #[prost(message, required, tag = "1")]
-    identity: pb::Identity,
-    #[prost(bytes = "vec", tag = "2")]
-    details_json: Vec<u8>,
-}
-
-fn question() -> pb::Identity {
-    pb::Identity { current: true, ..pb::Identity::default() }
-}
-
-/// Returns whether the sender of this identity expects an [`answer`].
-pub(crate) fn is_question(theirs: &pb::Identity) -> bool {
-    *theirs == question()
-}
-
-pub(crate) fn answer(identity: pb::Identity, details: &PeerDetails) -> PeerResponse {
-    let answer = DetailedAnswer { identity, details_json: serde_json::to_vec(details).unwrap_or_default() };
-    PeerResponse::Report(pb::Report { json: answer.encode_to_vec().into() })
 }
 
 pub(crate) fn own_details(situation: &Situation, config: &Config) -> PeerDetails {
@@ -70,14 +44,9 @@ pub(crate) fn ask(machines: Vec<Vec<String>>, net: &dyn PeerNet) -> impl Stream<
 
 async fn ask_one(urls: Vec<String>, net: &dyn PeerNet) -> Option<Sighting> {
     let to = Address { urls, ..Address::default() };
-    match call::request(&to, PeerRequest::Identify(question()), ANSWER_TIMEOUT, net).await {
-        Ok(PeerResponse::Identity(identity)) => Some(Sighting { urls: to.urls, identity, details: None }),
-        Ok(PeerResponse::Report(report)) => {
-            let DetailedAnswer { identity, details_json } = DetailedAnswer::decode(report.json).ok()?;
-            Some(Sighting { urls: to.urls, identity, details: serde_json::from_slice(&details_json).ok() })
-        }
-        _ => None,
-    }
+    let response = call::request(&to, PeerRequest::Identify(details::question()), ANSWER_TIMEOUT, net).await;
+    let (identity, details) = details::read(response.ok()?)?;
+    Some(Sighting { urls: to.urls, identity, details })
 }
 
 /// Returns the identity of a member that has a store and does not run yet.

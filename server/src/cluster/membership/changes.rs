@@ -152,9 +152,16 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
     }
 
     let members = cluster.replica.raft.members();
+    let meter = &cluster.replica.metrics.peers;
+    let is_promotion = matches!(requested, MemberChange::Promote(_));
     let changes = match plan(cluster, &members, requested) {
         Ok(changes) => changes,
-        Err(refused) => return outcome(refused),
+        Err(refused) => {
+            if is_promotion {
+                meter.promotion_failures.with_label_values(&[refused.to_string()]).inc();
+            }
+            return outcome(refused);
+        }
     };
 
     let made = async {
@@ -168,7 +175,10 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
     };
 
     match made.await {
-        Ok(()) => Outcome::Done,
+        Ok(()) => {
+            meter.promotions.inc_by(is_promotion.into());
+            Outcome::Done
+        }
         Err(ChangeError::Refused(why)) => {
             tracing::warn!(why, "membership change refused");
             Outcome::Unhealthy

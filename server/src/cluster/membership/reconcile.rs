@@ -155,6 +155,7 @@ async fn promote(cluster: &Cluster, members: &Members) {
         let promoted = Peer { joining: false, ..peer.clone() };
         match cluster.replica.raft.change(Change::Promote(*id, promoted)).await {
             Ok(()) => {
+                cluster.replica.metrics.peers.promotions.inc();
                 tracing::info!(member = format!("{id:x}"), "promoted a member to voter after it caught up")
             }
             Err(error) => tracing::debug!(%error, "cannot promote a member yet"),

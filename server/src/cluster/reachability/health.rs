@@ -80,7 +80,8 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.incarnation = replica.raft.incarnation().agreed();
     seen.has_force_flag = cluster.situation.was_forced;
     seen.is_withdrawn = replica.raft.is_withdrawn();
-    seen.client_failures = replica.metrics.calls.failures.sustained();
+    seen.client_failures.extend(replica.metrics.calls.failures.sustained());
+    seen.snapshot_needs_bytes = own.snapshot_needs_bytes();
     seen.unclean_starts = own.unclean_starts.within(EVENTS_WINDOW);
     seen.address_changes = own.address_changes.within(EVENTS_WINDOW);
     seen.undervoltages = own.undervoltages.as_ref().map(|sags| sags.within(UNDERVOLTAGE_WINDOW));

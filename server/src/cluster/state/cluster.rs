@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     /// Whether an earlier version of Bramble can open this member's data: see `versions`.
     pub(crate) is_downgrade_ready: AtomicBool,
     pub(crate) health: Mutex<OwnHealth>,
+    /// Why this member cannot serve clients for a long time; empty if it can.
+    pub(crate) out_of_service: tokio::sync::watch::Sender<String>,
     pub(crate) measuring: Measuring,
 }
 
@@ -102,6 +104,7 @@ impl Cluster {
             is_outdated: AtomicBool::new(false),
             is_downgrade_ready: AtomicBool::new(false),
             health: Mutex::default(),
+            out_of_service: Default::default(),
             measuring: Measuring::default(),
         }
     }

@@ -25,14 +25,13 @@ pub(crate) struct IncomingImage {
 }
 
 impl IncomingImage {
-    /// Creates the file in the data directory, replacing any file left by an abandoned transfer.
+    /// Creates the file in the data directory.
     pub(crate) async fn begin(
         environment: &Environment,
         data_dir: &Path,
         image: u64,
         step_bytes: usize,
     ) -> io::Result<IncomingImage> {
-        IncomingImage::remove(environment, data_dir).await?;
         let disk = environment.disk.clone();
         let path = data_dir.join(FILE_NAME);
         let created = run_blocking(&*environment.threads, move || disk.open(&path, Open::CreateNew)).await;

@@ -39,6 +39,7 @@ pub(crate) struct OwnHealth {
     pub(crate) observations: Observations,
     /// Why this member's last linearizable read failed, although it had a leader.
     pub(crate) read_error: Option<String>,
+    pub(crate) declined_snapshot: Option<DeclinedSnapshot>,
     pub(crate) unclean_starts: Occurrences,
     pub(crate) address_changes: Occurrences,
     /// `None` without a sensor.
@@ -48,6 +49,15 @@ pub(crate) struct OwnHealth {
     pub(crate) leaderless_since: Option<Instant>,
     /// The term of each new leader, and when it was first seen.
     pub(crate) leaders: VecDeque<(u64, Instant)>,
+}
+
+/// A snapshot for which the disk was too full.
+#[derive(Clone, Copy)]
+pub(crate) struct DeclinedSnapshot {
+    /// The leader's estimate of its size; 0 from earlier versions.
+    pub(crate) announced_bytes: u64,
+    pub(crate) needed_bytes: u64,
+    pub(crate) at: Instant,
 }
 
 /// When something has happened.
@@ -73,6 +83,14 @@ impl Occurrences {
 }
 
 impl OwnHealth {
+    /// Returns the space for a snapshot that a leader keeps offering.
+    pub(crate) fn snapshot_needs_bytes(&self) -> Option<u64> {
+        const OFFERED_WITHIN: Duration = Duration::from_secs(20);
+        self.declined_snapshot
+            .filter(|declined| declined.at.elapsed() < OFFERED_WITHIN)
+            .map(|declined| declined.needed_bytes)
+    }
+
     pub(crate) fn note_standing(&mut self, standing: Standing) {
         let now = Instant::now();
         self.leaderless_since = standing.leader.is_none().then(|| self.leaderless_since.unwrap_or(now));

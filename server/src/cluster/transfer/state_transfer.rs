@@ -5,6 +5,7 @@
 //! otherwise a new transfer begins.
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
@@ -19,14 +20,18 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use tokio::sync::OwnedMutexGuard;
 
+use super::snapshot_space;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::incoming_image::IncomingImage;
 use crate::environment::Environment;
 use crate::limits::blocking_pool::BlockingPool;
-use crate::peer::greeting::decline;
+use crate::peer::greeting::{DISK_FULL, decline};
 use crate::peer::{Answer, PeerResponse};
 use crate::raft::{Arrived, Images, Offer, Pace, Stored};
 use crate::threads::run_blocking;
+
+/// A leader offers a declined snapshot again at once, so the refusal is delayed.
+const DECLINE_AFTER: Duration = Duration::from_secs(3);
 
 /// Returns the source of snapshots for members that are too far behind. Snapshots are taken on demand. `scans` limits
 /// the number of concurrent full scans, and `bytes_per_s` limits the send rate.
@@ -79,6 +84,7 @@ pub(crate) struct ImageTransfer {
     slot: OwnedMutexGuard<Option<IncomingImage>>,
     incoming: IncomingImage,
     vote: pb::Vote,
+    announced_bytes: u64,
     parts: ImageParts,
 }
 
@@ -94,9 +100,10 @@ pub(crate) async fn begin(cluster: Arc<Cluster>, mut parts: ImageParts) -> (Answ
     let Some(vote) = first.vote else {
         return (refused(&invalid_data("the snapshot stream does not start with the leader's vote")), None);
     };
+    let announced_bytes = first.bytes[..].try_into().map_or(0, u64::from_be_bytes);
     let incoming = match slot.take().filter(|partial| partial.is(first.image)) {
         Some(partial) => Ok(partial),
-        None => begin_file(&cluster, first.image).await,
+        None => begin_file(&cluster, first.image, announced_bytes).await,
     };
 
     match incoming {
@@ -104,8 +111,12 @@ pub(crate) async fn begin(cluster: Arc<Cluster>, mut parts: ImageParts) -> (Answ
             let progress = pb::ImageTaken { vote: None, bytes: incoming.bytes() };
             (
                 Answer { say: Some(PeerResponse::Image(progress)) },
-                Some(ImageTransfer { cluster, slot, incoming, vote, parts }),
+                Some(ImageTransfer { cluster, slot, incoming, vote, announced_bytes, parts }),
             )
+        }
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            tokio::time::sleep(DECLINE_AFTER).await;
+            (decline(Reason::NotNow, DISK_FULL), None)
         }
         Err(error) => (refused(&error), None),
     }
@@ -115,16 +126,31 @@ impl ImageTransfer {
     /// Receives the remaining chunks and installs the snapshot. Returns `None` if the transfer was interrupted; the
     /// data received so far is kept for the next attempt.
     pub(crate) async fn finish(self) -> Option<Answer> {
-        let ImageTransfer { cluster, mut slot, incoming, vote, parts } = self;
+        let ImageTransfer { cluster, mut slot, incoming, vote, announced_bytes, parts } = self;
         // The caller may drop this future at any time, so keep the partial file in the shared slot.
-        let result = receive(&cluster, slot.insert(incoming), vote, parts).await.transpose()?;
-        *slot = None;
+        let result =
+            receive(&cluster, slot.insert(incoming), vote, announced_bytes, parts).await.transpose()?;
+        discard(&cluster, &mut slot).await;
         Some(match result {
             Ok(vote) => {
                 Answer { say: Some(PeerResponse::Image(pb::ImageTaken { vote: Some(vote), bytes: 0 })) }
             }
             Err(error) => refused(&error),
         })
+    }
+}
+
+/// Removes the file of an interrupted transfer.
+pub(crate) async fn discard_partial(cluster: &Cluster) {
+    if let Ok(mut slot) = cluster.incoming.try_lock() {
+        discard(cluster, &mut slot).await;
+    }
+}
+
+async fn discard(cluster: &Cluster, slot: &mut Option<IncomingImage>) {
+    *slot = None;
+    if let Err(error) = IncomingImage::remove(&cluster.environment, &cluster.config.data_dir).await {
+        tracing::warn!(%error, "cannot remove the file of a snapshot");
     }
 }
 
@@ -141,8 +167,12 @@ async fn receive(
     cluster: &Arc<Cluster>,
     file: &mut IncomingImage,
     vote: pb::Vote,
+    announced_bytes: u64,
     mut parts: ImageParts,
 ) -> io::Result<Option<pb::Vote>> {
+    let meter = &cluster.replica.metrics.snapshots;
+    let saving = meter.save.start_timer();
+
     loop {
         let Some(part) = parts.next().await else { return Ok(None) };
         if part.end {
@@ -151,16 +181,23 @@ async fn receive(
         if crc32fast::hash(&part.bytes) != part.crc32 {
             return Err(invalid_data("checksum mismatch in a snapshot chunk"));
         }
+        snapshot_space::check(cluster, announced_bytes, file.bytes())?;
         file.add(&part.bytes).await?;
     }
 
-    let (position, image) = open_and_verify(cluster, file.stored(pace(cluster)).await?).await?;
-    let vote = cluster.replica.raft.install(vote, &position, image).await?;
-    IncomingImage::remove(&cluster.environment, &cluster.config.data_dir).await?;
-    Ok(Some(vote))
+    let syncing = meter.sync.start_timer();
+    let stored = file.stored(pace(cluster)).await?;
+    drop((syncing, saving));
+
+    let _installing = meter.installing();
+    let (position, image) = open_and_verify(cluster, stored).await?;
+    Ok(Some(cluster.replica.raft.install(vote, &position, image).await?))
 }
 
-async fn begin_file(cluster: &Cluster, image: u64) -> io::Result<IncomingImage> {
+async fn begin_file(cluster: &Cluster, image: u64, announced_bytes: u64) -> io::Result<IncomingImage> {
+    IncomingImage::remove(&cluster.environment, &cluster.config.data_dir).await?;
+    snapshot_space::check(cluster, announced_bytes, 0)?;
+
     let step_bytes = cluster.media.settings().step_bytes;
     IncomingImage::begin(&cluster.environment, &cluster.config.data_dir, image, step_bytes).await
 }

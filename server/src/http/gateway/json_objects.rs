@@ -21,14 +21,10 @@ use tonic::Status;
 
 use super::json_codec::Malformed;
 use crate::limits::budget::BudgetPermit;
-use crate::limits::stall::StallTimer;
+use crate::limits::stall::{PROGRESS_BYTES, PROGRESS_TIMEOUT, StallTimer};
 
 /// The number of bytes that each body may buffer without drawing on the memory pool.
 const FREE_BYTES: usize = 16 << 10;
-
-/// Timeout for receiving an object, measured from its first byte. Without it, a client could hold memory by sending an
-/// occasional byte.
-const OBJECT_TIME: Duration = Duration::from_secs(60);
 
 /// The memory pool shared by all request bodies that are being read.
 #[derive(Clone)]
@@ -107,8 +103,8 @@ pub(super) struct JsonObjects {
     bytes_max: usize,
     /// Timeout for the first byte of the next object.
     patience: Option<Duration>,
-    /// The deadline for completing the current object; `None` before its first byte.
-    whole_until: Option<Instant>,
+    /// The deadline for progress in the current object; `None` before its first byte.
+    progress_due: Option<Instant>,
     memory: BodyMemory,
     /// The memory reserved for the buffer.
     taken: Option<OwnedSemaphorePermit>,
@@ -127,7 +123,7 @@ impl JsonObjects {
             body,
             bytes_max,
             patience,
-            whole_until: None,
+            progress_due: None,
             memory,
             taken: None,
             buffer,
@@ -170,10 +166,10 @@ impl JsonObjects {
 
     async fn piece(&mut self) -> Result<Option<Result<Frame<Bytes>, axum::Error>>, End> {
         if !self.buffer.is_empty() {
-            self.whole_until.get_or_insert_with(|| Instant::now() + OBJECT_TIME);
+            self.progress_due.get_or_insert_with(|| Instant::now() + PROGRESS_TIMEOUT);
         }
 
-        let until = self.whole_until.or_else(|| Some(Instant::now() + self.patience?));
+        let until = self.progress_due.or_else(|| Some(Instant::now() + self.patience?));
         match until {
             None => Ok(self.body.frame().await),
             Some(until) => tokio::select! {
@@ -192,7 +188,10 @@ impl JsonObjects {
             let to_come =
                 http_body::Body::size_hint(&self.body).upper().map_or(usize::MAX, |bytes| bytes as usize);
             self.taken = Some(self.memory.take(received.saturating_add(to_come).min(self.bytes_max)).await);
-            self.whole_until = None;
+            self.progress_due = None;
+        }
+        if received / PROGRESS_BYTES > self.buffer.len() / PROGRESS_BYTES {
+            self.progress_due = None;
         }
         self.buffer.extend_from_slice(data);
     }
@@ -217,7 +216,7 @@ impl JsonObjects {
         };
         let value = self.buffer.split_to(self.seen + end).freeze();
         self.seen = 0;
-        self.whole_until = None;
+        self.progress_due = None;
         Ok(Some(value))
     }
 }
@@ -373,12 +372,12 @@ mod tests {
             let mut objects = JsonObjects::new(drop_by_drop(), 1 << 20, patience, BodyMemory::new(64));
             assert!(matches!(objects.next().await, Err(End::Silent)));
             // The first byte comes after 20 s.
-            assert_eq!(begun.elapsed(), Duration::from_secs(20) + OBJECT_TIME);
+            assert_eq!(begun.elapsed(), Duration::from_secs(20) + PROGRESS_TIMEOUT);
         }
 
         // Between objects there is no hurry.
         let rare = futures_util::StreamExt::then(tokio_stream::iter(0..3), |_| async {
-            tokio::time::sleep(10 * OBJECT_TIME).await;
+            tokio::time::sleep(10 * PROGRESS_TIMEOUT).await;
             Ok::<_, std::io::Error>(Bytes::from_static(b"{} \n"))
         });
         let mut objects = JsonObjects::new(Body::from_stream(rare), 64, None, BodyMemory::new(64));

@@ -15,6 +15,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::stream::{self, Handler, SEND_BUFFER};
+use super::stream_limit::{StreamLimit, StreamLimits};
 use super::turns::{InTurns, ReadTurn};
 use crate::limits::refusals::Exceeded;
 
@@ -31,8 +32,7 @@ const ABANDONED_PER_CALL: usize = 8;
 /// Settings for HTTP/2 connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Http2Settings {
-    /// Maximum number of concurrent streams per connection.
-    pub streams_max: u32,
+    pub streams: StreamLimits,
     /// How many unread bytes a client may send on one stream.
     pub stream_window: u32,
     /// How often the server pings a connection; zero = never.
@@ -47,7 +47,7 @@ impl Http2Settings {
     fn builder(&self) -> Builder {
         let mut builder = Builder::new();
         builder
-            .max_concurrent_streams(self.streams_max)
+            .max_concurrent_streams(self.streams.total)
             .initial_window_size(self.stream_window)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_send_buffer_size(SEND_BUFFER)
@@ -86,6 +86,7 @@ async fn accept_streams<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
+    let (mut stream_limit, socket) = StreamLimit::new(settings.streams, socket);
     let turn = ReadTurn::default();
     turn.begin();
     let mut connection = Box::pin(settings.builder().handshake(InTurns::new(socket, turn.clone()))).await?;
@@ -125,6 +126,11 @@ where
                 handler.share().refuse(Exceeded::Resets, ABANDONED_MAX);
                 connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
             }
+        }
+
+        let repeat_window = || connection.set_initial_window_size(settings.stream_window).is_ok();
+        if stream_limit.follow(handler.share().open_streams(), repeat_window) {
+            context.waker().wake_by_ref();
         }
 
         if keepalive.as_mut().is_some_and(|keepalive| keepalive.has_timed_out(context, turn.has_read())) {

@@ -8,10 +8,12 @@
 /// The connection preface that an HTTP/2 client sends first.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
+pub(super) const SETTING_BYTES: usize = 6;
 
 /// Kinds of frames.
 pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
+pub(super) const SETTINGS: u8 = 4;
 pub(super) const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 /// Flag of PING and SETTINGS: the frame is an acknowledgement.
@@ -70,7 +72,7 @@ impl FramePart<'_> {
 }
 
 /// Parses a sequence of frames incrementally.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FrameReader {
     head: [u8; HEAD_BYTES],
     head_len: usize,
@@ -124,6 +126,12 @@ impl FrameReader {
         head[self.head_len..].copy_from_slice(rest);
         (missing + Head::parse(head).payload_bytes).min(piece.len())
     }
+}
+
+/// Encodes SETTINGS_MAX_CONCURRENT_STREAMS.
+pub(super) fn stream_limit_setting(limit: u32) -> [u8; SETTING_BYTES] {
+    let [a, b, c, d] = limit.to_be_bytes();
+    [0, 3, a, b, c, d]
 }
 
 /// Encodes a GOAWAY frame with `why` as its debug data.

@@ -11,4 +11,5 @@ mod frames;
 mod hpack_huffman;
 pub(super) mod inbound;
 pub(super) mod stream;
+pub(crate) mod stream_limit;
 mod turns;

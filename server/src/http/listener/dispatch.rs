@@ -1,9 +1,11 @@
 //! Admits the requests of a connection, and passes them to the gRPC services or the HTTP routes.
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use bramble_health::FailureKind;
 use http::{HeaderMap, Request, Response, header};
 use tower::Service;
 
@@ -31,6 +33,17 @@ pub(super) struct App {
     pub access: Option<Arc<Access>>,
     /// Whether the connection uses TLS.
     pub encrypted: bool,
+}
+
+impl App {
+    /// Records a failure that no RPC counts.
+    pub(super) fn record_failure(&self, kind: FailureKind, reason: &str) {
+        let Some(front) = &self.rpc else { return };
+        let remote = self.remote.as_ref().and_then(|remote| remote.0.parse::<SocketAddr>().ok());
+        let from =
+            remote.map_or("the unix socket".to_owned(), |remote| remote.ip().to_canonical().to_string());
+        front.record_failure(kind, || format!("from {from}, where {reason}"));
+    }
 }
 
 /// How much of a refused request is read before the response, and for how long.
@@ -90,6 +103,7 @@ impl HttpConnection {
         };
 
         if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
+            self.app.record_failure(FailureKind::Refused, refusal.message());
             return refuse(request, gateway::error::alone(&refusal)).await;
         }
 
@@ -112,7 +126,16 @@ impl HttpConnection {
         // These checks read the extensions.
         let cors = match self.app.access.as_ref().map(|access| access.admit(&request, self.app.encrypted)) {
             Some(Ok(cors)) => Some(cors),
-            Some(Err(refusal)) => return refuse(request, *refusal).await,
+            Some(Err(refusal)) => {
+                // A browser's preflight request ends here too.
+                if refusal.status().is_client_error() {
+                    self.app.record_failure(
+                        FailureKind::Refused,
+                        &format!("HTTP requests get {}", refusal.status()),
+                    );
+                }
+                return refuse(request, *refusal).await;
+            }
             None => None,
         };
         let Ok(response) = self.app.http.clone().call(request).await;

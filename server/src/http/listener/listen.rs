@@ -21,6 +21,7 @@ use crate::config::{Config, ListenAddr, ListenUrl, Profile};
 use crate::http::access::Access;
 use crate::http::connection_limits::ConnectionLimits;
 use crate::http::http2::connection::Http2Settings;
+use crate::http::http2::stream_limit::StreamLimits;
 use crate::limits::budget::{Budget, Kind};
 use crate::limits::descriptors::{self, Descriptors};
 use crate::limits::memory::Memory;
@@ -143,9 +144,12 @@ impl Listeners {
         }
 
         let limits = Http2Settings {
-            streams_max: config
-                .streams_max
-                .min(Memory::streams_max(config.profile, config.memory_max_bytes) as u32),
+            streams: StreamLimits {
+                calls: Memory::streams_max(config.profile, config.memory_max_bytes) as u32,
+                total: config
+                    .streams_max
+                    .min(Memory::streams_total(config.profile, config.memory_max_bytes) as u32),
+            },
             ping_interval: config.keepalive_interval,
             ping_timeout: config.keepalive_timeout,
             client_ping_interval_min: config.keepalive_min,
@@ -215,7 +219,7 @@ impl Listeners {
         let budget =
             Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, self.descriptors.clients));
         let limits = ConnectionLimits::new(budget, None);
-        let http = unavailable::routes(reason);
+        let http = unavailable::routes(reason.clone());
         let mut listeners = Vec::new();
 
         // A TLS listener that has not yet received its certificate from the cluster cannot respond.
@@ -232,7 +236,7 @@ impl Listeners {
 
         let stop = CancellationToken::new();
         let workers = Workers::start(&mut WorkerThreads::default())?;
-        workers.acceptor().spawn(serve::run(listeners, self.limits, workers, stop.clone()));
+        workers.acceptor().spawn(serve::run(listeners, self.limits, workers, reason, stop.clone()));
         Ok(stop.drop_guard())
     }
 
@@ -243,13 +247,14 @@ impl Listeners {
     /// # Errors
     /// Fails if the worker threads cannot be spawned.
     pub fn serve(self, apps: Apps, stop: CancellationToken) -> io::Result<tokio::task::JoinHandle<()>> {
-        self.serve_on(&mut WorkerThreads::default(), apps, stop)
+        self.serve_on(&mut WorkerThreads::default(), apps, watch::Sender::default().subscribe(), stop)
     }
 
     pub(crate) fn serve_on(
         self,
         threads: &mut WorkerThreads,
         apps: Apps,
+        out_of_service: watch::Receiver<String>,
         stop: CancellationToken,
     ) -> io::Result<tokio::task::JoinHandle<()>> {
         if self.identity.is_none() && self.bound.iter().any(|bound| bound.tls) {
@@ -290,7 +295,7 @@ impl Listeners {
                 ConnectionContext { app, limits, overflow, identity, tls_optional: bound.tls_optional };
             listeners.push(Listener { socket: bound.socket, context });
         }
-        Ok(workers.acceptor().spawn(serve::run(listeners, self.limits, workers, stop)))
+        Ok(workers.acceptor().spawn(serve::run(listeners, self.limits, workers, out_of_service, stop)))
     }
 }
 

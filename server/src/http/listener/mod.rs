@@ -3,6 +3,7 @@ mod browser_help;
 mod dispatch;
 pub mod listen;
 mod serve;
+mod service_state;
 mod socket;
 mod unavailable;
 pub(crate) mod workers;

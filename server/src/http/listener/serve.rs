@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
+use bramble_health::FailureKind;
+use bramble_tls::HandshakeFailure;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -27,6 +29,7 @@ use parking_lot::Mutex;
 use rustix::net::RecvFlags;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -34,6 +37,7 @@ use tracing::{debug, warn};
 
 use super::browser_help;
 use super::dispatch::{App, HttpConnection};
+use super::service_state::ServiceState;
 use super::socket::Socket;
 use super::workers::Workers;
 use super::write_coalescing::coalescing;
@@ -51,6 +55,9 @@ const FIRST_BYTES: Duration = Duration::from_secs(10);
 /// How long to wait for a refused client to close its connection, and how much it may send meanwhile.
 const LINGER: Duration = Duration::from_secs(2);
 const LINGER_BYTES: u64 = 128 << 10;
+/// With more unsent bytes in the kernel, writes to a slow link block for so long that its client looks stalled.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
 /// The first byte of a TLS handshake. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Timeouts for a connection that exceeds the listener's connection limit: one for its request header, and one for the
@@ -72,6 +79,7 @@ struct Server {
     limits: Http2Settings,
     stop: CancellationToken,
     connections: TaskTracker,
+    state: ServiceState,
 }
 
 /// A socket, and how its connections are served.
@@ -117,9 +125,11 @@ pub(super) async fn run(
     listeners: Vec<Listener>,
     limits: Http2Settings,
     workers: Workers,
+    out_of_service: watch::Receiver<String>,
     stop: CancellationToken,
 ) {
-    let server = Arc::new(Server { limits, stop, connections: TaskTracker::new() });
+    let state = ServiceState::new(out_of_service, stop.clone());
+    let server = Arc::new(Server { limits, stop, state, connections: TaskTracker::new() });
     // The accept loops own the workers. A connection must not hold a reference to the workers, because the connection
     // is itself owned by a worker.
     let workers = Arc::new(workers);
@@ -128,6 +138,7 @@ pub(super) async fn run(
         loops.spawn(accept(server.clone(), workers.clone(), socket, context));
     }
 
+    server.stop.run_until_cancelled(server.state.follow()).await;
     loops.close();
     loops.wait().await;
     server.connections.close();
@@ -172,6 +183,8 @@ async fn accept_one(
         context.app.remote = Some(Remote(remote.to_string().into()));
         let Some(counted) = context.admit(Some(remote.ip())) else { return Ok(()) };
         stream.set_nodelay(true)?;
+        // Emulators lack this option.
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let served = serve_socket(server.clone(), stream.into_std()?, TcpStream::from_std, counted, context);
         workers.spawn(&server.connections, served);
     } else if let Some(listener) = unix {
@@ -205,7 +218,7 @@ async fn serve_socket<T, S>(
 ) where
     S: ClientSocket,
 {
-    let mut stream = match open(socket) {
+    let stream = match open(socket) {
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "connection lost"),
     };
@@ -229,12 +242,7 @@ async fn serve_socket<T, S>(
             context.identity = None;
             context.app.encrypted = false;
         } else if browser_help::is_wanted(&first) {
-            let helped = async {
-                if stream.write_all(browser_help::RESPONSE.as_bytes()).await.is_ok() {
-                    linger(stream).await;
-                }
-            };
-            return evicted.run_until_cancelled(helped).await.unwrap_or(());
+            return evicted.run_until_cancelled(refuse(stream, browser_help::RESPONSE)).await.unwrap_or(());
         }
     }
 
@@ -277,6 +285,9 @@ where
     if counted.is_overflow {
         // Offering only HTTP/1.1 makes a gRPC client fail before the expensive part of the handshake.
         Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];
+    } else if server.state.refusal().is_some() {
+        // Browsers and probes offer both protocols, and the server's order decides.
+        Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
     }
 
     let handshake =
@@ -290,7 +301,7 @@ where
             Ok(Err((error, stream))) if error.kind() == io::ErrorKind::InvalidData && !counted.is_overflow => {
                 let reason = bramble_tls::explain_refusal(&error);
                 identity.log_refusal("a client", remote, &reason);
-                app.rpc.iter().for_each(|front| front.record_refused_handshake(remote, &reason));
+                app.record_failure(handshake_failure_kind(&error), &reason);
                 return server.stop.run_until_cancelled(linger(stream)).await.unwrap_or(());
             }
             Ok(Err((error, _))) => return debug!(%error, "TLS handshake failed"),
@@ -305,6 +316,32 @@ where
         biased;
         () = revoked.cancelled() => debug!("closing a connection whose certificate was revoked"),
         () = serve_http(server, stream, counted, app, peer, session) => {}
+    }
+}
+
+async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) {
+    if stream.write_all(response.as_bytes()).await.is_ok() {
+        linger(stream).await;
+    }
+}
+
+/// Returns whether a certificate was at fault. A load balancer's check has none, and may not even speak TLS.
+fn handshake_failure_kind(error: &io::Error) -> FailureKind {
+    use HandshakeFailure::{
+        Alert, Expired, InvalidCertificate, NotYetValid, Revoked, UnknownAuthority, WrongName,
+    };
+
+    match error.get_ref().and_then(|error| error.downcast_ref()).map(HandshakeFailure::of) {
+        Some(
+            Alert(_)
+            | UnknownAuthority
+            | Expired(_)
+            | NotYetValid(_)
+            | WrongName(_)
+            | Revoked
+            | InvalidCertificate(_),
+        ) => FailureKind::Handshake,
+        _ => FailureKind::AnonymousHandshake,
     }
 }
 
@@ -330,7 +367,8 @@ async fn serve_http<S>(
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let share = connection.share().clone();
-    let open = OpenConnection::new(connection, server.stop.clone(), session, server.connections.token());
+    let end = server.state.connection_end();
+    let open = OpenConnection::new(connection, end.clone(), session, server.connections.token());
     let http = Arc::new(HttpConnection { app, open: Arc::new(open), peer });
     if is_overflow {
         // Boxed, to keep the future small for other connections.
@@ -345,9 +383,12 @@ async fn serve_http<S>(
     let guard = FloodGuard::new(server.limits.client_ping_interval_min);
     let mut stream = ClientStream::new(stream, guard, share, FIRST_BYTES, silent);
     let connection = pin!(async {
-        match server.stop.run_until_cancelled(stream.is_http2()).await {
-            Some(Ok(true)) => Box::pin(http2::serve(stream, server.limits, http, &server.stop)).await,
-            Some(Ok(false)) => Box::pin(serve_http1(stream, http, &server.stop)).await,
+        match end.run_until_cancelled(stream.is_http2()).await {
+            Some(Ok(true)) => match server.state.refusal() {
+                None => Box::pin(http2::serve(stream, server.limits, http, &end)).await,
+                Some(refusal) => Box::pin(refuse(stream, &refusal)).await,
+            },
+            Some(Ok(false)) => Box::pin(serve_http1(stream, http, &end)).await,
             Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut => {
                 http.open.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?}"));
             }
@@ -357,7 +398,7 @@ async fn serve_http<S>(
     });
 
     let grace_period = async {
-        server.stop.cancelled().await;
+        end.cancelled().await;
         tokio::time::sleep(GRACE).await;
     };
     tokio::select! {
@@ -371,8 +412,7 @@ async fn serve_http1<S>(stream: S, http: Arc<HttpConnection>, stop: &Cancellatio
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let share = http.open.share().clone();
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+    let service = hyper::service::service_fn(|request: Request<Incoming>| {
         let http = http.clone();
         async move { Ok::<_, std::convert::Infallible>(http.answer_http(request.map(Body::new)).await.response) }
     });
@@ -389,7 +429,10 @@ where
     };
     match ended {
         Err(error) if error.is_timeout() => {
-            share.refuse(Exceeded::Idle, format_args!("{HEADER:?} for a header"))
+            http.open.share().refuse(Exceeded::Idle, format_args!("{HEADER:?} for a header"))
+        }
+        Err(error) if error.is_parse() => {
+            http.app.record_failure(FailureKind::Refused, "the client does not speak HTTP, or expects TLS")
         }
         Err(error) => debug!(%error, "connection ended"),
         Ok(()) => {}

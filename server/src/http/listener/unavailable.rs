@@ -5,19 +5,13 @@ use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use serde_json::json;
 use tokio::sync::watch;
-use tonic::Status;
 
-use crate::http::http2::stream::is_grpc;
-
-/// Rejects every request with `reason`, using the gRPC code `Unavailable` or HTTP status 503.
+/// Rejects every request with `reason`.
 pub(super) fn routes(reason: watch::Receiver<String>) -> Router {
     Router::new().fallback(move |request: Request| async move { answer(&request, &reason.borrow()) })
 }
 
 fn answer(request: &Request, reason: &str) -> Response {
-    if is_grpc(request.headers()) {
-        return Status::unavailable(reason).into_http();
-    }
     if matches!(request.uri().path(), "/health" | "/status.json") {
         let body = json!({ "health": "false", "reason": reason }).to_string();
         return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, "application/json")], body)

@@ -222,6 +222,10 @@ async fn find_problem(client: &Client, query: &Query) -> Option<String> {
 }
 
 async fn read(client: &Client, consistency: Consistency) -> Result<(), HealthCheckError> {
+    if consistency == Consistency::Linearizable && client.is_out_of_service() {
+        return Err(HealthCheckError::Request(NotNow::NoLeader.into()));
+    }
+
     let mut request = RangeRequest::new(KeyRange::single("health"));
     request.detail = Detail::KeysOnly;
     request.limit = 1;

@@ -1,8 +1,12 @@
 //! Admits calls, and bounds the memory of those that wait.
 //!
 //! Streams, watchers and waiting calls share one pool, because few members have many of all three at once.
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::{Budget, BudgetPermit, Kind, Share};
 use crate::error::NotNow;
@@ -16,6 +20,9 @@ const WAITING_BYTES_SURE: usize = 40 << 10;
 pub(crate) const POOLED: [Kind; 3] = [Kind::WatchStreams, Kind::OtherStreams, Kind::Watches];
 /// Streams and watchers leave this share of the pool to waiting calls.
 const WAITING_PERCENT_MIN: usize = 15;
+
+/// Longer than an election, during which no renewal ends.
+const STANDSTILL_MAX: Duration = Duration::from_secs(5);
 
 /// How a call is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +45,12 @@ impl Budget {
         POOLED.into_iter().map(|kind| self.used(kind) * kind.bytes_of_one()).sum()
     }
 
-    pub(super) fn is_pool_overdrawn(&self) -> bool {
-        self.pooled_bytes() > self.pool_bytes / 100 * (100 - WAITING_PERCENT_MIN)
+    pub(super) fn is_pool_short(&self, kind: Kind) -> bool {
+        // Some keep-alive streams may overdraw the pool, so that watchers never keep a lease from being renewed.
+        let may_overdraw = kind == Kind::OtherStreams && self.used(kind) <= self.limit(kind).all / 6;
+        POOLED.contains(&kind)
+            && !may_overdraw
+            && self.pooled_bytes() > self.pool_bytes / 100 * (100 - WAITING_PERCENT_MIN)
     }
 
     /// Returns the memory of waiting calls and unread request data.
@@ -72,8 +83,29 @@ impl Share {
 
         let mut charge = WaitingCharge::new(self.clone());
         charge.set(WAITING_CALL_BYTES + header_bytes())?;
-        Box::pin(permit.queue_for(counted, 1)).await.keep();
+        Box::pin(wait_for_turn(&permit, counted)).await?;
         Ok(permit)
+    }
+}
+
+/// Nobody knows whether a stream is for one renewal or for ever, so streams wait only while their queue moves.
+async fn wait_for_turn(permit: &Arc<BudgetPermit>, kind: Kind) -> Result<(), NotNow> {
+    let queue = permit.share.budget.queue(kind);
+    let mut turn = pin!(permit.queue_for(kind, 1));
+
+    loop {
+        let grants = queue.grants();
+        match timeout(STANDSTILL_MAX, &mut turn).await {
+            Ok(loan) => {
+                loan.keep();
+                return Ok(());
+            }
+            Err(_) if kind == Kind::Requests || queue.grants() != grants => {}
+            Err(_) => {
+                permit.count_refusal(kind);
+                return Err(NotNow::TooManyRequests);
+            }
+        }
     }
 }
 

@@ -2,10 +2,12 @@
 //!
 //! Each kind of resource has a queue, with one line for each connection. The lines take turns. A call that is at its own
 //! connection's limit holds up only its line. A call that is at the member's limit holds up all lines, so that large calls
-//! do not starve, but small amounts pass it.
+//! do not starve, but small amounts pass it. It does so only while that drains the budget: if the memory is with slow
+//! clients, every call that fits may pass for a while.
 //!
 //! Whoever frees a resource hands it to the next calls. A call that nobody polls therefore never blocks the queue.
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,14 +15,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{BudgetPermit, KINDS, Kind, Loan, Share};
+use super::{Budget, BudgetPermit, KINDS, Kind, Loan, Share};
 
 /// A message of this size is part of the fixed cost of its call, so it never waits.
 pub(crate) const SMALL_BYTES: usize = 4 << 10;
 /// A call that has waited this long is held up by those that have the resource.
 const HELD_UP_AFTER: Duration = Duration::from_secs(1);
+
+/// If usage does not fall for this long, holding calls up is in vain.
+const DRAIN_CHECK: Duration = Duration::from_millis(200);
+/// How long calls may then pass, before the next attempt to drain.
+const OPEN_FOR: Duration = Duration::from_secs(2);
 
 /// The calls that wait for one kind of resource.
 #[derive(Debug, Default)]
@@ -28,6 +35,8 @@ pub(super) struct WaitQueue {
     /// The number of calls, readable without the lock.
     waiting: AtomicUsize,
     tickets: AtomicUsize,
+    grants: AtomicUsize,
+    open_until: Mutex<Option<Instant>>,
     /// In the order of their turns. No line is empty.
     lines: Mutex<VecDeque<ConnectionLine>>,
 }
@@ -73,6 +82,29 @@ impl WaitQueue {
         self.waiting.load(SeqCst)
     }
 
+    pub(super) fn grants(&self) -> usize {
+        self.grants.load(SeqCst)
+    }
+
+    /// Returns whether every call that fits may pass.
+    fn is_open(&self) -> bool {
+        self.open_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Opens the queue whenever it has been closed, and has hardly drained, for [`DRAIN_CHECK`].
+    async fn watch_drain(&self, budget: &Budget, kind: Kind) -> Infallible {
+        loop {
+            let was_open = self.is_open();
+            let used = budget.used(kind);
+            sleep(DRAIN_CHECK).await;
+
+            if !was_open && !self.is_open() && budget.used(kind) + budget.limit(kind).all / 16 > used {
+                *self.open_until.lock() = Some(Instant::now() + OPEN_FOR);
+                self.serve(kind);
+            }
+        }
+    }
+
     fn enter(&self, urgency: Urgency, call: WaitingCall) -> Ticket {
         let ticket = Ticket { urgency, number: self.tickets.fetch_add(1, SeqCst) };
         let share = call.permit.share.clone();
@@ -111,15 +143,20 @@ impl WaitQueue {
     fn charge_next(&self, kind: Kind) -> Option<WaitingCall> {
         let mut lines = self.lines.lock();
         let mut is_held_up = false;
-        let at = lines.iter().position(|line| {
-            let Some((ticket, call)) = line.calls.first_key_value() else { return false };
-            let shortage = line.share.shortage(kind, call.amount);
-            is_held_up |= shortage == Shortage::OfMember;
-            shortage == Shortage::None && (!is_held_up || ticket.urgency == Urgency::Passes)
+        let is_open = self.is_open();
+        let (at, ticket) = lines.iter().enumerate().find_map(|(at, line)| {
+            let mut candidates = line.calls.iter().take(if is_open { usize::MAX } else { 1 });
+            let (ticket, _) = candidates.find(|(ticket, call)| {
+                let shortage = line.share.shortage(kind, call.amount);
+                is_held_up |= shortage == Shortage::OfMember && !is_open;
+                shortage == Shortage::None && (!is_held_up || ticket.urgency == Urgency::Passes)
+            })?;
+            Some((at, *ticket))
         })?;
 
         let mut line = lines.remove(at)?;
-        let (_, call) = line.calls.pop_first()?;
+        let call = line.calls.remove(&ticket)?;
+        self.grants.fetch_add(1, SeqCst);
         if !line.calls.is_empty() {
             lines.push_back(line);
         }
@@ -166,7 +203,9 @@ impl Share {
             Shortage::None
         } else if !fits(own, self.most(kind)) {
             Shortage::OfConnection
-        } else if !fits(self.budget.used(kind), limit.all) {
+        } else if !fits(self.budget.used(kind), self.budget.limit_for(kind, own + amount))
+            || self.budget.is_pool_short(kind)
+        {
             Shortage::OfMember
         } else {
             Shortage::None
@@ -218,7 +257,11 @@ impl BudgetPermit {
             .enter(urgency, WaitingCall { permit: self.clone(), amount, since: Instant::now(), granted });
         let _queued = Queued { share: &self.share, kind, ticket };
         queue.serve(kind);
-        (&mut loan).await.expect("a call leaves the queue only with its loan, or when this future is dropped")
+        tokio::select! {
+            biased;
+            loan = &mut loan => loan.expect("a call leaves the queue only with its loan, or when this future is dropped"),
+            never = queue.watch_drain(&self.share.budget, kind), if kind.is_bytes() => match never {},
+        }
     }
 
     /// Returns whether calls are waiting for something that this permit holds.
@@ -260,8 +303,8 @@ mod tests {
         call
     }
 
-    #[test]
-    fn connections_take_turns() {
+    #[tokio::test(start_paused = true)]
+    async fn connections_take_turns() {
         let [holder, busy, quiet] = connections();
         let _held = granted(call(&holder, 6 * MB));
         let first = granted(call(&busy, 3 * MB));
@@ -276,8 +319,8 @@ mod tests {
         assert_eq!(holder.budget.usage(KIND).used, 6 * MB);
     }
 
-    #[test]
-    fn only_small_calls_and_holders_pass_a_large_call() {
+    #[tokio::test(start_paused = true)]
+    async fn only_small_calls_and_holders_pass_a_large_call() {
         let [holder, large, other] = connections();
         let held = granted(call(&holder, 5 * MB));
         let large = waiting(call(&large, 6 * MB));
@@ -287,6 +330,26 @@ mod tests {
 
         drop(large);
         granted(medium);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_waits_behind_a_call_that_waits_for_a_slow_client() {
+        let [slow, large, other] = connections();
+        let held = granted(call(&slow, 5 * MB));
+        let large = waiting(call(&large, 6 * MB));
+
+        tokio::time::timeout(DRAIN_CHECK * 2, call(&other, MB)).await.expect("it passes");
+        granted(call(&other, MB));
+        drop(held);
+        granted(large);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_transfers_leave_room_for_small_calls() {
+        let [one, other, local] = connections();
+        let _held = [granted(call(&one, 5 * MB)), granted(call(&other, 4 * MB))];
+        let _last = waiting(call(&other, MB));
+        granted(call(&local, MB / 10));
     }
 
     #[tokio::test(start_paused = true)]

@@ -178,14 +178,14 @@ async fn a_message_has_to_arrive_in_time() {
             }
         };
         assert_eq!((i32::from(refusal.code()), refusal.message()), (14, "etcdserver: request timed out"));
-        assert_eq!(begun.elapsed().as_secs(), MESSAGE_TIMEOUT.as_secs());
+        assert_eq!(begun.elapsed().as_secs(), PROGRESS_TIMEOUT.as_secs());
     }
 
     // Between messages a stream may be silent.
     for pieces in [vec![], vec![whole]] {
         let mut body = slowly(pieces.clone(), true);
         read(&mut body, pieces.concat().len()).await;
-        let silence = tokio::time::timeout(100 * MESSAGE_TIMEOUT, body.frame()).await;
+        let silence = tokio::time::timeout(100 * PROGRESS_TIMEOUT, body.frame()).await;
         assert!(silence.is_err(), "still waiting");
     }
 }
@@ -228,7 +228,7 @@ async fn each_message_of_a_stream_has_its_own_time() {
     let tail = b"bc".to_vec();
     let pieces = std::iter::once(head.clone()).chain(vec![[tail, head].concat(); 10]);
     let slowly = futures_util::StreamExt::then(tokio_stream::iter(pieces), |piece| async move {
-        tokio::time::sleep(MESSAGE_TIMEOUT * 2 / 3).await;
+        tokio::time::sleep(PROGRESS_TIMEOUT * 2 / 3).await;
         Ok::<_, Status>(Frame::data(Bytes::from(piece)))
     });
     let body = Body::new(StreamBody::new(slowly.take(11)));
