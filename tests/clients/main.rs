@@ -12,6 +12,7 @@ mod go;
 mod languages;
 mod mask;
 mod messages;
+mod out_of_service;
 mod patroni;
 mod program;
 mod script;

@@ -75,3 +75,33 @@ fn a_client_that_is_locked_out_and_its_expiry_are_reported() {
     until("the denials are reported", is_reported);
     assert!(machines.ctl_output(0, "status").contains("The client certificate of app expires in"));
 }
+
+#[test]
+fn probes_cause_no_fault() {
+    let Some(machines) = Cluster::secure(1) else { return };
+    for words in ["cert issue app --dir app", "user add root --no-password", "auth enable"] {
+        machines.ctl(0, words).expect(words);
+    }
+
+    let anonymous = "endpoint health --endpoints=https://127.0.0.1:2379 --cacert=app/ca.crt";
+    until("the checks without a certificate are noticed", || {
+        machines.ctl(0, &format!("{anonymous} --cert=app/client.crt --key=app/client.key")).expect("healthy");
+        machines.ctl(0, anonymous).expect_err("refused");
+
+        let status = machines.ctl_output(0, "status");
+        assert!(!status.contains("fault: Clients") && !status.contains("denied"), "{status}");
+        status.contains("without TLS or a certificate")
+    });
+}
+
+#[test]
+fn a_client_that_expects_tls_in_vain_is_reported() {
+    let Some(mut machines) = Cluster::machines(1) else { return };
+    machines.found("");
+    until("it is reported", || {
+        machines
+            .ctl(0, "get k --endpoints=https://127.0.0.1:2379 --insecure-skip-tls-verify")
+            .expect_err("no TLS");
+        machines.ctl_output(0, "status").contains("expects TLS")
+    });
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,8 @@ type link struct {
 	anonymous bool
 	// Called after each read, with the bytes read so far. It may sleep.
 	afterRead func(total int)
+	// Called before each write, with its size. It may sleep.
+	beforeWrite func(bytes int)
 	// Whether the server is entitled to close the connection.
 	mayBeClosed bool
 }
@@ -42,10 +45,13 @@ func (s *scene) connect(how link) *clientv3.Client {
 		if err != nil || how.afterRead == nil {
 			return connection, err
 		}
-		return &pacedConnection{Conn: connection, afterRead: how.afterRead}, nil
+		return &pacedConnection{Conn: connection, link: how}, nil
 	}
 
 	config := clientv3.Config{Endpoints: []string{url}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)}}
+	if *balanced {
+		config.Endpoints, config.DialOptions = urls, nil
+	}
 	if *caFile != "" {
 		config.TLS = must(transport.TLSInfo{TrustedCAFile: *caFile, CertFile: *certFile, KeyFile: *keyFile}.ClientConfig())(s)
 	}
@@ -63,8 +69,15 @@ func (s *scene) connect(how link) *clientv3.Client {
 
 type pacedConnection struct {
 	net.Conn
-	total     int
-	afterRead func(total int)
+	link
+	total int
+}
+
+func (c *pacedConnection) Write(bytes []byte) (int, error) {
+	if c.beforeWrite != nil {
+		c.beforeWrite(len(bytes))
+	}
+	return c.Conn.Write(bytes)
 }
 
 func (c *pacedConnection) Read(into []byte) (int, error) {
@@ -94,6 +107,54 @@ func slowReader(s *scene) {
 	slow := s.connect(link{afterRead: func(int) { time.Sleep(10 * time.Millisecond) }})
 	clients := []*clientv3.Client{slow, slow, s.Client, s.Client}
 	atOnce(len(clients), func(number int) { s.list(clients[number], count, size) })
+}
+
+// Local clients are served while others list and put at 0.5 Mbit/s each. The links become fast afterwards.
+func slowLinks(s *scene) {
+	const count, size, bytesPerSecond = 19, 200_000, 62_500
+	s.fill(count, size)
+
+	var isLocalServed atomic.Bool
+	transmit := func(bytes int) {
+		if !isLocalServed.Load() {
+			time.Sleep(time.Duration(bytes) * time.Second / bytesPerSecond)
+		}
+	}
+
+	var transfers sync.WaitGroup
+	for number := range s.upTo(4) {
+		flowing, begin := context.WithCancel(s.ctx)
+		var received int
+		slow := s.connect(link{beforeWrite: transmit, afterRead: func(total int) {
+			transmit(total - received)
+			if received = total; total > bytesPerSecond {
+				begin()
+			}
+		}})
+
+		transfers.Go(func() {
+			s.list(slow, count, size)
+			s.expect(isLocalServed.Load(), "local clients waited for a slow transfer")
+		})
+		transfers.Go(func() { must(slow.Put(s.ctx, s.key(number), value(number, size)))(s) })
+		<-flowing.Done()
+	}
+
+	for range strings.Split(*endpoints, ",") {
+		local := s.connect(link{})
+		s.list(local, count, size)
+		must(local.Get(s.ctx, s.key(0)))(s)
+	}
+	isLocalServed.Store(true)
+	transfers.Wait()
+}
+
+// A client whose every write takes 100 ms puts and lists.
+func distantLink(s *scene) {
+	count, size := s.upTo(8), s.upTo(100_000)
+	distant := s.connect(link{afterRead: func(int) {}, beforeWrite: func(int) { time.Sleep(100 * time.Millisecond) }})
+	atOnce(count, func(number int) { must(distant.Put(s.ctx, s.key(number), value(number, size)))(s) })
+	s.list(distant, count, size)
 }
 
 // Clients are suspended while they receive a list. They may be disconnected, but the others are served.

@@ -49,6 +49,25 @@ func keepalives(s *scene) {
 	spread(len(leases)-1, 64, func(number int) { must(s.Revoke(s.ctx, clientv3.LeaseID(leases[number+1])))(s) })
 }
 
+// One client keeps a stream open for each of its leases, as Node's does, and still makes other calls.
+func leaseStreams(s *scene) {
+	const count, ttl = 1000, 600
+	s.reserve(*poolMiB << 20)
+	client := s.connect(link{})
+	defer client.Close()
+
+	soon, cancel := context.WithTimeout(s.ctx, time.Minute)
+	defer cancel()
+	leases := make([]clientv3.LeaseID, count)
+	spread(count, 100, func(number int) {
+		leases[number] = must(client.Grant(soon, ttl))(s).ID
+		stream := must(pb.NewLeaseClient(client.ActiveConnection()).LeaseKeepAlive(soon))(s)
+		s.check(stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(leases[number])}))
+		s.expect(must(stream.Recv())(s).TTL == ttl, "wrong renewal")
+	})
+	spread(count, 64, func(number int) { must(client.Revoke(s.ctx, leases[number]))(s) })
+}
+
 // Every lease call at once, each renewal on a stream of its own. Meanwhile an abandoned lease expires.
 func leaseCalls(s *scene) {
 	count := s.upTo(callsMax)

@@ -25,6 +25,7 @@ import (
 var (
 	endpoints = flag.String("endpoints", "http://127.0.0.1:2379", "client URLs of an empty cluster")
 	atLeader  = flag.Bool("at-leader", false, "connect only to the leader")
+	balanced  = flag.Bool("balanced", false, "give each client all endpoints, of which a minority may be out of service")
 	seed      = flag.Uint64("seed", 1, "seed of the first round")
 	rounds    = flag.Uint64("rounds", 1, "number of rounds")
 	only      = flag.String("scenes", "", "comma-separated scenes to play; default: all")
@@ -53,6 +54,9 @@ var scenes = map[string]func(*scene){
 	"cancellations": cancellations,
 	"reconnects":    reconnects,
 	"slow-reader":   slowReader,
+	"slow-links":    slowLinks,
+	"distant-link":  distantLink,
+	"lease-streams": leaseStreams,
 	"frozen-reader": frozenReader,
 	"watchers":      watchers,
 	"fan-out":       fanOut,
