@@ -5,6 +5,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::http_get::fetch;
 use bramble_tests::process::Setup;
 use bramble_tests::wire::Wire;
+use bramble_tests::witness::bramblectl;
 
 use super::invited::invited;
 use super::{eventually, put, status};
@@ -38,8 +39,7 @@ async fn a_member_without_its_certificate_refuses_requests_with_what_to_do() {
         let page = fetch(server.address(), path, Duration::from_secs(10)).expect("an answer");
         assert!(page.status == 503 && REASON.iter().all(|part| page.body.contains(part)), "{page:?}");
     }
-    let refusal = Wire::connect(&server.url).await.kv().put(put("k", "w")).await.expect_err("no data");
-    assert_eq!(refusal.code(), tonic::Code::Unavailable);
-    assert!(REASON.iter().all(|part| refusal.message().contains(part)), "{refusal}");
+    let refusal = bramblectl(&server.url, "put k w").expect_err("no data");
+    assert!(REASON.iter().all(|part| refusal.contains(part)), "{refusal}");
     assert!(server.terminate(Duration::from_secs(10)).is_some(), "it can still be stopped");
 }

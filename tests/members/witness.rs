@@ -161,6 +161,8 @@ async fn a_forced_cluster_and_a_restore_delete_the_record() {
             let restore = format!("snapshot restore {} --data-dir {}", image.display(), dir.display());
             bramblectl(&urls[1], &restore).expect("restored");
             assert_eq!(witness.run(&["list"]).lines().count(), 2, "the restore may yet have to yield");
+            cluster
+                .set_setup(&Setup::bramble().arg(format!("--initial-cluster=n2={}", cluster.peer_urls()[1])));
             cluster.start_with_command(1, &[]);
         } else {
             cluster.force_new(1);

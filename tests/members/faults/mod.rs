@@ -29,7 +29,7 @@ struct Cause {
 enum Victim {
     /// It reports like the others.
     Reports,
-    /// Its page reports, but TLS keeps `bramblectl` out. The doctor gives this word as the reason.
+    /// Its page reports, but it refuses `bramblectl`. The doctor gives this word as the reason.
     RefusesClients(&'static str),
     /// It has no page. The doctor gives this word as the reason.
     Gone(&'static str),
@@ -113,6 +113,7 @@ const ROWS: &[Row] = &[
         ..fault("a board is off", inject::power_off, "missing", &["VICTIM"])
     },
     Row {
+        victim: Victim::RefusesClients("is full"),
         tolerates: Some(0),
         ..fault("the leader's disk is full", inject::full_disk, "disk full", &["VICTIM"])
     },
