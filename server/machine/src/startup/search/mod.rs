@@ -208,6 +208,10 @@ fn check_runs(start: Boards, replacements: usize, rules: SearchRules) -> Checked
 fn check_all(weakening: Option<Weakening>, replacements: usize) -> Checked {
     check_scenes(weakening)?;
 
+    // A blank card cannot fence the witness.
+    let blank_card = Boards::with_witness().after(Operation::Wipe, 1).after(Operation::Restore('a'), 1);
+    check_runs(blank_card, 0, SearchRules { weakening, links_fail: false })?;
+
     for start in [Boards::with_witness(), Boards::healthy()] {
         for links_fail in [false, true] {
             let states = check_runs(start, replacements, SearchRules { weakening, links_fail })?;
