@@ -352,3 +352,18 @@ async fn an_object_that_keeps_vanishing_fails_the_restore() {
         "{error}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn encrypted_values_of_another_cluster_need_force() {
+    let registry = Registry::start().await;
+    registry.put_bytes("secrets/app/s", b"k8s:enc:aescbc:v1:key:x".into()).await;
+    registry.save_and_lose().await;
+    registry.put("namespaces/kube-system", object("reinstalled", &[])).await;
+    registry.put_bytes("secrets/other/s", b"k8s:enc:aescbc:v1:key:y".into()).await;
+
+    assert_eq!(skipped(&registry.restore("", 1)), ["secrets/app/s encrypted_by_other_cluster"]);
+    assert!(registry.get("secrets/app/s").await.is_none());
+
+    registry.restore("--only-missing --force", 0);
+    assert!(registry.get("secrets/app/s").await.is_some());
+}

@@ -21,7 +21,7 @@ use crate::commands::snapshot::of_file;
 const DEFAULT_ROOT: &str = "/registry/";
 /// A key that exists under the root prefix of every Kubernetes cluster, because the kube-system namespace cannot be
 /// deleted.
-const ROOT_MARKER: &str = "namespaces/kube-system";
+pub(super) const ROOT_MARKER: &str = "namespaces/kube-system";
 /// The maximum number of namespaces listed in an error message.
 const LISTED_MAX: usize = 50;
 

@@ -59,6 +59,8 @@ pub(super) enum SkipReason {
     InUse,
     /// No value in the cluster is encrypted with this key. If it was retired, every list request for the resource fails.
     KeyUnused(String),
+    /// The value was encrypted by another Kubernetes cluster, with a key of this name.
+    KeyOfOtherCluster(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

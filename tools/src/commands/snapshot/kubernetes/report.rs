@@ -74,6 +74,14 @@ fn describe_skip(reason: &SkipReason) -> (&'static str, String) {
             "address_taken",
             format!("{address} now belongs to Service {service}; create the Service with a new address"),
         ),
+        SkipReason::KeyOfOtherCluster(key) => (
+            "encrypted_by_other_cluster",
+            format!(
+                "another Kubernetes cluster has encrypted this with its {key}, and if this cluster's key of that name \
+                 differs, the API server could not list the resource any more; add the old key to the \
+                 EncryptionConfiguration, then run again with --only-missing --force"
+            ),
+        ),
         SkipReason::KeyUnused(key) => (
             "encryption_key_unused",
             format!(

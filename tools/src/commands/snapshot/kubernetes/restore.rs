@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::dependencies::{Dependencies, related_objects};
 use super::layout::{EVENTS, NAMESPACES, NamespaceKeys};
-use super::object::StoredObject;
+use super::object::{StoredObject, UID};
 use super::plan::{Inventory, ObjectAction, ObjectSummary, PlannedObject, SkipReason};
 use super::read_back::read_back;
 use super::report::NamespaceReport;
@@ -29,6 +29,7 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
     report.related = related_objects(live, session, &keys, &mut inventory).await?;
     inventory.blocked = dependencies.blocked(live, session, &keys).await?;
     if !is_forced {
+        block_foreign_keys(live, session, &keys, &mut inventory).await?;
         block_unused_keys(session, &keys, &mut inventory).await?;
     }
     inventory.current = read_current(session, &mut keys).await?;
@@ -62,6 +63,31 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
         read_back(live, session, &keys, &inventory, &plan).await?;
     }
     done(report)
+}
+
+/// Holds back the encrypted values of another Kubernetes cluster. k3s gives its first key the same name everywhere.
+async fn block_foreign_keys(
+    live: &LiveRestore<'_>,
+    session: &Session,
+    keys: &NamespaceKeys,
+    inventory: &mut Inventory,
+) -> Result<(), Failure> {
+    let system = Bytes::from(format!("{}{}", keys.root, super::layout::ROOT_MARKER));
+    let saved =
+        live.image.live_keys(KeyRange::single(system.clone())).next_kv().map_err(of_file(live.path))?;
+
+    // An encrypted Namespace shows no UID, but it hardly ever changes.
+    let identity = |value: Bytes| StoredObject::decode(&value).first(UID).map_or(value.clone(), Bytes::from);
+    if saved.map(|kv| identity(kv.value)) == get(session, system).await?.map(identity) {
+        return Ok(());
+    }
+
+    for (key, saved) in &inventory.saved {
+        if let Some(with) = &saved.encrypted_with {
+            inventory.blocked.insert(key.clone(), SkipReason::KeyOfOtherCluster(with.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// Holds back the values whose encryption key the API server may no longer have.
