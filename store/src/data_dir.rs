@@ -236,7 +236,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 34] = [
+    const NAMES: [&str; 35] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -263,6 +263,7 @@ fn is_ours(name: &str) -> bool {
         note::BLANK,
         note::CRASHES,
         note::TRUST,
+        note::SECURE,
         note::YIELDED,
         note::ASIDE,
         note::ORIGIN,

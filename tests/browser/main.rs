@@ -44,7 +44,7 @@ async fn one_member() {
 
     // The first sample only notes where the counters stand; each further one is a point of the charts.
     let text = browser.until(&["/registry/pods/", "p99 write latency", "peak "]);
-    assert!(text.contains("No scheduled backups on this member."), "{text}");
+    assert!(text.contains("None are scheduled."), "{text}");
     browser.look("one");
 
     // The page is usable without a pointer: its first stop is the first chart, where the keys move through the time.

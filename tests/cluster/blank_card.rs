@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use bramble_tests::process::Setup;
-use bramble_tests::tools;
+use bramble_tests::process::{Server, Setup};
 use bramble_tests::wait::until;
 use bramble_tests::witness::{bramblectl, until_status_says};
+use bramble_tests::{http_get, tools};
 
 use crate::backups::{backups_when, status};
 
@@ -49,7 +49,7 @@ fn a_blank_member_looks_for_its_backups() {
 
         lose_card();
         let said = refusal(member("refuse"));
-        assert!(said.contains("(1 keys), run `bramblectl snapshot restore "), "{said}");
+        assert!(said.contains("(1 key), run `bramblectl snapshot restore "), "{said}");
         let mut check = Command::new(tools::bramble());
         check.args([
             "--check-config",
@@ -72,6 +72,9 @@ fn a_blank_member_looks_for_its_backups() {
         until("it waits", || server.log().contains("cannot look for its backups"));
         fs::rename(&unplugged, &stick).expect("moved");
         until("it restores", || bramblectl(&server.url, "get lamp").as_deref() == Ok("lamp\non\n"));
+        until("an event", || {
+            http_get::page(server.address(), "/status.json").to_lowercase().contains("restored")
+        });
     }
 }
 
@@ -116,4 +119,60 @@ fn damage_is_reported_until_the_store_is_replaced() {
 
     offline(&restore, &dir).expect("restored");
     assert!(!status(&member.start(), &[]).contains("is damaged"));
+}
+
+/// Writes a key, and starts the member again with a schedule until that state is saved.
+fn saved_with(value: &str, dir: &Path, destination: &str) -> Server {
+    let member = Setup::bramble().data_dir(dir);
+    let server = member.clone().start();
+    bramblectl(&server.url, &format!("put owner {value}")).expect("written");
+    drop(server);
+
+    let server = member.arg("--backup-schedule=@hourly").arg(destination).start();
+    backups_when(&server, |all| all["last"].is_object() || all["remote"]["last"].is_object());
+    server
+}
+
+#[test]
+fn a_folder_that_two_stores_share_is_listed_and_not_chosen_from() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| scratch.path().join(name);
+    let stick = path("stick").display().to_string();
+    let restore = format!("snapshot restore {stick}");
+
+    let server = saved_with("shop", &path("shop"), &format!("--backup-dir={stick}"));
+    until_status_says(&server.url, &format!("the newest in {stick}"));
+    offline(&restore, &path("first")).expect("one store is no choice");
+
+    saved_with("home", &path("home"), &format!("--backup-dir={stick}"));
+    let refusal = offline(&restore, &path("second")).expect_err("two stores");
+    let list = bramblectl(&server.url, &format!("snapshot list {stick}")).expect("a list");
+    for file in fs::read_dir(&stick).expect("a folder").flatten() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        assert!(refusal.contains(&name) && list.contains(&name), "{name}\n{refusal}\n{list}");
+    }
+}
+
+#[test]
+fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
+    for (flag, scheme) in [("--backup-dir", ""), ("--backup-to", "file://")] {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| scratch.path().join(name);
+        let source = format!("{scheme}{}", path("nas").display());
+        let destination = format!("{flag}={source}");
+        let member = |dir: &str| {
+            let setup = Setup::bramble().data_dir(&path(dir)).arg("--if-blank=restore");
+            setup.arg("--backup-schedule=@hourly").arg(&destination)
+        };
+
+        saved_with("original", &path("original"), &destination);
+        offline(&format!("snapshot restore {source}"), &path("spare")).expect("restored");
+        saved_with("spare", &path("spare"), &destination);
+        offline(&format!("snapshot restore {source}"), &path("third"))
+            .expect("so far, the spare is the successor");
+
+        until_status_says(&member("original").start().url, "if that was a drill");
+        let said = refusal(member("blank"));
+        assert!(said.matches("snapshot restore").count() >= 2, "{said}");
+    }
 }

@@ -140,8 +140,8 @@ fn zipped_snapshots_are_read() {
         (good[..good.len() / 2].to_vec(), "cannot unpack"),
         (flipped(&good), "cannot unpack"),
         (zipped(&[&flipped(&whole)]), "s.zip is damaged"),
-        (zipped(&[&whole, &whole]), "does not contain exactly one etcd snapshot"),
-        (zipped(&[b"notes"]), "does not contain exactly one etcd snapshot"),
+        (zipped(&[&whole, &whole]), "Unpack the archive first"),
+        (zipped(&[b"notes"]), "contains no etcd snapshot"),
     ] {
         std::fs::write(&archive, bad).expect("written");
         let message = message(&archive, &dir.join("c"), &[]);
@@ -181,4 +181,15 @@ fn restores_need_neither_hard_links_nor_an_exchange() {
         ["data", "data.old-1", "s.image", "snapshot.db", "source"],
         "nothing else is left"
     );
+}
+
+#[test]
+fn another_archive_beside_a_snapshot_is_ignored() {
+    let temp = tempfile::tempdir().expect("a folder");
+    let dir = temp.path();
+    snapshot(dir);
+
+    let pack = "echo key >ca.key && tar czf pki.tar.gz ca.key && tar cf all.tar pki.tar.gz snapshot.db";
+    done(std::process::Command::new("sh").args(["-c", pack]).current_dir(dir));
+    assert_eq!(json(&mut bramblectl(dir, "snapshot status all.tar -w json"))["totalKey"], 200);
 }

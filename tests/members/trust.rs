@@ -312,3 +312,39 @@ fn tokens_work_as_pasted_and_no_message_repeats_them() {
         assert!(result.as_ref().is_err_and(|text| !text.contains(secret)), "{result:?}");
     }
 }
+
+#[test]
+fn a_card_that_is_lost_during_an_open_rotation_is_locked_out() {
+    let (Some(mut cluster), Some(_)) = (Cluster::secure(3), tools::curl()) else { return };
+    let begun = cluster.ctl(0, "cert rotate-ca").expect("begun");
+    assert!(!begun.contains("connected from"), "it lists itself: {begun}");
+    until("a finding", || {
+        format!("{:?}", cluster.ctl(1, "status")).contains("rotation of the CAs is not finished")
+    });
+
+    copy_card(&cluster, 2);
+    cluster.kill(2);
+    cluster.serves(&[0, 1]);
+    until("it is removed", || cluster.ctl(0, "member remove b2").is_ok());
+    assert!(ports_open_to_card(&cluster, 1).contains(&2379));
+
+    cluster.ctl(0, "cert rotate-ca").expect("begun again");
+    cluster.ctl(0, "cert rotate-ca --finish").expect("finished");
+    (0..2).for_each(|member| assert_eq!(ports_open_to_card(&cluster, member), [0; 0]));
+}
+
+#[test]
+fn a_renewal_keeps_the_lifetime() {
+    let Some(cluster) = Cluster::secure(1) else { return };
+    let is_valid_in = |days: u64| {
+        let check = format!("x509 -in app/client.crt -checkend {}", days * 86_400);
+        cluster.run(0, Path::new("openssl"), &check).is_ok()
+    };
+
+    for words in ["issue app --dir app --ttl 30d", "renew app", "renew app"] {
+        cluster.ctl(0, &format!("cert {words}")).expect(words);
+        assert!(is_valid_in(29) && !is_valid_in(31), "{words}");
+    }
+    cluster.ctl(0, "cert renew app --ttl 90d").expect("renewed");
+    assert!(is_valid_in(89));
+}

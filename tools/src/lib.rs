@@ -18,6 +18,8 @@ mod skip;
 
 pub use cli::{bytes, interruption, jsonl, output, program_name, progress, report};
 pub use client::{download, local_member};
+#[doc(hidden)]
+pub use commands::service_settings;
 pub use commands::{
     backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, page,
     recover, repair, set_aside, snapshot, status, wear, witness,

@@ -181,7 +181,7 @@ async fn parse_and_run() -> ExitCode {
 
     let program = etcd_only::with_commands(CommandLine::command());
     let program = help::with_flag_groups(command_line::with_etcdctl_flags(program));
-    let program = help::with_command_groups(program);
+    let program = help::with_examples(help::with_command_groups(program));
     let words = behind_the_command(&program, std::env::args_os().collect());
     let matches = match program.try_get_matches_from(words) {
         Ok(matches) => matches,
@@ -193,6 +193,7 @@ async fn parse_and_run() -> ExitCode {
         return output_of(format).map_or_else(|code| code, |output| finish(result, output, format));
     }
 
+    bramble_tools::service_settings::adopt(&matches);
     match CommandLine::from_arg_matches(&matches) {
         Ok(mut line) => {
             if connects(&line.command)

@@ -76,3 +76,18 @@ pub fn certificate(name: &str, certificate: &CertificateFacts, clock_s: u64) -> 
         Finding::ok("certificate", format!("{file} expires in {}", duration(not_after_s - clock_s)))
     }
 }
+
+pub(crate) fn rotation(network: &Network<'_>) -> Option<Finding> {
+    let open = network
+        .observations
+        .values()
+        .filter_map(|seen| seen.rotation.as_ref())
+        .max_by_key(|it| it.is_exposed)?;
+    let text = "A rotation of the CAs is not finished, so the old CA still admits clients";
+    let advice = if open.is_exposed {
+        "A card that has left the cluster has the new CAs too. Run `bramblectl cert rotate-ca` to begin again."
+    } else {
+        "Renew the clients that `bramblectl cert rotate-ca` lists, then run it with --finish."
+    };
+    Some(Finding::new(Severity::Warning, "rotation", text, advice).since(Some(open.open_for_s)))
+}

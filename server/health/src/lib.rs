@@ -141,6 +141,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(reachability::check(&network));
     findings.extend(store::waiting_outsiders(&network));
     findings.extend(cluster::check(&network));
+    findings.extend(certificates::rotation(&network));
     findings.extend(certificates::issued(&network));
 
     for member in &facts.members {

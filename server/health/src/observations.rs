@@ -25,6 +25,14 @@ impl ClusterReport {
         crate::assess_with(&self.facts, &self.observations)
     }
 
+    /// Describes the newest backup at each destination of the cluster.
+    pub fn newest_backups(&self) -> Vec<String> {
+        crate::backups::of_cluster(&self.facts, &self.observations)
+            .into_iter()
+            .map(|found| found.text)
+            .collect()
+    }
+
     /// Returns whether two reports are about one store, as far as their versions tell.
     pub fn is_same_store(&self, other: &ClusterReport) -> bool {
         let incarnation = |report: &ClusterReport| report.observations.get(&report.observer?)?.incarnation;
@@ -98,6 +106,10 @@ pub struct Observations {
     pub replaced_stores: BTreeMap<String, u64>,
     /// `None` if the file system has no limit.
     pub free_inodes: Option<u64>,
+    /// What [`BackupTarget`](crate::BackupTarget) has no field for, by its `place`.
+    pub backups: BTreeMap<String, BackupDetails>,
+    /// The rotation of the CAs that was begun and not finished.
+    pub rotation: Option<RotationFacts>,
     /// The failures of its clients that have lasted, and have not ended.
     pub client_failures: Vec<ClientFailure>,
     /// Why its attempts to connect to peers fail, by member ID.
@@ -112,6 +124,36 @@ pub struct Observations {
     pub undervoltages: Option<usize>,
     /// For each name that the cluster has issued a certificate to, the last expiry in Unix time.
     pub issued_until_s: BTreeMap<String, u64>,
+}
+
+/// The newest backup at a destination, and its schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupDetails {
+    /// The size of its file, or of its data before compression.
+    pub bytes: u64,
+    /// Whether it is encrypted.
+    pub is_encrypted: bool,
+    /// Whether it has the cluster's CAs.
+    pub has_authorities: bool,
+    /// The longest time between two uploads; `None` for a folder.
+    pub period_s: Option<u64>,
+    /// Seconds since the member has started.
+    pub scheduled_for_s: u64,
+}
+
+/// A rotation of the CAs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RotationFacts {
+    /// Seconds since it began.
+    pub open_for_s: u64,
+    /// Whether a card that has the new CAs has left the cluster.
+    pub is_exposed: bool,
+    /// Describes the connections to this member that its end would close.
+    pub old_connections: Vec<String>,
 }
 
 /// A machine that does not start until the operator acts.

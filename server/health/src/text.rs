@@ -57,3 +57,17 @@ pub(crate) fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
         _ => names.concat(),
     }
 }
+
+/// Returns a number with its noun, such as `1 key` or `2 keys`.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Describes what protects a backup, and whether it lets the old clients back in.
+pub fn protection(is_encrypted: bool, has_authorities: bool) -> &'static str {
+    match (is_encrypted, has_authorities) {
+        (true, true) => "encrypted, with the CAs",
+        (true, false) => "encrypted, without CAs",
+        (false, _) => "not encrypted, without CAs",
+    }
+}

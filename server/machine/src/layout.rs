@@ -4,6 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bramble_store::data_dir::{is_unclaimed, note};
+use bramble_store::disk::real::RealDisk;
+
 /// The data directory of the service.
 pub const SERVICE_DIR: &str = "/var/lib/bramble";
 
@@ -31,6 +34,15 @@ pub const RECORDS: &str = "fixtures/pki/certificates.json";
 /// Returns whether a data directory contains the client CA.
 pub fn has_authority(data_dir: &Path) -> bool {
     data_dir.join(AUTHORITY).exists() || data_dir.join(ROTATION).exists()
+}
+
+/// Ends the version in a backup of a cluster from `bramble init`. Every backup format has kept that text.
+pub const TLS_VERSION_SUFFIX: &str = "+tls";
+
+/// Returns whether a data directory holds a restored cluster from `bramble init` that has not started yet.
+pub fn is_restored_with_tls(data_dir: &Path) -> bool {
+    let has_marker = [note::TRUST, note::SECURE].iter().any(|name| data_dir.join(name).exists());
+    (has_marker || has_authority(data_dir)) && is_unclaimed(&RealDisk, data_dir)
 }
 
 /// Returns whether `bramble init` or `bramble join` has saved settings in a data directory.

@@ -1,5 +1,6 @@
 //! Backup retention policy: keeps the newest backups, plus the newest backup from each recent day, week, month and so
 //! on.
+mod files;
 mod history;
 
 use std::collections::BTreeSet;
@@ -9,6 +10,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+pub use files::FileBackup;
 pub use history::{History, HistoryError};
 
 /// The maximum count in one rule.

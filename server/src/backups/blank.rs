@@ -1,10 +1,9 @@
 //! Looks for the backups of a member that has no data: see `--if-blank`.
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use bramble_machine::startup::Lineage;
-use bramble_store::repair::LEAP;
 use bramble_store::snapshot::image::open_image;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -23,6 +22,9 @@ pub(crate) struct StoreId {
     pub(crate) incarnation: u64,
 }
 
+/// No store has this incarnation.
+pub(crate) const NO_STORE: u64 = u64::MAX;
+
 /// An entry in the output of `bramblectl snapshot list --lineages`.
 #[derive(Deserialize)]
 struct ListedLineage {
@@ -31,6 +33,8 @@ struct ListedLineage {
     revision: i64,
     keys: Option<u64>,
     single_member: bool,
+    #[serde(default)]
+    needs_identity: bool,
 }
 
 pub(crate) fn has_destination(config: &Config) -> bool {
@@ -38,10 +42,10 @@ pub(crate) fn has_destination(config: &Config) -> bool {
 }
 
 /// Returns the lineages at the member's destinations, newest first, without those of `own` and of stores that were
-/// never written to.
+/// never written to. A member without a store passes the cluster ID that its flags give, and [`NO_STORE`].
 pub(crate) async fn find(
     config: &Config,
-    own: Option<StoreId>,
+    own: StoreId,
     threads: &dyn Threads,
 ) -> Result<Vec<Lineage>, BackupError> {
     let mut in_folder = Vec::new();
@@ -70,13 +74,9 @@ pub(crate) async fn restore(source: &str, data_dir: &Path, threads: &dyn Threads
     process.result::<IgnoredAny>().await.map(drop)
 }
 
-async fn find_at(
-    url: &str,
-    own: Option<StoreId>,
-    threads: &dyn Threads,
-) -> Result<Vec<Lineage>, BackupError> {
+async fn find_at(url: &str, own: StoreId, threads: &dyn Threads) -> Result<Vec<Lineage>, BackupError> {
     let mut arguments = ["snapshot", "list", url, "--lineages"].map(String::from).to_vec();
-    arguments.extend(own.map(|own| format!("--except={:x}-{:x}", own.cluster, own.incarnation)));
+    arguments.push(format!("--except={:x}-{:x}", own.cluster, own.incarnation));
 
     let listed: Vec<ListedLineage> = Bramblectl::start(&arguments, threads)?.result().await?;
     Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Lineage::from).collect())
@@ -87,21 +87,22 @@ impl From<ListedLineage> for Lineage {
         let mut lineage = Lineage::default();
         lineage.source = listed.url;
         lineage.made_at = listed.made_at;
+        lineage.needs_identity = listed.needs_identity;
         lineage.keys = listed.keys;
         lineage.is_of_single_member = listed.single_member;
         lineage
     }
 }
 
-fn find_in(dir: &Path, own: Option<StoreId>) -> Result<Vec<Lineage>, FolderError> {
+fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Lineage>, FolderError> {
     super::check(dir)?;
-    let entries = match fs::read_dir(dir) {
+    let mut names = match Name::all_in(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|source| FolderError::Io { path: dir.to_owned(), source })?,
+        names => names.map_err(|source| FolderError::Io { path: dir.to_owned(), source })?,
     };
 
-    let names = entries.flatten().filter_map(|entry| Name::parse(entry.file_name().to_str()?));
-    let names = names.filter(|name| name.revision > 1 && Some(store_of(name)) != own);
+    names.retain(|name| name.revision > 1 && store_of(name) != own);
+
     let describe = |name: Name| {
         let path = dir.join(name.to_string());
         Lineage::from(ListedLineage {
@@ -109,27 +110,23 @@ fn find_in(dir: &Path, own: Option<StoreId>) -> Result<Vec<Lineage>, FolderError
             made_at: date_time(name.made_at_s),
             revision: name.revision,
             keys: open_image(&path).ok().map(|image| image.ended().totals.keys),
+            needs_identity: false,
             single_member: !dir.join(name.peers_marker()).exists(),
         })
     };
-    Ok(newest_of_each_lineage(names.collect()).into_iter().map(describe).collect())
+    Ok(newest_of_each_lineage(names, dir).into_iter().map(describe).collect())
 }
 
 fn store_of(name: &Name) -> StoreId {
     StoreId { cluster: name.cluster, incarnation: name.incarnation }
 }
 
-/// File names do not say which store replaced which. A store counts as restored from another if it has the same
-/// cluster ID and a bumped revision, and all its backups are later.
-fn newest_of_each_lineage(mut names: Vec<Name>) -> Vec<Name> {
+fn newest_of_each_lineage(mut names: Vec<Name>, dir: &Path) -> Vec<Name> {
     names.sort_by_key(|name| (name.revision, name.made_at_s));
+    let all: Vec<_> = names.iter().map(Name::backup).collect();
     let newest: BTreeMap<_, _> = names.iter().map(|name| (store_of(name), *name)).collect();
-    let oldest: BTreeMap<_, _> = names.iter().rev().map(|name| (store_of(name), *name)).collect();
 
-    let continues = |first: &Name, last: &Name| {
-        first.cluster == last.cluster
-            && first.made_at_s >= last.made_at_s
-            && first.revision - last.revision > LEAP / 2
-    };
-    newest.into_values().filter(|last| !oldest.values().any(|first| continues(first, last))).collect()
+    let is_replaced =
+        |last: &Name| newest.values().any(|later| later.backup().replaces(&last.backup(), &all, dir));
+    newest.values().copied().filter(|last| !is_replaced(last)).collect()
 }

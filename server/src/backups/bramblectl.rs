@@ -65,7 +65,7 @@ impl Bramblectl {
             _ => BramblectlError::Start(error),
         };
         let mut command = Command::new(program());
-        command.args(arguments).args(["-o", "json"]);
+        command.args(arguments).args(["-o", "json"]).env("BRAMBLE_BACKUP_SERVICE", "off");
 
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let (line_sender, last_stderr_line) = oneshot::channel();

@@ -227,6 +227,23 @@ impl BackupDir {
         fs::write(&path, "").map_err(|error| self.classify(&path, error))
     }
 
+    /// Records that the store of `own` still runs, if other stores look like its successors. Returns a file of one.
+    pub(crate) fn mark_copies(&self, own: &Name) -> Option<Name> {
+        let mut names = Name::all_in(&self.dir).ok()?;
+        let all: Vec<_> = names.iter().map(Name::backup).collect();
+        let own = own.backup();
+
+        names.retain(|other| {
+            let marker = own.outlived_marker(&other.backup(), &self.dir);
+            // If the marker cannot be written, the backup fails too, and reports why.
+            marker.exists()
+                || own.incarnation != 0
+                    && other.backup().replaces(&own, &all, &self.dir)
+                    && fs::write(marker, "").is_ok()
+        });
+        names.into_iter().max_by_key(|name| name.revision)
+    }
+
     /// Checks that the reserved space is still free on a disk that also holds the member's data.
     fn check_free_space(&self) -> Result<(), FolderError> {
         let free = rustix::fs::statvfs(&self.dir).map(|fs| fs.f_bavail.saturating_mul(fs.f_frsize));

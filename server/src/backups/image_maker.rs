@@ -16,7 +16,6 @@ use tokio::time::sleep;
 use super::error::BackupError;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::replica::{Replica, View};
-use crate::version;
 
 /// The maximum pause after an export step. A step may take much longer than this on a slow USB stick, but an equally
 /// long pause would have no benefit.
@@ -31,6 +30,7 @@ pub(super) trait ImageSink: Send + 'static {
 pub(super) type Image = ImageExport<AnyView>;
 
 pub(super) struct ImageMaker {
+    pub(super) version: String,
     pub(super) replica: Arc<Replica>,
     /// Rate limit in bytes per second, to protect the device; `None` = no limit.
     pub(super) bytes_per_s: Option<u64>,
@@ -48,7 +48,7 @@ impl ImageMaker {
 
     pub(super) fn image(&self, view: View, made_at_s: u64) -> Image {
         let Ids { cluster, member, .. } = self.replica.ids;
-        ImageExport::of(view, Label { made_at_s, cluster, member, version: version::BRAMBLE.to_owned() })
+        ImageExport::of(view, Label { made_at_s, cluster, member, version: self.version.clone() })
     }
 
     /// Exports an image and writes it to `sink` on a thread of the `files` pool. Returns the checksum and totals of the

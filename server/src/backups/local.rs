@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bramble_health::BackupTarget;
+use bramble_health::{BackupDetails, BackupTarget};
 use bramble_retention::{BackupPeriods, Retention};
 use bramble_store::data_dir::Ids;
 use bramble_store::seams::Clock;
@@ -97,6 +97,10 @@ impl Backups {
         self.status.facts(self.calendar.now_s())
     }
 
+    pub(crate) fn details(&self) -> (String, BackupDetails) {
+        self.status.details()
+    }
+
     /// Reports the status of backups as metrics.
     pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         self.status.export_metrics(scrape);
@@ -131,10 +135,11 @@ pub(crate) async fn run(
     backups: Arc<Backups>,
     clock: Arc<dyn Clock>,
     bytes_per_s: Option<u64>,
+    version: String,
 ) {
     let mut timetable = Timetable::new(backups.schedule.clone(), backups.newest_s);
     let mut writer =
-        LocalWriter { images: ImageMaker { replica, bytes_per_s }, backups, clock, verified: None };
+        LocalWriter { images: ImageMaker { version, replica, bytes_per_s }, backups, clock, verified: None };
     loop {
         let calendar = &*writer.backups.calendar;
         let status = &writer.backups.status;
@@ -189,12 +194,16 @@ impl LocalWriter {
         let cluster = replica.ids.cluster;
         let incarnation = replica.raft.incarnation().id;
         self.backups.directory.set_incarnation(incarnation);
+
+        let name = Name { cluster, incarnation, revision: view.revision(), made_at_s };
+        let directory = self.backups.directory.clone();
+        self.backups.status.set_copy(self.backups.files.work(move || directory.mark_copies(&name)).await?);
+
         if let Some(name) = self.unchanged(&view, position).await? {
             self.verified = Some((name, position));
             return Ok(BackupOutcome::Unchanged(made_at_s));
         }
 
-        let name = Name { cluster, incarnation, revision: view.revision(), made_at_s };
         let directory = self.backups.directory.clone();
         let has_peers = replica.raft.members().peers.len() > 1;
         let create = move || {

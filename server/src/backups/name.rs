@@ -1,6 +1,8 @@
 //! Backup file names, which encode the cluster, revision and time. Files with other names are never touched.
-use std::fmt;
+use std::path::Path;
+use std::{fmt, io};
 
+use bramble_retention::FileBackup;
 use bramble_store::data_dir::Ids;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -44,6 +46,16 @@ impl Name {
         };
         // Accepts only the exact format that `Display` writes; otherwise `+7` would also parse as a number.
         (name.to_string() == file).then_some(name)
+    }
+
+    pub(super) fn backup(&self) -> FileBackup {
+        let Name { cluster, incarnation, revision, made_at_s } = *self;
+        FileBackup { cluster, incarnation, revision, made_at_s }
+    }
+
+    /// Returns the names of the backups in a directory, whichever store they are of.
+    pub(super) fn all_in(dir: &Path) -> io::Result<Vec<Name>> {
+        Ok(dir.read_dir()?.flatten().filter_map(|entry| Name::parse(entry.file_name().to_str()?)).collect())
     }
 
     /// Returns the name of the empty file that says that this backup's cluster has had several members.

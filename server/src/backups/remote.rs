@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_health::BackupTarget;
+use bramble_health::{BackupDetails, BackupTarget};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::bramblectl::Bramblectl;
 use super::error::BackupError;
@@ -44,6 +44,7 @@ pub(crate) struct RemoteBackups {
     threads: Arc<dyn Threads>,
     /// The longest time between two runs of the schedule, in seconds.
     period_s: u64,
+    started_at: Instant,
 }
 
 /// The result of `bramblectl snapshot save`.
@@ -57,6 +58,10 @@ struct SaveOutput {
     made_at_s: u64,
     revision: i64,
     bytes_sent: u64,
+    #[serde(default)]
+    bytes: u64,
+    #[serde(default)]
+    encrypted: bool,
     /// Whether a backup of this state already existed.
     unchanged: bool,
     /// False if an existing backup was recent enough. In that case the backup was not compared with the current state,
@@ -88,6 +93,7 @@ impl RemoteBackups {
     ) -> io::Result<RemoteBackups> {
         let backups = RemoteBackups {
             period_s: settings.schedule.period_s(calendar.now_s()),
+            started_at: Instant::now(),
             mount: settings.folder().map(|dir| Mount::open(&dir, data_dir)),
             settings,
             calendar,
@@ -121,11 +127,26 @@ impl RemoteBackups {
         let found = state.last.iter().flat_map(|(sent, _)| sent.warnings.clone());
         BackupTarget {
             place: self.settings.place().to_string(),
+            age_s: state.last.as_ref().map(|(_, at_s)| self.calendar.now_s().saturating_sub(*at_s)),
+            // A follower lags behind the uploads, so only the cluster as a whole can be overdue.
             period_s: u64::MAX,
             error: state.results.error().map(ToString::to_string),
             warnings: unpruned.chain(self.device_warning().map(str::to_owned)).chain(found).collect(),
             ..BackupTarget::default()
         }
+    }
+
+    pub(crate) fn details(&self, has_authorities: bool) -> (String, BackupDetails) {
+        let mut details = BackupDetails::default();
+        details.period_s = Some(self.period_s);
+        details.scheduled_for_s = self.started_at.elapsed().as_secs();
+
+        if let Some((sent, _)) = &self.state.lock().last {
+            details.bytes = sent.bytes;
+            details.is_encrypted = sent.encrypted;
+            details.has_authorities = sent.encrypted && has_authorities;
+        }
+        (self.settings.place().to_string(), details)
     }
 
     /// Returns the URL of this history's backups, once at least one such backup is known to exist.
@@ -244,10 +265,15 @@ pub(crate) async fn run(
     timelines: Arc<Timelines>,
     pki: Option<Arc<Pki>>,
     bytes_per_s: Option<u64>,
+    version: String,
 ) {
     let pki = pki.filter(|_| !backups.settings.encrypt_to.is_empty());
-    let uploader =
-        Uploader { maker: ImageMaker { replica, bytes_per_s }, backups: backups.clone(), timelines, pki };
+    let uploader = Uploader {
+        maker: ImageMaker { version, replica, bytes_per_s },
+        backups: backups.clone(),
+        timelines,
+        pki,
+    };
     let schedule = &backups.settings.schedule;
     // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
     // is skipped if a backup from the last period exists.

@@ -1,7 +1,7 @@
 //! The status of local backups, for metrics and `/debug/backups`.
 use std::time::Duration;
 
-use bramble_health::BackupTarget;
+use bramble_health::{BackupDetails, BackupTarget};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -48,6 +48,7 @@ struct StatusState {
     last: Option<LatestBackup>,
     results: BackupResults,
     due: Option<Due>,
+    copy: Option<Name>,
 }
 
 impl BackupStatus {
@@ -148,8 +149,23 @@ impl BackupStatus {
             age_s: last.map(|last| now_s.saturating_sub(last.current_at_s)),
             period_s: self.period_s,
             error: state.results.error().map(ToString::to_string),
+            warnings: Vec::from_iter(state.copy.map(|copy| format!(
+                "another store was restored from these backups and has saved {copy}, so a restore must choose between \
+                 the two; if that was a drill, stop it and delete its files"
+            ))),
             ..BackupTarget::default()
         }
+    }
+
+    pub(crate) fn details(&self) -> (String, BackupDetails) {
+        let mut details = BackupDetails::default();
+        details.bytes = self.state.lock().last.as_ref().map_or(0, |last| last.bytes);
+        (self.settings.dir.display().to_string(), details)
+    }
+
+    /// Records the newest file of another store that was restored from these backups.
+    pub(crate) fn set_copy(&self, copy: Option<Name>) {
+        self.state.lock().copy = copy;
     }
 
     /// Writes the metrics.

@@ -22,7 +22,6 @@ use crate::error::{Error, NotNow};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::Caller;
 use crate::replica::{Replica, UserView, View};
-use crate::version;
 
 /// The size of a snapshot chunk, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -83,7 +82,7 @@ impl Client {
     pub async fn image(&self, caller: &Caller) -> Result<SnapshotStream, Error> {
         let Ids { cluster, member, .. } = self.replica().ids;
         let made_at_s = self.services.environment.calendar.now_s();
-        let label = Label { made_at_s, cluster, member, version: version::BRAMBLE.to_owned() };
+        let label = Label { made_at_s, cluster, member, version: self.services.config.backup_version() };
         self.export(caller, |view| Box::new(ImageExport::of(view, label))).await
     }
 

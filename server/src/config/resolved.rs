@@ -35,6 +35,12 @@ impl Settings {
         self.secure.as_ref()
     }
 
+    /// Returns the version that this member writes into its backups.
+    pub(crate) fn backup_version(&self) -> String {
+        let suffix = if self.secure.is_some() { bramble_machine::layout::TLS_VERSION_SUFFIX } else { "" };
+        format!("{}{suffix}", crate::version::BRAMBLE)
+    }
+
     /// Removes and returns the messages about these settings, for the log.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)

@@ -65,7 +65,7 @@ pub(super) fn complete(
     let dir = data_dir(sources, is_asked, called_etcd)?;
     let found = read(&dir)?;
     let is_secure = found.is_some() || layout::has_authority(&dir) && earlier_data::state(&dir).has_run();
-    if found.is_none() && !is_asked {
+    if found.is_none() && !is_asked && !continues_with_tls(sources, &dir) {
         if !is_secure {
             return Ok(());
         }
@@ -104,6 +104,24 @@ pub(super) fn complete(
     sources.secure =
         Some(SecureSetup { is_init: matches!(command, Subcommand::Init), runs_as_service, to_save });
     Ok(())
+}
+
+/// Returns whether a restored store starts as the secure cluster that it was. Only the operator's own choice of listeners
+/// or certificates overrides that.
+fn continues_with_tls(sources: &mut Sources, dir: &Path) -> bool {
+    let has_certificates =
+        sources.is_on("auto-tls") || OWN_CERTIFICATES.iter().any(|name| sources.text(name).is_some());
+    if has_certificates || !layout::is_restored_with_tls(dir) {
+        return false;
+    }
+
+    let wants_plaintext = sources.text("listen-client-urls").is_some_and(|urls| !urls.contains("https://"));
+    if wants_plaintext {
+        let why = "this data is from a cluster that required client certificates, but --listen-client-urls serves it \
+                   without TLS. Unless this is a drill, restore it again and start without that flag";
+        sources.notices.push(Notice::Warn(why.to_owned()));
+    }
+    !wants_plaintext
 }
 
 /// Adds the saved flags that concern the other members, for a program that embeds a member and configures its clients

@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use bramble_health::LinkCause;
+use bramble_machine::layout;
 use bramble_machine::startup::{
     IfBlank, PeerAnswer, PeerPhase, RecordChange, Situation, StartVerdict, TokenState, clear_records,
     decision, shares_url,
@@ -31,7 +32,7 @@ use crate::cluster::identity::outdated;
 use crate::cluster::identity::roll_call::{self, Sighting};
 use crate::cluster::membership::witness;
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
-use crate::cluster::origin::placement::Placement;
+use crate::cluster::origin::placement::{Placement, placement_from_flags};
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::Settings;
@@ -88,7 +89,9 @@ pub(super) fn local_situation(config: &Settings, disk: &dyn Disk) -> Result<Situ
 /// Adds the backups to the situation of a member that would create a cluster, if they can change the verdict.
 pub(super) async fn look_for_backups(situation: &mut Situation, config: &Settings, threads: &dyn Threads) {
     if !situation.state.has_store() && matches!(config.if_blank, IfBlank::Refuse | IfBlank::Restore) {
-        situation.backups = Some(blank::find(config, None, threads).await.map_err(|error| error.to_string()));
+        let own =
+            blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
+        situation.backups = Some(blank::find(config, own, threads).await.map_err(|error| error.to_string()));
     }
 }
 
@@ -502,9 +505,20 @@ impl Admission<'_> {
         tracing::warn!(source, "the data directory is blank; restoring the newest backup");
         self.inbox.set_stalled("this member is restoring a backup");
 
-        let restored = blank::restore(source, &self.builder.settings.data_dir, &*self.builder.threads).await;
+        let config = &self.builder.settings;
+        let restored = blank::restore(source, &config.data_dir, &*self.builder.threads).await;
         restored.map_err(|error| {
             StartError::Refused(format!("--if-blank=restore: cannot restore {source}: {error}"))
-        })
+        })?;
+
+        let event =
+            format!("The data directory was blank, so this member restored the newest backup at {source}\n");
+        note::write(&*self.builder.disk(), &config.data_dir, note::BLANK, &event)?;
+
+        let lacks_tls = config.client_tls.is_none() && !config.listen_client.is_empty();
+        if lacks_tls && layout::is_restored_with_tls(&config.data_dir) {
+            return Err(StartError::RestoredWithTls);
+        }
+        Ok(())
     }
 }

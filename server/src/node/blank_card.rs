@@ -1,4 +1,4 @@
-//! Reports the backups that a member did not restore when it created an empty store: `--if-blank=warn`.
+//! Reports what a member did on a blank card: the backup that it restored, or those that it did not.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,14 @@ pub(super) async fn report(cluster: Arc<Cluster>) {
         return;
     }
 
+    if let Ok(Some(event)) = note::read(&*environment.disk, &config.data_dir, note::BLANK)
+        && !event.is_empty()
+    {
+        replica.metrics.recent.note(event.trim_end());
+        let _ = environment.disk.unlink(&marker);
+        return;
+    }
+
     while replica.raft.incarnation().agreed().is_none() {
         sleep(replica.timing.election).await;
     }
@@ -37,7 +45,7 @@ pub(super) async fn report(cluster: Arc<Cluster>) {
     let mut lineages = Vec::new();
     if config.if_blank != IfBlank::New {
         lineages = loop {
-            match blank::find(config, Some(own), &*environment.threads).await {
+            match blank::find(config, own, &*environment.threads).await {
                 Ok(lineages) => break lineages,
                 // The scheduled backups report the error.
                 Err(_) => sleep(RETRY_INTERVAL).await,

@@ -88,6 +88,9 @@ pub enum StartError {
     /// The cluster was recovered without this member. Starting it again does not help.
     #[error("{0}")]
     Excluded(String),
+    /// `--if-blank=restore` has restored a cluster from `bramble init`, which needs other settings.
+    #[error("restored the backup of a cluster that requires TLS; start the member again")]
+    RestoredWithTls,
 }
 
 fn thread_advice(error: &std::io::Error) -> &'static str {

@@ -119,7 +119,13 @@ impl Parts {
         let rate = media.settings().background_bytes_per_s;
         if let Some(backups) = services.backups.clone() {
             let clock = environment.clock.clone();
-            tasks.push(raft.spawn(backups::local::run(replica.clone(), backups, clock, rate)));
+            tasks.push(raft.spawn(backups::local::run(
+                replica.clone(),
+                backups,
+                clock,
+                rate,
+                config.backup_version(),
+            )));
         }
 
         if let Some(backups) = services.remote_backups.clone() {
@@ -129,6 +135,7 @@ impl Parts {
                 services.timelines.clone(),
                 cluster.pki.clone(),
                 rate,
+                config.backup_version(),
             )));
         }
 

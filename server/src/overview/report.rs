@@ -58,6 +58,7 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
         "prefixes_seconds": prefixes_since,
         "prefixes": top.iter().map(|(prefix, bytes)| json!({ "prefix": prefix, "bytes": bytes })).collect::<Vec<_>>(),
         "backups": overview.services.backups_json(),
+        "newest_backups": facts.newest_backups(),
         "events": events.iter().map(event).collect::<Vec<_>>(),
     }))
 }

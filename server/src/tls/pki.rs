@@ -216,6 +216,18 @@ impl Pki {
         Ok(())
     }
 
+    /// Records that a data directory has the CAs of `set`, unless their rotation is over.
+    pub(crate) fn add_holder(&self, set: &AuthoritySet, instance: u64) -> Result<(), TlsError> {
+        let _writing = self.writing.lock();
+        let mut current = AuthoritySet::clone(&self.authorities());
+        if current.client == set.client && !current.old_client.is_empty() && current.holders.insert(instance)
+        {
+            Pki::save_authorities(&self.data_dir, &current)?;
+            *self.authorities.lock() = Arc::new(current);
+        }
+        Ok(())
+    }
+
     /// Writes the files that the listeners and `bramblectl` on this machine use. Skips files that are up to date, so
     /// that a member can start on a full disk.
     pub(crate) fn write_local_files(&self, endpoint: &str) -> Result<(), TlsError> {

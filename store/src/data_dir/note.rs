@@ -46,12 +46,15 @@ pub const WITNESS: &str = "WITNESS";
 pub const BOOT: &str = "BOOT";
 /// The name of the metadata file that describes damage that a member has found in the store.
 pub const DAMAGE: &str = "DAMAGE";
-/// The name of the marker file of a store that was created empty, although its backup destination may hold data.
+/// The name of the marker file of a store that was created empty, although its backup destination may hold data. If
+/// the member restored a backup instead, the file describes that.
 pub const BLANK: &str = "BLANK";
 /// The Unix times of recent starts after a crash, one per line.
 pub const CRASHES: &str = "CRASHES";
 /// The CAs that a restore has chosen. The file is JSON, and has no checksum line.
 pub const TRUST: &str = "TRUST";
+/// The marker of a store that was restored from a cluster with its own CAs, although the backup lacked them.
+pub const SECURE: &str = "SECURE";
 /// The store to which this one has yielded.
 pub const YIELDED: &str = "YIELDED";
 /// The marker with which the operator allows the member to set its store aside for another one that serves.

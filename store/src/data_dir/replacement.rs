@@ -33,7 +33,7 @@ const SCRATCH: &str = "scratch";
 pub(crate) const EXAMINATION: &str = "repair.new";
 
 /// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 18] = [
+const STORE_FILES: [&str; 19] = [
     "FORMAT",
     "IDENTITY",
     "log",
@@ -46,6 +46,7 @@ const STORE_FILES: [&str; 18] = [
     note::BLANK,
     note::CRASHES,
     note::TRUST,
+    note::SECURE,
     note::YIELDED,
     note::ASIDE,
     note::ORIGIN,

@@ -59,12 +59,15 @@ impl Sample {
             problems.iter().map(|problem| Finding::read(problem, "check", "text")).collect()
         });
 
-        let facts = terminal.doctor().into_iter().filter(|fact| fact["state"] != "ok");
+        let mut facts = terminal.doctor();
+        facts.retain(|fact| {
+            fact["state"] != "ok" && !(fact["fact"] == "backups" && fact["state"] == "unknown")
+        });
         Sample {
             begun,
             page: problems,
             tolerates: page.and_then(|page| page["tolerated_failures"].as_u64()),
-            doctor: facts.map(|fact| Finding::read(&fact, "fact", "value")).collect(),
+            doctor: facts.iter().map(|fact| Finding::read(fact, "fact", "value")).collect(),
         }
     }
 

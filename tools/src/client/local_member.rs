@@ -58,10 +58,7 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
         return Ok(());
     }
 
-    let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let usual = ["default.bramble".into(), layout::SERVICE_DIR.into()];
-    let dirs = named.into_iter().chain(layout::in_working_directory()).chain(usual);
-    let found: Vec<_> = dirs.filter_map(in_directory).chain(at_socket()).collect();
+    let found: Vec<_> = data_dirs().filter_map(in_directory).chain(at_socket()).collect();
     match choose(&found, probe)? {
         Some(LocalMember::Secure { dir, endpoint, .. }) => {
             connection.endpoints = vec![endpoint.clone()];
@@ -73,6 +70,13 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
         _ => {}
     }
     Ok(())
+}
+
+/// Returns where a member on this machine may have its data.
+pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
+    let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let usual = ["default.bramble".into(), layout::SERVICE_DIR.into()];
+    named.into_iter().chain(layout::in_working_directory()).chain(usual)
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,

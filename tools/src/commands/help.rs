@@ -20,6 +20,37 @@ const GROUPS: [(&str, &[&str]); 6] = [
 /// The heading for all commands that are not listed in [`GROUPS`].
 const REST: &str = "Access control and other commands";
 
+/// Each begins with the words of its command.
+const EXAMPLES: &str = include_str!("examples.txt");
+
+/// Begins the help of each command with its examples. The connection flags stay in the program's own help only.
+pub fn with_examples(program: Command) -> Command {
+    let names_command =
+        std::env::args_os().skip(1).any(|word| word != "help" && !word.as_encoded_bytes().starts_with(b"-"));
+    if !names_command {
+        return program;
+    }
+
+    let is_detail =
+        |flag: &Arg| flag.is_global_set() && !["endpoints", "output"].contains(&flag.get_id().as_str());
+    let program = program.mut_args(|flag| if is_detail(&flag) { flag.hide(true) } else { flag });
+    program.mut_subcommands(|command| with_examples_below(command, ""))
+}
+
+fn with_examples_below(mut command: Command, parents: &str) -> Command {
+    let words = format!("{parents}{} ", command.get_name());
+    let own = EXAMPLES.lines().filter(|example| format!("{example} ").starts_with(&words));
+    let lines: String = own.map(|example| format!("\n  bramblectl {example}")).collect();
+
+    if !lines.is_empty() {
+        command = command.before_help(format!("Examples:{lines}"));
+    }
+    if command.get_after_help().is_none() {
+        command = command.after_help("`bramblectl --help` lists the flags for TLS, logins and timeouts.");
+    }
+    command.mut_subcommands(|below| with_examples_below(below, &words))
+}
+
 /// Lists the commands in groups. clap supports only a single command list, so the commands are hidden from clap's own
 /// help. Do not call this function when generating manual pages or completions.
 pub fn with_command_groups(program: Command) -> Command {

@@ -3,12 +3,14 @@
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use bramble_health::text::count;
 use bramble_machine::layout;
 use bramble_store::data_dir::replacement::Replacement;
 use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd::{Given, ImportOptions, Imported, build_from_file};
 use bramble_store::snapshot::etcd_wal::build_from_member;
+use bramble_store::snapshot::image::Totals;
 use bramble_store::types::AlarmKind;
 use serde_json::{Value, json};
 
@@ -163,13 +165,29 @@ fn no_import_needed(file: &Path, data_dir: &Path) -> Option<String> {
     })
 }
 
+pub(crate) fn contents_line(store: &Imported) -> String {
+    let Imported { keys, versions, leases, users, roles, .. } = *store;
+    format!("  {}", format_totals(&Totals { keys, versions, leases, users, roles, ..Totals::default() }))
+}
+
+pub(crate) fn format_totals(totals: &Totals) -> String {
+    format!(
+        "{} in {}, {}, {}, {}",
+        count(totals.keys, "key"),
+        count(totals.versions, "version"),
+        count(totals.leases, "lease"),
+        count(totals.users, "user"),
+        count(totals.roles, "role")
+    )
+}
+
 impl report::Report for ImportReport {
     fn text(&self) -> String {
-        let Imported { keys, versions, leases, users, roles, file_revision, revision, .. } = &self.imported;
+        let Imported { file_revision, revision, .. } = &self.imported;
         let dir = self.data_dir.display();
         let mut lines = vec![
             format!("{dir}: imported"),
-            format!("  {keys} keys in {versions} versions, {leases} leases, {users} users, {roles} roles"),
+            contents_line(&self.imported),
             if revision == file_revision {
                 format!("  revision {revision}, history kept")
             } else {

@@ -13,6 +13,7 @@ pub mod migrate;
 pub mod page;
 pub mod recover;
 pub mod repair;
+pub mod service_settings;
 pub mod set_aside;
 pub mod snapshot;
 pub mod status;

@@ -1,6 +1,7 @@
 //! `bramblectl page`: relays the status page to a browser, which has no client certificate.
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, header};
@@ -8,6 +9,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tonic::body::Body;
@@ -36,7 +38,8 @@ impl PageArguments {
     /// # Errors
     /// No member can be reached, or the port is in use.
     pub async fn run(&self, connection: &Connection) -> CommandResult {
-        let session = Session::open(connection, &connection.endpoints).await?;
+        let session = Mutex::new(Session::open(connection, &connection.endpoints).await?);
+        let member = Arc::new(PageSource { connection: connection.clone(), session });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await;
         let listener = listener.map_err(|error| {
             Failure::new(format!("cannot listen on port {}: {error}; choose another with --port", self.port))
@@ -53,8 +56,8 @@ impl PageArguments {
             }
 
             let (socket, _) = listener.accept().await?;
-            let session = session.clone();
-            let service = service_fn(move |request| relay(session.clone(), request));
+            let member = member.clone();
+            let service = service_fn(move |request| relay(member.clone(), request));
             connections.spawn(
                 http1::Builder::new()
                     .timer(TokioTimer::new())
@@ -64,7 +67,34 @@ impl PageArguments {
     }
 }
 
-async fn relay(session: Session, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+struct PageSource {
+    connection: Connection,
+    session: Mutex<Session>,
+}
+
+impl PageSource {
+    async fn fetch(&self, path: &'static str) -> Result<Response<Body>, String> {
+        let session = self.session.lock().clone();
+        if let Ok(response) = request(&session, path).await {
+            return Ok(response);
+        }
+
+        // A new session reads the certificates again, which a rotation replaces.
+        let session = Session::open(&self.connection, &self.connection.endpoints).await;
+        let session = session.map_err(|failure| Failure::from(failure).text)?;
+        *self.session.lock() = session.clone();
+        request(&session, path).await
+    }
+}
+
+async fn request(session: &Session, path: &'static str) -> Result<Response<Body>, String> {
+    let mut request = Request::new(Body::empty());
+    *request.uri_mut() = http::Uri::from_static(path);
+    *request.headers_mut() = session.request(()).metadata().clone().into_headers();
+    session.channel().oneshot(request).await.map_err(|error| error.to_string())
+}
+
+async fn relay(member: Arc<PageSource>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     // A web site could point its own name at 127.0.0.1, and read the page.
     let host = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     if !host.is_some_and(|host| ["localhost", "127.0.0.1", "[::1]"].contains(&host.host())) {
@@ -76,11 +106,9 @@ async fn relay(session: Session, request: Request<Incoming>) -> Result<Response<
         return Ok(text(StatusCode::NOT_FOUND, "only the status page is served here"));
     };
 
-    let mut relayed = Request::new(Body::empty());
-    *relayed.uri_mut() = http::Uri::from_static(path);
-    *relayed.headers_mut() = session.request(()).metadata().clone().into_headers();
-    let response = session.channel().oneshot(relayed).await;
-    Ok(response.unwrap_or_else(|_| text(StatusCode::BAD_GATEWAY, "the member does not respond")))
+    let response = member.fetch(path).await;
+    Ok(response
+        .unwrap_or_else(|why| text(StatusCode::BAD_GATEWAY, &format!("the member does not respond: {why}"))))
 }
 
 fn text(status: StatusCode, line: &str) -> Response<Body> {

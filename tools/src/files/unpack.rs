@@ -1,7 +1,7 @@
 //! Recognizes a file by its content, and takes a backup out of its compression and archives.
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bramble_store::disk::Disk;
@@ -19,6 +19,8 @@ const CHUNK_BYTES: usize = 1 << 16;
 const UNPACKED_BYTES_MAX: u64 = 32 << 30;
 /// A zipped snapshot in a compressed tar archive has three.
 const LAYERS_MAX: usize = 4;
+/// Each is open until one has been chosen.
+const FILES_MAX: usize = 200;
 
 /// What a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,18 +79,24 @@ fn read_head(input: &mut dyn Read) -> io::Result<Vec<u8>> {
 pub(crate) enum UnpackError {
     #[error("{0}; if it is damaged, use another backup")]
     Read(#[from] io::Error),
-    #[error("{0}; free some space, or choose another place with --scratch-dir or TMPDIR")]
+    #[error("{0}; free some space, or unpack it elsewhere and pass the backup in it")]
     Write(io::Error),
-    #[error(
-        "it does not contain exactly one etcd snapshot or Bramble image; unpack it, and pass the file to use"
-    )]
-    NotOne,
+    #[error("it contains no etcd snapshot or Bramble image")]
+    NoBackup,
+    #[error("it contains more than {FILES_MAX} backups and archives; unpack it, and pass the folder")]
+    TooMany,
     #[error(
         "it holds a data directory of etcd, whose last writes are in its log; unpack it, and run `bramblectl import DIR`"
     )]
     DataDirectory,
     #[error("it needs the program {0}; install that")]
     NoProgram(&'static str),
+}
+
+pub(crate) struct ArchivedFile {
+    /// Its name in the innermost archive.
+    pub(crate) name: PathBuf,
+    pub(crate) file: NamedTempFile,
 }
 
 /// Writes into `folder`, one layer after the other.
@@ -98,36 +106,54 @@ pub(crate) struct Unpacker<'a> {
 }
 
 impl Unpacker<'_> {
-    /// Returns the backup in a packed file or a pipe, or on standard input for `-`.
-    pub(crate) fn unpack(&self, source: &Path) -> Result<NamedTempFile, UnpackError> {
-        let mut inner = match FileKind::of(source) {
-            _ if source == "-" => self.spool(&mut io::stdin())?,
-            FileKind::Packed(packing) => self.open_layer(packing, File::open(source)?)?,
-            _ => self.spool(&mut File::open(source)?)?,
-        };
-
-        for _ in 0..LAYERS_MAX {
-            let file = inner.ok_or(UnpackError::NotOne)?;
-            let FileKind::Packed(packing) = FileKind::of(file.path()) else { return Ok(file) };
-            inner = self.open_layer(packing, file.reopen()?)?;
+    /// Returns the backups in a packed file or a pipe, or on standard input for `-`.
+    pub(crate) fn unpack(&self, source: &Path) -> Result<Vec<ArchivedFile>, UnpackError> {
+        let mut found = Vec::new();
+        match FileKind::of(source) {
+            _ if source == "-" => self.add_entry(b"-", &mut io::stdin(), &mut found)?,
+            FileKind::Packed(packing) => self.open_layer(packing, source, File::open(source)?, &mut found)?,
+            _ => self.add_entry(b"-", &mut File::open(source)?, &mut found)?,
         }
-        Err(UnpackError::NotOne)
+
+        for _ in 1..LAYERS_MAX {
+            for entry in std::mem::take(&mut found) {
+                match FileKind::of(entry.file.path()) {
+                    FileKind::Packed(packing) => {
+                        self.open_layer(packing, &entry.name, entry.file.reopen()?, &mut found)?
+                    }
+                    _ => found.push(entry),
+                }
+            }
+        }
+
+        found.retain(|entry| !matches!(FileKind::of(entry.file.path()), FileKind::Packed(_)));
+        if found.is_empty() { Err(UnpackError::NoBackup) } else { Ok(found) }
     }
 
-    fn open_layer(&self, packing: Packing, file: File) -> Result<Option<NamedTempFile>, UnpackError> {
-        let mut found = None;
+    fn open_layer(
+        &self,
+        packing: Packing,
+        name: &Path,
+        file: File,
+        found: &mut Vec<ArchivedFile>,
+    ) -> Result<(), UnpackError> {
+        let named = |file| ArchivedFile { name: name.to_owned(), file };
         match packing {
-            Packing::Gzip => return self.spool(&mut flate2::read::MultiGzDecoder::new(file)),
+            Packing::Gzip => {
+                found.extend(self.spool(&mut flate2::read::MultiGzDecoder::new(file))?.map(named))
+            }
             // The decoder refuses windows above 128 MiB.
-            Packing::Zstd => return self.spool(&mut zstd::Decoder::new(file)?),
-            Packing::Xz => return self.filter("xz", &["--memlimit-decompress=128MiB"], file),
-            Packing::Bzip2 => return self.filter("bzip2", &[], file),
+            Packing::Zstd => found.extend(self.spool(&mut zstd::Decoder::new(file)?)?.map(named)),
+            Packing::Xz => {
+                found.extend(self.filter("xz", &["--memlimit-decompress=128MiB"], file)?.map(named))
+            }
+            Packing::Bzip2 => found.extend(self.filter("bzip2", &[], file)?.map(named)),
             Packing::Zip => {
                 let mut archive = zip::ZipArchive::new(file).map_err(io::Error::from)?;
                 for index in 0..archive.len() {
                     let mut entry = archive.by_index(index).map_err(io::Error::from)?;
                     let name = entry.name_raw().to_vec();
-                    self.add_entry(&name, &mut entry, &mut found)?;
+                    self.add_entry(&name, &mut entry, found)?;
                 }
             }
             Packing::Tar => {
@@ -135,11 +161,11 @@ impl Unpacker<'_> {
                 for entry in tar::Archive::new(file).entries_with_seek()?.raw(true) {
                     let mut entry = entry?;
                     let name = entry.header().path_bytes().into_owned();
-                    self.add_entry(&name, &mut entry, &mut found)?;
+                    self.add_entry(&name, &mut entry, found)?;
                 }
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Skips other files, such as certificates and checksums.
@@ -147,15 +173,15 @@ impl Unpacker<'_> {
         &self,
         name: &[u8],
         entry: &mut dyn Read,
-        found: &mut Option<NamedTempFile>,
+        found: &mut Vec<ArchivedFile>,
     ) -> Result<(), UnpackError> {
         if name.ends_with(b".wal") {
             return Err(UnpackError::DataDirectory);
         }
-        match self.spool(entry)?.and_then(|file| found.replace(file)) {
-            Some(_) => Err(UnpackError::NotOne),
-            None => Ok(()),
-        }
+
+        let name = String::from_utf8_lossy(name).into_owned().into();
+        found.extend(self.spool(entry)?.map(|file| ArchivedFile { name, file }));
+        if found.len() > FILES_MAX { Err(UnpackError::TooMany) } else { Ok(()) }
     }
 
     fn filter(

@@ -81,6 +81,21 @@ impl ClusterFolder {
     }
 }
 
+impl BackupList {
+    /// Returns the directories that hold CAs.
+    pub(crate) async fn with_credentials(&self, storage: &Storage) -> Result<Vec<String>, Failure> {
+        let mut found = Vec::new();
+        for folder in ClusterFolder::all(storage).await? {
+            let is_encrypted =
+                self.0.iter().any(|backup| backup.folder == folder.path && backup.is_encrypted());
+            if is_encrypted && !folder.credential_files().await?.is_empty() {
+                found.push(folder.path.trim_end_matches('/').to_owned());
+            }
+        }
+        Ok(found)
+    }
+}
+
 /// Returns the newest credentials of the cluster that a backup is from, or of the clusters that were restored from it.
 pub(super) async fn newest(
     storage: &Storage,

@@ -38,8 +38,10 @@ impl Backup {
     /// Returns whether this backup's cluster was restored or recovered after `earlier` was created. `earlier` must be
     /// in another directory for this to be true.
     fn replaces(&self, earlier: &Backup) -> bool {
-        let names = earlier.history().map(History::timeline).into_iter().chain([earlier.cluster()]);
-        let mut names = names.filter(|_| self.folder != earlier.folder);
+        if self.folder == earlier.folder || earlier.outlived.iter().any(|copy| copy == self.cluster()) {
+            return false;
+        }
+        let mut names = earlier.history().map(History::timeline).into_iter().chain([earlier.cluster()]);
         self.history().is_some_and(|own| names.any(|name| own.includes(name, earlier.revision)))
     }
 }

@@ -1,4 +1,5 @@
 //! Finds the backups at a URL.
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_machine::layout::quoted;
@@ -6,10 +7,10 @@ use bramble_retention::History;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::SavedCluster;
 use super::backup_url::BackupUrl;
 use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
+use super::{IDENTITY_VARIABLE, SavedCluster};
 use crate::cli::report::Failure;
 
 const SUFFIX: &str = ".json";
@@ -26,21 +27,37 @@ pub struct Backup {
     /// The cluster's directory, with a trailing slash; empty if the URL points to that directory.
     pub(super) folder: String,
     /// `None` if the manifest has not been read or is unreadable.
-    summary: Option<Summary>,
+    pub(super) summary: Option<Summary>,
+    /// Set if the backup is a single file.
+    pub(super) file: Option<PathBuf>,
+    /// The directories of stores that were restored from this one while it kept running.
+    pub(super) outlived: Vec<String>,
 }
 
 /// A manifest without the list of pieces.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Summary {
-    descent: Descent,
-    member: String,
-    keys: u64,
-    has_checksums: bool,
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Summary {
+    pub(super) descent: Descent,
+    pub(super) member: String,
+    /// `None` if only reading the whole file would tell.
+    pub(super) keys: Option<u64>,
+    pub(super) has_checksums: bool,
+    /// The size of a file, or of the data before compression.
+    pub(super) bytes: u64,
+    pub(super) is_encrypted: bool,
+    pub(super) has_passphrase: bool,
 }
 
 impl Backup {
     pub(super) fn new(folder: &str, made_at_s: u64, revision: i64) -> Backup {
-        Backup { made_at_s, revision, folder: folder.to_owned(), summary: None }
+        Backup {
+            made_at_s,
+            revision,
+            folder: folder.to_owned(),
+            summary: None,
+            file: None,
+            outlived: Vec::new(),
+        }
     }
 
     pub(super) fn parse(folder: &str, name: &str) -> Option<Backup> {
@@ -53,7 +70,10 @@ impl Backup {
         let summary = manifest.map(|manifest| Summary {
             descent: manifest.descent.clone(),
             member: manifest.member.clone(),
-            keys: manifest.keys,
+            keys: Some(manifest.keys),
+            bytes: manifest.content_bytes,
+            is_encrypted: manifest.encrypted,
+            has_passphrase: manifest.locked_key.is_some(),
             has_checksums: manifest.has_checksums(),
         });
         Backup { summary, ..self }
@@ -98,7 +118,20 @@ impl Backup {
     }
 
     pub(crate) fn keys(&self) -> Option<u64> {
-        self.summary.as_ref().map(|summary| summary.keys)
+        self.summary.as_ref()?.keys
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.summary.as_ref().map_or(0, |summary| summary.bytes)
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.summary.as_ref().is_some_and(|summary| summary.is_encrypted)
+    }
+
+    /// Returns the name of the file, if the backup is a single one.
+    pub(crate) fn file_name(&self) -> Option<String> {
+        Some(self.file.as_ref()?.file_name()?.to_string_lossy().into_owned())
     }
 
     pub(super) fn descent(&self) -> Option<&Descent> {
@@ -164,7 +197,9 @@ impl BackupList {
     async fn of(folders: Vec<ClusterFolder>) -> Result<BackupList, Failure> {
         let mut backups = Vec::new();
         for folder in &folders {
+            let outlived = &if folders.len() > 1 { folder.outlived().await? } else { Vec::new() };
             let read = |(backup, _): (Backup, _)| async move {
+                let backup = Backup { outlived: outlived.clone(), ..backup };
                 let read = folder.manifest_if_readable(&backup).await?;
                 Ok::<_, Failure>(read.map(|decoded| backup.described_by(decoded.as_deref().ok())))
             };
@@ -239,20 +274,39 @@ impl BackupList {
         lineages.flatten().map(|backup| (name(backup), backup.revision)).collect()
     }
 
-    /// Describes the newest backup of each lineage, for a server that has no data.
-    pub(crate) fn lineages_json(&self, url: &str, except: Option<SavedCluster>) -> Value {
+    /// Describes the newest backup of each lineage for the server `own`, without its own.
+    pub(crate) fn lineages_json(&self, url: &str, own: Option<SavedCluster>) -> Value {
         let lineages = lineage::lineages(&self.0, None);
-        let describe = |newest: &Backup| {
+
+        // Cluster IDs derive from name and address. If another machine has continued this one's backups, that may have
+        // been a drill or a move, and only the operator knows.
+        let is_of_this_machine =
+            |backup: &&Backup| own.is_some_and(|own| backup.folder.starts_with(&own.prefix()));
+        let mut newest = Vec::new();
+        for backups in &lineages {
+            newest.extend(
+                [Some(backups[0]), backups.iter().copied().find(is_of_this_machine)].into_iter().flatten(),
+            );
+        }
+        newest.dedup();
+
+        let has_identity = std::env::var_os(IDENTITY_VARIABLE).is_some();
+        let describe = |backup: &&Backup| {
+            let needs_key = backup.summary.as_ref().is_some_and(|it| it.is_encrypted && !it.has_passphrase);
             json!({
-                "url": if lineages.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), newest) },
-                "made_at": newest.made_at(),
-                "revision": newest.revision,
-                "keys": newest.keys(),
-                "single_member": newest.history().is_some_and(History::is_of_single_member),
+                "url": if newest.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), backup) },
+                "made_at": backup.made_at(),
+                "revision": backup.revision,
+                "keys": backup.keys(),
+                "single_member": backup.history().is_some_and(History::is_of_single_member),
+                "needs_identity": needs_key && !has_identity,
             })
         };
-        let newest = lineages.iter().map(|backups| backups[0]);
-        newest.filter(|newest| except.is_none_or(|own| own.folder() != newest.folder)).map(describe).collect()
+        newest
+            .iter()
+            .filter(|backup| own.is_none_or(|own| own.folder() != backup.folder))
+            .map(describe)
+            .collect()
     }
 
     /// Returns an error that lists the backup histories to choose from, newest first.
@@ -263,20 +317,30 @@ impl BackupList {
         newest.sort_by_key(|backup| (backup.keys() == Some(0), std::cmp::Reverse(*backup)));
 
         let line = |backup: &&Backup| {
-            let keys = backup
-                .summary
-                .as_ref()
-                .map_or("damaged".to_owned(), |summary| format!("{} keys", summary.keys));
-            let url = quoted(&self.url_of(url, backup));
-            format!("\n  {url}  newest backup: {}, revision {}, {keys}", backup.made_at(), backup.revision)
+            let contents = match backup.keys() {
+                Some(keys) => format!(", revision {}, {keys} keys", backup.revision),
+                None if backup.file.is_some() => String::new(),
+                None => format!(", revision {}, damaged", backup.revision),
+            };
+            format!(
+                "\n  {}  newest backup: {}{contents}",
+                quoted(&self.url_of(url, backup)),
+                backup.made_at()
+            )
         };
+
+        let kind = if url.0.contains("://") { "URLs" } else { "files" };
         let lines: String = newest.iter().map(line).collect();
-        Failure::new(format!("{} {problem}; specify one of these URLs:{lines}", url.place()))
+        Failure::new(format!("{} {problem}; specify one of these {kind}:{lines}", url.place()))
     }
 
     /// Returns the URL of a backup's directory. If the directory holds several timeline histories, the URL
     /// selects the one that contains the backup.
     fn url_of(&self, url: BackupUrl<'_>, backup: &Backup) -> String {
+        if let Some(file) = &backup.file {
+            return file.display().to_string();
+        }
+
         let beside: Vec<_> = self.0.iter().filter(|other| other.folder == backup.folder).cloned().collect();
         let history = (lineage::lineages(&beside, None).len() > 1).then(|| backup.history_name());
         url.at(&backup.folder, history.as_deref())

@@ -109,7 +109,8 @@ impl LocalImage {
             let unpacked = Unpacker { folder: &self.folder()?, reading }.unpack(&self.path);
             let unpacked = unpacked
                 .map_err(|why| Failure::new(format!("cannot unpack {}: {why}", self.source.display())))?;
-            self.path = unpacked.into_temp_path().keep()?;
+            let chosen = super::single_files::choose_in_archive(&self.source, unpacked)?;
+            self.path = chosen.file.into_temp_path().keep()?;
         }
         Ok(self)
     }

@@ -30,7 +30,7 @@ pub(super) struct Manifest {
     leases: u64,
     users: u64,
     roles: u64,
-    content_bytes: u64,
+    pub(super) content_bytes: u64,
     /// The image checksum, in format 1 only. Later formats store it with the secrets in `key`, because an attacker
     /// could use it to confirm a guess of the contents.
     #[serde(default, skip_serializing_if = "Option::is_none")]

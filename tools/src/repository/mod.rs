@@ -13,6 +13,7 @@
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
 mod backup_url;
+mod copies;
 mod credentials;
 mod cut;
 mod download;
@@ -24,7 +25,6 @@ mod lineage;
 mod list;
 mod local_image;
 mod manifest;
-mod newest_file;
 #[cfg(not(feature = "remote"))]
 mod no_encryption;
 mod origin;
@@ -35,6 +35,8 @@ mod prune;
 mod publish;
 mod restored;
 mod sample;
+pub(crate) mod service;
+mod single_files;
 mod storage;
 mod sweep;
 mod upload;
@@ -53,12 +55,14 @@ pub use folder::ClusterFolder;
 pub use inventory::Inventory;
 pub use list::{Backup, BackupList, Choice};
 pub(crate) use local_image::LocalImage;
-pub(crate) use newest_file::as_url;
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
+pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
 pub use upload::{SaveOptions, SaveReport, Saved, save};
+
+const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";
 
 /// The number of requests run concurrently to hide latency.
 const CONCURRENCY: usize = 4;
@@ -76,7 +80,12 @@ pub struct SavedCluster {
 impl SavedCluster {
     /// Returns the name of the cluster's directory, with a slash at the end.
     fn folder(self) -> String {
-        format!("bramble-{:016x}-{}/", self.id, folder_suffix(self.incarnation))
+        format!("{}{}/", self.prefix(), folder_suffix(self.incarnation))
+    }
+
+    /// Returns how the directories of all stores with this cluster ID begin.
+    fn prefix(self) -> String {
+        format!("bramble-{:016x}-", self.id)
     }
 }
 

@@ -13,12 +13,10 @@ use bramble_machine::credentials::ClusterCredentials;
 use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
-use super::newest_file::{as_url, newest_in};
-use super::{Backup, BackupList, Choice, Identities, LocalImage, Storage};
+use super::single_files::{as_url, choose_in_folder};
+use super::{Backup, BackupList, Choice, IDENTITY_VARIABLE, Identities, LocalImage, Storage};
 use crate::cli::interruption::cancellable;
 use crate::cli::report::Failure;
-
-const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";
 
 /// Where a backup comes from.
 #[derive(Clone, Debug, Args)]
@@ -104,7 +102,7 @@ impl ImageOrigin {
         }
 
         let file = if self.file.is_dir() {
-            newest_in(&self.file, self.choice())?
+            choose_in_folder(&self.file, self.choice())?
         } else if self.at.is_some() || self.revision.is_some() {
             let file = self.file.display();
             return Err(Failure::new(format!(

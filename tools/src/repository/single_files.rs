@@ -1,10 +1,16 @@
-//! Chooses a backup in a local folder.
+//! Describes the backup files in a folder or an archive, so that [`BackupList::choose`] can choose among them.
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
-use super::Choice;
+use bramble_retention::{FileBackup, History};
+use bramble_store::snapshot::image::open_image;
+
+use super::list::Summary;
+use super::manifest::Descent;
+use super::{Backup, BackupList, Choice, SavedCluster};
+use crate::cli::interruption::length;
 use crate::cli::report::Failure;
-use crate::files::unpack::FileKind;
+use crate::files::unpack::{ArchivedFile, FileKind};
 
 /// Returns a source as a URL, if it is one, or is the folder of a repository.
 pub(crate) fn as_url(source: &Path) -> Option<String> {
@@ -14,7 +20,7 @@ pub(crate) fn as_url(source: &Path) -> Option<String> {
     let paths = paths_in(source).ok()?;
     let has_pieces = |folder: &Path| folder.join("pieces").is_dir();
     let is_repository = has_pieces(source) || paths.iter().any(|path| has_pieces(path));
-    if !is_repository || paths.iter().any(|path| ScheduledFile::of(path).is_some()) {
+    if !is_repository || paths.iter().any(|path| from_name(path).is_some()) {
         return None;
     }
     url::Url::from_file_path(source.canonicalize().ok()?).ok().map(String::from)
@@ -24,67 +30,137 @@ fn paths_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     folder.read_dir()?.map(|entry| Ok(entry?.path())).collect()
 }
 
-/// A file that a member has written into its `--backup-dir`.
-struct ScheduledFile<'a> {
-    path: &'a Path,
-    cluster: &'a str,
-    revision: i64,
-    /// The digits of its date and time.
-    when: String,
+/// Reads the name that a member gives a file in its `--backup-dir`. With it, a damaged backup is not skipped.
+fn from_name(path: &Path) -> Option<FileBackup> {
+    let name = path.file_name()?.to_str()?.strip_prefix("bramble-")?.strip_suffix(".image")?;
+    let (rest, stamp) = name.rsplit_once('-')?;
+    let (ids, revision) = rest.rsplit_once('-')?;
+    let (cluster, incarnation) = ids.split_once('-').unwrap_or((ids, "0"));
+
+    let part = |range| stamp.get(range);
+    let date =
+        format!("{}-{}-{}:{}:{}", part(0..4)?, part(4..6)?, part(6..11)?, part(11..13)?, part(13..16)?);
+    Some(FileBackup {
+        cluster: u64::from_str_radix(cluster, 16).ok()?,
+        incarnation: u64::from_str_radix(incarnation, 16).ok()?,
+        revision: revision.parse().ok()?,
+        made_at_s: humantime::parse_rfc3339(&date).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs(),
+    })
 }
 
-impl ScheduledFile<'_> {
-    fn of(path: &Path) -> Option<ScheduledFile<'_>> {
-        let name = path.file_name()?.to_str()?;
-        let (rest, when) = name.strip_prefix("bramble-")?.strip_suffix(".image")?.rsplit_once('-')?;
-        let (cluster, revision) = rest.rsplit_once('-')?;
-        Some(ScheduledFile { path, cluster, revision: revision.parse().ok()?, when: digits(when) })
+/// A backup file. `name` is what the user knows it by.
+struct Candidate<'a> {
+    name: &'a Path,
+    path: &'a Path,
+    /// `None` for etcd's files and packed ones, which do not say whose they are.
+    store: Option<FileBackup>,
+    keys: Option<u64>,
+}
+
+impl<'a> Candidate<'a> {
+    fn read(name: &'a Path, path: &'a Path) -> Candidate<'a> {
+        let image = open_image(path).ok();
+        let from_content = image.as_ref().map(|image| FileBackup {
+            cluster: image.ended().label.cluster,
+            incarnation: image.incarnation().unwrap_or(0),
+            revision: image.head().revision,
+            made_at_s: image.ended().label.made_at_s,
+        });
+        Candidate {
+            name,
+            path,
+            store: from_name(name).or(from_content),
+            keys: image.map(|image| image.ended().totals.keys),
+        }
+    }
+
+    /// Files that differ only from their timestamps on are a series, as k3s and cron jobs write them.
+    fn series(&self) -> String {
+        if self.name != self.path {
+            // A file from an archive has no date to compare.
+            return self.name.display().to_string();
+        }
+        let name = self.name.file_name().unwrap_or_default().to_string_lossy();
+        let timestamp = name.as_bytes().windows(4).position(|digits| digits.iter().all(u8::is_ascii_digit));
+        name[..timestamp.unwrap_or(0)].to_owned()
+    }
+
+    fn backup(&self, all: &[FileBackup], folder: &Path) -> Backup {
+        let modified_s =
+            || Some(self.path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs());
+        let backup = match &self.store {
+            Some(own) => Backup::new(&directory(own), own.made_at_s, own.revision),
+            None => Backup::new(&self.series(), modified_s().unwrap_or(0), 0),
+        };
+
+        let descent = Descent { sequence: 0, history: self.store.and_then(|own| history(&own, all, folder)) };
+        let summary = Summary { descent, keys: self.keys, bytes: length(self.path), ..Summary::default() };
+        Backup { summary: Some(summary), file: Some(self.name.to_owned()), ..backup }
     }
 }
 
-fn digits(text: &str) -> String {
-    text.chars().filter(char::is_ascii_digit).collect()
+fn directory(store: &FileBackup) -> String {
+    SavedCluster { id: store.cluster, incarnation: store.incarnation }.folder()
 }
 
-/// Returns the newest scheduled backup, or else the backup that was modified last.
-pub(super) fn newest_in(folder: &Path, choice: Choice) -> Result<PathBuf, Failure> {
-    let failed = |why: &dyn std::fmt::Display| Failure::new(format!("{}: {why}", folder.display()));
-    let paths = paths_in(folder).map_err(|error| failed(&error))?;
-    let scheduled: Vec<_> = paths.iter().filter_map(|path| ScheduledFile::of(path)).collect();
+fn history(own: &FileBackup, all: &[FileBackup], folder: &Path) -> Option<History> {
+    let timeline = |store| directory(store).trim_end_matches('/').parse::<History>().ok();
+    let mut history = timeline(own)?;
 
-    let newest = if !scheduled.is_empty() {
-        newest_scheduled(scheduled, choice)
-    } else if choice.revision.is_some() {
-        return Err(failed(&"the names of these files show no revision; use --at, or name a file"));
+    for store in all.chunk_by(FileBackup::is_of_same_store).map(|files| &files[0]) {
+        if own.replaces(store, all, folder) {
+            history = history.continuing(&timeline(store)?, i64::MAX, usize::MAX);
+        }
+    }
+    Some(history)
+}
+
+impl BackupList {
+    /// Lists the backup files in a folder. Beside scheduled backups, only images count.
+    pub(crate) fn in_folder(folder: &Path) -> Result<BackupList, Failure> {
+        let mut paths =
+            paths_in(folder).map_err(|error| Failure::new(format!("{}: {error}", folder.display())))?;
+        let is_scheduled = paths.iter().any(|path| from_name(path).is_some());
+        paths.retain(|path| match FileKind::of(path) {
+            _ if from_name(path).is_some() => true,
+            _ if path.extension().is_some_and(|end| end == "part") => false,
+            FileKind::Image => true,
+            FileKind::Etcd | FileKind::Packed(_) => !is_scheduled,
+            FileKind::Unknown => false,
+        });
+        Ok(BackupList::of_files(paths.iter().map(|path| Candidate::read(path, path)).collect(), folder))
+    }
+
+    fn of_files(files: Vec<Candidate<'_>>, folder: &Path) -> BackupList {
+        let mut stores: Vec<_> = files.iter().filter_map(|file| file.store).collect();
+        stores.sort_by_key(|store| (store.cluster, store.incarnation));
+
+        let mut backups: Vec<_> = files.iter().map(|file| file.backup(&stores, folder)).collect();
+        backups.sort();
+        BackupList(backups)
+    }
+
+    fn choose_file(&self, place: &Path, choice: Choice) -> Result<PathBuf, Failure> {
+        Ok(self.choose(&place.to_string_lossy(), choice)?.file.clone().unwrap_or_default())
+    }
+}
+
+pub(super) fn choose_in_folder(folder: &Path, choice: Choice) -> Result<PathBuf, Failure> {
+    let backups = BackupList::in_folder(folder)?;
+    let obstacle = if backups.0.is_empty() {
+        "there is no scheduled backup, image or snapshot; a data directory is read by `bramblectl import`"
+    } else if choice.revision.is_some() && backups.0.iter().any(|backup| backup.revision == 0) {
+        "the names of these files show no revision; use --at, or name a file"
     } else {
-        last_modified(&paths, choice.at)
+        return backups.choose_file(folder, choice);
     };
-    let none = "there is no scheduled backup, image or snapshot that matches; a data directory is read by \
-                `bramblectl import`";
-    newest.map(Path::to_owned).ok_or_else(|| failed(&none))
+    Err(Failure::new(format!("{}: {obstacle}", folder.display())))
 }
 
-/// Only names are compared, so that a damaged backup is not skipped. The latest date selects the cluster, and then the
-/// revision counts, because the clock may have been ahead.
-fn newest_scheduled(mut files: Vec<ScheduledFile<'_>>, choice: Choice) -> Option<&Path> {
-    let until = choice.at.map(|at| digits(&humantime::format_rfc3339_seconds(at).to_string()));
-    files.retain(|file| {
-        until.as_ref().is_none_or(|until| file.when <= *until)
-            && choice.revision.is_none_or(|until| file.revision <= until)
-    });
-
-    let cluster = files.iter().max_by_key(|file| (&file.when, file.cluster))?.cluster;
-    let own = files.iter().filter(|file| file.cluster == cluster);
-    own.max_by_key(|file| (file.revision, &file.when)).map(|file| file.path)
-}
-
-fn last_modified(paths: &[PathBuf], until: Option<SystemTime>) -> Option<&Path> {
-    let is_backup = |path: &&PathBuf| {
-        FileKind::of(path) != FileKind::Unknown && path.extension().is_none_or(|end| end != "part")
-    };
-    let dated = paths
-        .iter()
-        .filter(is_backup)
-        .filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
-    dated.filter(|(at, _)| until.is_none_or(|until| *at <= until)).max().map(|(_, path)| path.as_path())
+pub(super) fn choose_in_archive(archive: &Path, files: Vec<ArchivedFile>) -> Result<ArchivedFile, Failure> {
+    let candidates = files.iter().map(|entry| Candidate::read(&entry.name, entry.file.path())).collect();
+    let chosen = BackupList::of_files(candidates, archive).choose_file(archive, Choice::default());
+    let chosen =
+        chosen.map_err(|failure| Failure::new(format!("{}\nUnpack the archive first.", failure.text)))?;
+    Ok(files.into_iter().rfind(|entry| entry.name == chosen).expect("it was chosen among these"))
 }

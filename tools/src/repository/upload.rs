@@ -141,8 +141,16 @@ impl ClusterFolder {
             }
         };
 
-        let warnings =
+        let mut warnings: Vec<_> =
             self.remove_damaged(&listing, &pieces).await.into_iter().chain(listing.warning(now_s)).collect();
+        if recipients.is_none() && parent.as_ref().is_some_and(|(_, manifest)| manifest.encrypted) {
+            warnings.push(
+                "this backup is not encrypted, although the one before it is, and a restore from it has no CAs; save \
+                 again with --encrypt-to"
+                    .to_owned(),
+            );
+        }
+
         let unchanged = same.is_some();
         let keys = metadata.1.totals.keys;
         Ok(SaveReport {

@@ -1,4 +1,5 @@
 //! The CAs and certificate records of a cluster from `bramble init`, as members store, exchange and back them up.
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
@@ -47,6 +48,9 @@ pub struct AuthoritySet {
     pub old_peer: String,
     /// The client CA, cross-signed by its predecessor.
     pub cross_signed_client: String,
+    /// The instance IDs of the data directories that are known to have these CAs, while their rotation is open.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub holders: BTreeSet<u64>,
 }
 
 /// Orders the sets of one cluster, and holds no secret. Of two rotations that began independently, the later one wins.
@@ -108,6 +112,7 @@ impl AuthoritySet {
         }
         if stage == RotationStage::Finished {
             self.old_client.clear();
+            self.holders.clear();
         }
         self
     }

@@ -231,6 +231,8 @@ pub struct Lineage {
     pub made_at: String,
     /// Its number of keys; `None` if it cannot be read.
     pub keys: Option<u64>,
+    /// Whether it is encrypted to a key that the service does not have.
+    pub needs_identity: bool,
     /// Whether the store had no other member.
     pub is_of_single_member: bool,
 }

@@ -115,10 +115,13 @@ fn decide_by_backups(situation: &Situation) -> StartVerdict {
 
 /// Describes each backup, with the command that restores it.
 pub fn restore_commands(lineages: &[Lineage], dir: &Path) -> String {
-    let describe = |Lineage { source, made_at, keys, .. }: &Lineage| {
-        let keys = keys.map_or("unreadable".to_owned(), |keys| format!("{keys} keys"));
+    let describe = |Lineage { source, made_at, keys, needs_identity, .. }: &Lineage| {
+        let keys = keys.map_or("unreadable".to_owned(), |keys| {
+            format!("{keys} key{}", if keys == 1 { "" } else { "s" })
+        });
         let restore = command(&format!("snapshot restore {}", quoted(source)), dir);
-        format!("To restore the backup of {made_at} ({keys}), run `{restore}`")
+        let identity = if *needs_identity { " --identity PRIVATE_KEY_FILE" } else { "" };
+        format!("To restore the backup of {made_at} ({keys}), run `{restore}{identity}`")
     };
     lineages.iter().map(describe).collect::<Vec<_>>().join(". ")
 }

@@ -5,7 +5,8 @@
 //! removed from its cluster or excluded by a cluster recovery. When a signal stops the member, the process re-raises
 //! that signal (143, 130); as PID 1 it exits with 0.
 use std::io::{ErrorKind, IsTerminal, Write};
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use bramble_server::config::{
@@ -142,7 +143,7 @@ fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(1).thread_name("main").enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => fail(config, &format!("cannot start threads: {error}"), FAILED),
+        Err(error) => fail(config, &StartError::Thread(error).to_string(), FAILED),
     };
     let ended = runtime.block_on(live(config));
 
@@ -153,7 +154,22 @@ fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
         Err(LaunchError::Start(error)) if matches!(*error, StartError::Excluded(_)) => {
             fail(config, &error.to_string(), EXCLUDED)
         }
+        Err(LaunchError::Start(error)) if matches!(*error, StartError::RestoredWithTls) => {
+            info!("restarting with TLS, as the restored cluster requires");
+            let failure = start_again();
+            fail(config, &format!("{error}: {failure}"), FAILED)
+        }
         Err(error) => fail(config, &error.to_string(), FAILED),
+    }
+}
+
+/// Replaces the process, so that it reads its settings again. Returns only if that fails.
+fn start_again() -> std::io::Error {
+    logging::finish();
+    let mut words = std::env::args_os();
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec(),
+        Err(error) => error,
     }
 }
 

@@ -88,6 +88,11 @@ impl Sensors {
     fn observe(&self, services: &Services) {
         let health = &services.cluster.health;
         health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
+
+        let folder = services.backups.iter().map(|backups| backups.details());
+        let url =
+            services.remote_backups.iter().map(|backups| backups.details(services.cluster.pki.is_some()));
+        health.lock().observations.backups = folder.chain(url).collect();
         if self.settings.is_none() {
             return;
         }

@@ -151,8 +151,9 @@ pub(super) async fn withdraw_old_peer_authority(cluster: &Cluster, pki: &Arc<Pki
     if set.stage != RotationStage::Members || linearizable_members(cluster).await.is_none() {
         return Ok(());
     }
-    if with_all(cluster).await.unconfirmed.is_empty() && pki.authorities() == set {
-        install(cluster, pki, AuthoritySet::clone(&set).advanced_to(RotationStage::Clients)).await?;
+    if with_all(cluster).await.unconfirmed.is_empty() && pki.authorities().version() == set.version() {
+        install(cluster, pki, AuthoritySet::clone(&pki.authorities()).advanced_to(RotationStage::Clients))
+            .await?;
     }
     Ok(())
 }
@@ -180,7 +181,25 @@ async fn exchange(
     }
 
     let is_in_sync = note.version.as_ref().is_some_and(|theirs| theirs.has_same_keys(&own) && *theirs >= own);
-    if is_in_sync { Ok(note) } else { Err(PeerCallError::OtherAuthorities) }
+    if !is_in_sync {
+        return Err(PeerCallError::OtherAuthorities);
+    }
+    note_holder(cluster, pki, set, member).await;
+    Ok(note)
+}
+
+/// If this member's card is lost later, an open rotation cannot lock it out.
+async fn note_holder(cluster: &Cluster, pki: &Arc<Pki>, set: &AuthoritySet, member: u64) {
+    let instance = cluster.replica.raft.peer(member).map_or(0, |peer| peer.instance);
+    if set.stage == RotationStage::Finished || instance == 0 || set.holders.contains(&instance) {
+        return;
+    }
+
+    let pki = pki.clone();
+    let set = set.clone();
+    if let Err(error) = write_files(cluster, move || pki.add_holder(&set, instance)).await {
+        warn!(%error, "cannot record who has the new CAs");
+    }
 }
 
 async fn is_committed_member(cluster: &Cluster, id: u64) -> bool {

@@ -78,6 +78,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     let mut seen = own.observations.clone();
 
     seen.incarnation = replica.raft.incarnation().agreed();
+    seen.rotation = cluster.open_rotation();
     seen.has_force_flag = cluster.situation.was_forced;
     seen.is_withdrawn = replica.raft.is_withdrawn();
     seen.client_failures.extend(replica.metrics.calls.failures.sustained());

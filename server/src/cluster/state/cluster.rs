@@ -2,6 +2,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use bramble_health::RotationFacts;
+use bramble_machine::credentials::RotationStage;
 use bramble_machine::startup::Situation;
 use bramble_store::data_dir::start::Starts;
 use parking_lot::Mutex;
@@ -129,6 +131,19 @@ impl Cluster {
     pub(crate) fn is_blank(&self) -> bool {
         let is_empty = || self.replica.view().is_ok_and(|view| view.revision() <= 1);
         self.restored.is_none() && self.replica.raft.last_index() == 0 && is_empty()
+    }
+
+    /// Describes the rotation of the CAs, if one is open.
+    pub(crate) fn open_rotation(&self) -> Option<RotationFacts> {
+        let pki = self.pki.as_ref()?;
+        let set = Some(pki.authorities()).filter(|set| set.stage != RotationStage::Finished)?;
+        let instances = self.replica.raft.members().peers.values().map(|peer| peer.instance).collect();
+
+        let mut facts = RotationFacts::default();
+        facts.open_for_s = self.environment.calendar.now_s().saturating_sub(set.begun_at_s);
+        facts.is_exposed = !set.holders.is_subset(&instances);
+        facts.old_connections = pki.old_connections().into_iter().collect();
+        Some(facts)
     }
 
     /// Returns the etcd members that must receive the data before clients are served: see [`EtcdHandover::awaited`].

@@ -15,6 +15,8 @@ pub(crate) struct ClientSession {
     pub(crate) closed: CancellationToken,
     name: String,
     remote: Option<IpAddr>,
+    /// Whether this is `bramblectl` on this machine, whose certificate the member renews.
+    is_local_tool: bool,
     /// The certificate of its CA; `None` if that was withdrawn during the handshake.
     authority: Option<String>,
     has_old_authority: AtomicBool,
@@ -55,6 +57,7 @@ impl ClientSessions {
             closed: revoked.child_token(),
             name: bramble_tls::common_name(certificate).unwrap_or_default(),
             remote,
+            is_local_tool: serial.is_none() && remote.is_some_and(|ip| ip.to_canonical().is_loopback()),
             authority: authority.map(|authority| first_certificate(authority).to_owned()),
             has_old_authority: AtomicBool::new(false),
         });
@@ -73,7 +76,11 @@ impl ClientSessions {
 
     /// Describes the connections whose certificate is from the old CA.
     pub(super) fn with_old_authority(&self) -> impl Iterator<Item = String> {
-        let old = self.0.iter().filter_map(Weak::upgrade).filter(|session| session.has_old_authority());
+        let old = self
+            .0
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|session| session.has_old_authority() && !session.is_local_tool);
         old.map(|session| {
             let remote =
                 session.remote.map_or("a unix socket".to_owned(), |ip| ip.to_canonical().to_string());

@@ -14,6 +14,7 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 use serde_json::{Value, json};
 
 use super::call::call;
+use super::lifetime;
 use super::list::{certificate_json, date, role};
 use crate::cli::report::{Failure, Report};
 use crate::client::session::Session;
@@ -48,7 +49,7 @@ pub struct RenewArguments {
     /// Changes the role: metrics, data or admin
     #[arg(long)]
     role: Option<CertificateRole>,
-    /// How long the new certificate is valid, such as 90d; default: ten years
+    /// How long the new certificate is valid, such as 90d; default: as long as the old one
     #[arg(long, value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
 }
@@ -111,7 +112,7 @@ impl IssueArguments {
 
             let prepared = [
                 prepare(&files.ca, &answer.authority, 0o644)?,
-                prepare(&files.cert, &answer.certificate, 0o644)?,
+                prepare(&files.cert, &lifetime::noted_in(&answer.certificate, self.ttl), 0o644)?,
                 key,
             ];
             Ok(prepared.into_iter().try_for_each(AtomicFile::finish)?)
@@ -171,7 +172,8 @@ impl RenewArguments {
         }
 
         let role = self.role.unwrap_or(serial.role());
-        IssueArguments { name, role, dir, ttl: self.ttl }.write(session, Some(serial)).await
+        let ttl = if self.ttl.is_some() { self.ttl } else { lifetime::of(&path, certificate)? };
+        IssueArguments { name, role, dir, ttl }.write(session, Some(serial)).await
     }
 }
 

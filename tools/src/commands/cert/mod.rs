@@ -8,6 +8,7 @@ use crate::client::session::Session;
 
 mod call;
 mod issue;
+mod lifetime;
 mod list;
 mod released;
 mod rotate;
@@ -23,7 +24,7 @@ pub use released::CertVerb;
 pub enum CertCommand {
     /// Writes ca.crt, client.crt and client.key, and prints the flags for the API server and k3s
     Issue(IssueArguments),
-    /// Replaces the files that `cert issue` wrote, keeping name and role; also after a rotation or a restore
+    /// Replaces the files that `cert issue` wrote, keeping name, role and lifetime; also after a rotation or a restore
     Renew(RenewArguments),
     /// Lists the certificates that the cluster has issued
     List,

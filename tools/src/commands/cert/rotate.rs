@@ -1,4 +1,5 @@
 //! `cert rotate-ca`: replaces both CAs of a running cluster.
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bramble_proto::bramblepb::{RotateRequest, RotateResponse};
@@ -8,6 +9,7 @@ use super::call::call;
 use super::list::member_json;
 use crate::cli::report::{Failure, Report};
 use crate::client::session::Session;
+use crate::client::survey::facts_over;
 
 /// A rotation exchanges messages with every member several times, and each time waits for those that are down.
 pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(30);
@@ -15,13 +17,59 @@ pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 pub(super) struct RotateReport {
     is_finished: bool,
     answer: RotateResponse,
+    /// Whether a card that has left the cluster has the new CAs.
+    is_exposed: bool,
 }
 
+const BACKUP_SECRETS: &str = "A lost card knows the login and the passphrase of the backups, and encrypted backups get the \
+                              new CAs at once.\nChange both first, and restart the members.";
+
 pub(super) async fn run(session: &Session, finish: bool) -> Result<RotateReport, Failure> {
+    let facts = facts_over(session).await.unwrap_or_default();
+    let open: Vec<_> = facts.observations.values().filter_map(|seen| seen.rotation.as_ref()).collect();
+    let mut is_exposed = open.iter().any(|rotation| rotation.is_exposed);
+
+    let mut backups =
+        facts.members.iter().filter_map(|member| member.report.as_ref()?.resources.backups.as_ref());
+    let connected = open.iter().flat_map(|rotation| rotation.old_connections.clone());
+    let cut_off = section("These clients lose their connections:", connected);
+    if finish && !cut_off.is_empty() {
+        confirm(cut_off.trim())?;
+    } else if !finish && (open.is_empty() || is_exposed) && backups.any(|backups| backups.url.is_some()) {
+        confirm(BACKUP_SECRETS)?;
+    }
+
+    let mut answer = rotate(session, finish).await?;
+    // Only one old CA is trusted at a time, so the open rotation must end before the next begins.
+    if is_exposed && !finish && answer.old_clients.is_empty() && answer.unconfirmed.is_empty() {
+        rotate(session, true).await?;
+        answer = rotate(session, false).await?;
+        is_exposed = false;
+    }
+    Ok(RotateReport { is_finished: finish, answer, is_exposed })
+}
+
+async fn rotate(session: &Session, finish: bool) -> Result<RotateResponse, Failure> {
     let mut request = RotateRequest::default();
     request.finish = finish;
-    let answer = call(session, session.trust().rotate(session.request(request))).await?;
-    Ok(RotateReport { is_finished: finish, answer })
+    call(session, session.trust().rotate(session.request(request))).await
+}
+
+/// Scripts get the warning, but no question.
+fn confirm(warning: &str) -> Result<(), Failure> {
+    eprintln!("{warning}");
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+
+    eprint!("Continue? [y/N] ");
+    let mut typed = String::new();
+    io::stdin().read_line(&mut typed)?;
+    if ["y", "yes"].contains(&&*typed.trim().to_lowercase()) {
+        Ok(())
+    } else {
+        Err(Failure::new("nothing was changed"))
+    }
 }
 
 /// Returns nothing if there are no items.
@@ -30,8 +78,8 @@ fn section(heading: &str, items: impl Iterator<Item = String>) -> String {
     if lines.is_empty() { lines } else { format!("\n{heading}\n{lines}") }
 }
 
-impl Report for RotateReport {
-    fn text(&self) -> String {
+impl RotateReport {
+    fn progress(&self) -> String {
         let clients = self.answer.old_clients.iter().cloned();
         let members =
             self.answer.unconfirmed.iter().map(|member| format!("{}: {}", member.name, member.reason));
@@ -68,9 +116,24 @@ impl Report for RotateReport {
                 members,
             )
     }
+}
+
+impl Report for RotateReport {
+    fn text(&self) -> String {
+        let caveat = if self.is_exposed {
+            "\nA card that has left the cluster has these CAs too, and keeps its access. Once this rotation is finished,\n\
+             begin another rotation with `bramblectl cert rotate-ca`.\n"
+        } else if self.answer.was_in_progress && !self.is_finished {
+            "\nThis rotation was in progress already. It does not lock out a card that was lost since it began.\n"
+        } else {
+            ""
+        };
+        self.progress() + caveat
+    }
 
     fn json(&self) -> Value {
         json!({
+            "needs_another": self.is_exposed,
             "generation": self.answer.generation,
             "finished": self.is_finished,
             "old_clients": self.answer.old_clients,
@@ -79,6 +142,6 @@ impl Report for RotateReport {
     }
 
     fn code(&self) -> u8 {
-        u8::from(self.is_finished && !self.answer.unconfirmed.is_empty())
+        u8::from(self.is_exposed || self.is_finished && !self.answer.unconfirmed.is_empty())
     }
 }

@@ -23,6 +23,7 @@ use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
+use crate::repository::service::ServiceBackups;
 
 /// A member rejects writes when free space falls below this size.
 const RESERVE_BYTES: u64 = 64 << 20;
@@ -364,6 +365,14 @@ fn start(facts: &mut Facts<'_>, situation: &Situation) {
 }
 
 fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&BlockDevice>) {
+    let service = ServiceBackups::find([place.data_dir.clone()].into_iter());
+    if let Some(service) = service
+        && place.backup_dir.is_none()
+    {
+        let value = format!("scheduled in the settings of {}", service.source);
+        return facts.unknown("backups", value, "`bramblectl backup check` restores the newest");
+    }
+
     let Some(dir) = &place.backup_dir else {
         return facts.look(
             "backups",

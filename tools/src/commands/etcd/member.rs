@@ -187,7 +187,7 @@ async fn take_out(ctl: &Ctl<'_>, session: &Session, id: u64) -> Result<(), CallF
     if metadata.contains_key(bramble_proto::OWN_CA_KEY) {
         eprintln!(
             "The removed member's card has the keys of the cluster's CAs, so its credentials still work.\n\
-             Erase the card, or run `bramblectl cert rotate-ca`."
+             Erase the card. If it is lost, change the secrets of the backups, then run `bramblectl cert rotate-ca`."
         );
     }
     Ok(())

@@ -14,6 +14,7 @@ use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
+use crate::repository::service::place_or_default;
 use crate::repository::{BackupList, Choice, Identities, Storage, Verification, fetch};
 
 /// Commands for a member's scheduled backups.
@@ -26,7 +27,7 @@ pub enum BackupVerb {
 /// Arguments of `backup check`.
 #[derive(Debug, Args)]
 pub struct BackupCheck {
-    /// The URL of --backup-to, the directory of --backup-dir, or one image [default: ETCD_BACKUP_TO, or ETCD_BACKUP_DIR]
+    /// The URL of --backup-to, the directory of --backup-dir, or one image [default: this machine's member's]
     #[arg(value_name = "URL|DIR|FILE")]
     place: Option<PathBuf>,
     /// The private key for encrypted backups: a file made by age-keygen
@@ -61,10 +62,7 @@ impl BackupVerb {
     /// The message explains why the backup cannot be restored.
     pub async fn run(&self) -> CommandResult {
         let BackupVerb::Check(check) = self;
-        let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let place = check.place.clone().or_else(|| set("ETCD_BACKUP_TO")).or_else(|| set("ETCD_BACKUP_DIR"));
-        let place = place
-            .ok_or_else(|| Failure::new("no backup location given: run `bramblectl backup check URL|DIR`"))?;
+        let place = place_or_default(check.place.as_deref(), "backup check")?;
         let mut interruption = Interruption::catch("the backup was not checked")?;
         if let Some(url) = as_url(&place) {
             return done(check.check_remote(&url, &mut interruption).await?);
@@ -173,7 +171,11 @@ impl Report for CheckedBackup {
 
         let age = self.age_s().map(|age_s| format!(", made {} ago", time(age_s))).unwrap_or_default();
         let warnings: String = self.warnings.iter().map(|text| format!("Warning: {text}\n")).collect();
-        format!("{place}: {result}\n  revision {revision}, {keys} keys, {}{age}\n{warnings}", human(*bytes))
+        format!(
+            "{place}: {result}\n  revision {revision}, {}, {}{age}\n{warnings}",
+            bramble_health::text::count(*keys, "key"),
+            human(*bytes)
+        )
     }
 
     fn json(&self) -> Value {

@@ -5,6 +5,7 @@ mod diff;
 mod export;
 mod keys;
 mod kubernetes;
+mod list;
 mod live_restore;
 mod remote;
 mod remote_save;
@@ -20,13 +21,14 @@ use std::sync::Arc;
 
 use bramble_machine::clock::SET_FROM_S;
 use bramble_store::disk::File;
-use bramble_store::snapshot::image::{Image, ImageFileError, Label, Totals, open_image};
+use bramble_store::snapshot::image::{Image, ImageFileError, Label, open_image};
 use clap::Subcommand;
 use tempfile::TempDir;
 
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Output};
 use crate::client::Connection;
+use crate::commands::import::format_totals;
 use crate::files::unpack::FileKind;
 use crate::repository::ImageOrigin;
 pub use check::BackupVerb;
@@ -54,8 +56,8 @@ pub enum Verb {
     Verify(verify::Verify),
     /// Compares two images key by key; exit code 0: equal, 1: different, 2: error
     Diff(diff::Diff),
-    /// Lists the backups at a URL
-    List(remote::ListBackups),
+    /// Lists the backups at a URL or in a folder
+    List(list::ListBackups),
     /// Downloads a backup from a URL as an image file, which all other commands can read
     Fetch(remote::Fetch),
     /// Removes old backups at a URL
@@ -138,16 +140,8 @@ fn scratch(what: &str, within: &Path) -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().prefix(&format!("bramblectl-{what}-")).tempdir_in(within);
     made.map_err(|error| {
         let within = within.display();
-        Failure::new(format!(
-            "cannot create a directory in {within}: {error}; choose another location with --scratch-dir"
-        ))
+        Failure::new(format!("cannot create a directory in {within}: {error}; choose another location"))
     })
-}
-
-/// Formats the totals of an image.
-fn format_totals(totals: &Totals) -> String {
-    let Totals { keys, versions, leases, users, roles, .. } = totals;
-    format!("{keys} keys in {versions} versions, {leases} leases, {users} users, {roles} roles")
 }
 
 /// Returns when the image was made, in UTC; `None` if the member's clock was not set.

@@ -1,4 +1,4 @@
-//! `snapshot list`, `fetch` and `prune`: backups at a URL.
+//! `snapshot fetch` and `prune`: backups at a URL.
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -6,7 +6,6 @@ use bramble_retention::Retention;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::interruption::{Interruption, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -14,19 +13,6 @@ use crate::repository::{
     Backup, BackupList, Choice, ClusterFolder, ImageOrigin, PruneOptions, PruneReport, Pruned, Storage,
     Verification, url,
 };
-
-/// Arguments of `snapshot list`.
-#[derive(Debug, Args)]
-pub struct ListBackups {
-    /// The URL of backups: s3://BUCKET/PATH, gs://…, azblob://…, webdavs://HOST/PATH, sftp://HOST/PATH, file:///PATH
-    url: String,
-    /// For the server: prints the newest backup of each lineage as JSON
-    #[arg(long, hide = true)]
-    lineages: bool,
-    /// For the server: omits its own backups
-    #[arg(long, hide = true, requires = "lineages")]
-    except: Option<ClusterArgument>,
-}
 
 /// Arguments of `snapshot fetch`.
 #[derive(Debug, Args)]
@@ -73,11 +59,6 @@ impl VerifyPieces {
     }
 }
 
-struct ListReport {
-    storage: Storage,
-    backups: BackupList,
-}
-
 struct FetchReport {
     url: String,
     backup: Backup,
@@ -88,18 +69,6 @@ struct PruneSummary {
     url: String,
     report: PruneReport,
     dry_run: bool,
-}
-
-impl ListBackups {
-    pub(super) async fn run(&self) -> CommandResult {
-        let storage = Storage::open(&self.url)?;
-        let backups = BackupList::find(&storage).await?;
-        if self.lineages {
-            println!("{}", backups.lineages_json(&self.url, self.except.map(|ClusterArgument(own)| own)));
-            return Ok(None);
-        }
-        done(ListReport { storage, backups })
-    }
 }
 
 impl Fetch {
@@ -134,45 +103,6 @@ impl Prune {
         }
         all?;
         done(PruneSummary { url: storage.url().to_owned(), report, dry_run: self.dry_run })
-    }
-}
-
-impl Report for ListReport {
-    fn text(&self) -> String {
-        let now_s = self.storage.now_s();
-        let line = |backup: &Backup| {
-            let damaged = if backup.is_readable() { "" } else { "  unreadable" };
-            let future = if backup.is_from_future(now_s) { "  dated in the future" } else { "" };
-            format!(
-                "{}  revision {:<12}  {}{damaged}{future}\n",
-                backup.made_at(),
-                backup.revision,
-                backup.cluster()
-            )
-        };
-
-        if self.backups.0.is_empty() {
-            format!("{} has no backup\n", self.storage.url())
-        } else {
-            self.backups.0.iter().map(line).collect()
-        }
-    }
-
-    fn json(&self) -> Value {
-        let backup = |backup: &Backup| {
-            json!({
-                "made_at": backup.made_at(),
-                "revision": backup.revision,
-                "cluster": backup.cluster(),
-                "file": backup.name(),
-                "history": backup.history_name(),
-                "readable": backup.is_readable(),
-            })
-        };
-
-        let backups: Vec<_> = self.backups.0.iter().map(backup).collect();
-        let warnings = self.backups.warnings(&self.storage);
-        json!({ "url": self.storage.url(), "backups": backups, "warnings": warnings })
     }
 }
 

@@ -25,11 +25,11 @@ use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::repository::ImageOrigin;
-use crate::repository::LocalImage;
 use crate::repository::{
     BackupList, ClusterFolder, PruneOptions, PruneReport, Recipients, SaveOptions, SaveReport, Saved,
     SavedCluster, Storage, StreamedImage, Verification,
 };
+use crate::repository::{LocalImage, service};
 
 /// The chunk size for reading an image from standard input, in bytes.
 const STDIN_CHUNK_BYTES: usize = 256 << 10;
@@ -115,7 +115,9 @@ impl RemoteSave {
     pub(super) async fn run(&self, url: &str, connection: &Connection) -> CommandResult {
         let mut interruption =
             Interruption::catch("no new backup was saved; the next one reuses the pieces already uploaded")?;
-        let recipients = Recipients::read(&self.encrypt_to)?;
+        let of_service = Vec::from_iter(std::env::var(service::ENCRYPT_TO).ok());
+        let recipients =
+            Recipients::read(if self.encrypt_to.is_empty() { &of_service } else { &self.encrypt_to })?;
 
         // Backups contain every secret, so local backup files must not be readable by other users.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
@@ -134,8 +136,9 @@ impl RemoteSave {
                 let folder = ClusterFolder::of(&storage.clone().with_verification(how), cluster);
 
                 if let Some(since_s) = self.unless_since
-                    && let Some(report) = folder.saved_since(since_s, &options).await?
+                    && let Some(mut report) = folder.saved_since(since_s, &options).await?
                 {
+                    report.warnings.extend(folder.mark_copies().await.unwrap_or_default());
                     interruption.run(self.save_credentials(&folder)).await?;
                     return done(RemoteSaveReport {
                         is_current: false,
@@ -164,6 +167,11 @@ impl RemoteSave {
             saved.prune_error = interruption.run(pruned).await?.err().map(|failure| failure.text);
         }
         interruption.run(self.save_credentials(&folder)).await?;
+
+        if self.of.is_some() {
+            // The login may be limited to the cluster's own directory.
+            saved.report.warnings.extend(folder.mark_copies().await.unwrap_or_default());
+        }
 
         // When the server runs this save, the restore command is never shown, so skip the requests needed to build it.
         if self.of.is_none()
@@ -349,7 +357,7 @@ impl Report for RemoteSaveReport {
         };
         let mut lines = vec![
             format!("{}/{}: {what}", self.storage.url(), backup.cluster()),
-            format!("  revision {}, {keys} keys", backup.revision),
+            format!("  revision {}, {}", backup.revision, bramble_health::text::count(*keys, "key")),
         ];
 
         let removed = self.pruned.removed.backups;
@@ -375,6 +383,8 @@ impl Report for RemoteSaveReport {
             "keys": saved.keys,
             "unchanged": saved.unchanged,
             "current": self.is_current,
+            "bytes": saved.backup.bytes(),
+            "encrypted": saved.backup.is_encrypted(),
             "bytes_sent": saved.sent,
             "pieces": saved.pieces.1,
             "new_pieces": saved.pieces.0,

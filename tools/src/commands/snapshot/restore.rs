@@ -3,7 +3,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bramble_health::text::count;
 use bramble_machine::clock::SET_FROM_S;
+use bramble_machine::layout;
 use bramble_store::data_dir::member_restore::MemberRestore;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
@@ -77,7 +79,7 @@ pub struct Restore {
     /// Overwrites keys that have a different value in the cluster
     #[arg(long, requires = "live")]
     overwrite: bool,
-    /// Also restores values that are encrypted with a key that no value in the cluster uses
+    /// Also restores values that are encrypted with a key that the cluster may not have
     #[arg(long, requires = "namespace")]
     force: bool,
     /// For a cluster from `bramble init`: creates new CAs, so that no old certificate or card works
@@ -192,7 +194,10 @@ impl Restore {
 
         former.revision =
             local.replaced.iter().map(|(_, revision)| *revision).fold(former.revision, i64::max);
-        let history = InheritedHistory::of(data_dir, &open_and_announce(&local)?, &local.replaced);
+        let image = open_and_announce(&local)?;
+        let history = InheritedHistory::of(data_dir, &image, &local.replaced);
+        let had_tls = image.ended().label.version.ends_with(layout::TLS_VERSION_SUFFIX);
+        drop(image);
 
         let work = (format!("restoring {}", from.display()), length(local.path()));
         let store_dir = replacement.store_dir();
@@ -207,7 +212,10 @@ impl Restore {
         if !self.keep_revisions {
             history.write(&replacement.store_dir());
         }
-        let trust = prepare_trust()?;
+        let mut trust = prepare_trust()?;
+        if had_tls {
+            trust = trust.requiring_tls(&replacement.store_dir())?;
+        }
         let old = replacement.commit(Some(&former))?;
         done(Outcome { data_dir: data_dir.to_owned(), restored: Restored::Made(made, old), trust })
     }
@@ -250,7 +258,11 @@ fn announce(local: &LocalImage, made_at_s: u64, revision: i64, keys: u64) {
         Some((_, Err(_))) => "a date that is ahead of this machine's clock".to_owned(),
         None => "an unknown date".to_owned(),
     };
-    eprintln!("Using {}: the backup of {date}, revision {revision}, {keys} keys", local.source.display());
+    eprintln!(
+        "Using {}: the backup of {date}, revision {revision}, {}",
+        local.source.display(),
+        count(keys, "key")
+    );
 }
 
 impl Report for Outcome {
@@ -287,9 +299,8 @@ impl Report for Outcome {
 }
 
 fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
-    let Imported { keys, versions, leases, users, roles, file_revision, revision, .. } = made;
-    let mut lines =
-        vec![format!("  {keys} keys in {versions} versions, {leases} leases, {users} users, {roles} roles")];
+    let Imported { file_revision, revision, .. } = made;
+    let mut lines = vec![import::contents_line(made)];
     lines.push(if revision == file_revision {
         format!("  revision {revision}, history kept")
     } else {
@@ -301,10 +312,10 @@ fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
     }
 
     lines.extend(import::next_steps(dir, old));
-    if !bramble_machine::layout::has_settings(dir) {
+    if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
         lines.push(format!(
             "Or start a cluster with TLS: {}bramble init --data-dir {}",
-            bramble_machine::layout::sudo(dir),
+            layout::sudo(dir),
             dir.display()
         ));
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bramble_machine::credentials::ClusterCredentials;
 use bramble_store::data_dir::note;
+use bramble_store::disk::real::RealDisk;
 use serde::Serialize;
 
 use crate::cli::report::Failure;
@@ -41,6 +42,15 @@ impl RestoredTrust {
             file.finish()?;
         }
         Ok(choice)
+    }
+
+    /// Notes that the backup is of a cluster from `bramble init`, so that it does not start without TLS.
+    pub(super) fn requiring_tls(self, store_dir: &Path) -> Result<RestoredTrust, Failure> {
+        if self != RestoredTrust::None {
+            return Ok(self);
+        }
+        note::write(&RealDisk, store_dir, note::SECURE, "")?;
+        Ok(RestoredTrust::New)
     }
 
     pub(super) fn text(self) -> String {

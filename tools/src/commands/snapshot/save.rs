@@ -21,7 +21,8 @@ use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
-use crate::repository::url;
+use crate::files::owner::Owner;
+use crate::repository::{service, url};
 
 /// Arguments of `snapshot save`.
 #[derive(Debug, Args)]
@@ -66,7 +67,14 @@ struct Download {
 impl Save {
     pub(super) async fn run(&self, connection: &Connection) -> CommandResult {
         if let Some(url) = url(&self.file) {
-            return self.remote.run(url, connection).await;
+            // The service must be able to read what root adds to its directory.
+            let owner = url
+                .strip_prefix("file://")
+                .zip(service::account())
+                .and_then(|(dir, _)| Owner::of(Path::new(dir)));
+            let saved = self.remote.run(url, connection).await;
+            owner.map_or(Ok(()), |owner| owner.take_back()).map_err(Failure::new)?;
+            return saved;
         }
         self.remote.reject_for_file()?;
         let format = self.format.or(stands_in_for_etcd().then_some(SaveFormat::Etcd));

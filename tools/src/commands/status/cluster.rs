@@ -24,6 +24,7 @@ pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)]) -> String {
     }
 
     lines.push(String::new());
+    lines.extend(facts.newest_backups().iter().map(|newest| format!("Backups: {newest}.")));
     let problems = assessment.problems();
     for problem in &problems {
         let since =
@@ -95,6 +96,7 @@ pub(super) fn json(facts: &ClusterReport) -> Value {
 
     json!({
         "members": facts.members.iter().map(member).collect::<Vec<_>>(),
+        "newest_backups": facts.newest_backups(),
         "tolerated_failures": assessment.tolerated_failures,
         "problems": assessment.problems().into_iter().map(problem).collect::<Vec<_>>(),
     })

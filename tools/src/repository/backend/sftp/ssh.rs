@@ -73,6 +73,13 @@ impl SshLogin {
         ssh.args(self.user.iter().flat_map(|user| ["-l", user]));
         ssh.args(["-s", "--", &self.host, "sftp"]).process_group(group.0[0].id() as i32);
 
+        // `ssh` finds keys and known hosts by its user ID.
+        if let Some(account) = crate::repository::service::account()
+            && std::path::Path::new(bramble_machine::layout::SERVICE_DIR).join(".ssh").exists()
+        {
+            ssh.uid(account.user).gid(account.group);
+        }
+
         // The `ssh` process that connects to a jump host does not inherit BatchMode.
         ssh.env("SSH_ASKPASS_REQUIRE", "force").env("SSH_ASKPASS", "/bin/false");
         ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -1,0 +1,61 @@
+//! Runs a command on the backups of this machine's member with that member's settings.
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use clap::ArgMatches;
+
+use crate::client::local_member;
+use crate::repository::service::{ADOPTED, ServiceBackups, default_place};
+
+/// Replaces the process if the command works on the member's backup destination, and on no other URL.
+pub fn adopt(matches: &ArgMatches) {
+    let levels: Vec<_> =
+        std::iter::successors(matches.subcommand(), |(_, outer)| outer.subcommand()).collect();
+    let names: Vec<_> = levels.iter().map(|(name, _)| *name).collect();
+    let reads_backups =
+        matches!(names[..], ["snapshot" | "backup" | "keys" | "cat" | "history" | "export", ..]);
+    if !reads_backups || std::env::var_os(ADOPTED).is_some() {
+        return;
+    }
+
+    let (_, arguments) = levels[levels.len() - 1];
+    let values = |id: &str| arguments.try_get_raw(id).ok().flatten().into_iter().flatten().map(PathBuf::from);
+    let mut places: Vec<_> =
+        arguments.ids().filter(|id| *id != "endpoints").flat_map(|id| values(id.as_str())).collect();
+    let names_no_place = matches!(names[..], [_, "list" | "check"]) && values("place").next().is_none();
+    if names_no_place {
+        places.extend(default_place());
+    }
+
+    let urls: Vec<_> = places.iter().filter_map(|place| crate::repository::url(place)).collect();
+    let wants_default = names_no_place && default_place().is_none();
+    if (wants_default || !urls.is_empty())
+        && let Some(service) = ServiceBackups::find(values("data_dir").chain(local_member::data_dirs()))
+        && urls.iter().all(|url| service.covers(url))
+    {
+        run_with(&service, names == ["snapshot", "save"] && values("encrypt_to").next().is_none());
+    }
+}
+
+fn run_with(service: &ServiceBackups, encrypts: bool) {
+    let destination = service.destination().map_or("", |place| place.split('?').next().unwrap_or_default());
+    let mut used = vec![destination];
+    used.extend(service.credentials().into_iter().map(|(name, _)| name));
+    if encrypts && service.encrypt_to().is_some() {
+        used.push("its encryption");
+    }
+    eprintln!("Using the backup settings of {}: {}", service.source, used.join(", "));
+
+    let mut words = std::env::args_os();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program)
+            .arg0(words.next().unwrap_or_default())
+            .args(words)
+            .envs(service.environment())
+            .exec(),
+        Err(error) => error,
+    };
+    eprintln!("Error: cannot apply them: {error}; set {ADOPTED}=off to do without");
+    std::process::exit(1);
+}

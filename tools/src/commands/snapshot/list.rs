@@ -1,0 +1,133 @@
+//! `snapshot list`: the backups at a URL or in a folder.
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+use bramble_health::text::{duration, protection};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::remote_save::ClusterArgument;
+use crate::cli::bytes::human;
+use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::repository::service::place_or_default;
+use crate::repository::{Backup, BackupList, Storage, as_url};
+
+/// Arguments of `snapshot list`.
+#[derive(Debug, Args)]
+pub struct ListBackups {
+    /// The URL of backups: s3://BUCKET/PATH, gs://…, azblob://…, webdavs://HOST/PATH, sftp://HOST/PATH, file:///PATH;
+    /// or a folder [default: the destination of this machine's member]
+    #[arg(value_name = "URL|DIR")]
+    place: Option<PathBuf>,
+    /// For the server: prints the newest backup of each lineage as JSON
+    #[arg(long, hide = true)]
+    lineages: bool,
+    /// For the server: omits its own backups
+    #[arg(long, hide = true, requires = "lineages")]
+    except: Option<ClusterArgument>,
+}
+
+#[derive(Default)]
+struct ListReport {
+    place: String,
+    backups: BackupList,
+    /// The directories that hold CAs.
+    with_credentials: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl ListBackups {
+    pub(super) async fn run(&self) -> CommandResult {
+        let place = place_or_default(self.place.as_deref(), "snapshot list")?;
+        let url = match as_url(&place) {
+            Some(url) => url,
+            None if place.is_dir() => return done(ListReport::of_folder(place)?),
+            None => place.display().to_string(),
+        };
+
+        let storage = Storage::open(&url)?;
+        let backups = BackupList::find(&storage).await?;
+        if self.lineages {
+            println!("{}", backups.lineages_json(&url, self.except.map(|ClusterArgument(own)| own)));
+            return Ok(None);
+        }
+
+        let folder = url.strip_prefix("file://").map(PathBuf::from).filter(|folder| folder.is_dir());
+        if let Some(folder) = folder
+            && backups.0.is_empty()
+        {
+            return done(ListReport { place: storage.url().to_owned(), ..ListReport::of_folder(folder)? });
+        }
+
+        done(ListReport {
+            place: storage.url().to_owned(),
+            with_credentials: backups.with_credentials(&storage).await?,
+            warnings: backups.warnings(&storage),
+            backups,
+        })
+    }
+}
+
+impl ListReport {
+    fn of_folder(place: PathBuf) -> Result<ListReport, Failure> {
+        Ok(ListReport {
+            backups: BackupList::in_folder(&place)?,
+            place: place.display().to_string(),
+            ..ListReport::default()
+        })
+    }
+
+    fn has_credentials(&self, backup: &Backup) -> bool {
+        backup.is_encrypted() && self.with_credentials.iter().any(|cluster| cluster == backup.cluster())
+    }
+
+    fn line(&self, backup: &Backup) -> String {
+        let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let age = if backup.is_from_future(now_s) {
+            "dated in the future".to_owned()
+        } else {
+            format!("{} old", duration(now_s.saturating_sub(backup.made_at_s)))
+        };
+        let contents = if backup.is_readable() {
+            format!(
+                "{}, {}",
+                human(backup.bytes()),
+                protection(backup.is_encrypted(), self.has_credentials(backup))
+            )
+        } else {
+            "unreadable".to_owned()
+        };
+
+        let revision = if backup.revision > 0 { backup.revision.to_string() } else { "unknown".to_owned() };
+        let name = backup.file_name().unwrap_or_else(|| backup.cluster().to_owned());
+        format!("{}  revision {revision:<12}  {name}  {contents}  {age}\n", backup.made_at())
+    }
+}
+
+impl Report for ListReport {
+    fn text(&self) -> String {
+        if self.backups.0.is_empty() {
+            format!("{} has no backup\n", self.place)
+        } else {
+            self.backups.0.iter().map(|backup| self.line(backup)).collect()
+        }
+    }
+
+    fn json(&self) -> Value {
+        let backup = |backup: &Backup| {
+            json!({
+                "made_at": backup.made_at(),
+                "revision": backup.revision,
+                "cluster": backup.cluster(),
+                "file": backup.file_name().unwrap_or_else(|| backup.name()),
+                "history": backup.history_name(),
+                "readable": backup.is_readable(),
+                "bytes": backup.bytes(),
+                "encrypted": backup.is_encrypted(),
+                "has_cas": self.has_credentials(backup),
+            })
+        };
+        let backups: Vec<_> = self.backups.0.iter().map(backup).collect();
+        json!({ "url": self.place, "backups": backups, "warnings": self.warnings })
+    }
+}

@@ -1,0 +1,229 @@
+//! The backup settings of the member on this machine.
+//!
+//! ```text
+//!   the process's flags and variables, or else /etc/default/bramble ─over─► config file ─over─► saved flags
+//! ```
+//! They reach a command as variables, because the storage libraries read their credentials from the environment.
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bramble_machine::layout;
+use serde_json::Value;
+
+use super::backup_url::BackupUrl;
+use crate::cli::report::Failure;
+
+const DEFAULTS: &str = "/etc/default/bramble";
+const URL: &str = "ETCD_BACKUP_TO";
+const FOLDER: &str = "ETCD_BACKUP_DIR";
+/// If this is set, no settings are looked for. Once they apply, it holds the member's data directory.
+pub(crate) const ADOPTED: &str = "BRAMBLE_BACKUP_SERVICE";
+pub(crate) const ENCRYPT_TO: &str = "BRAMBLE_BACKUP_ENCRYPT_TO";
+
+/// A group is adopted only if the user has set none of it. No variable may name a program, because root adopts what the
+/// service can write.
+const CREDENTIALS: [&[&str]; 7] = [
+    &["BRAMBLE_BACKUP_PASSPHRASE"],
+    &["BRAMBLE_BACKUP_IDENTITY"],
+    &["BRAMBLE_BACKUP_CACERT"],
+    &["BRAMBLE_BACKUP_USER", "BRAMBLE_BACKUP_PASSWORD"],
+    &["GOOGLE_APPLICATION_CREDENTIALS"],
+    &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
+    &[
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_PROFILE",
+        "AWS_REGION",
+        "AWS_DEFAULT_REGION",
+        "AWS_ENDPOINT_URL",
+        "AWS_ENDPOINT",
+        "AWS_S3_ENDPOINT",
+        "AWS_CA_BUNDLE",
+    ],
+];
+
+/// Flags appear under the names of their variables.
+type Variables = BTreeMap<String, String>;
+
+pub(crate) struct ServiceBackups {
+    data_dir: PathBuf,
+    /// Where the settings are from.
+    pub(crate) source: String,
+    variables: Variables,
+}
+
+impl ServiceBackups {
+    /// Returns the settings of the first of these members that has a destination.
+    pub(crate) fn find(data_dirs: impl Iterator<Item = PathBuf>) -> Option<ServiceBackups> {
+        data_dirs.map(ServiceBackups::read).find(|service| service.destination().is_some())
+    }
+
+    fn read(data_dir: PathBuf) -> ServiceBackups {
+        let saved = data_dir.join(layout::SETTINGS);
+        let mut source = saved.display().to_string();
+        let mut given = Variables::new();
+        if let Some(running) = of_process(&data_dir) {
+            source = "the running member".to_owned();
+            given = running;
+        } else if data_dir == Path::new(layout::SERVICE_DIR) {
+            source = "the service".to_owned();
+            given = of_defaults(&fs::read_to_string(DEFAULTS).unwrap_or_default());
+        }
+
+        let mut variables = of_mapping(&read_yaml(&saved)["flags"]);
+        variables.extend(
+            given.get("ETCD_CONFIG_FILE").iter().flat_map(|file| of_mapping(&read_yaml(file.as_ref()))),
+        );
+        variables.extend(given);
+        variables.retain(|_, value| !value.is_empty());
+        ServiceBackups { data_dir, source, variables }
+    }
+
+    pub(crate) fn destination(&self) -> Option<&String> {
+        self.variables.get(URL).or(self.variables.get(FOLDER))
+    }
+
+    /// Returns whether a URL names the destination, or a cluster's directory in it. Another option could send the
+    /// credentials to another server.
+    pub(crate) fn covers(&self, url: &str) -> bool {
+        let Some(own) = self.variables.get(URL).map(|own| BackupUrl(own)) else { return false };
+        let url = BackupUrl(url);
+        let last =
+            url.place().rsplit('/').next().filter(|name| name.starts_with("bramble-")).unwrap_or_default();
+        [own.at("", None), own.at(last, None)].contains(&url.at("", None))
+    }
+
+    /// Returns the variables that the user has not set.
+    pub(crate) fn credentials(&self) -> Vec<(&'static str, String)> {
+        let unset = CREDENTIALS.into_iter().filter(|group| !group.iter().any(|name| is_set(name)));
+        unset.flatten().filter_map(|name| Some((*name, self.variables.get(*name)?.clone()))).collect()
+    }
+
+    pub(crate) fn encrypt_to(&self) -> Option<&String> {
+        self.variables.get("ETCD_BACKUP_ENCRYPT_TO")
+    }
+
+    /// Returns all that makes a command use these settings.
+    pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
+        let mut all = self.credentials();
+        all.push((ADOPTED, self.data_dir.display().to_string()));
+        all.extend(self.destination().map(|place| (URL, place.clone())));
+        all.extend(self.encrypt_to().map(|keys| (ENCRYPT_TO, keys.clone())));
+        all
+    }
+}
+
+fn is_set(name: &str) -> bool {
+    std::env::var_os(name).is_some_and(|value| !value.is_empty())
+}
+
+/// Returns the destination in the environment.
+pub(crate) fn default_place() -> Option<PathBuf> {
+    [URL, FOLDER].into_iter().find(|name| is_set(name)).and_then(std::env::var_os).map(PathBuf::from)
+}
+
+pub(crate) fn place_or_default(place: Option<&Path>, command: &str) -> Result<PathBuf, Failure> {
+    place.map(Path::to_owned).or_else(default_place).ok_or_else(|| {
+        Failure::new(format!("no backup location given: run `bramblectl {command} URL|DIR`, or run it with sudo on a member's machine"))
+    })
+}
+
+/// Returns the service's account, if root has adopted its settings.
+pub(crate) fn account() -> Option<layout::Account> {
+    let is_adopted = std::env::var_os(ADOPTED).is_some_and(|dir| dir == layout::SERVICE_DIR);
+    if is_adopted && rustix::process::geteuid().is_root() { layout::service_account() } else { None }
+}
+
+fn variable_of(flag: &str) -> String {
+    format!("ETCD_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase())
+}
+
+/// JSON is YAML too.
+fn read_yaml(path: &Path) -> Value {
+    fs::read_to_string(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
+}
+
+fn of_mapping(flags: &Value) -> Variables {
+    let text = |value: &Value| match value {
+        Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
+        value => value.as_str().unwrap_or_default().to_owned(),
+    };
+    flags.as_object().into_iter().flatten().map(|(flag, value)| (variable_of(flag), text(value))).collect()
+}
+
+fn of_flags(words: &[String]) -> Variables {
+    let flags = words.iter().enumerate().filter(|(_, word)| word.starts_with('-'));
+    let pairs = flags
+        .filter_map(|(at, word)| word.split_once('=').or(words.get(at + 1).map(|next| (&**word, &**next))));
+    pairs.map(|(flag, value)| (variable_of(flag), value.to_owned())).collect()
+}
+
+/// Reads an `EnvironmentFile` of systemd, in which a value without quotes may have spaces.
+fn of_defaults(text: &str) -> Variables {
+    let mut variables = Variables::new();
+    for (name, value) in text.replace("\\\n", "").lines().filter_map(|line| line.split_once('=')) {
+        let value = value.trim();
+        let unquoted = if value.starts_with(['"', '\'']) { shlex::split(value) } else { None };
+        variables.insert(
+            name.trim().to_owned(),
+            unquoted.map_or_else(|| value.to_owned(), |words| words.concat()),
+        );
+    }
+
+    let options = variables.get("BRAMBLE_OPTIONS").and_then(|options| shlex::split(options));
+    variables.extend(of_flags(&options.unwrap_or_default()));
+    variables
+}
+
+/// Reads the settings of the process that has locked a data directory.
+fn of_process(data_dir: &Path) -> Option<Variables> {
+    let lock = data_dir.join("LOCK").canonicalize().ok()?;
+    let pid: u32 = fs::read_to_string(&lock).ok()?.trim().strip_prefix("pid ")?.parse().ok()?;
+    let process = PathBuf::from(format!("/proc/{pid}"));
+
+    // The number may be that of another process by now.
+    let mut files = process.join("fd").read_dir().ok()?.flatten();
+    let has_same_owner = process.metadata().ok()?.uid() == lock.metadata().ok()?.uid();
+    if !has_same_owner || !files.any(|file| file.path().read_link().is_ok_and(|open| open == lock)) {
+        return None;
+    }
+
+    let words = |name| -> Option<Vec<String>> {
+        Some(
+            String::from_utf8_lossy(&fs::read(process.join(name)).ok()?)
+                .split('\0')
+                .map(str::to_owned)
+                .collect(),
+        )
+    };
+    let pair =
+        |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Some(words("environ")?.iter().filter_map(pair).chain(of_flags(&words("cmdline")?)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_settings_apply_only_to_their_destination() {
+        let file = "#ETCD_BACKUP_TO=s3://old\r\n BRAMBLE_BACKUP_PASSPHRASE = it's # long \r\n\
+                    BRAMBLE_OPTIONS=\"init --backup-to s3://bucket/home/?region=eu\"\n";
+        let service =
+            ServiceBackups { data_dir: PathBuf::new(), source: String::new(), variables: of_defaults(file) };
+        assert_eq!(service.variables["BRAMBLE_BACKUP_PASSPHRASE"], "it's # long");
+
+        for (url, is_covered) in [
+            ("s3://bucket/home?region=eu", true),
+            ("s3://bucket/home/bramble-1-2?history=a&region=eu", true),
+            ("s3://bucket/home?region=eu&endpoint=http://other", false),
+            ("s3://bucket/home2?region=eu", false),
+            ("s3://old", false),
+        ] {
+            assert_eq!(service.covers(url), is_covered, "{url}");
+        }
+    }
+}
