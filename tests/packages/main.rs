@@ -7,6 +7,7 @@ mod kubeadm;
 mod machine;
 mod migrate;
 mod pages;
+mod recovery;
 
 use std::fs;
 use std::path::{Path, PathBuf};
