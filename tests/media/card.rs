@@ -21,6 +21,8 @@ struct State {
     written_bytes: u64,
     /// The number of writes after which all others fail.
     left: Option<u64>,
+    /// How long each of the next writes waits for another program, last first.
+    delays: Vec<Duration>,
 }
 
 /// A disk that puts its files one after the other on the card, from `base` on.
@@ -35,7 +37,13 @@ impl CardDisk {
     pub fn new(preset: Preset, base: u64) -> CardDisk {
         let names = SimDisk::new(1);
         names.create_dir(Path::new("/data")).expect("a directory");
-        let state = State { model: Model::new(preset), now: Duration::ZERO, written_bytes: 0, left: None };
+        let state = State {
+            model: Model::new(preset),
+            now: Duration::ZERO,
+            written_bytes: 0,
+            left: None,
+            delays: Vec::new(),
+        };
         CardDisk { names, base, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -56,6 +64,10 @@ impl CardDisk {
     /// Makes all writes after this number fail.
     pub fn fail_after(&self, writes: u64) {
         self.state().left = Some(writes);
+    }
+
+    pub fn delay_writes(&self, delays: impl Iterator<Item = Duration>) {
+        self.state().delays = delays.collect();
     }
 
     pub fn written_bytes(&self) -> u64 {
@@ -128,6 +140,8 @@ impl File for CardFile {
         state.left = state.left.map(|left| left - 1);
         let seconds = state.model.write(self.disk.base + offset, data.len() as u64) + state.model.flush();
         state.now += CALL + Duration::from_secs_f64(seconds);
+        let delay = state.delays.pop().unwrap_or_default();
+        state.now += delay;
         state.written_bytes += data.len() as u64;
         drop(state);
         self.file.write_at(offset, data)

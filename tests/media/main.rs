@@ -9,7 +9,7 @@ use std::time::Duration;
 use bramble_bench::cardsim::cost::{PRESETS, Preset};
 use bramble_server::media::device::Hint;
 use bramble_server::media::judge::judge;
-use bramble_server::media::{Media, probe};
+use bramble_server::media::{Media, detect, probe};
 use bramble_store::disk::sim::Rng;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::seams::Clock;
@@ -61,7 +61,7 @@ fn all_nine_cards_are_known_wherever_the_file_lies_and_whatever_was_before() {
             assert!(!disk.exists(&data().join(probe::FILE)).expect("asked"), "{name}: the file is left");
         }
         println!("{name}: {} by the kernel's word, {} without; {longest:?}", on_board.word(), unknown.word());
-        assert!(longest < Duration::from_secs(8), "{name}: {longest:?}");
+        assert!(longest < Duration::from_secs(5), "{name}: {longest:?}");
     }
 }
 
@@ -83,4 +83,28 @@ fn files_of_a_killed_probe_do_no_harm() {
     drop(disk.open(&data().join(probe::FILE), Open::CreateNew).expect("made"));
     probe::run(&disk, &disk, data()).expect("it is measured");
     assert!(!disk.exists(&data().join(probe::FILE)).expect("asked"));
+}
+
+#[test]
+fn another_writer_neither_brands_a_good_card_nor_holds_up_the_start() {
+    for (card, delay_ms, every, expected) in [
+        ("a1", 50, 2, Some(Media::SdA1)),
+        ("a1", 30, 1, None),
+        ("a1", 1000, 1, None),
+        ("cheap", 0, 1, Some(Media::SdBasic)),
+        ("cheap", 20, 2, Some(Media::SdBasic)),
+    ] {
+        let disk = CardDisk::new(Preset::named(card).expect("it is among them"), 0);
+        disk.delay_writes(
+            (0..1000).map(|write| Duration::from_millis(if write % every == 0 { delay_ms } else { 0 })),
+        );
+
+        let found = detect(&disk, &disk, data(), None);
+        assert_eq!(
+            found.as_ref().ok().map(|found| found.media),
+            expected,
+            "{card}, {delay_ms} ms: {found:?}"
+        );
+        assert!(disk.now() < Duration::from_secs(8), "{card}, {delay_ms} ms: {:?}", disk.now());
+    }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bramble_server::config::{Config, Media};
 use bramble_server::media::others::{Counts, Others};
@@ -13,12 +13,8 @@ use bramble_server::node::client::{Caller, Consistency};
 use bramble_server::node::{Builder, Node};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::sim::Rng;
-use bramble_store::log::LogOptions;
 use bramble_store::types::{KeyRange, LeaseId, PutRequest, RangeRequest};
 use tempfile::TempDir;
-
-/// The time until the ring is filled, the member is idle and the device has been measured.
-const PROBED_WITHIN: Duration = Duration::from_secs(120);
 
 /// Creates kernel information that describes the device of temporary files as an SD card with this id.
 fn card(cid: &str) -> TempDir {
@@ -99,41 +95,29 @@ async fn shortest_ttl_s(node: &Node) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_card_is_taken_for_the_poorest_then_measured_and_known_from_the_next_start_on() {
+async fn the_first_start_uses_the_measured_profile() {
     let dir = tempfile::tempdir().expect("a directory");
     let kernel = card("1b534d45");
-    // A small ring fills up quickly.
-    let ring = LogOptions { segment_bytes: 1 << 20, ring_segments: 2, ..LogOptions::default() };
-    let node = start(builder(dir.path(), &kernel, Config::default()).log(ring.clone())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
-
     let data = dir.path().join("data");
-    let deadline = Instant::now() + PROBED_WITHIN;
-    let found = loop {
-        match Remembered::read(&RealDisk, &data).expect("it is whole") {
-            Some(found) => break found,
-            None => assert!(Instant::now() < deadline, "it is not measured"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let stored = || Remembered::read(&RealDisk, &data).expect("it is whole").expect("it is stored");
 
-    assert!(found.device == "1b534d45" && matches!(found.media, Media::SdA1 | Media::SdBasic), "{found:?}");
-    assert!(found.measured.page_scattered > Duration::ZERO, "{found:?}");
-    assert!(!data.join("MEDIA.probe").exists());
-    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel), "a life is lived with one kind");
+    let node = start(builder(dir.path(), &kernel, Config::default())).await;
+    assert_eq!(reckons(&node), (Media::SdA1, MediaSource::Probe));
+    assert_eq!(metric(&node, "bramble_log_ring_bytes"), 67_108_864.0);
+    assert!(frame_of_a_put(&node).await < 16384.0 && !data.join("MEDIA.probe").exists());
     node.shutdown().await;
 
-    let node = start(builder(dir.path(), &kernel, Config::default()).log(ring)).await;
-    assert_eq!(reckons(&node), (found.media, MediaSource::Probe));
-    node.shutdown().await;
+    let first = stored();
+    start(builder(dir.path(), &kernel, Config::default())).await.shutdown().await;
+    assert_eq!(stored(), first, "it was measured again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_follows_from_the_kind_that_is_remembered() {
     let dir = tempfile::tempdir().expect("a directory");
     let kernel = silent();
-    let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::Ssd, MediaSource::Default));
+    let node =
+        start(builder(dir.path(), &kernel, Config { media: Some(Media::Ssd), ..Config::default() })).await;
     assert_eq!((metric(&node, "bramble_log_ring_bytes"), shortest_ttl_s(&node).await), (67_108_864.0, 2));
     node.shutdown().await;
     remember(dir.path(), Media::SdBasic, "");
@@ -189,9 +173,9 @@ async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
     let dir = tempfile::tempdir().expect("a directory");
     let kernel = card("a new card");
     start(builder(dir.path(), &kernel, Config::default())).await.shutdown().await;
-    remember(dir.path(), Media::SdA1, "an old card");
+    remember(dir.path(), Media::SdBasic, "an old card");
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
+    assert_eq!(reckons(&node), (Media::SdA1, MediaSource::Probe));
     node.shutdown().await;
 
     remember(dir.path(), Media::SdA1, "a new card");
@@ -199,45 +183,26 @@ async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
     let text = fs::read_to_string(&note).expect("it is there");
     fs::write(&note, text.replace("sd-a1", "ssd")).expect("written");
     let node = start(builder(dir.path(), &kernel, Config::default())).await;
-    assert_eq!(reckons(&node), (Media::SdBasic, MediaSource::Kernel));
-    assert!(node.media().probe, "the device will be probed again");
+    assert_eq!(reckons(&node), (Media::SdA1, MediaSource::Probe));
+
     node.shutdown().await;
-}
-
-/// Returns the seconds that the engine takes to flush 12 MB of values that do not compress.
-async fn flush_s(media: Media) -> f64 {
-    let dir = tempfile::tempdir().expect("a directory");
-    let kernel = silent();
-    let config = Config { media: Some(media), ..Config::default() };
-    let node = start(builder(dir.path(), &kernel, config)).await;
-    let mut random = Rng::new(super::SEED);
-
-    for number in 0..12 {
-        let value: Vec<u8> = (0..125_000).flat_map(|_| random.number().to_le_bytes()).collect();
-        let put =
-            PutRequest { key: format!("k{number}").into(), value: value.into(), ..PutRequest::default() };
-        node.client().put(&Caller::default(), put).await.expect("it is put");
-    }
-
-    // Defragmentation begins with a flush.
-    node.client().defragment(&Caller::default()).await.expect("flushed");
-    let took = metric(&node, "bramble_flush_duration_seconds_sum{cause=\"engine\"}");
-    node.shutdown().await;
-    took
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn background_work_goes_as_slowly_as_a_poor_card_wants_it() {
-    let held_back = flush_s(Media::SdBasic).await;
-    let mut free = flush_s(Media::Ssd).await;
-    // A busy machine only adds time, so the fastest flush counts.
-    for _ in 0..4 {
-        if free >= held_back {
-            free = flush_s(Media::Ssd).await;
-        }
+async fn appended_tables_are_not_rewritten() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = start(builder(dir.path(), &silent(), Config::default()).flag("profile", "pi")).await;
+    let written = |cause| metric(&node, &format!("bramble_disk_written_bytes_total{{cause=\"{cause}\"}}"));
+    let mut random = Rng::new(super::SEED);
+
+    for number in 0..800 {
+        let value: Vec<u8> = (0..12_500).flat_map(|_| random.number().to_le_bytes()).collect();
+        node.handle().put(format!("k{number}"), value).await.expect("it is put");
     }
-    // 12 MB at 4 MiB a second, of which a first part is not limited.
-    assert!(held_back > 1.5 && free < held_back, "{held_back} s, and {free} s on an SSD");
+
+    let [flushed, rewritten] = ["engine_flush", "compaction"].map(written);
+    assert!(flushed > 4e7 && rewritten < flushed / 4.0, "{rewritten} bytes rewritten of {flushed}");
+    node.shutdown().await;
 }
 
 /// Reads the kernel's information, judges it and prints the warning, as a start does.

@@ -119,7 +119,8 @@ fn open(
     }
 
     let is_given = matches!(builder.storage, Storage::Given { .. });
-    let media = device_probe::find(config, builder.kernel.clone(), &*disk, is_given);
+    let media =
+        device_probe::find(config, builder.kernel.clone(), &*builder.disk(), &*builder.clock, is_given);
     let memory = Memory::within(config.profile, config.memory_max_bytes);
 
     // The log's location is checked before the engine is created, so that no engine is created in a directory that does
@@ -282,7 +283,7 @@ fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) 
             let options = RocksOptions {
                 profile: engine_profile(builder.settings.profile),
                 memory: Some(memory.engine),
-                rate_bytes_max: settings.background_bytes_per_s,
+                rate_bytes_max: None,
                 step_bytes: Some(settings.step_bytes),
             };
             EngineHome::rocks(&dir.engine_path(), options)

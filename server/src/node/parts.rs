@@ -30,7 +30,7 @@ use crate::overview::{self, Overview};
 use crate::peer::wire::Wire;
 use crate::replica::ReplicaThreads;
 use crate::threads::{Thread, Threads, run_blocking};
-use crate::upkeep::device_probe::{self, FoundDevice, ProbedMember};
+use crate::upkeep::device_probe::{self, FoundDevice};
 use crate::upkeep::quota::Quota;
 use crate::upkeep::{auto_compaction, quota};
 use crate::watch::Watches;
@@ -109,11 +109,8 @@ impl Parts {
         }
 
         let media = found.choice.kind;
-        if found.has_work() {
-            let environment = environment.clone();
-            let data_dir = config.data_dir.clone();
-            let member = ProbedMember { replica: replica.clone(), quota, environment, data_dir, found };
-            tasks.push(raft.spawn(device_probe::keep(member)));
+        if found.is_monitored() {
+            tasks.push(raft.spawn(device_probe::monitor_other_writers(found, environment.clone())));
         }
 
         let rate = media.settings().background_bytes_per_s;

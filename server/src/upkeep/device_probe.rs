@@ -1,36 +1,21 @@
-//! Selects the device profile. A probe measures the device's performance, and the result is used from the next startup.
-//! A separate check runs once a minute and warns if other programs write heavily to a flash card.
-//!
-//! The probe waits, without a time limit, until the member has a leader and is idle. A measurement that overlapped with
-//! other writes is discarded. If the embedding application provides the disk, as in a simulation, there is no device to
-//! probe.
+//! Selects the device profile at startup, and warns if other programs write heavily to a flash card. If the embedding
+//! application provides the disk, as in a simulation, there is no device.
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bramble_store::disk::Disk;
+use bramble_store::seams::Clock;
 use tokio::time::sleep;
 
-use super::quota::Quota;
 use crate::config::Config;
 use crate::environment::Environment;
 use crate::limits::DISK_RESERVE_BYTES;
-use crate::media::judge::judge;
 use crate::media::others::{self, Others};
-use crate::media::{BlockDevice, Choice, Kernel, Media, MediaSource, Remembered, choose, probe, warnings};
+use crate::media::{
+    BlockDevice, Choice, Kernel, Media, MediaSource, Remembered, choose, detect, probe, warnings,
+};
 use crate::metrics::{Kind, Scrape};
-use crate::replica::Replica;
 use crate::threads::run_blocking;
-
-/// A member is considered idle when its writes have stayed below the idle thresholds for this long.
-const IDLE_PERIOD: Duration = Duration::from_secs(5);
-/// The maximum number of bytes that may be written during the idle period. The first threshold applies to the log and
-/// the engine, and corresponds to a dozen maximum-size log frames per second. The second applies to all programs that
-/// use the device.
-const OWN_BYTES_MAX: u64 = 1 << 20;
-const DEVICE_BYTES_MAX: u64 = 4 << 20;
-/// Pause before the next attempt, after a measurement that overlapped with other writes.
-const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What is known about the device before any file on it is opened.
 pub(crate) struct FoundDevice {
@@ -73,11 +58,6 @@ impl DeviceSettings {
 }
 
 impl FoundDevice {
-    /// Returns whether the device needs a probe or monitoring.
-    pub(crate) fn has_work(&self) -> bool {
-        self.choice.probe || self.watched().is_some()
-    }
-
     /// Returns the checker for the device and mount settings; `None` if the embedder provides the disk.
     pub(crate) fn settings(&self, data_dir: &Path) -> Option<DeviceSettings> {
         let kind = self.choice.kind;
@@ -85,17 +65,22 @@ impl FoundDevice {
         (!self.is_custom_disk).then(|| DeviceSettings { kind, kernel, dir: data_dir.to_owned() })
     }
 
-    /// Returns the device if it should be monitored for writes by other programs. Flash cards are monitored because
-    /// they wear out; SSDs are not.
-    fn watched(&self) -> Option<&BlockDevice> {
-        self.device.as_ref().filter(|_| self.choice.kind != Media::Ssd)
+    /// Returns whether writes by other programs are worth a warning. Cards wear out; SSDs hardly do.
+    pub(crate) fn is_monitored(&self) -> bool {
+        self.device.is_some() && self.choice.kind != Media::Ssd
     }
 }
 
-/// Determines the kind of device from the command-line flag, an earlier probe and information from the kernel, and logs
+/// Determines the kind of device from the command-line flag, a probe and information from the kernel, and logs
 /// warnings about the device. `is_custom_disk` means that the embedding application provides the disk, so there is no
 /// device.
-pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_disk: bool) -> FoundDevice {
+pub(crate) fn find(
+    config: &Config,
+    kernel: Kernel,
+    disk: &dyn Disk,
+    clock: &dyn Clock,
+    is_custom_disk: bool,
+) -> FoundDevice {
     let flag = config.media;
     let dir = &config.data_dir;
     if is_custom_disk {
@@ -110,7 +95,11 @@ pub(crate) fn find(config: &Config, kernel: Kernel, disk: &dyn Disk, is_custom_d
 
     let device = kernel.device(dir);
     let remembered = if flag.is_none() { remembered(disk, dir) } else { None };
-    let choice = choose(flag, remembered.as_ref(), device.as_ref());
+    let mut choice = choose(flag, remembered.as_ref(), device.as_ref());
+    if choice.probe {
+        choice = choose(flag, measure(disk, clock, dir, device.as_ref()).as_ref(), device.as_ref());
+    }
+
     let name = device.as_ref().map_or("unknown", |device| &device.name);
     let kind = choice.kind.word();
     let source = choice.source.word();
@@ -153,141 +142,41 @@ fn remembered(disk: &dyn Disk, dir: &Path) -> Option<Remembered> {
     })
 }
 
-/// The parts of a member that the probe needs, and what is known about its device.
-pub(crate) struct ProbedMember {
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) quota: Arc<Quota>,
-    pub(crate) environment: Environment,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) found: FoundDevice,
-}
+/// Probes the device, and stores the result for later starts.
+fn measure(
+    disk: &dyn Disk,
+    clock: &dyn Clock,
+    dir: &Path,
+    device: Option<&BlockDevice>,
+) -> Option<Remembered> {
+    if disk.free_bytes(dir).ok()? <= DISK_RESERVE_BYTES + probe::WRITTEN_BYTES_MAX {
+        return None;
+    }
 
-/// Probes the device once if necessary, and monitors writes by other programs for as long as the member runs.
-pub(crate) async fn keep(member: ProbedMember) {
-    let member = Arc::new(member);
-    let measured = async {
-        if member.found.choice.probe {
-            measure(&member).await;
+    match detect(disk, clock, dir, device) {
+        Ok(found) => {
+            let is_stored = found.write(disk, dir).is_ok();
+            tracing::info!(measured = %found.measured, is_stored, "device probe finished");
+            Some(found)
         }
-    };
-    tokio::join!(measured, monitor_other_writers(&member));
-}
-
-async fn measure(member: &Arc<ProbedMember>) {
-    loop {
-        let Some(before) = wait_until_idle(member).await else { return };
-        let probing = member.clone();
-        let probed = run_blocking(&*member.environment.threads, move || {
-            let Environment { disk, clock, .. } = &probing.environment;
-            probe::run(&**disk, &**clock, &probing.data_dir)
-        });
-
-        let measured = match probed.await {
-            Some(Ok(measured)) => measured,
-            Some(Err(error)) => {
-                tracing::warn!(%error, "device probe failed; retrying at the next startup");
-                return;
-            }
-            None => return,
-        };
-
-        let Some(after) = written(member).await else { return };
-        if after.is_idle_since(before, probe::WRITTEN_BYTES_MAX) {
-            let found = &member.found;
-            let media = judge(&measured, found.device.as_ref().and_then(BlockDevice::hint));
-            let device = found.device.as_ref().map_or(String::new(), |device| device.identity.clone());
-            return remember(member, Remembered { media, device, measured }).await;
+        Err(error) => {
+            tracing::info!(%error, "device probe has no result; the next start repeats it, unless you set --media");
+            None
         }
-        tracing::info!("device probe was disturbed by other writes; retrying later");
-        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Waits until the member is serving and idle, and there is enough disk space for a probe. Returns `None` if the member
-/// stops.
-async fn wait_until_idle(member: &Arc<ProbedMember>) -> Option<Written> {
-    let mut before = written(member).await?;
-    loop {
-        sleep(IDLE_PERIOD).await;
-        let after = written(member).await?;
-        let serves = member.replica.raft.standing().leader.is_some();
-        if serves && after.has_room && after.is_idle_since(before, 0) {
-            return Some(after);
-        }
-        before = after;
-    }
-}
-
-async fn remember(member: &ProbedMember, found: Remembered) {
-    let kind = found.media.word();
-    let used = member.found.choice.kind.word();
-    let measured = found.measured;
-    let disk = member.environment.disk.clone();
-    let dir = member.data_dir.clone();
-    let written = run_blocking(&*member.environment.threads, move || found.write(&*disk, &dir)).await;
-    match written {
-        Some(Ok(())) => tracing::info!(
-            kind,
-            used,
-            %measured,
-            "device probe finished; its profile applies from the next startup"
-        ),
-        Some(Err(error)) => {
-            tracing::warn!(%error, kind, "cannot save the device probe result; the device will be probed again at the next startup");
-        }
-        None => {}
-    }
-}
-
-/// The bytes written so far, and whether there is enough disk space for a probe.
-#[derive(Clone, Copy)]
-struct Written {
-    /// Bytes written by the log and the engine, excluding the probe's writes.
-    own: u64,
-    /// Bytes written to the whole device; 0 if that is unknown.
-    device: u64,
-    /// Whether the file system has room for a probe in addition to the reserve.
-    has_room: bool,
-}
-
-impl Written {
-    /// Returns whether the writes since `before` are within the idle thresholds, excluding the `probed` bytes written
-    /// by the probe itself.
-    fn is_idle_since(&self, before: Written, probed: u64) -> bool {
-        self.own.saturating_sub(before.own) <= OWN_BYTES_MAX
-            && self.device.saturating_sub(before.device) <= DEVICE_BYTES_MAX + probed
-    }
-}
-
-/// Returns the current counts; `None` if the member has stopped.
-async fn written(member: &Arc<ProbedMember>) -> Option<Written> {
-    let asked = member.clone();
-    let looked = run_blocking(&*member.environment.threads, move || {
-        let (_, engine) = asked.replica.size_and_work().ok()?;
-        let log: u64 = asked.replica.metrics.disk.written().iter().map(|(_, bytes)| bytes).sum();
-        Some(Written {
-            own: log + engine.flush_bytes + engine.compaction_written_bytes,
-            device: asked.found.device.as_ref().and_then(BlockDevice::written_bytes).unwrap_or(0),
-            has_room: asked.quota.free_bytes() > DISK_RESERVE_BYTES + probe::WRITTEN_BYTES_MAX,
-        })
-    });
-    looked.await.flatten()
-}
-
-async fn monitor_other_writers(member: &Arc<ProbedMember>) {
-    if member.found.watched().is_none() {
-        return;
-    }
-
+pub(crate) async fn monitor_other_writers(found: FoundDevice, environment: Environment) {
+    let found = Arc::new(found);
     let mut others = Others::default();
     loop {
-        let looking = member.clone();
-        let counts = run_blocking(&*member.environment.threads, move || {
-            let device = looking.found.device.as_ref()?.written_bytes()?;
-            Some(others::Counts { device, own: looking.found.kernel.own_written_bytes()? })
+        let found = found.clone();
+        let counts = run_blocking(&*environment.threads, move || {
+            let device = found.device.as_ref()?.written_bytes()?;
+            Some(others::Counts { device, own: found.kernel.own_written_bytes()? })
         });
         let Some(counts) = counts.await.flatten() else { return };
-        if let Some(warning) = others.look(member.environment.clock.now(), counts) {
+        if let Some(warning) = others.look(environment.clock.now(), counts) {
             tracing::warn!("{warning}");
         }
         sleep(others::LOOK_EVERY).await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::Media;
 use super::device::Hint;
 
-/// The median latencies of overwriting part of a file and syncing it.
+/// The shortest latencies of overwriting part of a file and syncing it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measured {
     /// 4 KiB, sequential.
@@ -45,7 +45,7 @@ impl std::fmt::Display for Measured {
 }
 
 /// A scattered page write that takes this long indicates that the card copied an allocation unit.
-const UNIT_COPIED: Duration = Duration::from_millis(20);
+pub(super) const UNIT_COPIED: Duration = Duration::from_millis(20);
 /// On any card, adding 60 KiB to a write adds at least this much time, because the bus transfers at most 150 MB/s.
 const CARD_MOVES_60_KIB: Duration = Duration::from_micros(400);
 

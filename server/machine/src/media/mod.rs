@@ -3,17 +3,18 @@
 //! ```text
 //!   --media ───────────────────────────────────► the kind from the flag; nothing is measured
 //!   auto ─ result of an earlier probe (MEDIA) ─► the measured kind
-//!        └ the kernel (/sys): SD, eMMC, SSD ───► a kind until the next start; a probe finds the exact one
-//!        └ nothing known ──────────────────────► ssd until the next start; a probe as above
+//!        └ a probe, before the log is opened ───► the measured kind, which is stored
+//!        └ the kernel (/sys), or else ssd ──────► if the probe was disturbed; the next start probes again
 //! ```
 //! The rules:
 //! - Explicit flags override both the detected kind and the settings derived from it.
-//! - The kind of device does not change while the member is running: a probe result takes effect at the next startup.
+//! - The kind of device does not change while the member is running.
 //! - An SD card that has not been probed is treated as a basic card: large log frames only waste some bytes on a good
 //!   card, whereas small frames can add 0.4 s to each write on a basic card. An unknown device is treated as an SSD,
 //!   whose settings match etcd's.
 use std::time::Duration;
 
+mod detect;
 pub mod device;
 pub mod judge;
 pub mod kernel;
@@ -23,6 +24,7 @@ pub mod probe;
 pub mod remembered;
 pub mod warnings;
 
+pub use detect::detect;
 pub use device::{BlockDevice, EmmcLife};
 pub use judge::Measured;
 pub use kernel::Kernel;
@@ -69,7 +71,7 @@ pub struct Settings {
     /// Maximum bytes of proposals in flight: the amount that the device can write within the request timeout, even with
     /// a competing writer.
     pub in_flight_bytes: u64,
-    /// The combined rate limit for flushes and compactions, in bytes per second; `None` means no limit.
+    /// The rate limit for scheduled backups, in bytes per second; `None` means no limit.
     pub background_bytes_per_s: Option<u64>,
     /// The rate limit, in bytes per second, for sending a snapshot to a member that is too far behind. The limit leaves
     /// the leader enough CPU time to serve clients.
@@ -164,7 +166,7 @@ impl Media {
 pub enum MediaSource {
     /// The flag `--media`.
     Flag,
-    /// The device was probed during an earlier run.
+    /// The device was probed.
     Probe,
     /// The kind was derived from the kernel's description of the device.
     Kernel,
@@ -194,7 +196,7 @@ pub struct Choice {
     pub kind: Media,
     /// How the kind was determined.
     pub source: MediaSource,
-    /// Whether a probe should measure the device for the next run.
+    /// Whether the device has yet to be measured.
     pub probe: bool,
 }
 

@@ -5,9 +5,7 @@
 //! sequential │ ─64─►─64─►─64─►─64─►      ─16─►─16─► …      ─4─►─4─► …
 //! scattered  │                        ◄─16 . ◄─16 . ◄─16    ◄─4 . ◄─4 . …    from the end, every second position
 //! ```
-//! Each measurement is a series of at most eight writes. Some kinds of write take 0.4 s each on a basic card, so a
-//! series that has already taken a second stops after the third write. The median is used, so a single stall has no
-//! effect.
+//! Each measurement is the shortest of a series of writes, because stalls and other writers can only add time.
 //!
 //! A basic card treats writes that are not page-aligned as small writes, and can absorb them in an internal log. The
 //! file's position on the card is unknown, so the probe tries scattered page writes at each of the four possible block
@@ -19,7 +17,7 @@ use std::time::Duration;
 use bramble_store::disk::{AlignedBuf, Disk, File, Open};
 use bramble_store::seams::Clock;
 
-use super::judge::Measured;
+use super::judge::{Measured, UNIT_COPIED};
 
 /// The temporary file, in the data directory.
 pub const FILE: &str = "MEDIA.probe";
@@ -32,14 +30,15 @@ const PAGE: u64 = 16 << 10;
 const LARGE: u64 = 64 << 10;
 /// Maximum number of writes in a series.
 const SERIES_MAX: usize = 8;
-/// Minimum number of writes before a series may end early.
-const SERIES_MIN: usize = 3;
-const SERIES_TIME: Duration = Duration::from_secs(1);
+/// The number of scattered pages for each alignment. Each may take 0.4 s on a basic card.
+const SCATTERED_PAGES: usize = 3;
+/// The member's start waits for the probe.
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Measures the device that holds `dir`.
 ///
 /// # Errors
-/// The error of the first failed file operation, with the file name. The file is removed even on failure.
+/// The error of the first failed file operation, with the file name, or a timeout. The file is removed even on failure.
 pub fn run(disk: &dyn Disk, clock: &dyn Clock, dir: &Path) -> io::Result<Measured> {
     clear(disk, dir)?;
     let path = dir.join(FILE);
@@ -63,10 +62,9 @@ pub fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 fn measure(disk: &dyn Disk, clock: &dyn Clock, path: &Path) -> io::Result<Measured> {
     let file = disk.open(path, Open::CreateNew)?;
-    let scratch = Scratch { file: &*file, clock, bytes: AlignedBuf::zeroed(LARGE as usize) };
-    for offset in (0..FILE_BYTES).step_by(LARGE as usize) {
-        scratch.write(offset, LARGE)?;
-    }
+    let bytes = AlignedBuf::zeroed(FILE_BYTES as usize);
+    let scratch = Scratch { file: &*file, clock, bytes, deadline: clock.now() + TIMEOUT };
+    scratch.write(0, FILE_BYTES)?;
 
     Ok(Measured {
         large_in_row: scratch.series(in_row(LARGE), LARGE)?,
@@ -92,6 +90,7 @@ struct Scratch<'a> {
     file: &'a dyn File,
     clock: &'a dyn Clock,
     bytes: AlignedBuf,
+    deadline: Duration,
 }
 
 impl Scratch<'_> {
@@ -101,41 +100,43 @@ impl Scratch<'_> {
     }
 
     fn series(&self, offsets: impl Iterator<Item = u64>, length: u64) -> io::Result<Duration> {
-        self.middle_of(offsets.map(|offset| move || self.write(offset, length)))
+        self.shortest_of(offsets.map(|offset| move || self.write(offset, length)))
     }
 
     fn scattered_pages(&self) -> io::Result<Duration> {
         let mut slowest = Duration::ZERO;
         for shift in (0..PAGE).step_by(SMALL as usize) {
             // Skip the last page, which would extend past the end of the file when shifted.
-            let offsets = scattered(PAGE).skip(1).take(SERIES_MIN).map(|offset| offset + shift);
-            slowest = slowest.max(self.series(offsets, PAGE)?);
+            let mut offsets = scattered(PAGE).skip(1).map(|offset| offset + shift);
+
+            // The first write goes forwards, which any card may do quickly.
+            self.series(offsets.next().into_iter(), PAGE)?;
+            slowest = slowest.max(self.series(offsets.take(SCATTERED_PAGES), PAGE)?);
+            if slowest >= UNIT_COPIED {
+                break;
+            }
         }
         Ok(slowest)
     }
 
     fn flushes(&self) -> io::Result<Duration> {
-        self.middle_of(std::iter::repeat_with(|| || self.file.settle()))
+        self.shortest_of(std::iter::repeat_with(|| || self.file.settle()))
     }
 
-    fn middle_of<F: FnOnce() -> io::Result<()>>(
+    fn shortest_of<F: FnOnce() -> io::Result<()>>(
         &self,
         calls: impl Iterator<Item = F>,
     ) -> io::Result<Duration> {
-        let begun = self.clock.now();
-        let mut took = Vec::with_capacity(SERIES_MAX);
+        let mut shortest = Duration::MAX;
         for call in calls.take(SERIES_MAX) {
             let called = self.clock.now();
-            call()?;
-            let now = self.clock.now();
-            took.push(now.saturating_sub(called));
-            if took.len() >= SERIES_MIN && now.saturating_sub(begun) >= SERIES_TIME {
-                break;
+            if called > self.deadline {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "the device is too busy to be measured"));
             }
-        }
 
-        took.sort_unstable();
-        // Use the lower median, because noise such as stalls can only make writes slower.
-        Ok(took[(took.len() - 1) / 2])
+            call()?;
+            shortest = shortest.min(self.clock.now().saturating_sub(called));
+        }
+        Ok(shortest)
     }
 }
