@@ -115,7 +115,10 @@ impl Rocks {
         ];
 
         let step_bytes = options.step_bytes.unwrap_or(MIB);
-        let options = database_options(options.profile, memory, options.rate_bytes_max)?;
+        let mut options = database_options(options.profile, memory, options.rate_bytes_max)?;
+        // The page cache would join the small writes to a table into large requests, which delay the log.
+        options.set_use_direct_io_for_flush_and_compaction(self::options::supports_direct_io(path));
+
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
         refuse_unless_atomic(path)?;
         Ok(Rocks::of(db, blocks, records, options, step_bytes))

@@ -1,4 +1,8 @@
 //! RocksDB's settings. `docs/engine.md` gives the reasons and the measurements.
+use std::fs::OpenOptions;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, LogLevel, Options,
@@ -33,7 +37,16 @@ fn options_from(text: &str) -> Result<Options, Fatal> {
     Options::default().get_options_from_string(text).map_err(fatal)
 }
 
-/// Returns the database options, using the lower of the profile's and the caller's rate limits.
+/// The most that one request writes to a table file. A write to the log waits for one such request.
+const TABLE_WRITE_BYTES: u64 = 128 << 10;
+
+/// Tries it on RocksDB's info log, which every open replaces anyway.
+pub(super) fn supports_direct_io(dir: &Path) -> bool {
+    let direct = rustix::fs::OFlags::DIRECT.bits() as i32;
+    OpenOptions::new().append(true).create(true).custom_flags(direct).open(dir.join("LOG")).is_ok()
+}
+
+/// Returns the database options.
 pub(super) fn database_options(
     profile: Profile,
     memory: Memory,
@@ -64,10 +77,7 @@ pub(super) fn database_options(
 
     match profile {
         Profile::Pi => {
-            // Allow one compaction and at most one concurrent flush. The rate limit covers both and prioritises the
-            // flush. (RocksDB would run them strictly one at a time if its thread pool had no flush threads. However,
-            // all databases in the process share that pool, and without flush threads, another database's queued flush
-            // would wait forever.)
+            // Allows one compaction and one flush at a time.
             options.set_max_background_jobs(1);
         }
         Profile::Default => options.set_max_background_jobs(2),
@@ -78,17 +88,11 @@ pub(super) fn database_options(
 
     // The default is 16, and RocksDB aborts the process if it cannot spawn one of these threads.
     options.set_max_file_opening_threads(1);
-    let of_profile = match profile {
-        Profile::Pi => Some(8 * MIB as u64),
-        Profile::Default => None,
-    };
 
-    match [of_profile, rate_bytes_max].into_iter().flatten().min() {
-        Some(rate) => {
-            options.set_bytes_per_sync(512 * 1024);
-            options.set_ratelimiter(i64::try_from(rate).unwrap_or(i64::MAX), 100_000, 10);
-        }
-        None => options.set_bytes_per_sync(MIB as u64),
+    options.set_writable_file_max_buffer_size(TABLE_WRITE_BYTES);
+    options.set_bytes_per_sync(512 * 1024);
+    if let Some(rate) = rate_bytes_max {
+        options.set_ratelimiter(i64::try_from(rate).unwrap_or(i64::MAX), 100_000, 10);
     }
     Ok(options)
 }
@@ -118,8 +122,10 @@ enum Filters {
 
 fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters) -> Result<Options, Fatal> {
     // Verify every new file by reading it back in full before it is used. Also start each insert's search at the
-    // position of the previous insert into the same table, which is faster because batches are sorted.
+    // position of the previous insert into the same table, which is faster because batches are sorted. Never rewrite a
+    // file only to clear its sequence numbers.
     let mut options = options_from(concat!(
+        "bottommost_file_compaction_delay=1000000000;",
         "paranoid_file_checks=true;memtable_batch_lookup_optimization=true;",
         "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1"
     ))?;
