@@ -3,6 +3,7 @@
 //! ```text
 //! apply thread ── changes ─► pump (hub) ─► outbox of each stream ─► its reader
 //! ```
+mod gathering;
 mod large;
 mod outbox;
 mod pump;

@@ -26,6 +26,7 @@ use bramble_store::types::Changes;
 use bramble_store::watch::{Counts, Hub, HubOptions, StreamId, WatcherId};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::gathering::{Gathering, NEXT_WATCHER_WITHIN};
 use super::outbox::{Backlog, Outbox};
 use super::sessions::WatchSessions;
 use crate::failure::Failure;
@@ -219,6 +220,7 @@ impl Pump {
         hub.limit_revisions(self.fragment_bytes.max(self.shared.feed_bytes_max));
         let mut sessions = WatchSessions::new(hub, self.progress_every, self.fragment_bytes);
 
+        let mut gathering = Gathering::default();
         let mut pause = IDLE;
         let unhandled = loop {
             let inbox = self.shared.wait(pause);
@@ -226,7 +228,7 @@ impl Pump {
                 break inbox.requests;
             }
 
-            let turned = self.turn(&mut sessions, inbox);
+            let turned = self.turn(&mut sessions, &mut gathering, inbox);
             self.backlog.wake_readers();
             *self.shared.counts.lock() = sessions.counts();
             match turned {
@@ -249,23 +251,32 @@ impl Pump {
     }
 
     /// Handles the input, and returns how long the pump may sleep.
-    fn turn(&self, sessions: &mut WatchSessions, inbox: PumpInput) -> Result<Duration, Fatal> {
+    fn turn(
+        &self,
+        sessions: &mut WatchSessions,
+        gathering: &mut Gathering,
+        inbox: PumpInput,
+    ) -> Result<Duration, Fatal> {
         // The view includes all queued changes, because the apply thread publishes its state before it queues the
         // changes.
         let view = self.reader.view();
         sessions.publish(&view, &inbox.feed, inbox.lost)?;
 
         let now = self.clock.now();
+        let behind_before = sessions.counts().hub.behind;
         for request in inbox.requests {
             sessions.handle(request, now);
         }
 
-        sessions.catch_up(&view)?;
+        let is_gathering = sessions.counts().hub.behind > behind_before && gathering.waits_for_more(now);
+        if !is_gathering {
+            sessions.catch_up(&view)?;
+        }
         sessions.tick(now);
         sessions.deliver();
         // The deliveries may have freed queue space in the hub, which lets lagging watchers catch up.
         if sessions.wants_catch_up() {
-            return Ok(Duration::ZERO);
+            return Ok(if is_gathering { NEXT_WATCHER_WITHIN } else { Duration::ZERO });
         }
         Ok(sessions.next_tick().map_or(IDLE, |due| due.saturating_sub(self.clock.now()).min(IDLE)))
     }
