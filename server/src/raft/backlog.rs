@@ -4,6 +4,7 @@
 //! reading the leader's stream, and flow control then stops the leader. A leader delays proposals.
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,16 +32,23 @@ pub(super) struct AppendWindow {
     log: Arc<SharedLog>,
     free_bytes: Arc<Semaphore>,
     unanswered: Mutex<VecDeque<OwnedSemaphorePermit>>,
+    has_carried_entries: AtomicBool,
 }
 
 impl AppendWindow {
     pub(super) fn new(log: Arc<SharedLog>) -> Arc<AppendWindow> {
         let free_bytes = Arc::new(Semaphore::new(UNFLUSHED_BYTES_MAX));
-        Arc::new(AppendWindow { log, free_bytes, unanswered: Mutex::default() })
+        Arc::new(AppendWindow {
+            log,
+            free_bytes,
+            unanswered: Mutex::default(),
+            has_carried_entries: AtomicBool::new(false),
+        })
     }
 
     /// Returns the message once there is room for it.
     pub(super) async fn admit(self: Arc<Self>, append: pb::Append) -> pb::Append {
+        self.has_carried_entries.fetch_or(!append.entries.is_empty(), Ordering::Relaxed);
         let bytes = append.encoded_len().min(UNFLUSHED_BYTES_MAX) as u32;
         let room = self.free_bytes.clone().acquire_many_owned(bytes).await;
         self.unanswered.lock().push_back(room.expect("the semaphore is never closed"));
@@ -52,6 +60,10 @@ impl AppendWindow {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
         append
+    }
+
+    pub(super) fn has_carried_entries(&self) -> bool {
+        self.has_carried_entries.load(Ordering::Relaxed)
     }
 
     /// Frees the room of the oldest message.

@@ -49,9 +49,8 @@ impl Consensus {
                 self.elections.leader_contact.record();
                 self.note_commit(&append);
                 let appended = append_one(self.core(), append).await;
-                // openraft answers heartbeats without the disk, so the leader would count this member as healthy.
-                if self.log_wait() >= self.election * HUNG_AFTER {
-                    return decline(Reason::NotNow, "the member's log disk does not respond");
+                if let Some(refusal) = self.heartbeat_check()() {
+                    return refusal;
                 }
                 appended
             }
@@ -95,6 +94,18 @@ impl Consensus {
         self.elections.commit.note(append);
     }
 
+    /// Returns a check that refuses a heartbeat while the disk hangs. openraft answers heartbeats without the disk, so
+    /// the leader would count this member as healthy.
+    fn heartbeat_check(&self) -> impl Fn() -> Option<Answer> + use<> {
+        let log = self.log.clone();
+        let clock = self.clock.clone();
+        let limit = self.election * HUNG_AFTER;
+        move || {
+            (log.wait_time(&*clock) >= limit)
+                .then(|| decline(Reason::NotNow, "the member's log disk does not respond"))
+        }
+    }
+
     /// Handles a stream of AppendEntries requests, responding to each once its entries are durable. A malformed request
     /// is rejected and ends the stream.
     pub fn append(&self, appends: BoxStream<'static, pb::Append>) -> BoxStream<'static, Answer> {
@@ -117,12 +128,20 @@ impl Consensus {
             std::future::ready(read.ok())
         });
 
-        let responses = self.core().stream_append(decoded.boxed()).inspect(move |_| window.answered());
-        let appended = responses.map(|appended| match appended {
-            Ok(appended) => {
-                Answer { say: Some(PeerResponse::Appended(messages::append_response_to_proto(appended))) }
+        let check_heartbeat = self.heartbeat_check();
+        let appended = self.core().stream_append(decoded.boxed()).map(move |appended| {
+            window.answered();
+            if !window.has_carried_entries()
+                && let Some(refusal) = check_heartbeat()
+            {
+                return refusal;
             }
-            Err(fatal) => decline(Reason::NotNow, fatal.to_string()),
+            answer(
+                appended
+                    .map(messages::append_response_to_proto)
+                    .map(PeerResponse::Appended)
+                    .map_err(io_error),
+            )
         });
         let declined =
             stream::once(async move { rejection.get().map(|reason| decline(Reason::NotNow, reason)) });

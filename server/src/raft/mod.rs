@@ -20,6 +20,7 @@ mod consensus;
 mod elections;
 mod eligibility;
 mod forward;
+mod heartbeats;
 mod hedged;
 mod image;
 mod inbox;

@@ -21,6 +21,7 @@ use openraft::type_config::alias::SnapshotOf;
 use tokio::time::Instant;
 
 use super::elections::Elections;
+use super::heartbeats::Heartbeats;
 use super::hedged::hedged;
 use super::image::{self, ImageTarget, Images, SendImageError};
 use super::machine::SnapshotImage;
@@ -59,8 +60,8 @@ pub(super) struct PeerLink {
     role: Arc<OnceLock<RoleWatch>>,
     remote: LinkTarget,
     election: Duration,
-    /// The time between heartbeats, if this link carries them.
-    heartbeat: Option<Duration>,
+    /// Set if this link carries the heartbeats.
+    heartbeat: Option<Heartbeats>,
     /// Set if the other end is the witness, which then handles all messages.
     witness: Option<WitnessLink>,
 }
@@ -102,7 +103,9 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> PeerLink {
-        PeerLink { heartbeat: Some(self.heartbeat), ..self.new_client(target, node).await }
+        let link = self.new_client(target, node).await;
+        let heartbeats = Heartbeats::new(self.net.clone(), link.remote.address(), self.heartbeat);
+        PeerLink { heartbeat: Some(heartbeats), ..link }
     }
 }
 
@@ -199,8 +202,11 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
 
-        if let Some(interval) = self.heartbeat {
-            let answers = input.then(move |append| self.send_heartbeat(append, interval, option.hard_ttl()));
+        if let Some(heartbeats) = &self.heartbeat {
+            let requests = input
+                .map(|append| self.remote.question(PeerRequest::Append(messages::append_to_proto(append))));
+            let answers =
+                requests.then(move |request| heartbeats.send(request, option.hard_ttl())).map(appended);
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
 
@@ -316,20 +322,6 @@ fn refusal(ballot: &pb::Ballot, response: &PeerResponse) -> Option<String> {
 }
 
 impl PeerLink {
-    /// Resends the current heartbeat until it is acknowledged. openraft sends the next heartbeat only after that
-    /// acknowledgement, so on a slow or lossy link the follower would otherwise receive too few.
-    fn send_heartbeat(
-        &self,
-        append: AppendEntriesRequest<TypeConfig>,
-        interval: Duration,
-        within: Duration,
-    ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> + use<> {
-        let net = self.net.clone();
-        let to = self.remote.address();
-        let question = self.remote.question(PeerRequest::Append(messages::append_to_proto(append)));
-        async move { appended(hedged(interval, || net.ask(&to, question.clone(), within)).await) }
-    }
-
     /// Completes when this member is in a later term than now.
     fn next_term(&self) -> impl Future<Output = ()> + use<> {
         let role = self.role.get().cloned();
