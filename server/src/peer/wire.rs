@@ -54,11 +54,18 @@ const PING_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeouts of connections between members.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Interval between pings on an idle connection.
+    /// Interval between pings while a call waits on a silent connection.
     pub ping: Duration,
     /// How long to wait for any data after a ping before closing the connection. The round-trip time is added to this
     /// value. It is also the connect timeout for a stream.
     pub silence: Duration,
+}
+
+impl Timing {
+    /// Returns the interval at which the accepting side pings a silent connection. Hellos are more frequent.
+    fn idle_ping(self) -> Duration {
+        self.ping * 4
+    }
 }
 
 /// The network of one member. Clones share its connections.

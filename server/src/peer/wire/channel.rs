@@ -99,7 +99,6 @@ impl PeerChannel {
             .timer(TokioTimer::new())
             .keep_alive_interval(settings.timing.ping)
             .keep_alive_timeout(PING_TIMEOUT)
-            .keep_alive_while_idle(true)
             .initial_connection_window_size(WINDOW_BYTES)
             .initial_stream_window_size(WINDOW_BYTES / 2)
             .handshake(TokioIo::new(WatchedSocket::new(stream, settings.timing, status.clone())))

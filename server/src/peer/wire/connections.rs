@@ -20,6 +20,7 @@ use super::channel::{Http2Sender, PeerChannel};
 use super::dial::{DialProgress, Dialer, SLOW_AFTER};
 use super::dns::HostNames;
 use super::error::DialError;
+use super::socket::OpenCalls;
 use super::{ConnectionKind, WireSettings};
 use crate::peer::{Address, Answer, PeerError, PeerResponse, Pin};
 
@@ -76,6 +77,7 @@ pub(super) struct PeerRoute {
     destination: Arc<PeerDestination>,
     channel: Arc<PeerChannel>,
     id: u64,
+    _calls: Arc<OpenCalls>,
 }
 
 impl Destinations {
@@ -93,7 +95,7 @@ impl Destinations {
         let unreachable = |error: DialError| PeerError::Unreachable(error.to_string());
         let destination = self.destination(to).map_err(unreachable)?;
         let channel = destination.channel(to.id, kind, within).await.map_err(unreachable)?;
-        Ok(PeerRoute { destination, channel, id: to.id })
+        Ok(PeerRoute { destination, _calls: channel.status.begin_call(), channel, id: to.id })
     }
 
     fn destination(self: &Arc<Destinations>, to: &Address) -> Result<Arc<PeerDestination>, DialError> {

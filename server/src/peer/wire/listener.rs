@@ -204,7 +204,7 @@ impl PeerListener {
         builder
             .http2()
             .timer(TokioTimer::new())
-            .keep_alive_interval(self.settings.timing.ping)
+            .keep_alive_interval(self.settings.timing.idle_ping())
             .keep_alive_timeout(PING_TIMEOUT)
             .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
             .initial_connection_window_size(WINDOW_BYTES)

@@ -1,15 +1,16 @@
 //! A peer socket that fails when the remote end has been silent for too long.
 //!
-//! Both sides ping an idle connection, but ping latency is a poor signal: on a slow link, a ping queues behind large
-//! messages. Instead, any received bytes count as activity. TCP ACKs also count, but only while this side has a send
-//! backlog, because the kernel sends ACKs even for a stopped process.
+//! The dialling side pings while it has calls, and the accepting side pings less often. Ping latency is a poor signal: on
+//! a slow link, a ping queues behind large messages. Instead, any received bytes count as activity. TCP ACKs also count,
+//! but only while this side has a send backlog, because the kernel sends ACKs even for a stopped process.
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
@@ -64,9 +65,22 @@ pub(super) struct SocketStatus {
     closed: OnceLock<String>,
     /// Cancelled when the first bytes arrive from the peer, or by `close`.
     ready_or_closed: CancellationToken,
+    calls: Mutex<Weak<OpenCalls>>,
+}
+
+/// Shared by the outgoing calls of a connection.
+pub(super) struct OpenCalls {
+    since: Instant,
 }
 
 impl SocketStatus {
+    /// Applies the shorter timeout for as long as the result lives.
+    pub(super) fn begin_call(&self) -> Arc<OpenCalls> {
+        let mut calls = self.calls.lock();
+        let open = calls.upgrade().unwrap_or_else(|| Arc::new(OpenCalls { since: Instant::now() }));
+        *calls = Arc::downgrade(&open);
+        open
+    }
     /// Makes all further reads and writes fail. The first reason is kept.
     pub(super) fn close(&self, reason: &str) {
         self.closed.get_or_init(|| reason.to_owned());
@@ -119,6 +133,16 @@ impl<S: AsRawFd> WatchedSocket<S> {
         self.status.closed().map_or(Poll::Pending, |reason| Poll::Ready(Err(io::Error::other(reason))))
     }
 
+    /// Returns how long after the last activity one of the sides sends a ping.
+    fn ping_delay(&self) -> Duration {
+        let Timing { ping, .. } = self.timing;
+        match self.status.calls.lock().upgrade() {
+            Some(calls) => (calls.since - self.last_activity).clamp(ping, self.timing.idle_ping()),
+            None if self.has_read => self.timing.idle_ping(),
+            None => ping,
+        }
+    }
+
     fn check_silence(&mut self, context: &mut Context<'_>) {
         let Timing { ping, silence } = self.timing;
         while self.check.as_mut().poll(context).is_ready() {
@@ -128,7 +152,7 @@ impl<S: AsRawFd> WatchedSocket<S> {
                 self.last_activity = self.last_activity.max(active);
             }
 
-            let limit = ping + silence + tcp.round_trip.min(ROUND_TRIP_MAX);
+            let limit = self.ping_delay() + silence + tcp.round_trip.min(ROUND_TRIP_MAX);
             if now >= self.last_activity + limit {
                 return self.status.close(&format!("connection timed out: nothing received for {limit:.1?}"));
             }
