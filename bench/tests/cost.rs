@@ -34,7 +34,9 @@ fn recorded_traces_cost_what_the_fitted_model_says() {
     for row in include_str!("cost.table").lines().filter(|line| !line.starts_with('#')) {
         let words: Vec<_> = row.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<f64>().expect("a number");
-        let report = Report::replay(&mut Model::new(preset(words[0])), &trace(words[1]), 3);
+        // The table is for a small card, so that it also covers garbage collection.
+        let report =
+            Report::replay(&mut Model::with_capacity(preset(words[0]), 256 * MIB), &trace(words[1]), 3);
         let puts = report.puts as f64;
         let kb = 1e3 * puts;
         let ms = 1e3;
@@ -142,4 +144,14 @@ fn a_line_that_is_none_is_named() {
     assert!(wrong.is_err_and(|why| why.to_string().contains("line 3")));
     let reads = Trace::read("0.0 RS 0 4096\n".as_bytes());
     assert!(reads.is_err_and(|why| why.to_string().contains("line 1")));
+}
+
+#[test]
+fn a_large_log_does_not_fill_a_whole_card() {
+    let erases = |mut model: Model| {
+        speed(&mut model, (0..512).map(|at| (at * MIB, MIB)));
+        model.wear().erases
+    };
+    assert_eq!(erases(Model::new(preset("a1"))), 0);
+    assert!(erases(Model::with_capacity(preset("a1"), 256 * MIB)) > 0);
 }

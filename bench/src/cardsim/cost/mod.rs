@@ -62,11 +62,15 @@ pub struct Model {
 impl Model {
     /// Creates a card of this kind. One that maps pages starts half full, because that affects its speed.
     pub fn new(preset: Preset) -> Model {
-        let mut wear = Wear::default();
+        Model::with_capacity(preset, 32 << 30)
+    }
+
+    /// Like [`Model::new`], for a card of `bytes` instead of 32 GiB. A small one reaches its garbage collection sooner.
+    pub fn with_capacity(preset: Preset, bytes: u64) -> Model {
         let translation = match preset.ftl {
             Ftl::Hybrid { .. } => Translation::Hybrid(Hybrid::default()),
             Ftl::Paged { spare, filled, .. } => {
-                Translation::Paged(Box::new(Paged::new(&preset, spare, filled, &mut wear)))
+                Translation::Paged(Box::new(Paged::new(&preset, bytes, spare, filled)))
             }
         };
         Model { preset, translation, wear: Wear::default() }

@@ -5,8 +5,6 @@ use super::{Ftl, Preset, Wear};
 
 /// The unit of the mapping: 4 KiB.
 const UNIT: u64 = 4 << 10;
-/// The modelled part of the card. Higher offsets wrap around.
-const MODELLED_BYTES: u64 = 256 << 20;
 /// Garbage collection starts when fewer blocks are free, and stops at one more.
 const FREE_MIN: usize = 2;
 /// Smaller writes go to the buffer of single-level cells.
@@ -17,7 +15,9 @@ const SMALL: u64 = 64 << 10;
 pub(super) struct Paged {
     units_per_block: u64,
     units: u64,
-    /// Maps a unit to the block that holds it.
+    /// The units below this were on the card from the start, in order.
+    prefilled: u64,
+    /// Maps each unit that was written since to the block that holds it.
     map: HashMap<u64, usize>,
     /// For each block, the number of valid units, and all units written to it.
     valid: Vec<u64>,
@@ -31,26 +31,34 @@ pub(super) struct Paged {
 }
 
 impl Paged {
-    /// Creates a card that is partly full; adds the wear of filling it to `wear`.
-    pub fn new(preset: &Preset, spare: f64, filled: f64, wear: &mut Wear) -> Paged {
-        let units = MODELLED_BYTES / UNIT;
-        let blocks = (MODELLED_BYTES as f64 * (1.0 + spare) / preset.block_bytes as f64) as usize + 3;
-        let mut paged = Paged {
-            units_per_block: preset.block_bytes / UNIT,
-            units,
+    /// Creates a card that is partly full. Offsets beyond `bytes` wrap around.
+    pub fn new(preset: &Preset, bytes: u64, spare: f64, filled: f64) -> Paged {
+        let units_per_block = preset.block_bytes / UNIT;
+        let blocks_for = |share: f64| (bytes as f64 * share / preset.block_bytes as f64) as usize;
+        let blocks = blocks_for(1.0 + spare) + 3;
+        let empty = blocks - blocks_for(filled);
+
+        let mut valid = vec![0; blocks];
+        valid[empty..].fill(units_per_block);
+        Paged {
+            units_per_block,
+            units: bytes / UNIT,
+            prefilled: (blocks - empty) as u64 * units_per_block,
             map: HashMap::new(),
-            valid: vec![0; blocks],
+            valid,
             held: vec![Vec::new(); blocks],
-            free: (0..blocks - 1).collect(),
-            current: blocks - 1,
+            free: (0..empty - 1).collect(),
+            current: empty - 1,
             position: 0,
             buffered_bytes: 0,
-        };
-
-        for unit in 0..(units as f64 * filled) as u64 {
-            paged.place(preset, wear, Some(unit));
         }
-        paged
+    }
+
+    /// The card was filled from its last block downwards.
+    fn block_of(&self, unit: u64) -> Option<usize> {
+        let first =
+            || (unit < self.prefilled).then(|| self.valid.len() - 1 - (unit / self.units_per_block) as usize);
+        self.map.get(&unit).copied().or_else(first)
     }
 
     /// Returns the seconds that a write takes, without the cost of the request and of the data transfer.
@@ -99,9 +107,10 @@ impl Paged {
         }
 
         if let Some(unit) = unit {
-            if let Some(before) = self.map.insert(unit, self.current) {
+            if let Some(before) = self.block_of(unit) {
                 self.valid[before] -= 1;
             }
+            self.map.insert(unit, self.current);
             self.valid[self.current] += 1;
             self.held[self.current].push(unit);
         }
@@ -118,14 +127,11 @@ impl Paged {
             let candidates =
                 (0..self.valid.len()).filter(|block| *block != self.current && !self.free.contains(block));
             let block = candidates.min_by_key(|block| self.valid[*block]).expect("there are many blocks");
-            let held = std::mem::take(&mut self.held[block]);
-            let live: BTreeSet<u64> =
-                held.into_iter().filter(|unit| self.map.get(unit) == Some(&block)).collect();
-            for unit in &live {
-                self.map.remove(unit);
-            }
+            let first = (self.valid.len() - 1 - block) as u64 * self.units_per_block;
+            let held =
+                std::mem::take(&mut self.held[block]).into_iter().chain(first..first + self.units_per_block);
+            let live: BTreeSet<u64> = held.filter(|unit| self.block_of(*unit) == Some(block)).collect();
 
-            self.valid[block] = 0;
             self.free.insert(0, block);
             wear.erases += 1;
             for unit in &live {
