@@ -5,6 +5,7 @@
 //! headline --bramble before/bramble --bramble after/bramble --rivals bramble --parts single --only put
 //! ```
 mod card;
+mod chart;
 mod fixed_rate;
 mod goals;
 mod idle;
@@ -61,8 +62,14 @@ struct CommandLine {
     #[arg(long, default_value = "2.5", value_parser = seconds)]
     seconds: Duration,
     /// Seconds per scene on the card model
-    #[arg(long, default_value = "15", value_parser = seconds)]
+    #[arg(long, default_value = "60", value_parser = seconds)]
     card_seconds: Duration,
+    /// Cards of the part `card`
+    #[arg(long, value_delimiter = ',', default_value = "a1,cheap", value_parser = card::CARDS.map(|card| card.preset))]
+    cards: Vec<String>,
+    /// Also draws the part `card` into this SVG file
+    #[arg(long)]
+    chart: Option<PathBuf>,
     /// Seconds of load before each scene
     #[arg(long, default_value = "1", value_parser = seconds)]
     warm_up_seconds: Duration,
@@ -183,6 +190,9 @@ impl CommandLine {
             setup.save(&session)?;
         }
         print!("{}", setup.markdown(&session));
+        if let Some(path) = &self.chart {
+            std::fs::write(path, chart::svg(&session.report))?;
+        }
         Ok(if session.has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 }

@@ -26,7 +26,9 @@ impl Setup {
         let fact = |name: &str| machine.get(name).map_or("unknown", String::as_str);
         let cpus = fact("processors");
         let cpu = fact("processor");
-        let memory = fact("memory");
+        let memory_kib = fact("memory").trim_end_matches(" kB").parse::<f64>();
+        let memory =
+            memory_kib.map_or(fact("memory").to_owned(), |kib| format!("{:.1} GiB", kib / 1024.0 / 1024.0));
         let command: Vec<_> =
             std::iter::once("headline".to_owned()).chain(std::env::args().skip(1).map(quoted)).collect();
         let mut facts = vec![
@@ -38,7 +40,11 @@ impl Setup {
 
         for Entrant { column, programs } in entrants {
             let Some(path) = programs.path(column.rival) else { continue };
-            let flags = if column.rival == Rival::Bramble { &programs.bramble_flags[..] } else { &[] };
+            let flags = match column.rival {
+                Rival::Bramble if line.parts == [Part::Card] => &line.programs.bramble_flag[..],
+                Rival::Bramble => &programs.bramble_flags[..],
+                _ => &[],
+            };
             let flags: String = flags.iter().map(|flag| format!(" `{flag}`")).collect();
             facts.push((column.to_string(), version(path) + &flags));
         }
@@ -163,12 +169,12 @@ fn method(part: Part, line: &CommandLine) -> String {
             line.members_idle_seconds
         ),
         Part::Card => format!(
-            "**Card model:** Kubernetes updates for {:?} on the simulated card `{}`, which is no real card. \
-             Bramble runs without `--media`; the kernel does not report the model as a card, so it chooses \
-             `ssd`. The image pull writes up to {} MiB/s, and syncs each layer of {} MiB. Failed requests \
+            "**Card model:** Kubernetes updates for {:?} on simulated cards ({}), which are no real cards. \
+             Bramble runs with `--profile=pi`, and detects the card itself. *programmed* includes what the card \
+             copies internally. The image pull writes up to {} MiB/s, and syncs each layer of {} MiB. Failed requests \
              are counted. *elections* is the increase of the Raft term of the single member.",
             line.card_seconds,
-            card::PRESET,
+            line.cards.join(", "),
             card::IMAGE_MIB_PER_S,
             card::LAYER_MIB
         ),

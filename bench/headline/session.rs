@@ -92,7 +92,10 @@ impl<'a> Session<'a> {
                     Part::Members => {
                         (THREE_MEMBERS.to_owned(), self.three_members(entrant, &self.disk()?).await)
                     }
-                    Part::Card => (card::ALONE.to_owned(), card::measure(self, entrant).await),
+                    Part::Card => {
+                        card::measure(self, entrant).await;
+                        continue;
+                    }
                     Part::Million => (self.many().name(), self.million(entrant, &self.disk()?).await),
                     Part::Single => (AFTER_SCENES.to_owned(), self.single(entrant, &self.disk()?).await),
                     Part::Cpu | Part::Idle => unreachable!("their servers do not take turns"),

@@ -146,13 +146,15 @@ impl Report {
             let _ = writeln!(text, "|---|{}", "---|".repeat(names.len()));
 
             for name in select(figure_names(rivals)) {
-                let spreads = rivals.values().map(|runs| Spread::of(runs, name).map(Spread::text));
+                let (label, spreads) =
+                    in_readable_unit(name, rivals.values().map(|runs| Spread::of(runs, name)).collect());
+                let spreads = spreads.into_iter().map(|spread| spread.map(Spread::text));
                 let ratios = pairs.iter().map(|(ours, theirs)| {
                     ratio(&rivals[*ours], &rivals[*theirs], name).map(|ratio| format!("{ratio:.2}"))
                 });
                 let cells: Vec<_> =
                     spreads.chain(ratios).map(|cell| cell.unwrap_or("–".to_owned())).collect();
-                let _ = writeln!(text, "| {name} | {} |", cells.join(" | "));
+                let _ = writeln!(text, "| {label} | {} |", cells.join(" | "));
             }
 
             for note in notes {
@@ -196,6 +198,17 @@ impl Report {
     }
 }
 
+/// Converts a row of microseconds or bytes to milliseconds or kilobytes if a median has five digits.
+fn in_readable_unit(name: &str, spreads: Vec<Option<Spread>>) -> (String, Vec<Option<Spread>>) {
+    let larger = name.replace(" µs", " ms").replace(" B/", " kB/");
+    if larger == name || spreads.iter().flatten().all(|spread| spread.median < 1e4) {
+        return (name.to_owned(), spreads);
+    }
+
+    let convert = |it: Spread| Spread { median: it.median / 1e3, least: it.least / 1e3, most: it.most / 1e3 };
+    (larger, spreads.into_iter().map(|spread| spread.map(convert)).collect())
+}
+
 fn figure_names(rivals: &BTreeMap<Column, Vec<Figures>>) -> Vec<&'static str> {
     let all = rivals.values().flatten().flat_map(|figures| figures.keys().copied());
     let mut names: Vec<_> = all.collect();
@@ -221,6 +234,10 @@ fn compared(rivals: &BTreeMap<Column, Vec<Figures>>) -> Vec<(&Column, &Column)> 
 }
 
 fn ratio(ours: &[Figures], theirs: &[Figures], name: &str) -> Option<f64> {
+    if Spread::of(ours, "keys") != Spread::of(theirs, "keys") {
+        return None;
+    }
+
     let ours = Spread::of(ours, name)?.median;
     let theirs = Spread::of(theirs, name)?.median;
     (theirs > 0.0).then_some(ours / theirs)
