@@ -52,7 +52,8 @@ pub fn bramblectl() -> PathBuf {
 /// nothing twice.
 fn build() -> PathBuf {
     let mut cargo = Command::new(cargo());
-    cargo.args(["build", "--release", "--quiet", "--workspace"]);
+    let profile = if profile_folder().ends_with("debug") { "--profile=dev" } else { "--release" };
+    cargo.args(["build", profile, "--quiet", "--workspace"]);
     cargo.args([
         "--bin",
         "bramble",
@@ -66,8 +67,7 @@ fn build() -> PathBuf {
 
     let status = outside_of_tests(&mut cargo).current_dir(workspace()).status().expect("cargo runs");
     assert!(status.success(), "the server under test does not build");
-    let target = profile_folder().parent().expect("a profile lies in the target directory").to_owned();
-    target.join("release").join("bramble")
+    profile_folder().join("bramble")
 }
 
 /// Returns the cargo that runs the tests.
@@ -85,10 +85,10 @@ pub fn outside_of_tests(command: &mut Command) -> &mut Command {
     inherited.fold(command, |command, name| command.env_remove(name))
 }
 
-/// Returns the folder of the running test's profile, `<target>/release`.
+/// Returns the folder of the running test's profile, such as `<target>/debug`.
 pub fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
-    test.parent().and_then(Path::parent).expect("tests lie in <target>/release/deps").to_owned()
+    test.parent().and_then(Path::parent).expect("tests lie in <target>/<profile>/deps").to_owned()
 }
 
 /// Returns whether `.ci/release` runs the tests, and skips the test if not. For tests that compile other copies of

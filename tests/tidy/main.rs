@@ -4,7 +4,6 @@
 //! find.
 
 mod blocks;
-mod features;
 mod links;
 mod programs;
 mod rules;

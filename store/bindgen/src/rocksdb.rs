@@ -9,15 +9,12 @@ use std::fs::{self, File, OpenOptions};
 use std::hash::{Hash, Hasher};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use std::{env, thread};
 
 /// The most sources in one group. Larger groups share more headers; smaller ones use more processors and less memory.
 const GROUP_SOURCES: usize = 28;
-/// The peak memory of the compiler for one group.
-const GROUP_MEMORY_MB: u32 = 1600;
 /// The optimization level, as in RocksDB's own release builds. It does not depend on cargo's profile, so all builds share
 /// one archive.
 const OPT_LEVEL: u32 = 2;
@@ -153,8 +150,14 @@ fn name(version: &str, build: &cc::Build) -> Result<String, String> {
     let said = compiler.to_command().arg("--version").output().map_err(|why| why.to_string())?;
     let mut hash = DefaultHasher::new();
     (GROUP_SOURCES, RARE_OPT_LEVEL, &RARE[..], said.stdout, compiler.path()).hash(&mut hash);
-    // Paths differ between users' cargo directories and do not affect the contents.
-    compiler.args().iter().filter(|word| !word.to_string_lossy().contains('/')).for_each(|word| word.hash(&mut hash));
+    // Include paths differ between users' cargo directories and do not affect the contents.
+    let mut is_include = false;
+    for word in compiler.args() {
+        if !(is_include && word.to_string_lossy().contains('/')) {
+            word.hash(&mut hash);
+        }
+        is_include = word == "-I";
+    }
     Ok(format!("rocksdb-{version}-{}-{:016x}", cargo("TARGET"), hash.finish()))
 }
 
@@ -220,18 +223,14 @@ impl Group {
         self.file.with_extension("o")
     }
 
-    /// Waits until there is memory for the compiler, and runs it.
     fn compile(&self) -> Result<(), String> {
-        let compiler = self.compiler.to_command();
-        let mut command = Command::new("bash");
-        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/reserve-memory")).arg(GROUP_MEMORY_MB.to_string());
-        command.arg(compiler.get_program()).args(compiler.get_args());
+        let mut command = self.compiler.to_command();
         command.arg("-c").arg(&self.file).arg("-o").arg(self.object());
 
         match command.status() {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("the compiler failed on {}: {status}", self.file.display())),
-            Err(why) => Err(format!("cannot run bash: {why}")),
+            Err(why) => Err(format!("cannot run the C++ compiler: {why}")),
         }
     }
 }

@@ -1,2 +1,0 @@
-//! Without a build script, cargo would ignore the build dependencies.
-fn main() {}
