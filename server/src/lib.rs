@@ -91,9 +91,10 @@ pub use bytes::Bytes;
 #[doc(inline)]
 pub use client::{
     Alarm, Answer, Blob, Caller, Changes, Client, Consistency, ContestError, Granted, Handle, HashKv, Header,
-    Identity, LeaderGuard, LeaderKey, LeaseGuard, LockGuard, Member, Myself, NewPassword, Observed, Put,
-    RangeChunk, RangeEndOfStream, RangeStream, Remaining, SnapshotStream, Status, WatchCreate, WatchRequests,
-    WatchResponse, WatchResponses, WatchStream, WitnessChange, WitnessChangeError,
+    Identity, KeyList, LeaderGuard, LeaderKey, LeaseGuard, LockGuard, Member, Myself, NewPassword, Observed,
+    Put, RangeChunk, RangeEndOfStream, RangeStream, Remaining, RevisionEvents, Revisions, SnapshotStream,
+    Status, WatchCreate, WatchRequests, WatchResponse, WatchResponses, WatchStream, WitnessChange,
+    WitnessChangeError,
 };
 #[doc(no_inline)]
 pub use config::Config;
@@ -126,3 +127,7 @@ pub mod start_error {
 #[cfg(doctest)]
 #[doc = include_str!("../docs/in-your-program.md")]
 mod guide {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/crates.md")]
+mod crates_page {}

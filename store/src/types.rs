@@ -148,6 +148,16 @@ impl KeyRange {
         KeyRange { start: key.into(), end: RangeEnd::Single }
     }
 
+    /// Like [`KeyRange::single`], for a borrowed key.
+    pub fn of_key(key: impl AsRef<[u8]>) -> Self {
+        KeyRange::single(copied(key))
+    }
+
+    /// Like [`KeyRange::prefix`], for a borrowed prefix.
+    pub fn of_prefix(prefix: impl AsRef<[u8]>) -> Self {
+        KeyRange::prefix(copied(prefix))
+    }
+
     /// Returns the range of all keys.
     pub fn all() -> Self {
         KeyRange { start: Bytes::new(), end: RangeEnd::Open }

@@ -14,11 +14,11 @@ const BUILD_SCRIPT: &str = r#"fn main() {
     assert!(bindings.expect("bindings").to_string().contains("pub fn answer"));
 }"#;
 
-/// Returns the first code block of a language in a page, including the lines that rustdoc hides.
+/// Returns the first code block of a language in a page, as a reader would paste it.
 fn block(page: &str, language: &str) -> String {
     let text = fs::read_to_string(tools::workspace().join(page)).expect("the page");
     let behind = text.split_once(&format!("```{language}\n")).expect("the page has such a block").1;
-    behind.split_once("```").expect("it ends").0.replace("\n# ", "\n").trim_start_matches("# ").to_owned()
+    behind.split_once("```").expect("it ends").0.to_owned()
 }
 
 fn target_dir() -> PathBuf {
@@ -98,10 +98,7 @@ fn a_program_that_embeds_a_member_compiles_without_a_patch() {
     }
     let lines = block(SERVER_PAGE, "toml");
     assert!(!lines.contains("patch") && !lines.contains("bramble-store"), "{lines}");
-    // The example makes its own temporary directory.
-    let dependencies = format!("{lines}tempfile = \"3\"\n");
-    OutsideProgram::new("server-user", &dependencies, &block(SERVER_PAGE, "rust"))
-        .cargo_with_archive("check");
+    OutsideProgram::new("server-user", &lines, &block(SERVER_PAGE, "rust")).cargo_with_archive("check");
 }
 
 #[test]

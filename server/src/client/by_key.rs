@@ -4,8 +4,8 @@ use std::time::Duration;
 use bramble_store::types::{KeyValue, PutRequest};
 use bytes::Bytes;
 
-use super::embedding::Handle;
-use super::handle::Client;
+use super::base::Client;
+use super::handle::Handle;
 use super::lease_guard::LeaseGuard;
 use super::lock_guard::{LeaderGuard, LockGuard};
 use super::lock_queue::ContestError;

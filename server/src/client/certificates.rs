@@ -1,6 +1,6 @@
 //! Client certificate operations for the gRPC service. The gRPC layer has already checked that the caller is root.
 
-use super::handle::Client;
+use super::base::Client;
 use crate::cluster::membership::certificates;
 pub(crate) use crate::cluster::membership::certificates::{Issued, SharedRecords};
 use crate::cluster::membership::changes;

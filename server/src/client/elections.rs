@@ -6,7 +6,7 @@ use bramble_store::types::{EventKind, KeyRange, KeyValue, LeaseId, Op, PutReques
 use bytes::Bytes;
 use futures_util::stream;
 
-use super::handle::Client;
+use super::base::Client;
 use super::lease_guard::RETRY_PAUSE;
 use super::lock_queue::{ContestError, EntryGuard, LockQueue, QueueEntry, first_record};
 use super::streams::{Observed, UntilError};

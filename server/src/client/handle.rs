@@ -1,182 +1,190 @@
-//! The in-process client handle, and the helpers shared by all its methods.
-use std::sync::Arc;
+//! The API for programs that embed a member. Its guards are in `lease_guard` and `lock_guard`.
+use std::fmt;
+use std::time::Duration;
 
-use bramble_store::auth::Need;
-use bramble_store::error::Fatal;
-use bramble_store::store::Reply;
-use tokio::time::{Instant, timeout_at};
+use bramble_store::types::{
+    Compare, DeleteRequest, KeyRange, KeyValue, LeaseId, Op, PutRequest, RangeRequest, TxnReply, TxnRequest,
+};
 
-use super::services::Services;
-use crate::error::{Error, NotNow};
-use crate::limits::blocking_pool::BlockingPool;
-use crate::metrics::Metrics;
-use crate::replica::answers::{Answer, Caller, Consistency, Header, Identity};
-use crate::replica::{Replica, UserView};
-use crate::trace;
-use crate::watch::WatchStream;
+use super::base::Client;
+use super::streams::{Changes, Revisions};
+use crate::error::Error;
+use crate::replica::answers::{Caller, Consistency, WatchCreate};
 
-/// All of etcd's API, in this process. Cheap to clone. Most programs need only a [`Handle`](crate::Handle).
+/// Reads, writes and watches the keys of a member as one caller. It is cheap to clone, and can be sent to other tasks.
+///
+/// Keys and values are anything that is `AsRef<[u8]>`. Reads are linearizable, and writes are durable on a quorum when
+/// the call returns. [`Error::is_retryable`] says whether a failed call is worth repeating.
 #[derive(Clone)]
-pub struct Client {
-    pub(super) services: Arc<Services>,
+pub struct Handle {
+    pub(super) client: Client,
+    pub(super) caller: Caller,
+}
+
+/// Keys with one prefix as they were at one revision, from [`Handle::list`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct KeyList {
+    /// The keys and their values, in key order.
+    pub kvs: Vec<KeyValue>,
+    /// The revision of the list. A watch from the next one misses nothing.
+    pub revision: i64,
+    /// Whether the limit left out keys, which [`Handle::list_next`] returns.
+    pub more: bool,
+    continuation: RangeRequest,
 }
 
 impl Client {
-    pub(crate) fn new(services: Arc<Services>) -> Client {
-        Client { services }
-    }
-
-    pub(super) fn replica(&self) -> &Arc<Replica> {
-        &self.services.replica
-    }
-
-    /// Returns the metrics of this member.
-    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
-        &self.replica().metrics
-    }
-
-    /// Returns the report on disk wear.
-    pub(crate) fn wear(&self) -> crate::wear::Report {
-        self.services.wear()
-    }
-
-    /// Returns the status of scheduled backups: see `Services::backups_json`.
-    pub(crate) fn backups(&self) -> serde_json::Value {
-        self.services.backups_json()
-    }
-
-    /// Returns cluster id, member id, term and current revision, for responses that carry only a header.
-    pub fn header(&self) -> Header {
-        self.replica().header(self.replica().view().map_or(0, |view| view.revision()))
-    }
-
-    /// Opens a watch stream.
-    ///
-    /// # Errors
-    /// [`NotNow`].
-    pub async fn watch(&self, caller: &Caller) -> Result<WatchStream, Error> {
-        Ok(self.services.watches.open(self.replica(), caller).await?)
-    }
-
-    /// Waits until the member stops. Used to close streams that the watch delivery thread does not close, such as lease
-    /// keep-alive streams.
-    pub async fn stopped(&self) {
-        self.replica().stopped().await;
-    }
-
-    /// Waits until the member has had no leader for three election timeouts, or has stopped. Used for streams with the
-    /// `hasleader` metadata.
-    pub async fn leader_lost(&self) {
-        let mut seen = self.replica().raft.standing();
-        loop {
-            let given_up = match seen.leader {
-                Some(_) => None,
-                None => Some(Instant::now() + self.replica().timing.election * 3),
-            };
-            seen = loop {
-                let change = self.replica().raft.standing_change(seen);
-                let changed = match given_up {
-                    None => change.await,
-                    Some(deadline) => timeout_at(deadline, change).await.ok().flatten(),
-                };
-
-                match changed {
-                    None => return,
-                    // A new term without a leader does not extend the deadline.
-                    Some(now) if now.leader.is_none() && given_up.is_some() => seen = now,
-                    Some(now) => break now,
-                }
-            };
-        }
-    }
-
-    /// Checks that the caller has the permissions for an RPC. The gRPC services call this before they inspect the
-    /// request.
-    pub(crate) async fn admits(&self, caller: &Caller, needs: &[Need]) -> Result<(), Error> {
-        self.replica().access.permitted(caller, needs).await.map(drop)
-    }
-
-    /// Checks that this member is a voter. A learner serves only requests that need no consensus, as in etcd.
-    pub(crate) fn serves_as_voter(&self) -> Result<(), Error> {
-        if !self.replica().raft.has_vote() {
-            Err(NotNow::Learner.into())
-        } else if self.replica().raft.is_withdrawn() || self.services.cluster.awaited_from_etcd().is_some() {
-            Err(NotNow::NoLeader.into())
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Returns whether this member is still joining, in which case it refuses clients until it becomes a voter.
-    pub(crate) fn is_joining(&self) -> bool {
-        crate::cluster::membership::reconcile::is_joining(&self.services.cluster)
-    }
-
-    pub(crate) fn is_out_of_service(&self) -> bool {
-        !self.services.cluster.out_of_service.borrow().is_empty()
-    }
-
-    /// Returns whether auth is enabled, as far as this member knows.
-    pub(crate) fn auth_is_on(&self) -> Result<bool, Error> {
-        Ok(self.replica().view()?.auth().enabled)
-    }
-
-    /// Checks that this member is serving, and that it has a leader if the caller requires one.
-    pub(crate) fn has_leader(&self, caller: &Caller) -> Result<(), Error> {
-        Ok(self.replica().admit(caller)?)
-    }
-
-    /// Returns this member's latest view, after checking the caller's permissions against that view. If the read is
-    /// linearizable, the view includes every write that was acknowledged before the call.
-    pub(crate) async fn fresh(
-        &self,
-        caller: &Caller,
-        consistency: Consistency,
-        needs: impl FnOnce() -> Vec<Need>,
-    ) -> Result<UserView, Error> {
-        self.replica().admit(caller)?;
-        match consistency {
-            Consistency::Linearizable => {
-                if !matches!(caller.identity, Identity::Member(_)) {
-                    self.serves_as_voter()?;
-                }
-                self.replica().barrier.pass().await?;
-                trace::step("agreement among raft nodes before linearized reading");
-            }
-            Consistency::Serializable => {}
-        }
-
-        let seen = self.replica().access.look(caller).await?;
-        self.replica().access.permit(&seen, needs).await?;
-        Ok(seen)
-    }
-
-    /// Returns the thread pool for large requests and responses.
-    #[doc(hidden)]
-    pub fn blocking_pool(&self) -> BlockingPool {
-        self.replica().reads.pool.clone()
-    }
-
-    /// The former name of [`Client::blocking_pool`].
-    #[deprecated(note = "renamed to `blocking_pool`")]
-    #[doc(hidden)]
-    pub fn desks(&self) -> BlockingPool {
-        self.blocking_pool()
-    }
-
-    pub(crate) fn answer<T>(&self, revision: i64, body: T) -> Answer<T> {
-        Answer { header: self.replica().header(revision), body }
-    }
-
-    /// Reports that the store returned the wrong reply type for a command. This error stops the member.
-    pub(crate) fn mismatch(&self, reply: &Reply) -> Error {
-        let what = format!("unexpected reply to a command: {reply:?}");
-        self.replica().failed(&Fatal::Inconsistent(what)).into()
+    /// Returns a handle that makes all its requests as this caller.
+    pub fn with_caller(&self, caller: Caller) -> Handle {
+        Handle { client: self.clone(), caller }
     }
 }
 
-impl std::fmt::Debug for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("member", &self.services.config.name).finish_non_exhaustive()
+// The type's documentation covers the errors of all methods.
+#[allow(clippy::missing_errors_doc)]
+impl Handle {
+    /// Returns a handle with the permissions of this user. The program has the data directory, so it needs no password.
+    /// The name is ignored while authentication is disabled.
+    pub fn as_user(&self, name: impl Into<String>) -> Handle {
+        self.client.with_caller(Caller::user(name))
+    }
+
+    /// Returns the client for the rest of etcd's API. Its methods take a [caller](Handle::caller).
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns who makes the requests.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the value of a key, with its revisions; `None` if there is no such key.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
+        Ok(self.read(RangeRequest::new(KeyRange::of_key(key))).await?.pop())
+    }
+
+    /// Returns all keys that begin with `prefix`, in key order.
+    pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, Error> {
+        self.read(RangeRequest::new(prefix_range(prefix))).await
+    }
+
+    /// Returns the first `limit` keys that begin with `prefix`, with the revision of the list. 0 is no limit, as in etcd.
+    pub async fn list(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Result<KeyList, Error> {
+        let limit = i64::try_from(limit).unwrap_or(0);
+        self.read_list(RangeRequest { limit, ..RangeRequest::new(prefix_range(prefix)) }).await
+    }
+
+    /// Continues a list at the same revision; `None` at its end. Fails if that revision has been compacted.
+    pub async fn list_next(&self, previous: &KeyList) -> Result<Option<KeyList>, Error> {
+        if !previous.more {
+            return Ok(None);
+        }
+        self.read_list(previous.continuation.clone()).await.map(Some)
+    }
+
+    async fn read_list(&self, mut request: RangeRequest) -> Result<KeyList, Error> {
+        let reply = self.client.range(&self.caller, request.clone(), Consistency::Linearizable).await?.body;
+
+        if request.revision == 0 {
+            request.revision = reply.revision;
+        }
+        if let Some(last) = reply.kvs.last() {
+            request.range.start = [&last.key[..], b"\0"].concat().into();
+        }
+        Ok(KeyList { kvs: reply.kvs, revision: request.revision, more: reply.more, continuation: request })
+    }
+
+    pub(super) async fn read(&self, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {
+        Ok(self.client.range(&self.caller, request, Consistency::Linearizable).await?.body.kvs)
+    }
+
+    /// Writes a key. Returns the revision of the write.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Error> {
+        self.put_with_lease(key, value, LeaseId::NONE).await
+    }
+
+    /// Writes a key that is deleted when the lease ends. Returns the revision of the write.
+    pub async fn put_with_lease(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<i64, Error> {
+        let request = PutRequest { lease, ..PutRequest::new(key, value) };
+        Ok(self.client.put(&self.caller, request).await?.header.revision)
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let request = DeleteRequest { range: KeyRange::of_key(key), prev_kv: false };
+        Ok(self.client.delete(&self.caller, request).await?.body.deleted > 0)
+    }
+
+    /// Deletes all keys that begin with `prefix`, in one revision. Returns their number.
+    pub async fn remove_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<i64, Error> {
+        let request = DeleteRequest { range: prefix_range(prefix), prev_kv: false };
+        Ok(self.client.delete(&self.caller, request).await?.body.deleted)
+    }
+
+    /// Runs a transaction, as built with [`TxnRequest::when`] and [`TxnRequest::then`].
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnReply, Error> {
+        Ok(self.client.txn(&self.caller, request, Consistency::Linearizable).await?.body)
+    }
+
+    /// Writes a key if its current value is `expected`; `None` means that the key must not exist. Returns whether the
+    /// key was written.
+    pub async fn compare_and_swap(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Option<&[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        let condition =
+            expected.map_or_else(|| Compare::absent(&key), |expected| Compare::has_value(&key, expected));
+        Ok(self.txn(TxnRequest::default().when(condition).then(Op::put(key, value))).await?.succeeded)
+    }
+
+    /// Watches all keys that begin with `prefix` for future changes.
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Changes, Error> {
+        self.watch_prefix_from(prefix, 0).await
+    }
+
+    /// Like [`Handle::watch_prefix`], beginning with the changes at `revision`. One revision may have several changes,
+    /// so a reader that stops and resumes needs [`Handle::watch_revisions`].
+    pub async fn watch_prefix_from(&self, prefix: impl AsRef<[u8]>, revision: i64) -> Result<Changes, Error> {
+        let create = WatchCreate { start_revision: revision, ..WatchCreate::new(prefix_range(prefix)) };
+        Changes::open(&self.client, &self.caller, create).await
+    }
+
+    /// Watches all keys that begin with `prefix`, one whole revision at a time, beginning at `revision`; 0 is the next
+    /// one. Pass the revision after that of a [list](Handle::list), or after the last one that was received.
+    pub async fn watch_revisions(&self, prefix: impl AsRef<[u8]>, revision: i64) -> Result<Revisions, Error> {
+        let create = WatchCreate { start_revision: revision, ..WatchCreate::new(prefix_range(prefix)) };
+        Revisions::open(&self.client, &self.caller, create).await
+    }
+
+    /// Creates an invitation for one other member, valid for an hour. Pass the text to
+    /// [`Builder::join`](crate::Builder::join), or append it to `bramble join`. Needs a peer listener, and the role `root`.
+    pub async fn invite(&self) -> Result<String, Error> {
+        let invited = self.client.invite(&self.caller, Duration::ZERO).await?.body;
+        let address = invited.peer_urls.first().map_or("", String::as_str);
+        Ok(format!("{address} --token {}", self.client.token_text(&invited)))
+    }
+}
+
+/// Omits the caller, which may be a token.
+impl fmt::Debug for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle").field("client", &self.client).finish_non_exhaustive()
+    }
+}
+
+/// etcd's API refuses an empty key, and writes "all keys" with two zero bytes.
+fn prefix_range(prefix: impl AsRef<[u8]>) -> KeyRange {
+    match prefix.as_ref() {
+        [] => KeyRange::from_wire("\0".into(), "\0".into()),
+        prefix => KeyRange::of_prefix(prefix),
     }
 }

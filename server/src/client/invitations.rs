@@ -5,7 +5,7 @@ use bramble_store::auth::Need;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::config::invitation::{JoinToken, Token};
 use crate::error::{Error, MembersError};
 use crate::replica::answers::{Answer, Caller};

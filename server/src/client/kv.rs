@@ -10,8 +10,8 @@ use bramble_store::types::{
 };
 use tokio::time::sleep;
 
+use super::base::Client;
 use super::by_key::Put;
-use super::handle::Client;
 use crate::error::{Error, Unknown};
 use crate::limits::budget::Kind;
 use crate::replica::answers::{Answer, Caller, Consistency};
@@ -58,7 +58,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Answer<RangeReply>, Error> {
         check::range(&request)?;
-        let asked = self.replica().metrics.agreement.request("Range");
+        let asked = self.replica().metrics.raft.request("Range");
         let permit = self.replica().permit(caller, Kind::Requests).await?;
         let UserView { view, user } = self.fresh(caller, consistency, || range_needs(&request)).await?;
         let size = Size::of(&request);
@@ -139,7 +139,7 @@ impl Client {
         let limits = TxnLimits { ops_max: self.services.config.txn_ops_max, ..TxnLimits::default() };
         check::txn(&request, &limits)?;
         if request.is_read_only() {
-            let asked = self.replica().metrics.agreement.request("ReadonlyTxn");
+            let asked = self.replica().metrics.raft.request("ReadonlyTxn");
             let permit = self.replica().permit(caller, Kind::Requests).await?;
             let UserView { view, user } = self.fresh(caller, consistency, || needs_of_txn(&request)).await?;
             let read = move |view: &View, room: AnswerBudget<'_>| view.txn_within(&request, room);

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::embedding::Handle;
-use super::handle::Client;
+use super::base::Client;
+use super::handle::Handle;
 use crate::error::{Error, NotNow, Refusal};
 use crate::replica::answers::{Caller, Granted};
 
@@ -102,7 +102,15 @@ impl LeaseGuard {
     /// # Errors
     /// [`Refusal::LeaseNotFound`] if the lease has expired or was revoked; otherwise as for [`Client::put`].
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Error> {
-        self.handle.put_with_lease(key.into(), value.into(), self.id).await
+        self.write(key.into(), value.into()).await
+    }
+
+    /// Like [`put`](Self::put), for a borrowed key and value.
+    ///
+    /// # Errors
+    /// The lease has ended, or the write failed.
+    pub async fn write(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Error> {
+        self.handle.put_with_lease(key, value, self.id).await
     }
 
     /// Returns whether the lease is lost, as defined for [`lost`](Self::lost).

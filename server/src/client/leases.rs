@@ -6,7 +6,7 @@ use bramble_store::store::{AnswerBudget, Reply};
 use bramble_store::types::LeaseId;
 use tokio::time::Instant;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::error::{Error, NotNow};
 use crate::lease::TimeLeft;
 use crate::lease::{read_keys, ttl_min_s};
@@ -93,7 +93,7 @@ impl Client {
 
             match self.services.leases.renew_anywhere(ids, deadline).await? {
                 Some(ttls) => {
-                    replica.metrics.agreement.leases_renewed.inc_by(ttls.iter().flatten().count() as u64);
+                    replica.metrics.raft.leases_renewed.inc_by(ttls.iter().flatten().count() as u64);
                     return Ok(
                         self.answer(revision, ttls.into_iter().map(Option::unwrap_or_default).collect())
                     );

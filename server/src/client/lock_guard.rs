@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::elections::LeaderKey;
-use super::embedding::Handle;
+use super::handle::Handle;
 use super::lease_guard::{LeaseGuard, RETRY_PAUSE, keeper};
 use super::lock_queue::{ContestError, LockQueue, QueueEntry, first_record};
 use super::streams::Observed;

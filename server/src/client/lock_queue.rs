@@ -15,7 +15,7 @@ use bramble_store::types::{
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::error::{Error, NotNow};
 use crate::replica::answers::{Answer, Caller, Consistency, WatchCreate};
 use crate::watch::WatchStream;

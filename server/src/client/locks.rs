@@ -6,7 +6,7 @@
 use bramble_store::types::{DeleteRequest, KeyRange, LeaseId, Op, PutRequest, RangeRequest};
 use bytes::Bytes;
 
-use super::handle::Client;
+use super::base::Client;
 use super::lock_queue::{ContestError, EntryGuard, LockQueue, QueueEntry, first_record};
 use crate::error::Error;
 use crate::replica::answers::{Answer, Caller, Consistency};

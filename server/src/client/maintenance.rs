@@ -5,7 +5,7 @@ use bramble_store::error::Invalid;
 use bramble_store::store::{AnswerBudget, Reply};
 use bramble_store::types::AlarmKind;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::error::{Error, MembersError, Refusal, Unknown};
 use crate::replica::answers::{Answer, Caller, Consistency, HashKv};
 use crate::replica::{UserView, View};

@@ -1,7 +1,7 @@
 //! The in-process client's membership methods: etcd's Cluster service, and leadership transfer.
 use bramble_store::auth::Need;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::cluster::membership::witness::WitnessChange;
 use crate::cluster::membership::witness_rules::WitnessChangeError;
 use crate::cluster::membership::{changes, witness};

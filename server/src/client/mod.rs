@@ -1,9 +1,9 @@
 //! The in-process client: etcd's API with the same semantics as over gRPC, expressed in the store's types. The gRPC
 //! services only convert messages and call this client, so the embedded and network APIs cannot diverge.
+mod base;
 mod by_key;
 mod certificates;
 mod elections;
-mod embedding;
 mod handle;
 pub(crate) mod health;
 mod invitations;
@@ -34,11 +34,11 @@ pub use crate::replica::answers::{
 };
 pub(crate) use crate::watch::Piece;
 pub use crate::watch::{WatchRequests, WatchResponses, WatchStream};
+pub use base::Client;
 pub use by_key::Put;
 pub(crate) use certificates::{Issued, SharedRecords, Unconfirmed};
 pub use elections::LeaderKey;
-pub use embedding::Handle;
-pub use handle::Client;
+pub use handle::{Handle, KeyList};
 pub use lease_guard::LeaseGuard;
 pub use lock_guard::{LeaderGuard, LockGuard};
 pub use lock_queue::ContestError;
@@ -50,5 +50,5 @@ pub use range_stream::{RangeChunk, RangeEndOfStream, RangeStream};
 pub(crate) use scrape::export_at_each_scrape;
 pub(crate) use services::Services;
 pub use snapshots::{Blob, SnapshotStream};
-pub use streams::{Changes, Observed};
+pub use streams::{Changes, Observed, RevisionEvents, Revisions};
 pub use users::NewPassword;

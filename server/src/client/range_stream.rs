@@ -14,7 +14,7 @@ use bramble_store::mvcc::{Page, PageRequest, check};
 use bramble_store::store::AnswerBudget;
 use bramble_store::types::{Detail, KeyRange, KeyValue, RangeRequest};
 
-use super::handle::Client;
+use super::base::Client;
 use super::pinned_view::PinnedView;
 use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};

@@ -25,7 +25,7 @@ pub(crate) fn export_at_each_scrape(services: &Arc<Services>) {
 }
 
 fn export_metrics(services: &Services, scrape: &mut Scrape) {
-    let standing = services.replica.raft.standing();
+    let standing = services.replica.raft.status();
     export_identity(services, scrape);
     export_features(services, scrape);
     export_standing(services, &standing, scrape);

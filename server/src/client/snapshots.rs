@@ -16,7 +16,7 @@ use bramble_store::snapshot::image::{ImageExport, Label};
 use bramble_store::snapshot::{Export, ExportError, Step};
 use bytes::Bytes;
 
-use super::handle::Client;
+use super::base::Client;
 use super::open_snapshots::HeldExport;
 use crate::error::{Error, NotNow};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};

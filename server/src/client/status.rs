@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use bramble_store::auth::Need;
 use bramble_store::types::AlarmKind;
 
-use super::handle::Client;
+use super::base::Client;
 use super::services::Services;
 use crate::cluster::state::members;
 use crate::error::{Error, NotNow};
@@ -23,7 +23,7 @@ impl Client {
 }
 
 fn status_of(services: &Services, view: &View) -> Result<Status, NotNow> {
-    let standing = services.replica.raft.standing();
+    let standing = services.replica.raft.status();
     let applied = view.applied().map_or(0, |id| id.index);
     // Raft's metrics may lag slightly behind the state.
     let committed = standing.committed.map_or(0, |id| id.index).max(applied);

@@ -7,7 +7,7 @@ use bramble_store::types::{Event, KeyValue};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use parking_lot::Mutex;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::error::{Error, NotNow};
 use crate::replica::answers::{Answer, Caller, WatchCreate};
 use crate::watch::{WatchStream, cancel_cause};
@@ -45,22 +45,12 @@ impl<T> UntilError<T> {
 pub struct Changes(UntilError<Event>);
 
 impl Changes {
-    /// Returns once the watch is confirmed, after which it sees every write.
     pub(super) async fn open(
         client: &Client,
         caller: &Caller,
         create: WatchCreate,
     ) -> Result<Changes, Error> {
-        let start = create.start_revision;
-        let mut watch = client.watch(caller).await?;
-        watch.create(create).await?;
-        let created = watch.next().await.ok_or(NotNow::Stopped)??;
-        if created.canceled {
-            return Err(cancel_cause(&created, start));
-        }
-
-        let wanted = if start == 0 { created.header.revision + 1 } else { start };
-        let reader = EventReader { watch, wanted, unread: Vec::new().into_iter() };
+        let reader = EventReader::open(client, caller, create).await?;
         let events = stream::unfold(reader, |mut reader| async { Some((reader.next().await, reader)) });
         Ok(Changes(UntilError::new(client.clone(), events)))
     }
@@ -88,6 +78,30 @@ struct EventReader {
 }
 
 impl EventReader {
+    /// Returns once the watch is confirmed, after which it sees every write.
+    async fn open(client: &Client, caller: &Caller, create: WatchCreate) -> Result<EventReader, Error> {
+        let start = create.start_revision;
+        let mut watch = client.watch(caller).await?;
+        watch.create(create).await?;
+        let created = watch.next().await.ok_or(NotNow::Stopped)??;
+        if created.canceled {
+            return Err(cancel_cause(&created, start));
+        }
+
+        let wanted = if start == 0 { created.header.revision + 1 } else { start };
+        Ok(EventReader { watch, wanted, unread: Vec::new().into_iter() })
+    }
+
+    /// Relies on the watch, which never splits a revision between responses unless it is asked for fragments.
+    async fn next_revision(&mut self) -> Result<RevisionEvents, Error> {
+        let first = self.next().await?;
+        let revision = first.kv.mod_revision;
+
+        let others = self.unread.as_slice().partition_point(|event| event.kv.mod_revision == revision);
+        let events = std::iter::once(first).chain(self.unread.by_ref().take(others)).collect();
+        Ok(RevisionEvents { revision, events })
+    }
+
     async fn next(&mut self) -> Result<Event, Error> {
         loop {
             if let Some(event) = self.unread.next() {
@@ -114,6 +128,54 @@ impl Stream for Changes {
 impl fmt::Debug for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Changes").finish_non_exhaustive()
+    }
+}
+
+/// All that one write or transaction has changed among the watched keys.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RevisionEvents {
+    /// The revision. A watch resumes at the next one.
+    pub revision: i64,
+    /// The changes, in order; never empty.
+    pub events: Vec<Event>,
+}
+
+/// A [`Stream`] of whole revisions, in order, each delivered once.
+pub struct Revisions(UntilError<RevisionEvents>);
+
+impl Revisions {
+    pub(super) async fn open(
+        client: &Client,
+        caller: &Caller,
+        create: WatchCreate,
+    ) -> Result<Revisions, Error> {
+        let reader = EventReader::open(client, caller, create).await?;
+        let revisions =
+            stream::unfold(reader, |mut reader| async { Some((reader.next_revision().await, reader)) });
+        Ok(Revisions(UntilError::new(client.clone(), revisions)))
+    }
+
+    /// Returns the next revision; `None` after an error. Cancel safe.
+    ///
+    /// # Errors
+    /// The member has stopped or failed, or the revision was compacted. After `Refusal::Compacted`, list the keys again.
+    pub async fn next(&mut self) -> Option<Result<RevisionEvents, Error>> {
+        StreamExt::next(self).await
+    }
+}
+
+impl Stream for Revisions {
+    type Item = Result<RevisionEvents, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next(context)
+    }
+}
+
+impl fmt::Debug for Revisions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Revisions").finish_non_exhaustive()
     }
 }
 

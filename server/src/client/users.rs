@@ -7,7 +7,7 @@ use bramble_store::types::{KeyRange, Permission, PermissionKind, ROOT_ROLE, Rang
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::handle::Client;
+use super::base::Client;
 use crate::auth::passwords::NoHash;
 use crate::auth::tokens::Tokens;
 use crate::error::{Error, NotNow, Unknown};

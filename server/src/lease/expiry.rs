@@ -41,7 +41,7 @@ pub(super) async fn run(leases: Arc<Leases>) {
             Ok(Some(now)) => {
                 if now.leader.is_some() {
                     // This counts as a leader change, because the leader or the term differs from the previous state.
-                    replica.metrics.agreement.leader_changes.inc();
+                    replica.metrics.raft.leader_changes.inc();
                 }
                 leader_log.changed(&replica, now);
                 // Only one member leads in a term, so its deadlines stay valid while it briefly lacks a quorum.
@@ -101,7 +101,7 @@ async fn revoke_due(leases: &Arc<Leases>, term: u64) {
         .for_each_concurrent(SCAN_MAX, async |id| {
             let revoked = replica.propose_fenced(Action::LeaseRevoke { id }, term).await;
             match &revoked {
-                Ok(_) => replica.metrics.agreement.leases_expired.inc(),
+                Ok(_) => replica.metrics.raft.leases_expired.inc(),
                 // The revoke is definitely not in the log, so the next scan retries it.
                 Err(Error::NotNow(_)) => leases.clock.refused(id),
                 // The revoke may have been lost. It is retried after 3 s if the lease still exists.
@@ -147,7 +147,7 @@ async fn checkpoint_due(leases: &Arc<Leases>, term: u64) {
 
 /// Cancels the checkpoints of leases, so that the leases can be renewed.
 pub(super) async fn take_back_checkpoints(replica: &Replica, ids: Vec<LeaseId>) -> Result<(), Error> {
-    let term = replica.raft.standing().term;
+    let term = replica.raft.status().term;
     let forget = Action::LeaseCheckpoint { remaining: ids.into_iter().map(|id| (id, 0)).collect() };
     replica.propose_fenced(forget, term).await.map(drop)
 }

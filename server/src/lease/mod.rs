@@ -40,7 +40,7 @@ pub(crate) fn new_clock(
     metrics: &Metrics,
 ) -> (Arc<LeaseClock>, Arc<LeasePiggyback>) {
     let clock = Arc::new(LeaseClock::new(environment.clock.clone(), config.lease_checkpoints));
-    let expired = metrics.agreement.leases_expired.clone();
+    let expired = metrics.raft.leases_expired.clone();
     (clock.clone(), Arc::new(LeasePiggyback::new(clock, expired)))
 }
 

@@ -56,7 +56,7 @@ pub(crate) use recent_events::RecentEvents;
 use register::Register;
 pub(crate) use scrub::ScrubMeter;
 pub(crate) use snapshots::{MeteredTransfer, SnapshotMeter, TransferMeter};
-pub(crate) use work::AgreementMeter;
+pub(crate) use work::RaftMeter;
 pub use work::ReadMeter;
 
 /// Called at each scrape. It must not block for long, and must not write.
@@ -68,7 +68,7 @@ pub struct Metrics {
     sources: RwLock<Vec<ScrapeSource>>,
     /// gRPC calls.
     pub calls: Arc<CallMeter>,
-    pub(crate) agreement: AgreementMeter,
+    pub(crate) raft: RaftMeter,
     /// Defragmentations.
     pub(crate) defrag: DefragMeter,
     pub(crate) disk: Arc<DiskMeter>,
@@ -110,7 +110,7 @@ impl Metrics {
         let apply = ApplyMeter::new(&register, ops.clone(), slow.clone());
         let metrics = Metrics {
             calls: Arc::new(CallMeter::new(&register)),
-            agreement: AgreementMeter::new(&register),
+            raft: RaftMeter::new(&register),
             defrag: DefragMeter::new(&register),
             disk,
             flushes,
@@ -147,7 +147,7 @@ impl Metrics {
         let counts = CounterReading {
             writes,
             reads,
-            writing: self.agreement.write_latency(),
+            writing: self.raft.write_latency(),
             flushing: self.log.latency(),
         };
         self.history.add(now, counts);

@@ -87,7 +87,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 
 /// A request in progress. It counts as failed unless `answered` is called.
 pub(crate) struct RequestTimer<'a> {
-    meter: &'a AgreementMeter,
+    meter: &'a RaftMeter,
     op: &'static str,
     begun: Instant,
     answered: bool,
@@ -107,7 +107,7 @@ impl Drop for RequestTimer<'_> {
 }
 
 /// Measures proposals, read barriers and leases.
-pub(crate) struct AgreementMeter {
+pub(crate) struct RaftMeter {
     requests: ByOp,
     /// Failed proposals: rejected because the queue was full, timed out, lost, or abandoned by the caller.
     pub(crate) proposals_failed: IntCounter,
@@ -123,8 +123,8 @@ pub(crate) struct AgreementMeter {
     pub(crate) leases_expired: IntCounter,
 }
 
-impl AgreementMeter {
-    pub(super) fn new(register: &Register<'_>) -> AgreementMeter {
+impl RaftMeter {
+    pub(super) fn new(register: &Register<'_>) -> RaftMeter {
         let requests = register.histograms(
             "etcd_server_request_duration_seconds",
             "Time from the admission of a request to its response.",
@@ -132,7 +132,7 @@ impl AgreementMeter {
             &["type", "success"],
         );
 
-        AgreementMeter {
+        RaftMeter {
             requests: ByOp::new(requests, |op, success| vec![op, success]),
             proposals_failed: register.counter(
                 "etcd_server_proposals_failed_total",

@@ -124,7 +124,7 @@ pub struct Consensus {
     raft: Raft<TypeConfig, StateMachine>,
     metrics: Metrics,
     role: RoleWatch,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     pub(super) applied: Arc<AppliedState>,
     pub(super) eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
@@ -418,7 +418,7 @@ impl Consensus {
     }
 
     /// Returns the current term, leader and commit position, as known to this member.
-    pub fn standing(&self) -> Standing {
+    pub fn status(&self) -> Standing {
         self.standing_from(&self.metrics.borrow_watched())
     }
 
@@ -511,16 +511,26 @@ impl Consensus {
 
     /// Waits until this member knows of a leader, or Raft has stopped.
     pub async fn has_leader(&self) {
-        let mut seen = self.standing();
+        let mut seen = self.status();
         while seen.leader.is_none() {
             let Some(now) = self.standing_change(seen).await else { return };
             seen = now;
         }
     }
 
+    /// The former name of [`Consensus::status`].
+    pub fn standing(&self) -> Standing {
+        self.status()
+    }
+
+    /// The former name of [`Consensus::rank`].
+    pub fn seat(&self) -> (u64, u64) {
+        self.rank()
+    }
+
     /// Returns this member's zero-based rank among all members sorted by id, and the number of members. Ranks are
     /// unique.
-    pub fn seat(&self) -> (u64, u64) {
+    pub fn rank(&self) -> (u64, u64) {
         let peers = self.members().peers;
         (peers.range(..self.ids.member).count() as u64, peers.len().max(1) as u64)
     }

@@ -70,8 +70,8 @@ impl ReadBarrier {
 
         match &passed {
             Ok(()) => {}
-            Err(Error::NotNow(NotNow::ReadTimedOut)) => self.metrics.agreement.reads_slow.inc(),
-            Err(_) => self.metrics.agreement.reads_failed.inc(),
+            Err(Error::NotNow(NotNow::ReadTimedOut)) => self.metrics.raft.reads_slow.inc(),
+            Err(_) => self.metrics.raft.reads_failed.inc(),
         }
         passed
     }

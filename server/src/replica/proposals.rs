@@ -135,9 +135,9 @@ impl Proposer {
         proposal: Proposal,
         permit: Option<&Arc<BudgetPermit>>,
     ) -> Result<KeptReply, Error> {
-        let timer = self.metrics.agreement.request(proposal.op);
+        let timer = self.metrics.raft.request(proposal.op);
         // If the caller cancels, this future is dropped, and the proposal is also counted as failed.
-        let unanswered = Unanswered(&self.metrics.agreement.proposals_failed);
+        let unanswered = Unanswered(&self.metrics.raft.proposals_failed);
         let mut admission_failure = pin!(async { Box::pin(self.admission_failure(permit)).await });
         let mut timeout = None;
 
@@ -217,7 +217,7 @@ impl Proposer {
     ) -> Result<Settled, Error> {
         let counter = proposal.counter;
         let bytes = proposal.bytes.clone();
-        let standing = self.state.raft.standing();
+        let standing = self.state.raft.status();
         let mut proposal = self.pending.wait_for(counter, standing.term, permit.cloned());
         let pending = self.pending.clone();
 
@@ -280,7 +280,7 @@ impl Proposer {
     pub(super) async fn wait_for_log_space(&self) {
         let raft = &self.state.raft;
         loop {
-            let committed = raft.standing().committed.map_or(0, |id| id.index);
+            let committed = raft.status().committed.map_or(0, |id| id.index);
             let applied = self.state.position.borrow().map_or(0, |id| id.index);
             let has_backlog = raft.log_backlog_bytes() > self.limits.backlog_bytes_max;
             match admission(committed.saturating_sub(applied), &raft.log_counts().usage) {

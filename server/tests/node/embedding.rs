@@ -9,6 +9,9 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use super::*;
 
+#[path = "../../examples/cache.rs"]
+mod cache_example;
+
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
@@ -181,4 +184,37 @@ async fn a_stopped_node_has_released_its_guards_ports_and_directory() {
         }
         assert!(held[round].lease().is_lost());
     }
+}
+
+#[test]
+fn the_example_keeps_its_cache_equal_to_the_store() {
+    cache_example::main().expect("it runs");
+}
+
+#[tokio::test]
+async fn a_list_stays_at_its_revision_and_a_large_revision_stays_whole() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let builder = builder(dir.path()).flag("profile", "pi").flag("memory-max", "128MiB");
+    let node = builder.build().await.expect("it starts");
+    node.ready(PATIENCE).await.expect("ready");
+    let store = node.handle();
+
+    let lease = store.acquire_lease(HOUR).await.expect("granted");
+    for number in 0..100 {
+        let key = format!("k/{number:060000}");
+        lease.write(key.as_str(), "v").await.expect("written");
+    }
+
+    let first = store.list("k/", 60).await.expect("listed");
+    assert_eq!(store.remove_prefix("k/").await, Ok(100));
+    store.put("k/new", "v").await.expect("written");
+
+    let second = store.list_next(&first).await.expect("listed").expect("a second page");
+    assert_eq!((first.kvs.len(), second.kvs.len(), second.revision), (60, 40, first.revision));
+    assert!(store.list_next(&second).await.expect("listed").is_none());
+
+    let revisions = store.watch_revisions("k/", first.revision + 1).await.expect("a watch");
+    let sizes: Vec<_> = revisions.map_ok(|it| it.events.len()).take(2).try_collect().await.expect("events");
+    assert_eq!(sizes, [100, 1]);
+    node.shutdown().await;
 }

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::handle::Client;
+use super::base::Client;
 use super::services::Services;
 use crate::cluster::reachability::health;
 use crate::cluster::state::rows;
@@ -90,12 +90,12 @@ impl Services {
     /// fails.
     async fn try_read(&self) -> Option<String> {
         let raft = &self.replica.raft;
-        raft.standing().leader.filter(|_| raft.has_vote())?;
+        raft.status().leader.filter(|_| raft.has_vote())?;
         let error = match timeout(READ_WITHIN, self.replica.barrier.pass()).await {
             Ok(passed) => format!("a linearizable read failed: {}", passed.err()?),
             Err(_) => format!("a linearizable read took more than {} s", READ_WITHIN.as_secs()),
         };
-        raft.standing().leader.map(|_| error)
+        raft.status().leader.map(|_| error)
     }
 
     /// Returns the facts that this member knows without querying its peers.

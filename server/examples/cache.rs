@@ -1,0 +1,98 @@
+//! Keeps a cache equal to the keys with one prefix, through compactions and restarts: `cargo run --example cache`.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bramble_server::{Bytes, Error, EventKind, Handle, Node, Op, Refusal, TxnRequest};
+
+const PREFIX: &str = "lamp/";
+const PAGE_KEYS: usize = 4;
+
+#[derive(Default)]
+struct Cache {
+    values: BTreeMap<Bytes, Bytes>,
+    /// The values are those of the store at this revision.
+    revision: i64,
+}
+
+impl Cache {
+    /// Follows the store until the cache has a write. A service would pass `i64::MAX`, in a task of its own.
+    async fn follow_until(&mut self, store: &Handle, revision: i64) -> Result<(), Error> {
+        let mut result = self.watch_until(store, revision).await;
+        while let Err(Error::Refused(Refusal::Compacted { .. })) = result {
+            println!("the history after revision {} is compacted; listing again", self.revision);
+            result = self.list(store).await;
+            if result.is_ok() {
+                result = self.watch_until(store, revision).await;
+            }
+        }
+        result
+    }
+
+    async fn list(&mut self, store: &Handle) -> Result<(), Error> {
+        let mut listed = Cache::default();
+        let mut next = Some(store.list(PREFIX, PAGE_KEYS).await?);
+        while let Some(page) = next {
+            next = store.list_next(&page).await?;
+            listed.revision = page.revision;
+            listed.values.extend(page.kvs.into_iter().map(|kv| (kv.key, kv.value)));
+        }
+
+        *self = listed;
+        Ok(())
+    }
+
+    async fn watch_until(&mut self, store: &Handle, revision: i64) -> Result<(), Error> {
+        let mut revisions = store.watch_revisions(PREFIX, self.revision + 1).await?;
+        while self.revision < revision
+            && let Some(changed) = revisions.next().await.transpose()?
+        {
+            for event in changed.events {
+                match event.kind {
+                    EventKind::Put => self.values.insert(event.kv.key, event.kv.value),
+                    EventKind::Delete => self.values.remove(&event.kv.key),
+                };
+            }
+            self.revision = changed.revision;
+        }
+        Ok(())
+    }
+}
+
+/// Clears one room, and switches both lamps of three others in one transaction each. Returns the last revision.
+async fn switch_lamps(store: &Handle, round: usize) -> Result<i64, Error> {
+    store.remove_prefix(format!("{PREFIX}{round}/")).await?;
+
+    let mut revision = 0;
+    for room in round + 1..=round + 3 {
+        let switch = |lamp| Op::put(format!("{PREFIX}{room}/{lamp}"), format!("scene {round}"));
+        revision = store.txn(TxnRequest::default().then(switch("desk")).then(switch("wall"))).await?.revision;
+    }
+    Ok(revision)
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let dir = tempfile::tempdir()?;
+    let mut cache = Cache::default();
+
+    for round in 0..5 {
+        let node = Node::builder().data_dir(dir.path()).in_process_only().build().await?;
+        node.ready(Duration::from_secs(60)).await?;
+        let store = node.handle();
+        if round == 0 {
+            cache.list(&store).await?;
+        }
+
+        let revision = switch_lamps(&store, round).await?;
+        if round % 2 == 1 {
+            store.client().compact(store.caller(), revision, true).await?;
+        }
+        cache.follow_until(&store, revision).await?;
+
+        let stored = store.get_prefix(PREFIX).await?;
+        assert_eq!(cache.values, stored.into_iter().map(|kv| (kv.key, kv.value)).collect());
+        println!("revision {revision}: the cache has the store's {} keys; restarting", cache.values.len());
+        node.shutdown().await;
+    }
+    Ok(())
+}
