@@ -22,10 +22,11 @@ use bramble_store::disk::Disk;
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep};
 
-use super::builder::{Builder, StartError, Storage};
+use super::context::{StartContext, Storage};
 use super::etcd_dir;
 use super::open::read_restored;
 use super::peer_network::PeerNetwork;
+use super::start_error::StartError;
 use crate::backups::blank;
 use crate::cluster::bootstrap::{join, rejoin};
 use crate::cluster::identity::outdated;
@@ -54,13 +55,13 @@ pub(super) struct Admitted {
 
 /// Waits until the member may serve.
 pub(super) async fn run(
-    builder: &mut Builder,
+    context: &mut StartContext,
     network: &PeerNetwork,
     inbox: &StartupInbox,
 ) -> Result<Admitted, StartError> {
-    let configured = builder.settings.cluster.clone();
+    let configured = context.settings.cluster.clone();
     let mut admission =
-        Admission { builder, network, inbox, summary: None, last_wait: None, silent_since: None };
+        Admission { context, network, inbox, summary: None, last_wait: None, silent_since: None };
 
     loop {
         match admission.attempt().await {
@@ -70,9 +71,9 @@ pub(super) async fn run(
             Err(StartError::DataDir(DataDirError::Locked { .. })) if admission.last_wait.is_some() => {
                 sleep(PAUSE).await
             }
-            Err(error) => return Err(error.advised(&admission.builder.settings)),
+            Err(error) => return Err(error.advised(&admission.context.settings)),
         }
-        admission.builder.settings.cluster = configured.clone();
+        admission.context.settings.cluster = configured.clone();
     }
 }
 
@@ -96,9 +97,9 @@ pub(super) async fn look_for_backups(situation: &mut Situation, config: &Setting
 }
 
 /// Fences the witness of a replaced store. A drill on a copy, at another address, leaves it to the original.
-pub(super) async fn fence_witness(builder: &Builder, admitted: &Situation, net: &dyn PeerNet) {
-    let config = &builder.settings;
-    let disk = builder.disk();
+pub(super) async fn fence_witness(context: &StartContext, admitted: &Situation, net: &dyn PeerNet) {
+    let config = &context.settings;
+    let disk = context.disk();
     let Some(mut former) = PeerNote::read(&*disk, &config.data_dir, FORMER) else { return };
 
     let is_sole_survivor = admitted.forces() && admitted.peers.is_empty();
@@ -112,7 +113,7 @@ pub(super) async fn fence_witness(builder: &Builder, admitted: &Situation, net: 
 }
 
 struct Admission<'a> {
-    builder: &'a mut Builder,
+    context: &'a mut StartContext,
     network: &'a PeerNetwork,
     inbox: &'a StartupInbox,
     /// Kept while the member waits, because it takes a scan of all restored data.
@@ -176,8 +177,8 @@ impl Admission<'_> {
         }
 
         let Some(placement) = self.place(&mut evidence).await? else { return Ok(None) };
-        if !self.builder.settings.cluster.joining {
-            look_for_backups(&mut evidence.situation, &self.builder.settings, &*self.builder.threads).await;
+        if !self.context.settings.cluster.joining {
+            look_for_backups(&mut evidence.situation, &self.context.settings, &*self.context.threads).await;
         }
 
         evidence.situation.is_set_aside = false;
@@ -188,9 +189,9 @@ impl Admission<'_> {
 
     /// Finishes pending changes to the data directory, and reads it.
     async fn inspect(&mut self) -> Result<Evidence, StartError> {
-        let disk = self.builder.disk();
-        let dir = self.builder.settings.data_dir.clone();
-        if matches!(self.builder.storage, Storage::Directory) {
+        let disk = self.context.disk();
+        let dir = self.context.settings.data_dir.clone();
+        if matches!(self.context.storage, Storage::Directory) {
             match replacement::resume(&dir)? {
                 Some(resumed) if resumed.is_installed => {
                     tracing::warn!("finished installing a restored or repaired store")
@@ -202,18 +203,18 @@ impl Admission<'_> {
             }
         }
 
-        etcd_dir::import(self.builder).await?;
-        outdated::apply_note(&*disk, &mut self.builder.settings)?;
+        etcd_dir::import(self.context).await?;
+        outdated::apply_note(&*disk, &mut self.context.settings)?;
 
-        let mut situation = local_situation(&self.builder.settings, &*disk)?;
+        let mut situation = local_situation(&self.context.settings, &*disk)?;
         // A member that cannot ask its peers cannot wait for their answers either.
         situation.was_forced &= self.network.wire.is_some();
         situation.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
-        self.builder.settings.cluster.forced = situation.forces();
+        self.context.settings.cluster.forced = situation.forces();
 
-        let config = &self.builder.settings;
+        let config = &self.context.settings;
         if let DirectoryState::Unfinished(_) = situation.state {
-            look_for_backups(&mut situation, config, &*self.builder.threads).await;
+            look_for_backups(&mut situation, config, &*self.context.threads).await;
         }
 
         let etcd = etcd_dir::origin(&*disk, &dir)?;
@@ -237,7 +238,7 @@ impl Admission<'_> {
         known.add_machines(situation.yielded.iter().flat_map(|record| record.voters.clone()));
 
         let mut restored = None;
-        if situation.state == DirectoryState::Restored && self.builder.has_peers() {
+        if situation.state == DirectoryState::Restored && self.context.has_peers() {
             restored = Some(self.summarize().await?);
             situation.backup = restored.map(|data| data.history);
         }
@@ -254,7 +255,7 @@ impl Admission<'_> {
 
     /// Changes whenever the store is replaced, because the old one is kept.
     fn store_stamp(&self) -> StoreStamp {
-        let dir = &self.builder.settings.data_dir;
+        let dir = &self.context.settings.data_dir;
         ["IDENTITY", note::ORIGIN].map(|name| dir.join(name).metadata().ok().map(|file| file.ino()))
     }
 
@@ -266,7 +267,7 @@ impl Admission<'_> {
 
         // Founders must not take this machine for one without data meanwhile.
         self.network.net.listen(self.inbox.inbox());
-        let data = read_restored(self.builder).await?;
+        let data = read_restored(self.context).await?;
         // Opening restored data rewrites IDENTITY.
         self.summary = Some(Summarized { store: self.store_stamp(), data });
         Ok(data)
@@ -290,11 +291,11 @@ impl Admission<'_> {
             }
             _ => roll_call::starting(situation.candidate(), situation.voters(), phase),
         };
-        self.inbox.present(identity, roll_call::own_details(situation, &self.builder.settings));
+        self.inbox.present(identity, roll_call::own_details(situation, &self.context.settings));
 
         // Peers dial an invited machine before it has the cluster's CA. Their connections are left pending, not refused.
-        let is_invited = self.builder.settings.cluster.invitation.is_some() && !situation.state.has_store();
-        if self.builder.has_peers() && !(is_invited && self.network.tls.is_some()) {
+        let is_invited = self.context.settings.cluster.invitation.is_some() && !situation.state.has_store();
+        if self.context.has_peers() && !(is_invited && self.network.tls.is_some()) {
             self.network.net.listen(self.inbox.inbox());
         }
     }
@@ -332,7 +333,7 @@ impl Admission<'_> {
 
     /// Returns the verdict once all that must outlast it is on disk.
     fn decide(&mut self, situation: &mut Situation) -> Result<StartVerdict, DataDirError> {
-        let disk = self.builder.disk();
+        let disk = self.context.disk();
         let decision = decision(situation);
         self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
 
@@ -368,7 +369,7 @@ impl Admission<'_> {
             evidence.known.add_machines(theirs.members.into_iter().map(|row| row.peer_urls));
         }
 
-        let config = &self.builder.settings;
+        let config = &self.context.settings;
         let (token, sightings, hears_witness) = tokio::join!(
             rejoin::check_token(config, situation, &*self.network.net),
             self.roll_call(evidence),
@@ -384,7 +385,7 @@ impl Admission<'_> {
 
     /// Returns whether the inviting member has CAs that replace this member's.
     async fn has_missed_rotation(&self) -> bool {
-        let Some(invitation) = &self.builder.settings.cluster.invitation else { return false };
+        let Some(invitation) = &self.context.settings.cluster.invitation else { return false };
         let urls = vec![invitation.address.clone()];
         roll_call::ask(vec![urls.clone()], &*self.network.net).next().await;
         self.network.wire.as_ref().and_then(|wire| wire.dial_failure(urls)) == Some(LinkCause::MissedRotation)
@@ -418,10 +419,10 @@ impl Admission<'_> {
     /// Determines the IDs, which may take until other founders have started. Returns `None` if the verdict changes
     /// meanwhile.
     async fn place(&mut self, evidence: &mut Evidence) -> Result<Option<Placement>, StartError> {
-        let disk = self.builder.disk();
+        let disk = self.context.disk();
         let net = &*self.network.net;
-        let inbox = self.builder.has_peers().then_some(self.inbox);
-        let mut config = self.builder.settings.config.clone();
+        let inbox = self.context.has_peers().then_some(self.inbox);
+        let mut config = self.context.settings.config.clone();
 
         if evidence.situation.token == TokenState::Spent
             && evidence.restored.is_some()
@@ -463,7 +464,7 @@ impl Admission<'_> {
                 .restoration
                 .or(evidence.restored.map(|data| Restoration { data, without_data: Vec::new() }));
         }
-        self.builder.settings.config = config;
+        self.context.settings.config = config;
         Ok(Some(place))
     }
 
@@ -473,12 +474,12 @@ impl Admission<'_> {
             self.inbox.set_stalled(&why);
             self.last_wait = Some(LoggedWait { why, at: Instant::now() });
         }
-        sleep(pause + Duration::from_millis(self.builder.entropy.next_u64() % 500)).await;
+        sleep(pause + Duration::from_millis(self.context.entropy.next_u64() % 500)).await;
     }
 
     async fn join(&mut self, peer: &Sighting) -> Result<(), StartError> {
         let urls = peer.urls.join(",");
-        match rejoin::enlist(&self.builder.settings, peer, self.builder.calendar.now_s(), &*self.network.net)
+        match rejoin::enlist(&self.context.settings, peer, self.context.calendar.now_s(), &*self.network.net)
             .await
         {
             Ok(belongs) => {
@@ -491,8 +492,8 @@ impl Admission<'_> {
     }
 
     fn set_aside(&self, belongs: Option<&str>) -> Result<(), DataDirError> {
-        let disk = self.builder.disk();
-        let dir = &self.builder.settings.data_dir;
+        let disk = self.context.disk();
+        let dir = &self.context.settings.data_dir;
         if let Some(aside) =
             set_aside_for(&*disk, dir, PeerNote::after_replacement(&*disk, dir, None), belongs)?
         {
@@ -505,15 +506,15 @@ impl Admission<'_> {
         tracing::warn!(source, "the data directory is blank; restoring the newest backup");
         self.inbox.set_stalled("this member is restoring a backup");
 
-        let config = &self.builder.settings;
-        let restored = blank::restore(source, &config.data_dir, &*self.builder.threads).await;
+        let config = &self.context.settings;
+        let restored = blank::restore(source, &config.data_dir, &*self.context.threads).await;
         restored.map_err(|error| {
             StartError::Refused(format!("--if-blank=restore: cannot restore {source}: {error}"))
         })?;
 
         let event =
             format!("The data directory was blank, so this member restored the newest backup at {source}\n");
-        note::write(&*self.builder.disk(), &config.data_dir, note::BLANK, &event)?;
+        note::write(&*self.context.disk(), &config.data_dir, note::BLANK, &event)?;
 
         let lacks_tls = config.client_tls.is_none() && !config.listen_client.is_empty();
         if lacks_tls && layout::is_restored_with_tls(&config.data_dir) {

@@ -1,9 +1,10 @@
 //! Creates the components of a member, and connects them.
-use super::builder::{Builder, StartError, Storage};
 use super::client_tls;
+use super::context::{StartContext, Storage};
 use super::hints::with_hints;
 use super::open::OpenedDirectory;
 use super::parts::Parts;
+use super::start_error::StartError;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::backups::{BackupChecks, Timelines};
@@ -56,9 +57,13 @@ pub(super) struct SharedParts {
 }
 
 impl SharedParts {
-    pub(super) fn new(builder: Builder, metrics: Arc<Metrics>, hints: Vec<InitialMember>) -> SharedParts {
-        let disk = builder.disk();
-        let Builder { settings, storage, clock, calendar, entropy, threads, watch, .. } = builder;
+    pub(super) fn new(
+        context: StartContext,
+        metrics: Arc<Metrics>,
+        hints: Vec<InitialMember>,
+    ) -> SharedParts {
+        let disk = context.disk();
+        let StartContext { settings, storage, clock, calendar, entropy, threads, watch, .. } = context;
         let environment = Environment { clock, calendar, entropy, threads, disk };
 
         let failure = Failure::new(&settings.data_dir)

@@ -9,8 +9,9 @@ use bramble_store::data_dir::note;
 use rustls_pki_types::ServerName;
 use tracing::warn;
 
-use super::builder::{Builder, JoinError, StartError};
+use super::context::StartContext;
 use super::peer_network::PeerNetwork;
+use super::start_error::{JoinError, StartError};
 use crate::cluster::Cluster;
 use crate::cluster::membership::trust_exchange;
 use crate::cluster::origin::placement::Placement;
@@ -27,15 +28,18 @@ use crate::tls::{self, Identity};
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// Reads the certificates of the client listeners. Those from the cluster's CA may not exist yet.
-pub(super) fn given(config: &Config) -> Result<Option<Identity>, ListenError> {
+pub(super) fn load_configured(config: &Config) -> Result<Option<Identity>, ListenError> {
     if Pki::is_used(config) {
-        return Ok(made(config, Pki::open(&config.data_dir).ok().map(Arc::new)).ok().flatten());
+        return Ok(load_generated(config, Pki::open(&config.data_dir).ok().map(Arc::new)).ok().flatten());
     }
     Ok(config.client_tls.as_ref().map(Identity::open).transpose()?)
 }
 
 /// Reads the certificates that [`open`] generated.
-pub(super) fn made(config: &Config, pki: Option<Arc<Pki>>) -> Result<Option<Identity>, ListenError> {
+pub(super) fn load_generated(
+    config: &Config,
+    pki: Option<Arc<Pki>>,
+) -> Result<Option<Identity>, ListenError> {
     let open = |(files, pki)| Identity::with_pki(files, Some(pki));
     Ok(config.client_tls.as_ref().zip(pki).map(open).transpose()?)
 }
@@ -43,19 +47,19 @@ pub(super) fn made(config: &Config, pki: Option<Arc<Pki>>) -> Result<Option<Iden
 /// Opens the client CA, if the settings use one, and then saves the settings. Both steps precede the creation of any
 /// data. Otherwise a restart could find data but no settings, and serve the data without TLS.
 pub(super) async fn open(
-    builder: &Builder,
+    context: &StartContext,
     placement: &Placement,
     network: &PeerNetwork,
 ) -> Result<Option<Arc<Pki>>, StartError> {
-    let config = &builder.settings;
-    let dir = &builder.settings.data_dir;
+    let config = &context.settings;
+    let dir = &context.settings.data_dir;
     let pki = if Pki::is_used(config) {
         Some(Arc::new(authority(config, placement, network).await?))
     } else {
         None
     };
 
-    if let Some(settings) = builder.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
+    if let Some(settings) = context.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
         match tls::save(&dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {
                 warn!(%error, "cannot save the settings; the next start will use the previous ones")

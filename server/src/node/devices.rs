@@ -6,7 +6,7 @@ use bramble_store::disk::Disk;
 use bramble_store::log::LogOptions;
 use bramble_store::log_place::{FormatOptions, LogPlace, PlaceError};
 
-use super::builder::{Builder, Storage};
+use super::context::{StartContext, Storage};
 use crate::config::Config;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::media::Media;
@@ -14,14 +14,14 @@ use crate::metrics::Device;
 
 /// Finds the location of the log: the data directory, or the configured partition.
 pub(super) fn log_place(
-    builder: &Builder,
+    context: &StartContext,
     disk: Arc<dyn Disk>,
     dir: &DataDir,
     media: Media,
 ) -> Result<LogPlace, PlaceError> {
-    let options = builder.log.clone().unwrap_or_else(|| log_options(media));
-    let device = builder.settings.log_partition.as_deref();
-    let format_options = |device| (device, FormatOptions::with_id(builder.entropy.next_u64()));
+    let options = context.log.clone().unwrap_or_else(|| log_options(media));
+    let device = context.settings.log_partition.as_deref();
+    let format_options = |device| (device, FormatOptions::with_id(context.entropy.next_u64()));
     let place = LogPlace::find(disk, dir, device.map(format_options), options)?;
     if let Some(device) = device {
         let moved = place.moved;
@@ -39,11 +39,11 @@ pub(super) fn devices(data: Option<&Device>, config: &Config) -> Vec<Device> {
 }
 
 /// Returns the device that holds the data, if it can be found.
-pub(super) fn device(builder: &Builder) -> Option<Device> {
-    match (&builder.device_folder, &builder.storage) {
+pub(super) fn device(context: &StartContext) -> Option<Device> {
+    match (&context.device_folder, &context.storage) {
         (Some(folder), _) => Some(Device::at(folder)),
-        (None, Storage::Directory) => Device::under(&builder.settings.data_dir),
-        (None, Storage::Given { .. }) => None,
+        (None, Storage::Directory) => Device::under(&context.settings.data_dir),
+        (None, Storage::Custom { .. }) => None,
     }
 }
 

@@ -5,8 +5,9 @@ use bramble_store::data_dir::{DataDirError, is_unclaimed, note};
 use bramble_store::disk::Disk;
 use bramble_store::snapshot::etcd_wal::{Adopted, adopt};
 
-use super::builder::{Builder, StartError, Storage};
+use super::context::{StartContext, Storage};
 use super::open::panicked;
+use super::start_error::StartError;
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
 use crate::threads::run_blocking;
 
@@ -22,15 +23,15 @@ pub(super) fn origin(disk: &dyn Disk, dir: &Path) -> Result<Option<EtcdCluster>,
 }
 
 /// Imports `member/` if necessary, and logs the result.
-pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
-    if !matches!(builder.storage, Storage::Directory) {
+pub(super) async fn import(context: &StartContext) -> Result<(), StartError> {
+    if !matches!(context.storage, Storage::Directory) {
         return Ok(());
     }
 
-    let dir = builder.settings.data_dir.clone();
-    let wal_dir = builder.settings.etcd_wal_dir.clone();
-    let is_forced = builder.settings.cluster.forced;
-    let adopting = run_blocking(&*builder.threads, move || {
+    let dir = context.settings.data_dir.clone();
+    let wal_dir = context.settings.etcd_wal_dir.clone();
+    let is_forced = context.settings.cluster.forced;
+    let adopting = run_blocking(&*context.threads, move || {
         adopt(&dir, wal_dir.as_deref(), |outline, imported| {
             Ok(EtcdCluster::of(outline, imported.revision, is_forced)
                 .map_err(|error| error.to_string())?
@@ -39,7 +40,7 @@ pub(super) async fn import(builder: &Builder) -> Result<(), StartError> {
     });
 
     let Some(Adopted { imported, aside, .. }) = adopting.await.ok_or_else(panicked)?? else { return Ok(()) };
-    let path = builder.settings.data_dir.join("member");
+    let path = context.settings.data_dir.join("member");
     let path = path.display();
     let revision = imported.as_ref().map(|imported| imported.revision);
     let keys = imported.map(|imported| imported.keys);

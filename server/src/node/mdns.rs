@@ -76,7 +76,7 @@ pub(super) async fn run(cluster: Arc<Cluster>) {
 fn is_needed(cluster: &Cluster) -> bool {
     let raft = &cluster.replica.raft;
     cluster.contacts.has_unreachable_peer()
-        || (raft.standing().leader.is_none() && raft.members().peers.len() > 1)
+        || (raft.status().leader.is_none() && raft.members().peers.len() > 1)
 }
 
 /// Returns the first advertised address that is assigned to this machine.

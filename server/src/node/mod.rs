@@ -16,6 +16,7 @@ mod blank_card;
 mod builder;
 mod check;
 mod client_tls;
+mod context;
 mod devices;
 mod etcd_dir;
 mod front;
@@ -27,6 +28,7 @@ mod parts;
 mod peer_network;
 pub mod seams;
 mod start;
+mod start_error;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ pub use crate::failure::NodeFailure;
 pub use crate::limits::{blocking_pool, budget, memory};
 #[doc(inline)]
 pub use crate::{client, error};
-pub use builder::{Builder, KeyError, StartError, TooFewDescriptors};
+pub use builder::Builder;
+pub use start_error::{KeyError, StartError, TooFewDescriptors};
 
 use crate::client::Handle;
 use crate::client::Services;

@@ -114,10 +114,10 @@ fn binding(config: &Config, advertised: SocketAddr) -> Option<(Binding, &ListenU
 
 /// The peer listeners whose address is not assigned to this machine at startup, and which [`follow`] can replace.
 #[derive(Default)]
-pub(super) struct Vanished(Vec<(IpAddr, ListenUrl)>);
+pub(super) struct LostAddresses(Vec<(IpAddr, ListenUrl)>);
 
-impl Vanished {
-    pub(super) fn find(config: &Config) -> Vanished {
+impl LostAddresses {
+    pub(super) fn find(config: &Config) -> LostAddresses {
         let vanished = |addr: SocketAddr| match binding(config, addr)? {
             (Binding::Movable, url) if addresses::is_missing(addr.ip()) => Some((addr.ip(), url.clone())),
             _ => None,
@@ -127,7 +127,7 @@ impl Vanished {
         found.retain(|_| {
             DirectoryState::inspect(&RealDisk, &config.data_dir).is_ok_and(|state| state.has_run())
         });
-        Vanished(found)
+        LostAddresses(found)
     }
 
     /// Returns the addresses that listeners may bind even though they are not assigned to this machine.

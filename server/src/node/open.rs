@@ -1,6 +1,7 @@
 //! Opens the data directory, the engine and the log.
-use super::builder::{Builder, StartError, Storage};
+use super::context::{StartContext, Storage};
 use super::devices::{device, devices, log_place};
+use super::start_error::StartError;
 use crate::backups::{Backups, RemoteBackups, check};
 use crate::cluster::bootstrap::force_new;
 use crate::cluster::bootstrap::starting_member::continue_after;
@@ -46,12 +47,12 @@ pub(super) struct OpenedDirectory {
 }
 
 /// Reads the description of this machine's restored data, for comparison with the other initial members.
-pub(super) async fn read_restored(builder: &Builder) -> Result<pb::Restored, StartError> {
-    let config = &builder.settings;
-    let dir = DataDir::open(builder.disk(), &config.data_dir, Ids::UNCLAIMED)?;
+pub(super) async fn read_restored(context: &StartContext) -> Result<pb::Restored, StartError> {
+    let config = &context.settings;
+    let dir = DataDir::open(context.disk(), &config.data_dir, Ids::UNCLAIMED)?;
     let memory = Memory::within(config.profile, config.memory_max_bytes);
-    let home = engine_home(builder, &dir, &memory, config.media.unwrap_or_default());
-    let read = run_blocking(&*builder.threads, move || {
+    let home = engine_home(context, &dir, &memory, config.media.unwrap_or_default());
+    let read = run_blocking(&*context.threads, move || {
         let _locked = dir;
         restored::summary(home.open()?)
     });
@@ -64,51 +65,51 @@ pub(super) fn panicked() -> StartError {
 
 /// Opens the data directory outside the async threads, because opening blocks.
 pub(super) async fn open_store(
-    builder: Builder,
+    context: StartContext,
     placement: Placement,
     admitted: Situation,
     metrics: Arc<Metrics>,
     apply_meter: ApplyMeter,
-) -> Result<(OpenedDirectory, replica::OpenedStore, Builder), StartError> {
-    let threads = builder.threads.clone();
+) -> Result<(OpenedDirectory, replica::OpenedStore, StartContext), StartError> {
+    let threads = context.threads.clone();
     let opening =
-        run_blocking(&*threads, move || match open(&builder, placement, &admitted, &metrics, apply_meter) {
-            Ok((opened, data)) => Ok((opened, data, builder)),
+        run_blocking(&*threads, move || match open(&context, placement, &admitted, &metrics, apply_meter) {
+            Ok((opened, data)) => Ok((opened, data, context)),
             Err(error) => {
-                if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &builder.storage)
+                if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &context.storage)
                     && fatal.is_damage()
                 {
                     // For the doctor. The next start finds this damage again anyway.
                     let _ =
-                        note::record_damage(&*builder.disk(), &builder.settings.data_dir, &fatal.to_string());
+                        note::record_damage(&*context.disk(), &context.settings.data_dir, &fatal.to_string());
                 }
-                Err(error.advised(&builder.settings))
+                Err(error.advised(&context.settings))
             }
         });
     opening.await.ok_or_else(panicked)?
 }
 
 fn open(
-    builder: &Builder,
+    context: &StartContext,
     placement: Placement,
     admitted: &Situation,
     metrics: &Metrics,
     apply_meter: ApplyMeter,
 ) -> Result<(OpenedDirectory, replica::OpenedStore), StartError> {
-    let config = &builder.settings;
+    let config = &context.settings;
     if let Some(backup) = &config.backup {
         check(&backup.dir)?;
     }
 
-    let disk: Arc<dyn Disk> = Arc::new(MeteredDisk { disk: builder.disk(), meter: metrics.disk.clone() });
-    let has_starts = matches!(builder.storage, Storage::Directory) && builder.has_peers();
+    let disk: Arc<dyn Disk> = Arc::new(MeteredDisk { disk: context.disk(), meter: metrics.disk.clone() });
+    let has_starts = matches!(context.storage, Storage::Directory) && context.has_peers();
     // `boot::since_last_start` must run before anything is written to the directory.
     let since = has_starts.then(|| boot::since_last_start(&config.data_dir));
 
-    let dir = open_directory(builder, &placement, disk.clone())?;
+    let dir = open_directory(context, &placement, disk.clone())?;
 
-    let starts = if builder.has_peers() {
-        Starts::next(&*disk, &config.data_dir, builder.entropy.next_u64())?
+    let starts = if context.has_peers() {
+        Starts::next(&*disk, &config.data_dir, context.entropy.next_u64())?
     } else {
         Starts::default()
     };
@@ -118,15 +119,15 @@ fn open(
         boot::record(&config.data_dir);
     }
 
-    let is_given = matches!(builder.storage, Storage::Given { .. });
+    let is_given = matches!(context.storage, Storage::Custom { .. });
     let media =
-        device_probe::find(config, builder.kernel.clone(), &*builder.disk(), &*builder.clock, is_given);
+        device_probe::find(config, context.kernel.clone(), &*context.disk(), &*context.clock, is_given);
     let memory = Memory::within(config.profile, config.memory_max_bytes);
 
     // The log's location is checked before the engine is created, so that no engine is created in a directory that does
     // not match the partition.
-    let log_place = log_place(builder, disk, &dir, media.choice.kind)?;
-    let home = engine_home(builder, &dir, &memory, media.choice.kind);
+    let log_place = log_place(context, disk, &dir, media.choice.kind)?;
+    let home = engine_home(context, &dir, &memory, media.choice.kind);
     let (mut writer, reader) = store::open(home.open()?)?;
     // Limit the responses for a batch of commands: they are built before the budget can account for their memory.
     writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
@@ -154,14 +155,14 @@ fn open(
             config,
             dir.ids(),
             &starts,
-            builder.entropy.next_u64(),
+            context.entropy.next_u64(),
             &mut writer,
             &mut log,
             &mut recovered,
         )?;
 
-        PeerNote::after_replacement(&*builder.disk(), dir.path(), left).write(
-            &*builder.disk(),
+        PeerNote::after_replacement(&*context.disk(), dir.path(), left).write(
+            &*context.disk(),
             dir.path(),
             FORMER,
         )?;
@@ -169,19 +170,19 @@ fn open(
 
     let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
     if config.cluster.forced && !known.peers.is_empty() {
-        PeerNote::of(&known, None, dir.ids().member).write(&*builder.disk(), dir.path(), PEERS)?;
+        PeerNote::of(&known, None, dir.ids().member).write(&*context.disk(), dir.path(), PEERS)?;
     }
-    let situation = record_admission(&*builder.disk(), admitted)?;
+    let situation = record_admission(&*context.disk(), admitted)?;
 
-    let device = device(builder);
+    let device = device(context);
     let devices = devices(device.as_ref(), config);
     metrics.add_source(move |scrape| Device::export_metrics(&devices, scrape));
     if let Some(settings) = media.settings(&config.data_dir) {
         metrics.add_source(move |scrape| settings.export_metrics(scrape));
     }
 
-    let backups = open_backups(builder, dir.ids(), known.incarnation().id)?;
-    let remote_backups = open_remote_backups(builder)?;
+    let backups = open_backups(context, dir.ids(), known.incarnation().id)?;
+    let remote_backups = open_remote_backups(context)?;
 
     let data = replica::OpenedStore { writer, home, reader, log, recovered, apply_meter };
     Ok((
@@ -232,19 +233,19 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
 
 /// Locks the data directory, and creates it at the first start.
 fn open_directory(
-    builder: &Builder,
+    context: &StartContext,
     placement: &Placement,
     disk: Arc<dyn Disk>,
 ) -> Result<DataDir, DataDirError> {
-    let config = &builder.settings;
+    let config = &context.settings;
     // 0 means that the instance id is unknown.
-    let instance = builder.entropy.next_u64().max(1);
+    let instance = context.entropy.next_u64().max(1);
     let new_ids = Ids { cluster: placement.cluster, member: placement.member, instance };
 
     let mut notes = placement.notes(config, &*disk);
     notes.extend(super::blank_card::marker(config, &*disk));
     let dir = DataDir::open_with_notes(disk, &config.data_dir, new_ids, &notes)?;
-    if matches!(builder.storage, Storage::Directory) {
+    if matches!(context.storage, Storage::Directory) {
         guard_against_etcd(config)?;
     }
     if dir.fresh() {
@@ -275,13 +276,13 @@ fn guard_against_etcd(config: &Settings) -> Result<(), DataDirError> {
     Ok(())
 }
 
-fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) -> EngineHome {
-    match &builder.storage {
-        Storage::Given { engine, .. } => EngineHome::mem(engine.clone()),
+fn engine_home(context: &StartContext, dir: &DataDir, memory: &Memory, media: Media) -> EngineHome {
+    match &context.storage {
+        Storage::Custom { engine, .. } => EngineHome::mem(engine.clone()),
         Storage::Directory => {
             let settings = media.settings();
             let options = RocksOptions {
-                profile: engine_profile(builder.settings.profile),
+                profile: engine_profile(context.settings.profile),
                 memory: Some(memory.engine),
                 rate_bytes_max: None,
                 step_bytes: Some(settings.step_bytes),
@@ -292,19 +293,23 @@ fn engine_home(builder: &Builder, dir: &DataDir, memory: &Memory, media: Media) 
 }
 
 /// Opens the directory for scheduled backups, if one is configured.
-fn open_backups(builder: &Builder, ids: Ids, incarnation: u64) -> Result<Option<Arc<Backups>>, StartError> {
-    let Some(settings) = builder.settings.backup.clone() else { return Ok(None) };
-    let data_dir = &builder.settings.data_dir;
-    let calendar = builder.calendar.clone();
-    let periods = builder.settings.backup_periods.clone();
-    let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*builder.threads);
+fn open_backups(
+    context: &StartContext,
+    ids: Ids,
+    incarnation: u64,
+) -> Result<Option<Arc<Backups>>, StartError> {
+    let Some(settings) = context.settings.backup.clone() else { return Ok(None) };
+    let data_dir = &context.settings.data_dir;
+    let calendar = context.calendar.clone();
+    let periods = context.settings.backup_periods.clone();
+    let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*context.threads);
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }
 
-fn open_remote_backups(builder: &Builder) -> Result<Option<Arc<RemoteBackups>>, StartError> {
-    let Some(settings) = builder.settings.remote_backup.clone() else { return Ok(None) };
+fn open_remote_backups(context: &StartContext) -> Result<Option<Arc<RemoteBackups>>, StartError> {
+    let Some(settings) = context.settings.remote_backup.clone() else { return Ok(None) };
 
-    let data_dir = &builder.settings.data_dir;
-    let opened = RemoteBackups::new(settings, data_dir, builder.calendar.clone(), builder.threads.clone());
+    let data_dir = &context.settings.data_dir;
+    let opened = RemoteBackups::new(settings, data_dir, context.calendar.clone(), context.threads.clone());
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }

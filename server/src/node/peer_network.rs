@@ -1,5 +1,6 @@
 //! Sets up the transport to the other members.
-use super::builder::{Builder, StartError};
+use super::context::StartContext;
+use super::start_error::StartError;
 use crate::config::Config;
 use crate::http::listener::listen::PeerSockets;
 use crate::media::Timing;
@@ -25,26 +26,26 @@ pub(super) struct PeerNetwork {
 
 impl PeerNetwork {
     pub(super) fn open(
-        builder: &Builder,
+        context: &StartContext,
         sockets: PeerSockets,
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<PeerNetwork, StartError> {
-        let mut tls = builder.settings.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
+        let mut tls = context.settings.cluster.tls.as_ref().map(PeerTls::open).transpose()?;
         if let Some(tls) = &mut tls {
-            tls.is_required = builder.settings.secure().is_some();
+            tls.is_required = context.settings.secure().is_some();
         }
-        if let Some(tls) = tls.as_ref().filter(|_| Pki::is_used(&builder.settings))
-            && let Ok(pki) = Pki::open(&builder.settings.data_dir)
+        if let Some(tls) = tls.as_ref().filter(|_| Pki::is_used(&context.settings))
+            && let Ok(pki) = Pki::open(&context.settings.data_dir)
         {
             // The member may have been killed during a rotation.
             tls.install(&pki.authorities())?;
         }
 
-        let (transport, wire): (Arc<dyn PeerNet>, _) = match &builder.net {
+        let (transport, wire): (Arc<dyn PeerNet>, _) = match &context.net {
             Some(net) => (net.clone(), None),
             None => {
-                let wire = wire(&builder.settings, sockets, tls.clone(), tasks.handle().clone());
+                let wire = wire(&context.settings, sockets, tls.clone(), tasks.handle().clone());
                 (Arc::new(wire.clone()), Some(wire))
             }
         };

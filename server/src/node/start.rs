@@ -7,13 +7,14 @@ use tokio::time::timeout;
 use super::Node;
 use super::admission::Admitted;
 use super::assemble::{Contact, SharedParts, assemble};
-use super::builder::{Builder, StartError, Storage};
 use super::client_tls;
+use super::context::{StartContext, Storage};
 use super::hints::take_hints;
-use super::moving::Vanished;
+use super::moving::LostAddresses;
 use super::open::open_store;
 use super::parts::Parts;
 use super::peer_network::PeerNetwork;
+use super::start_error::StartError;
 use super::{admission, front};
 use crate::client::{Services, export_at_each_scrape};
 use crate::cluster::identity::rivals;
@@ -26,54 +27,44 @@ use crate::limits::{descriptors, thread_limit};
 use crate::metrics::{ApplyMeter, Metrics};
 use crate::peer::wire::Wire;
 
-impl Builder {
-    /// Starts the node. Must be called inside a tokio runtime.
-    ///
-    /// # Errors
-    /// Returns a [`StartError`] that describes the problem and how to fix it.
-    pub async fn build(self) -> Result<Node, StartError> {
-        start(self.settled()?).await
-    }
-}
-
 /// Starts a node. The future is boxed because every crate that awaits an `async fn` recompiles that function and
 /// everything that it awaits. Without the box, each embedding program would recompile the entire member.
-fn start(builder: Builder) -> BoxFuture<'static, Result<Node, StartError>> {
-    Box::pin(begin(builder))
+pub(super) fn start(context: StartContext) -> BoxFuture<'static, Result<Node, StartError>> {
+    Box::pin(begin(context))
 }
 
-async fn begin(mut builder: Builder) -> Result<Node, StartError> {
+async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     // Bind first, so that a second process reports the port rather than the directory lock.
-    let vanished =
-        if builder.net.is_none() { Vanished::find(&builder.settings) } else { Vanished::default() };
-    let (listeners, peer_sockets) = bind(&builder, &vanished)?;
-    let client_urls = front::client_urls(&builder.settings, &listeners);
+    let lost =
+        if context.net.is_none() { LostAddresses::find(&context.settings) } else { LostAddresses::default() };
+    let (listeners, peer_sockets) = bind(&context, &lost)?;
+    let client_urls = front::client_urls(&context.settings, &listeners);
 
-    let (metrics, apply_meter) = new_metrics(&builder.settings);
-    let tasks = builder.threads.tasks().map_err(StartError::Thread)?;
-    let network = PeerNetwork::open(&builder, peer_sockets, &tasks, &metrics)?;
+    let (metrics, apply_meter) = new_metrics(&context.settings);
+    let tasks = context.threads.tasks().map_err(StartError::Thread)?;
+    let network = PeerNetwork::open(&context, peer_sockets, &tasks, &metrics)?;
 
-    let hints = take_hints(&mut builder.settings);
+    let hints = take_hints(&mut context.settings);
     let inbox = StartupInbox::default();
-    let admitted = admission::run(&mut builder, &network, &inbox);
+    let admitted = admission::run(&mut context, &network, &inbox);
     let Admitted { placement, situation } = listeners.refusing_during(admitted, inbox.stalled()).await?;
-    let startup = builder.has_peers().then_some(inbox);
+    let startup = context.has_peers().then_some(inbox);
 
-    let pki = client_tls::open(&builder, &placement, &network).await?;
-    let listeners = listeners.with_identity(client_tls::made(&builder.settings, pki.clone())?);
+    let pki = client_tls::open(&context, &placement, &network).await?;
+    let listeners = listeners.with_identity(client_tls::load_generated(&context.settings, pki.clone())?);
 
-    let (mut opened, data, builder) =
-        open_store(builder, placement.clone(), situation.clone(), metrics.clone(), apply_meter).await?;
-    admission::fence_witness(&builder, &situation, &*network.net).await;
+    let (mut opened, data, context) =
+        open_store(context, placement.clone(), situation.clone(), metrics.clone(), apply_meter).await?;
+    admission::fence_witness(&context, &situation, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 
     let PeerNetwork { net, routes, wire, tls: peer_tls } = network;
-    let shared = SharedParts::new(builder, metrics, hints);
+    let shared = SharedParts::new(context, metrics, hints);
     let contact =
         Contact { client_urls, placement, startup: startup.clone(), net, routes, tasks, pki, peer_tls };
     let (services, overview, mut parts) = assemble(&shared, opened, data, contact).await?;
-    vanished.check(services.replica.raft.members().peers.len())?;
+    lost.check(services.replica.raft.members().peers.len())?;
     export_at_each_scrape(&services);
 
     serve_peers(&services, &mut parts, startup, wire);
@@ -88,12 +79,12 @@ async fn begin(mut builder: Builder) -> Result<Node, StartError> {
     Ok(Node { services, parts: Some(parts) })
 }
 
-fn bind(builder: &Builder, vanished: &Vanished) -> Result<(Listeners, PeerSockets), StartError> {
-    let identity = client_tls::given(&builder.settings)?;
-    let listeners = Listeners::bind_despite(&builder.settings, &vanished.addresses())?;
-    let peer_sockets = bind_peers(&builder.settings, &vanished.addresses())?;
+fn bind(context: &StartContext, lost: &LostAddresses) -> Result<(Listeners, PeerSockets), StartError> {
+    let identity = client_tls::load_configured(&context.settings)?;
+    let listeners = Listeners::bind_despite(&context.settings, &lost.addresses())?;
+    let peer_sockets = bind_peers(&context.settings, &lost.addresses())?;
 
-    if matches!(builder.storage, Storage::Directory) {
+    if matches!(context.storage, Storage::Directory) {
         listeners.descriptors().check()?;
         thread_limit::check().map_err(StartError::Thread)?;
     }
