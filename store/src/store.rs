@@ -446,11 +446,19 @@ impl<E: Engine> Writer<E> {
         Ok(Applied { changes: changes.kept, ..done })
     }
 
+    /// The former name of [`Writer::erase_compacted`].
+    ///
+    /// # Errors
+    /// The engine failed.
+    pub fn scrub(&mut self, rows_max: usize) -> Result<Scrub, Fatal> {
+        self.erase_compacted(rows_max)
+    }
+
     /// Performs one step of erasing compacted rows, scanning at most `rows_max` history rows (but at least one).
     ///
     /// # Errors
     /// `Fatal`.
-    pub fn scrub(&mut self, rows_max: usize) -> Result<Scrub, Fatal> {
+    pub fn erase_compacted(&mut self, rows_max: usize) -> Result<Scrub, Fatal> {
         if self.meta.scrub.is_done() {
             return Ok(Scrub::Idle);
         }

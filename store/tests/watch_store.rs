@@ -123,7 +123,7 @@ impl World {
         let revision = low + random.below((self.revision() - low + 1) as usize) as i64;
         self.apply(vec![Action::Compact { revision }]);
         self.floors.insert(self.reader.view().compacted());
-        while self.writer.scrub(1 + random.below(40)).expect("scrubs") == Scrub::More {
+        while self.writer.erase_compacted(1 + random.below(40)).expect("scrubs") == Scrub::More {
             if random.below(4) == 0 {
                 break; // the rest later: a half scrubbed history must look the same
             }

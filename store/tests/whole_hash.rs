@@ -79,7 +79,7 @@ fn replicas_with_one_state_have_one_hash_and_every_change_another() {
     for entry in &log {
         busy.apply(std::slice::from_ref(entry));
         let before = busy.hash();
-        while busy.writer.scrub(1).expect("scrubs") == Scrub::More {}
+        while busy.writer.erase_compacted(1).expect("scrubs") == Scrub::More {}
         busy.writer.prepare_flush().expect("prepares");
         busy.writer.flusher().flush().expect("flushes");
         assert_eq!(busy.hash(), before, "erasing and counting change nothing");

@@ -364,7 +364,7 @@ impl Uploader {
 
     fn followers(&self) -> Vec<u64> {
         let members = self.maker.replica.raft.members();
-        let leader = self.maker.replica.raft.standing().leader;
+        let leader = self.maker.replica.raft.status().leader;
         members.peers.into_keys().filter(|id| Some(*id) != leader).collect()
     }
 

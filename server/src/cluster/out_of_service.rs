@@ -49,7 +49,7 @@ fn lack_of_space(cluster: &Cluster) -> Option<String> {
 
 fn other_reason(cluster: &Cluster, copying_since: Option<Instant>) -> Option<&'static str> {
     let replica = &cluster.replica;
-    if replica.raft.standing().leader.is_none_or(|leader| leader == replica.ids.member) {
+    if replica.raft.status().leader.is_none_or(|leader| leader == replica.ids.member) {
         None
     } else if copying_since.is_some_and(|since| since.elapsed() >= LONG) {
         Some("it is copying the cluster's data. Use another member until it has caught up")

@@ -58,7 +58,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
             if spared_at.elapsed() >= replica.timing.election * RETURN_AFTER_ELECTIONS {
                 rejoin(&cluster, "the other members are no quorum with space");
             }
-        } else if raft.standing().leader.is_some() && raft.has_vote() && quota.is_disk_full() {
+        } else if raft.status().leader.is_some() && raft.has_vote() && quota.is_disk_full() {
             quota.raise(replica).await;
         }
     }
@@ -135,7 +135,7 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
     }
 
     if !cluster.replica.leads() {
-        return raft.standing().leader.is_some()
+        return raft.status().leader.is_some()
             || others.values().any(|condition| !condition.contacts.is_empty());
     }
     let Some(successor) = others

@@ -61,7 +61,7 @@ impl Leases {
         }
 
         let index = self.replica.barrier.index_unless_current(deadline).await?;
-        if !self.replica.leads() || self.replica.raft.standing().term != term {
+        if !self.replica.leads() || self.replica.raft.status().term != term {
             return Ok(None);
         }
 

@@ -146,7 +146,7 @@ impl Overview {
         let silent = self.silent(before, &members, &names);
 
         // Just after startup, the previous leader may still be reported briefly.
-        let has_leader = count > 0 && replica.raft.standing().leader.is_some();
+        let has_leader = count > 0 && replica.raft.status().leader.is_some();
         let has_had_leader = has_leader || sampled.as_ref().is_some_and(|before| before.has_had_leader);
         let now = Sampled { members, names, alarms: alarms(&view), silent, has_had_leader };
 
@@ -226,7 +226,7 @@ pub(crate) async fn run(overview: Arc<Overview>) {
 }
 
 async fn follow_elections(Services { replica, cluster, .. }: &Services) {
-    let mut standing = Some(replica.raft.standing());
+    let mut standing = Some(replica.raft.status());
     while let Some(now) = standing {
         cluster.health.lock().note_standing(now);
         standing = replica.raft.standing_change(now).await;

@@ -205,7 +205,7 @@ impl Consensus {
     /// result is reported: see [`Consensus::standing_change`].
     pub async fn hand_over(&self, to: u64, reason: &'static str) {
         self.elections.set_reason(reason);
-        self.elections.record_transfer(self.standing().term, reason);
+        self.elections.record_transfer(self.status().term, reason);
         let _ = self.core().trigger().transfer_leader(to).await;
     }
 

@@ -91,7 +91,7 @@ impl Consensus {
     /// # Errors
     /// Returns `NotLeader` (the caller should retry) or `Stopped`.
     pub async fn read_index(&self, within: Duration) -> Result<u64, ConsensusError> {
-        match self.standing().leader {
+        match self.status().leader {
             Some(leader) if leader != self.ids().member => {
                 let ask = || self.ask_leader(PeerRequest::ReadIndex(pb::ReadIndex {}), within);
                 match hedged(within / READ_INDEX_ATTEMPTS, ask).await {
@@ -106,7 +106,7 @@ impl Consensus {
     /// Sends a request to the leader. Returns `None` if there is no leader, if this member is the leader, or if no
     /// response arrives before the timeout or a leader change.
     pub(crate) async fn ask_leader(&self, request: PeerRequest, within: Duration) -> Option<PeerResponse> {
-        let standing = self.standing();
+        let standing = self.status();
         let leader = standing.leader.filter(|leader| *leader != self.ids().member)?;
         // Membership changes are not idempotent: a retry would be rejected. So keep waiting across a leader change.
         let may_cancel = !matches!(request, PeerRequest::Change(_));
@@ -124,7 +124,7 @@ impl Consensus {
         requests: Vec<PeerRequest>,
         within: Duration,
     ) -> Option<Vec<PeerResponse>> {
-        let standing = self.standing();
+        let standing = self.status();
         let leader = standing.leader.filter(|leader| *leader != self.ids().member)?;
         let peer = self.peer(leader)?;
         let greeting = Some(greeting(self.ids(), leader, peer.instance));

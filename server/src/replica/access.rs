@@ -82,7 +82,7 @@ impl AccessControl {
         let is_on = || self.state.view().is_ok_and(|view| view.auth().enabled);
         let Some(index) = simple::index(token).filter(|_| is_on()) else { return Ok(()) };
         let reached = |at: &Option<LogId>| at.is_some_and(|at| at.index >= index);
-        let committed = self.state.raft.standing().committed.map_or(0, |at| at.index);
+        let committed = self.state.raft.status().committed.map_or(0, |at| at.index);
         if reached(&self.state.position.borrow()) || (self.state.leads() && index > committed) {
             return Ok(());
         }

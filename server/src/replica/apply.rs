@@ -283,7 +283,7 @@ impl Applier {
         let scrubbed = loop {
             let rows = rows_left.min(ERASURE_BATCH_ROWS);
             rows_left -= rows;
-            match self.writer.scrub(rows)? {
+            match self.writer.erase_compacted(rows)? {
                 Scrub::More if rows_left > 0 && self.clock.now() < until => {}
                 scrubbed => break scrubbed,
             }

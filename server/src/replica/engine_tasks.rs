@@ -333,7 +333,7 @@ impl EngineThread {
     /// which entries it may purge.
     fn due(&self, durable: Option<LogId>) -> bool {
         let usage = self.raft.log_counts().usage;
-        let (rank, members) = self.raft.seat();
+        let (rank, members) = self.raft.rank();
         let unflushed_bytes = self.flusher.size().unflushed_bytes;
         unflushed_bytes >= share(self.budget_bytes, rank, members)
             || (usage.owed_bytes >= share(usage.ring_bytes / 2, rank, members)

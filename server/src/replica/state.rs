@@ -58,7 +58,7 @@ impl ReplicaState {
     /// Checks that the node can serve this caller, including that there is a leader if the caller requires one.
     pub(crate) fn admit(&self, caller: &Caller) -> Result<(), NotNow> {
         self.alive()?;
-        if caller.require_leader && self.raft.standing().leader.is_none() {
+        if caller.require_leader && self.raft.status().leader.is_none() {
             Err(NotNow::NoLeader)
         } else {
             Ok(())
@@ -67,7 +67,7 @@ impl ReplicaState {
 
     /// Returns whether this member believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
-        self.raft.standing().leader == Some(self.ids.member)
+        self.raft.status().leader == Some(self.ids.member)
     }
 
     /// Returns a view of the newest published state.
@@ -143,7 +143,7 @@ impl ReplicaState {
             cluster_id: self.ids.cluster,
             member_id: self.ids.member,
             revision,
-            raft_term: self.raft.standing().term,
+            raft_term: self.raft.status().term,
         }
     }
 

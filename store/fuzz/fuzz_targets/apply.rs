@@ -28,7 +28,7 @@ fuzz_target!(|input: &[u8]| {
         index += 1;
         writer.apply(&[entry]).expect("a request that passed the checks");
         if index % 4 == 0 {
-            writer.scrub(3).expect("scrubs");
+            writer.erase_compacted(3).expect("scrubs");
         }
     }
     let counted = reader.view().range(&RangeRequest::new(KeyRange::all())).expect("reads");

@@ -88,6 +88,6 @@ fn go_on(writer: &mut Writer<Mem>) -> Result<(), Fatal> {
         let payload = Payload::Command(bramble_store::codec::encode(&command));
         writer.apply(&[Entry { id: LogId { term, index }, payload }])?;
     }
-    writer.scrub(100)?;
+    writer.erase_compacted(100)?;
     writer.prepare_flush()
 }

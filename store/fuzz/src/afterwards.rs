@@ -21,7 +21,7 @@ pub fn live_through(writer: &mut Writer<Mem>, reader: &Reader<Mem>) {
     apply(writer, Action::Delete(DeleteRequest { range: KeyRange::all(), prev_kv: false }));
     let revision = reader.view().revision();
     apply(writer, Action::Compact { revision });
-    while writer.scrub(100).expect("memory") != Scrub::Idle {}
+    while writer.erase_compacted(100).expect("memory") != Scrub::Idle {}
 }
 
 /// Refusals are fine.

@@ -135,7 +135,7 @@ impl Upkeep {
 
 impl Shared {
     fn keep_files(&self, upkeep: &mut Upkeep, now: Duration, done: &mut Maintained) -> Result<(), Fatal> {
-        let scrubbed = self.core().writer.scrub(SCRUB_ROWS)?;
+        let scrubbed = self.core().writer.erase_compacted(SCRUB_ROWS)?;
         done.more |= scrubbed == Scrub::More;
         if upkeep.wasteful.is_empty() {
             upkeep.wasteful = self.flusher.wasteful_parts()?;

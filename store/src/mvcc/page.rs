@@ -66,8 +66,8 @@ impl<R: Read> StateView<'_, R> {
         let mut rest = &found[..];
         let mut together = 1;
         while !rest.is_empty() && !page.is_full(request.bytes_max) {
-            let (lot, behind) = rest.split_at(together.min(rest.len()));
-            for kv in self.lot(lot, request.detail)? {
+            let (batch, behind) = rest.split_at(together.min(rest.len()));
+            for kv in self.read_batch(batch, request.detail)? {
                 if page.is_full(request.bytes_max) {
                     break;
                 } else {
@@ -81,11 +81,11 @@ impl<R: Read> StateView<'_, R> {
         Ok(page)
     }
 
-    fn lot(&self, lot: &[(Bytes, Version)], detail: Detail) -> Result<Vec<KeyValue>, Fatal> {
+    fn read_batch(&self, batch: &[(Bytes, Version)], detail: Detail) -> Result<Vec<KeyValue>, Fatal> {
         match detail {
-            Detail::Full => records(self.rows, lot.iter().map(|(_, version)| version)),
+            Detail::Full => records(self.rows, batch.iter().map(|(_, version)| version)),
             Detail::KeysOnly | Detail::CountOnly => {
-                Ok(lot.iter().map(|(key, version)| version.without_value(key.clone())).collect())
+                Ok(batch.iter().map(|(key, version)| version.without_value(key.clone())).collect())
             }
         }
     }

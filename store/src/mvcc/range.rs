@@ -168,10 +168,10 @@ impl<R: Read> StateView<'_, R> {
         let mut kvs = Vec::with_capacity(found.len());
         let mut largest = 1;
         while kvs.len() < found.len() {
-            // The first lots are small, so that one small record does not hide many large ones.
+            // The first batches are small, so that one small record does not hide many large ones.
             let count = (RECORD_BYTES_AT_ONCE / largest).min(4 * kvs.len()).clamp(1, RECORDS_AT_ONCE);
-            let lot = &found[kvs.len()..found.len().min(kvs.len() + count)];
-            let read = records(self.rows, lot.iter().map(|found| &found.version))?;
+            let batch = &found[kvs.len()..found.len().min(kvs.len() + count)];
+            let read = records(self.rows, batch.iter().map(|found| &found.version))?;
             if !budget(read.iter().map(KeyValue::memory_bytes).sum()) {
                 return Ok(None);
             }

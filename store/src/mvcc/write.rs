@@ -114,9 +114,9 @@ impl<V: Read> WriteTxn<'_, V> {
         let mut reply = DeleteReply::default();
         let mut rest = Some(delete.range.clone());
         while let Some(range) = rest {
-            let lot;
-            (lot, rest) = self.first_keys(&range)?;
-            for (key, version) in lot {
+            let batch;
+            (batch, rest) = self.first_keys(&range)?;
+            for (key, version) in batch {
                 if delete.prev_kv && !self.answers.cut() {
                     let old = record(&*self.rows, &version)?;
                     if self.answers.take(old.memory_bytes()) {
@@ -155,17 +155,17 @@ impl<V: Read> WriteTxn<'_, V> {
 
     /// Returns the first live keys of `range`, and the rest of the range if it may contain more keys.
     fn first_keys(&self, range: &KeyRange) -> Result<(Lot, Option<KeyRange>), Fatal> {
-        let mut lot = Vec::new();
+        let mut batch = Vec::new();
         let mut bytes = 0;
         let mut live = self.view().live_keys(range, self.revision())?;
         while let Some((key, version)) = live.next()? {
-            if lot.len() == LOT_KEYS || bytes >= LOT_BYTES {
-                return Ok((lot, Some(KeyRange { start: key, end: range.end.clone() })));
+            if batch.len() == LOT_KEYS || bytes >= LOT_BYTES {
+                return Ok((batch, Some(KeyRange { start: key, end: range.end.clone() })));
             }
             bytes += key.len();
-            lot.push((key, version));
+            batch.push((key, version));
         }
-        Ok((lot, None))
+        Ok((batch, None))
     }
 
     /// Stages the rows of a version, and moves the superseded version to the older-versions table. A record with

@@ -2,7 +2,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::etcd::import::BEGINS_BEHIND;
+use super::etcd::import::BASE_LOG_ID;
 use crate::disk::Disk;
 use crate::engine::rocks::{Rocks, RocksOptions};
 use crate::error::Fatal;
@@ -38,8 +38,8 @@ pub(super) fn build_and_write<T, E: From<Fatal>>(
 
     let path = dir.join("log");
     let (mut log, _) = Log::open(disk.clone(), &path, LogOptions::default())?;
-    log.note_durable(BEGINS_BEHIND);
-    log.reset_to(BEGINS_BEHIND)?;
+    log.note_durable(BASE_LOG_ID);
+    log.reset_to(BASE_LOG_ID)?;
     log.seal()?;
     sync(&**disk, &path)?;
     Ok(made)

@@ -46,7 +46,7 @@ fn the_file_has_no_compacted_history() {
     with_seeds(20, |random| {
         let (mut writer, reader) = random_state(random, 300);
         let before = file_of(EtcdExport::of(reader.view()));
-        while writer.scrub(7).expect("memory") != store::Scrub::Idle {}
+        while writer.erase_compacted(7).expect("memory") != store::Scrub::Idle {}
         assert!(before == file_of(EtcdExport::of(reader.view())), "the same state, the same file");
     });
 }
@@ -67,7 +67,7 @@ fn raised_revisions_leave_nothing_to_watch_from() {
         let history = copy.view().changes(view.revision(), 10);
         assert!(matches!(history, Err(ReadError::Refused(Refusal::Compacted { .. }))), "{history:?}");
         state::assert_same_keys(&view, &copy.view());
-        while writer.scrub(50).expect("memory") != store::Scrub::Idle {}
+        while writer.erase_compacted(50).expect("memory") != store::Scrub::Idle {}
         assert_eq!(writer.erased() > 0, done.versions > done.keys, "what is compacted goes");
         state::assert_same_keys(&view, &copy.view());
         state::write_and_delete_everything(&mut writer, &copy);

@@ -46,7 +46,7 @@ pub fn random_state(random: &mut Rng, commands: usize) -> (Writer<Mem>, Reader<M
         let revision = reader.view().revision();
         let _ = apply(&mut writer, random_action(random, revision));
         if random.one_in(10) {
-            writer.scrub(1 + random.below(30)).expect("memory");
+            writer.erase_compacted(1 + random.below(30)).expect("memory");
         }
     }
 
@@ -190,6 +190,6 @@ pub fn write_and_delete_everything(writer: &mut Writer<Mem>, reader: &Reader<Mem
     assert_eq!(reader.view().range(&all).expect("readable").count, 0);
     let revision = reader.view().revision();
     let _ = apply(writer, Action::Compact { revision });
-    while writer.scrub(100).expect("memory") != store::Scrub::Idle {}
+    while writer.erase_compacted(100).expect("memory") != store::Scrub::Idle {}
     reader.view().hash().expect("readable");
 }

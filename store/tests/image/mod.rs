@@ -61,7 +61,7 @@ fn the_snapshot_has_no_compacted_history() {
     with_seeds(20, |random| {
         let (mut writer, reader) = random_state(random, 300);
         let before = image_of(reader.view());
-        while writer.scrub(7).expect("memory") != store::Scrub::Idle {}
+        while writer.erase_compacted(7).expect("memory") != store::Scrub::Idle {}
         assert!(before == image_of(reader.view()), "the same state, the same image");
     });
 }
@@ -80,7 +80,7 @@ fn raised_revisions_leave_nothing_to_watch_from() {
 
         let history = copy.view().changes(view.revision(), 10);
         assert!(matches!(history, Err(ReadError::Refused(Refusal::Compacted { .. }))), "{history:?}");
-        while writer.scrub(50).expect("memory") != store::Scrub::Idle {}
+        while writer.erase_compacted(50).expect("memory") != store::Scrub::Idle {}
         assert_same_keys(&view, &copy.view());
         write_and_delete_everything(&mut writer, &copy);
     });

@@ -42,7 +42,11 @@ fn comes_to_the_same(file: &[u8]) {
     // The answer includes the number of keys, which is calculated from the count buckets.
     assert_eq!(quick.view().range(&all).expect("readable"), slow.view().range(&all).expect("readable"));
     assert!(image_of(quick.view()) == image_of(slow.view()), "the same state, the same image");
-    assert_eq!(writer.scrub(usize::MAX).expect("readable"), store::Scrub::Idle, "nothing is left to erase");
+    assert_eq!(
+        writer.erase_compacted(usize::MAX).expect("readable"),
+        store::Scrub::Idle,
+        "nothing is left to erase"
+    );
 }
 
 #[test]

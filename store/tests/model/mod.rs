@@ -186,7 +186,7 @@ impl World {
 
     fn scrub(&mut self) {
         let rows_max = 1 + self.random.below(6) as usize;
-        match self.writer.scrub(rows_max).expect("scrubs") {
+        match self.writer.erase_compacted(rows_max).expect("scrubs") {
             Scrub::More => {}
             Scrub::Idle | Scrub::Done { .. } => {
                 let view = self.engine.view();

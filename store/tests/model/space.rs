@@ -45,7 +45,7 @@ impl World {
     /// Compacts everything, and does the background work of a member.
     fn compact(&mut self) {
         self.apply(Action::Compact { revision: self.writer.revision() });
-        while self.writer.scrub(1_000).expect("erases") == Scrub::More {}
+        while self.writer.erase_compacted(1_000).expect("erases") == Scrub::More {}
         self.put("/other".into(), 8);
         let flusher = self.writer.flusher();
         for part in flusher.wasteful_parts().expect("looks") {

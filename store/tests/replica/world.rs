@@ -121,7 +121,7 @@ impl Member {
 
     /// Does the maintenance that each member does at its own time.
     pub fn keep_house(&mut self, random: &mut Rng) {
-        self.writer.scrub(1 + random.below(30)).expect("erases");
+        self.writer.erase_compacted(1 + random.below(30)).expect("erases");
         if random.one_in(3) {
             self.writer.prepare_flush().expect("prepares");
             self.writer.flusher().flush().expect("flushes");
@@ -139,7 +139,7 @@ impl Member {
 
     /// Returns all rows after the compacted history has been deleted.
     pub fn into_rows(mut self) -> Rows {
-        while self.writer.scrub(100).expect("erases") == Scrub::More {}
+        while self.writer.erase_compacted(100).expect("erases") == Scrub::More {}
         self.writer.flusher().flush().expect("flushes");
         self.restart_and_read().1
     }

@@ -142,7 +142,7 @@ impl Script {
         };
         let before = count(&self.engine);
         let mut steps = 0;
-        while self.writer.scrub(rows_max)? != Scrub::Idle {
+        while self.writer.erase_compacted(rows_max)? != Scrub::Idle {
             steps += 1;
         }
         let after = count(&self.engine);

@@ -131,8 +131,7 @@ async fn announce(cluster: &Cluster, other: &Address) {
 pub(crate) async fn own_identity(cluster: &Cluster) -> pb::Identity {
     let replica = &cluster.replica;
     // Without a leader, the read barrier would only time out.
-    let confirmed =
-        async { replica.raft.standing().leader.is_some() && replica.barrier.pass().await.is_ok() };
+    let confirmed = async { replica.raft.status().leader.is_some() && replica.barrier.pass().await.is_ok() };
     let current = timeout(cluster.contacts.plus_round_trips(replica.timing.election, 3), confirmed)
         .await
         .unwrap_or(false);
@@ -185,7 +184,7 @@ async fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> V
         is_at_first_address: placement_from_flags(config).member == replica.ids.member,
         members: &members,
         at,
-        has_leader: replica.raft.standing().leader.is_some(),
+        has_leader: replica.raft.status().leader.is_some(),
         may_be_early_copy: cluster.may_be_early_copy(),
         is_blank: cluster.is_blank(),
     };

@@ -75,7 +75,7 @@ pub(crate) async fn change(cluster: &Cluster, requested: MemberChange) -> Result
 fn removed_follower(cluster: &Cluster, requested: &MemberChange) -> Option<Address> {
     let MemberChange::Remove(id) = *requested else { return None };
     let raft = &cluster.replica.raft;
-    if id == cluster.replica.ids.member || raft.standing().leader == Some(id) {
+    if id == cluster.replica.ids.member || raft.status().leader == Some(id) {
         return None;
     }
     Some(Address { id, urls: raft.peer(id)?.peer_urls, pin: None })
@@ -86,7 +86,7 @@ pub(crate) async fn handle_change(cluster: &Cluster, change: pb::Change) -> pb::
     let outcome = match change.change {
         Some(requested) if cluster.replica.leads() => change_as_leader(cluster, &requested).await,
         // The sender has lost its data and therefore rejects the leader's messages. Forward the change on its behalf.
-        Some(requested @ MemberChange::Announce(_)) if cluster.replica.raft.standing().leader.is_some() => {
+        Some(requested @ MemberChange::Announce(_)) if cluster.replica.raft.status().leader.is_some() => {
             match Box::pin(self::change(cluster, requested)).await {
                 Ok(()) => Outcome::Done,
                 Err(Error::Members(refused)) => outcome(refused),

@@ -33,7 +33,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
     while rounds.next().await {
         let members = cluster.replica.raft.members();
-        let leader = cluster.replica.raft.standing().leader;
+        let leader = cluster.replica.raft.status().leader;
         led_for = if cluster.replica.leads() { led_for + 1 } else { 0 };
         if cluster.replica.leads() {
             update_sole_peer_urls(&cluster, &members).await;

@@ -27,7 +27,7 @@ const UNDERVOLTAGE_WINDOW: Duration = Duration::from_secs(3600);
 pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     let replica = &cluster.replica;
     let environment = &cluster.environment;
-    let Standing { term, leader, .. } = replica.raft.standing();
+    let Standing { term, leader, .. } = replica.raft.status();
     let mut refusals = replica.raft.refusals();
     let mut links = cluster.contacts.book().links(Instant::now());
     links.iter_mut().for_each(|link| link.vote_refusal = refusals.remove(&link.to));

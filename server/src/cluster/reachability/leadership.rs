@@ -107,7 +107,7 @@ async fn transfer(replica: &Replica, target: u64, reason: &'static str) -> Resul
     replica.raft.hand_over(target, reason).await;
 
     let deadline = Instant::now() + time_limit;
-    let mut seen = replica.raft.standing();
+    let mut seen = replica.raft.status();
     while seen.leader != Some(target) {
         match timeout_at(deadline, replica.raft.standing_change(seen)).await {
             Ok(Some(now)) => seen = now,

@@ -81,7 +81,7 @@ impl Consensus {
         let last = position(self.log.visible(|visible| visible.last).map(types::raft_log_id).as_ref());
         Some(WitnessStatus {
             is_voter: self.members().is_voter(witness.id),
-            is_alone: state.stand_in.is_on(witness.id, self.standing().term),
+            is_alone: state.stand_in.is_on(witness.id, self.status().term),
             is_refused: record.is_some_and(|record| !record.accepts(self.ids().member, last)),
             witness,
             record,
@@ -94,6 +94,6 @@ impl Consensus {
     pub(crate) async fn prepare_for_stop_of(&self, member: u64, within: Duration) {
         let Some(witness) = self.witness() else { return };
         *self.witness.stopping.lock() = Some((member, Instant::now()));
-        let _ = timeout(within, self.witness.stand_in.until_on(witness.id, Some(self.standing().term))).await;
+        let _ = timeout(within, self.witness.stand_in.until_on(witness.id, Some(self.status().term))).await;
     }
 }

@@ -27,7 +27,7 @@ use crate::state_meta::StateMeta;
 use crate::types::{AlarmKind, LogId};
 
 /// The log ID of a virtual entry that represents the whole imported state. The new log continues after this entry.
-pub(crate) const BEGINS_BEHIND: LogId = LogId { term: 0, index: 0 };
+pub(crate) const BASE_LOG_ID: LogId = LogId { term: 0, index: 0 };
 
 /// The reason why a database cannot be imported.
 #[derive(Debug, thiserror::Error)]
@@ -289,7 +289,7 @@ pub(in crate::snapshot) fn write_meta<E: Engine>(
     let mut rows = Staged::new(engine.view());
     let before = StateMeta::begin(&mut rows);
     let mut meta = StateMeta {
-        applied: Some(BEGINS_BEHIND),
+        applied: Some(BASE_LOG_ID),
         revision: done.revision,
         floor: done.compacted,
         ..before.clone()

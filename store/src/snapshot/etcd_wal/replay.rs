@@ -7,7 +7,7 @@ use crate::engine::{Engine, Read};
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::snapshot::Source;
 use crate::snapshot::bbolt::Bbolt;
-use crate::snapshot::etcd::import::{BEGINS_BEHIND, raised, read};
+use crate::snapshot::etcd::import::{BASE_LOG_ID, raised, read};
 use crate::snapshot::etcd::{Given, Imported};
 use crate::store::{self, ReadView, Reader, Writer};
 use crate::types::{Detail, KeyRange, LogId, RangeRequest};
@@ -82,7 +82,7 @@ impl<E: Engine> Replay<E> {
         let group = Vec::new();
         let group_bytes = 0;
         let versions = 0;
-        let mut replay = Replay { writer, reader, group, group_bytes, versions, next: BEGINS_BEHIND };
+        let mut replay = Replay { writer, reader, group, group_bytes, versions, next: BASE_LOG_ID };
         for (member, kind) in &done.left_out.alarms {
             replay.alarm(AlarmChange::Activate { member: *member, kind: *kind })?;
         }
@@ -144,7 +144,7 @@ impl<E: Engine> Replay<E> {
             self.alarm(AlarmChange::Deactivate { member, kind })?;
         }
 
-        self.writer.begin_behind(BEGINS_BEHIND)?;
+        self.writer.begin_behind(BASE_LOG_ID)?;
         done.versions += self.versions;
         count(&self.reader.view(), done)?;
         (done.revision, done.compacted) = raised(done.file_revision, done.compacted, given.raise)?;
