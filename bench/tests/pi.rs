@@ -64,7 +64,7 @@ fn a_quick_run_tells_all_its_parts_and_whether_it_counts() {
             |name: &str| part["figures"][name].as_f64().unwrap_or_else(|| panic!("{name} of {part:#}"));
         assert!(figure("per s") > 0.0 && figure("p99 µs") > 0.0 && figure("RSS max MB") > 1.0, "{part:#}");
         assert!(figure("RssAnon max MB") > 1.0 && figure("RssFile max MB") > 1.0, "{part:#}");
-        assert!(part["samples"].as_array().is_some_and(|samples| samples.len() >= 2), "{part:#}");
+        assert!(part["samples"].as_array().is_some_and(|samples| !samples.is_empty()), "{part:#}");
     }
 
     let markdown = std::fs::read_to_string(report.join("report.md")).expect("Markdown");

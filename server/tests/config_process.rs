@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::times::{PATIENCE, promised};
 
 fn bramble() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_bramble"));
@@ -124,7 +124,7 @@ fn it_tells_systemd_and_ends_by_the_signal() {
         assert_eq!(told(), "STOPPING=1");
 
         let (status, _) = running.end();
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < promised(5), "{:?}", begun.elapsed());
         assert_eq!(status.signal(), Some(number), "{status}");
     }
 }

@@ -153,9 +153,7 @@ async fn a_member_that_has_stopped_is_not_healthy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wear_is_served_where_metrics_are() {
-    // A port that was free a moment ago, since the node reports only the addresses for clients.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let metrics = free.expect("a port");
+    let metrics = crate::common::address::unused();
     let dir = tempfile::tempdir().expect("a directory");
     let config = Config {
         data_dir: dir.path().join("data"),

@@ -3,7 +3,7 @@ mod common;
 
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bramble_server::config::{Config, ListenUrl};
 use bramble_server::http::Listeners;
@@ -160,12 +160,10 @@ async fn of_too_many_silent_connections_the_oldest_is_closed() {
         silent.push(served.connect().await);
     }
 
-    let begun = Instant::now();
     assert!(ask(served.connect().await, "/hello").await.ends_with("http says hello"), "a newcomer is served");
     assert_eq!(read_all(&mut silent[0]).await, b"", "closed for it");
-    assert!(begun.elapsed() < Duration::from_secs(5), "not because it was silent for too long");
 
-    // The other connections still work, and so do new ones.
+    // A timeout would also have closed the next oldest.
     for stream in &mut silent[1..3] {
         send(stream, "/hello").await;
         let mut buffer = [0; 16];

@@ -23,9 +23,7 @@ async fn get(addr: SocketAddr, path: &str, header: &str) -> (u16, String, String
 
 /// Starts a member, and returns it with the address of its listener for metrics.
 async fn start(dir: &std::path::Path, status_page: bool) -> (Node, SocketAddr) {
-    // A port that was free a moment ago, since the node reports only the addresses for clients.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let metrics = free.expect("a port");
+    let metrics = crate::common::address::unused();
     let config = Config {
         data_dir: dir.join("data"),
         listen_client: vec!["http://127.0.0.1:0".parse().expect("a URL")],

@@ -41,9 +41,8 @@ async fn run_cluster(dir: &Path) {
     });
 
     let member = |name: &str| {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let builder = Node::builder().config(config.clone()).name(name).data_dir(dir.join(name));
-        builder.client_addr("127.0.0.1:0").peer_addr(free.expect("a free port").to_string())
+        builder.client_addr("127.0.0.1:0").peer_addr(crate::address::unused().to_string())
     };
     let a = member("a").build().await.expect("the node starts");
     a.ready(PATIENCE).await.expect("the node gets ready");

@@ -1,6 +1,10 @@
 //! The tests that start other processes: the `bramble` program, a shell for its completions, and this program again.
+#[path = "common/address.rs"]
+mod address;
 mod config_process;
 mod config_table;
 mod process_state;
 #[path = "../../tests/harness/skip.rs"]
 mod skip;
+#[path = "common/times.rs"]
+mod times;

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+pub mod address;
 #[path = "../../../tests/harness/rng.rs"]
 pub mod rng;
 pub mod times;

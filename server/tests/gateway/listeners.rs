@@ -31,7 +31,7 @@ async fn a_unix_socket() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listeners_of_their_own_for_http() {
     let mut config = loopback();
-    let spare = std::net::TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");
+    let spare = crate::common::address::unused();
     config.listen_client_http = vec![format!("http://{spare}").parse().expect("a URL")];
     let member = Member::start(config).await;
     let on_grpc = post(member.connect().await, "/v3/kv/range", GET).await;

@@ -159,18 +159,21 @@ async fn one_image_is_enough_while_clients_write() {
         }
     };
 
-    // A node that gets snapshot after snapshot would have the newest data now and then, but never twice in a
-    // row.
+    // A node that cannot follow the log would need another snapshot for each of these.
     let follows = async {
-        let mut in_a_row = 0;
-        while in_a_row < 10 {
-            let client = third.client();
-            let caller = anyone();
-            let read = client.range(&caller, get("k1"), Default::default());
-            let is_soon = matches!(tokio::time::timeout(SECOND / 2, read).await, Ok(Ok(_)));
-            in_a_row = if is_soon { in_a_row + 1 } else { 0 };
-            tokio::time::sleep(SECOND / 10).await;
+        for _ in 0..10 {
+            write(&first, 0..1).await;
+            while third.handle().get("k0").await.is_err() {
+                tokio::time::sleep(SECOND / 10).await;
+            }
         }
+
+        let metrics = third.metrics_text();
+        let received =
+            metrics.lines().filter(|line| line.starts_with("etcd_network_snapshot_receive_success"));
+        let snapshots: u32 = received.filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok()).sum();
+        // A new leader may send a second one.
+        assert!((1..=2).contains(&snapshots), "{snapshots} snapshots");
     };
 
     tokio::select! {

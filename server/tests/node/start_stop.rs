@@ -9,12 +9,11 @@ use bramble_store::types::{Op, RangeRequest, SortOrder, TxnRequest};
 use super::*;
 
 #[tokio::test]
-async fn the_first_answer_comes_soon_on_an_empty_directory() {
+async fn an_empty_directory_serves_without_an_election_timeout() {
     let dir = tempfile::tempdir().expect("a directory");
-    let begun = Instant::now();
-    let node = start(dir.path()).await;
+    let node = builder(dir.path()).flag("election-timeout", 50_000).build().await.expect("it starts");
+    node.ready(Duration::from_secs(40)).await.expect("it leads at once");
     put_at(&node.client(), "k", "v").await;
-    println!("first answer after {:?} (goal: 100 ms)", begun.elapsed());
     let status = node.client().status(&anyone()).await.expect("answered").body;
     assert_eq!(status.leader, node.ids().member);
     assert!(status.applied_index >= 2 && status.committed_index >= status.applied_index);

@@ -155,7 +155,9 @@ async fn silent_connections_are_closed_to_make_room() {
     }
     witness.link = WitnessDialer::default();
     assert_eq!(witness.ask(PROMISE).await, Ok(true));
-    let closed = tokio::time::timeout(Duration::from_secs(5), silent[0].readable()).await;
+
+    // Connections are accepted in order, so the oldest one has made room by now.
+    let closed = silent.swap_remove(0).into_std().expect("a socket").peek(&mut [0]);
     assert!(closed.is_ok(), "the oldest connection is still open");
 }
 

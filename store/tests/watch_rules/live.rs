@@ -1,4 +1,5 @@
 //! Which watchers get new events.
+use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
 
 use bramble_store::types::{KeyRange, KeyValue, RangeEnd};
@@ -122,13 +123,19 @@ fn ten_thousand_watchers_on_other_keys() {
         world.watch(StreamId(n), WatchSpec { prev_kv: true, ..on(KeyRange::prefix(name + "/"), 0) });
     }
 
-    let began = std::time::Instant::now();
-    for main in 2..=100_001 {
-        let changes = put_at(main, "/registry/pods/02500x", b"value");
-        world.hub.publish(&world.past, &[changes]).expect("the model cannot fail");
-    }
+    let cpu_time = |world: &mut World| {
+        let now = || std::time::Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("positive");
+        let began = now();
+        for main in 2..=100_001 {
+            let changes = put_at(main, "/registry/pods/02500x", b"value");
+            world.hub.publish(&world.past, &[changes]).expect("the model cannot fail");
+        }
+        now() - began
+    };
 
-    println!("100,000 publishes past 10,000 watchers: {:?}", began.elapsed());
+    // A scan of the watchers would take hundreds of times as long as a publish to none.
+    let factor = cpu_time(&mut world).div_duration_f64(cpu_time(&mut World::new()));
+    assert!(factor < 40.0, "the watchers multiply the CPU time by {factor}");
     assert_eq!((world.hub.revision(), world.hub.counts().queued, world.hub.ready()), (100_001, 0, vec![]));
     assert!(world.past.looked_up.borrow().is_empty());
     let changes = put_at(100_002, "/registry/pods/02500/x", b"value");

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::*;
 
 /// The time without progress after which requests fail in tests.
-pub const SHORT_STALL: Duration = Duration::from_secs(2);
+pub const SHORT_STALL: Duration = Duration::from_secs(6);
 
 pub fn backend(url: &str) -> Arc<dyn Backend> {
     location::open_with(url, SHORT_STALL).expect(url)

@@ -58,7 +58,7 @@ async fn slow_sftp_works_and_stalled_sftp_fails() {
     }
 
     let dir = tempfile::tempdir().expect("a directory");
-    let slow = "while n=$(dd bs=16k count=1 status=none | tee /dev/fd/3 | wc -c); [ $n != 0 ]; do sleep 0.05; done 3>&1";
+    let slow = "while n=$(dd bs=16k count=1 status=none | tee /dev/fd/3 | wc -c); [ $n != 0 ]; do sleep 0.12; done 3>&1";
     let slow = through(&format!("{slow} | {SERVER}"), dir.path());
     let stalled = through("sleep 600", dir.path());
     let begun = std::time::Instant::now();
