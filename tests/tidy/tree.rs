@@ -1,8 +1,11 @@
 //! Finds the repository's files, and reads code without its comments and tests.
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Command;
 
-use bramble_tests::tools::workspace;
+use bramble_tests::tools::{self, workspace};
+
+use crate::rules::TOP_LEVEL;
 
 /// A text file.
 pub struct Source {
@@ -13,53 +16,60 @@ pub struct Source {
 
 /// The keywords that define a type.
 const TYPE_WORDS: &[&str] = &["struct", "enum", "trait", "type", "union"];
-/// Folders without source files.
-const NOT_OURS: &[&str] = &["target", ".git"];
 /// The extensions of the files that are checked.
 const KINDS: &[&str] = &["rs", "toml", "md", "proto", "go", "script", "txt", "sh", "mod", ""];
 
-/// Returns every source file of the repository.
+/// Returns every source file of the project.
 pub fn sources() -> Vec<Source> {
-    let mut found = Vec::new();
-    walk(workspace(), &mut found);
-    found
+    let is_checked =
+        |path: &String| KINDS.iter().any(|kind| Path::new(path).extension().unwrap_or_default() == *kind);
+    // Binary test data may have such an extension, but are not text.
+    let read = |path| Some(Source { text: std::fs::read_to_string(workspace().join(&path)).ok()?, path });
+    project_files(workspace()).into_iter().filter(is_checked).filter_map(read).collect()
 }
 
-fn walk(dir: &Path, found: &mut Vec<Source>) {
-    let entries = std::fs::read_dir(dir).expect("a folder of the repository");
-    for entry in entries.map(|entry| entry.expect("an entry")) {
-        let path = entry.path();
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if ignored(&name) {
-            continue;
-        }
+/// Returns the files that git tracks. In a source archive, they are those below the project's own top-level entries.
+fn project_files(root: &Path) -> Vec<String> {
+    let git = Command::new("git").args(["--git-dir=.git", "ls-files", "-z"]).current_dir(root).output();
+    if let Some(listed) = git.ok().filter(|output| output.status.success()) {
+        return String::from_utf8_lossy(&listed.stdout).split_terminator('\0').map(str::to_owned).collect();
+    }
 
-        if path.is_dir() {
-            walk(&path, found);
-        } else if KINDS.contains(&path.extension().map_or("", |kind| kind.to_str().unwrap_or("?"))) {
-            // Binary test data may have such an extension, but are not text.
-            if let Ok(text) = std::fs::read_to_string(&path) {
-                let path =
-                    path.strip_prefix(workspace()).expect("below the root").to_string_lossy().into_owned();
-                found.push(Source { path, text });
-            }
+    let mut files = Vec::new();
+    let mut unvisited: Vec<_> =
+        TOP_LEVEL.iter().chain(&[".ci", ".github"]).map(|name| name.to_string()).collect();
+    while let Some(path) = unvisited.pop() {
+        if root.join(&path).is_file() {
+            files.push(path);
+        } else if !path.ends_with("/target") && !path.ends_with(".bramble") {
+            let entries = root.join(&path).read_dir().into_iter().flatten().flatten();
+            unvisited.extend(entries.map(|entry| format!("{path}/{}", entry.file_name().display())));
         }
     }
+    files
 }
 
-/// Whether git ignores it, as a build product or a server's data.
-fn ignored(name: &str) -> bool {
-    NOT_OURS.contains(&name) || name.ends_with(".bramble")
+#[test]
+fn stray_files_are_not_the_projects() {
+    let Some(git) = tools::git() else { return };
+    let root = tempfile::tempdir().expect("a directory");
+    for file in ["README.md", "ca.crt", "notes.md"] {
+        std::fs::write(root.path().join(file), "").expect("written");
+    }
+    assert_eq!(project_files(root.path()), ["README.md"]);
+
+    for words in ["init", "add README.md notes.md"] {
+        Command::new(&git).args(words.split(' ')).current_dir(&root).output().expect("git runs");
+    }
+    assert_eq!(project_files(root.path()), ["README.md", "notes.md"]);
 }
 
 /// Returns the entries of the top level that are missing or not allowed.
 pub fn top_level_breaches(wanted: &[&str]) -> Vec<String> {
-    let entries = std::fs::read_dir(workspace()).expect("the root");
-    let mut found: Vec<String> = entries
-        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
-        .filter(|name| !name.starts_with('.') && !ignored(name))
-        .collect();
-    found.sort();
+    let files = project_files(workspace());
+    let names = files.iter().filter_map(|path| path.split('/').next());
+    let found: BTreeSet<_> = names.filter(|name| !name.starts_with('.')).map(str::to_owned).collect();
+
     let extra = found.iter().filter(|name| !wanted.contains(&name.as_str()));
     let missing = wanted.iter().filter(|name| !found.iter().any(|one| one == *name));
     let extra = extra.map(|name| format!("{name}: not part of the top level"));
