@@ -76,6 +76,23 @@ jobs:
           name: packages
           path: packages
 
+  publish:
+    if: startsWith(github.ref, 'refs/tags/')
+    needs: [release, packages]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+      - run: gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md."
+      - run: find . -maxdepth 1 -type f -exec gh release upload --clobber "$GITHUB_REF_NAME" {} +
+
   oldest-rust:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

@@ -189,7 +189,7 @@ async fn frequent_requests_take_no_more_instructions_than_before() {
 
         if !is_recorded {
             let remedy = "copy the lines that the test prints with --nocapture to tests/instructions/counts";
-            tools::skip(&format!("no instruction counts are recorded for {build}"), remedy);
+            tools::skip("no instruction counts are recorded for these compilers", remedy);
         }
         if slower.is_empty() {
             return;
