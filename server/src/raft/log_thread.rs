@@ -24,6 +24,7 @@ use bramble_store::log::{Flushed, Log, Reader, Recovered, Usage, Vote};
 use bramble_store::seams::Clock;
 use bramble_store::types::LogId;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -172,7 +173,11 @@ impl SharedLog {
         let mut state = self.state.lock();
         if state.closing {
             drop(state);
-            return fail_op(op, "the log is closed");
+            let failure = self.failure.wait().now_or_never();
+            return fail_op(
+                op,
+                &failure.map_or("the log is closed".to_owned(), |failure| failure.to_string()),
+            );
         }
 
         update(&mut state.visible);
@@ -252,7 +257,7 @@ impl SharedLog {
             std::mem::take(&mut state.ops)
         };
         for op in ops {
-            fail_op(op, "the log has failed");
+            fail_op(op, &fatal.to_string());
         }
     }
 }
@@ -410,7 +415,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<(
             // Signal the failure before running any callback, so that nothing is acknowledged afterwards.
             shared.failure.trip_fatal(&fatal);
             waiting.complete(Some(&fatal));
-            ops.for_each(|op| fail_op(op, "the log has failed"));
+            ops.for_each(|op| fail_op(op, &fatal.to_string()));
             Err(fatal)
         }
         Ok(flushed) => {
@@ -471,7 +476,7 @@ fn encode(
 }
 
 /// Fails an operation that will not be executed.
-fn fail_op(op: LogOp, reason: &'static str) {
+fn fail_op(op: LogOp, reason: &str) {
     let error = || io::Error::other(reason);
     match op {
         LogOp::Append(_, done) => done.io_completed(Err(error())),

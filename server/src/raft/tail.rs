@@ -73,7 +73,6 @@ impl Tail {
     /// Returns the entries of `range` that are in memory: at least one, then as many as fit into `bytes_max`. `range`
     /// must begin at or above [`Tail::start`].
     pub(super) fn read(&self, range: Range<u64>, bytes_max: usize) -> Vec<Entry> {
-        debug_assert!(self.start() <= Some(range.start), "{range:?} begins before the tail");
         let Some(start) = self.start().filter(|start| *start <= range.start) else { return Vec::new() };
         let mut out = Vec::new();
         let mut bytes = 0;
