@@ -57,7 +57,7 @@ async fn live(cluster: &mut Cluster) {
     // The sampler must see these too.
     std::thread::sleep(SAMPLE_EVERY * 10);
 
-    cluster.wipe(2);
+    // The log is purged only while all members follow it.
     let wire = Wire::connect(&cluster.all_endpoints()[0]).await;
     let value = bytes::Bytes::from(noise(1 << 20, 1));
     for number in 0..90 {
@@ -65,6 +65,10 @@ async fn live(cluster: &mut Cluster) {
             pb::PutRequest { key: format!("k{number}").into(), value: value.clone(), ..Default::default() };
         eventually("a write", async || wire.kv().put(put.clone()).await.ok()).await;
     }
+
+    cluster.wipe(2);
+    let failures = "etcd_server_heartbeat_send_failures_total";
+    until(failures, || addresses[..2].iter().flat_map(nonzero).any(|name| name == failures));
 
     cluster.restart(2);
     let is_receiving =

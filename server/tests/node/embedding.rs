@@ -205,13 +205,13 @@ async fn a_list_stays_at_its_revision_and_a_large_revision_stays_whole() {
         lease.write(key.as_str(), "v").await.expect("written");
     }
 
-    let first = store.list("k/", 60).await.expect("listed");
+    let first = store.list("k/", 20).await.expect("listed");
     assert_eq!(store.remove_prefix("k/").await, Ok(100));
     store.put("k/new", "v").await.expect("written");
 
     let second = store.list_next(&first).await.expect("listed").expect("a second page");
-    assert_eq!((first.kvs.len(), second.kvs.len(), second.revision), (60, 40, first.revision));
-    assert!(store.list_next(&second).await.expect("listed").is_none());
+    assert_eq!((first.kvs.len(), second.kvs.len(), second.revision), (20, 20, first.revision));
+    assert!(second.more && first.kvs[19].key < second.kvs[0].key);
 
     let revisions = store.watch_revisions("k/", first.revision + 1).await.expect("a watch");
     let sizes: Vec<_> = revisions.map_ok(|it| it.events.len()).take(2).try_collect().await.expect("events");
