@@ -56,6 +56,8 @@ pub async fn call(sides: &mut [Side; 2], call: &Call) -> Result<[Outcome; 2], St
                 && waits(&wires[0], &name, &key).await
                 && waits(&wires[1], &name, &key).await
             {
+                // Neither server removes the key of a request that is cancelled during its first write.
+                tokio::join!(await_earlier_writes(&wires[0]), await_earlier_writes(&wires[1]));
                 break;
             }
 
@@ -75,6 +77,13 @@ pub async fn call(sides: &mut [Side; 2], call: &Call) -> Result<[Outcome; 2], St
         }
     }
     Ok([Err(refused()), Err(refused())])
+}
+
+/// Sends a write that changes nothing through the log.
+async fn await_earlier_writes(wire: &bramble_tests::wire::Wire) {
+    let nothing = pb::DeleteRangeRequest { key: "no such key".into(), ..Default::default() };
+    wire.kv().delete_range(nothing).await.expect("it is answered");
+    tokio::time::sleep(LOOK_AGAIN).await;
 }
 
 /// Whether the key exists, and another one with this name is older.

@@ -111,12 +111,15 @@ async fn await_key(sides: &[Side; 2], key: &Bytes) -> Result<(), String> {
 pub async fn downgrade(setups: &[Setup; 2]) -> Result<(), String> {
     // Soon after a downgrade is enabled, etcd lowers its cluster version and then refuses the same target. The script
     // must finish before that, which it may not on a busy machine.
-    let too_late =
-        r#"etcd:    Err(Refused { code: InvalidArgument, text: "etcdserver: invalid downgrade target"#;
+    let is_too_late = |line: &str| {
+        let lowered = format!("version: {ONE_BELOW:?}");
+        line.trim_start().starts_with("etcd:")
+            && (line.contains("invalid downgrade target") || line.contains(&lowered))
+    };
 
-    for _ in 0..4 {
+    for _ in 0..20 {
         match downgrade_once(setups).await {
-            Err(difference) if difference.contains(too_late) => {}
+            Err(difference) if difference.lines().any(is_too_late) => {}
             result => return result,
         }
     }
