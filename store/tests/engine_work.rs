@@ -40,7 +40,8 @@ fn flushes_and_compactions_are_counted_in_the_bytes_of_their_files() {
     assert_eq!(rocks.work().flush_bytes, 0, "in memory so far");
     rocks.flush().expect("flushes");
     let first = rocks.work().flush_bytes;
-    assert_eq!(first, table_bytes(dir.path()));
+    // Direct I/O pads the last write to a whole block.
+    assert_eq!(first.div_ceil(4096), table_bytes(dir.path()).div_ceil(4096));
     assert!(first >= written, "{first} of {written}");
     assert_eq!(rocks.work().compactions, 0, "a flush is none");
 

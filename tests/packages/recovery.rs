@@ -4,14 +4,14 @@ use crate::{package, prepared, processor};
 
 /// An SFTP server that only the service's user can log in to.
 const NAS: &str = "set -e
-    useradd --create-home --password '*' nas
-    mkdir -p /run/sshd /home/nas/.ssh && systemd-run /usr/sbin/sshd -D -o ListenAddress=127.0.0.1
+    useradd --create-home --home-dir /srv/nas --password '*' nas
+    mkdir -p /run/sshd /srv/nas/.ssh && systemd-run /usr/sbin/sshd -D -o ListenAddress=127.0.0.1
     runuser -u bramble -- ssh-keygen -q -t ed25519 -N '' -f /var/lib/bramble/.ssh/id_ed25519
-    cp /var/lib/bramble/.ssh/id_ed25519.pub /home/nas/.ssh/authorized_keys && chown -R nas /home/nas";
+    cp /var/lib/bramble/.ssh/id_ed25519.pub /srv/nas/.ssh/authorized_keys && chown -R nas /srv/nas";
 
 const SETTINGS: &str = "cat >>/etc/default/bramble <<END
 ETCD_BACKUP_SCHEDULE=@hourly
-ETCD_BACKUP_TO=sftp://nas@127.0.0.1/home/nas/backups
+ETCD_BACKUP_TO=sftp://nas@127.0.0.1/srv/nas/backups
 ETCD_BACKUP_ENCRYPT_TO=passphrase
 BRAMBLE_BACKUP_PASSPHRASE='correct horse'
 ETCD_IF_BLANK=refuse
@@ -52,7 +52,7 @@ fn printed_commands_lead_from_a_blank_card_to_the_secure_cluster() {
 
     let checked = machine.sh("bramblectl backup check 2>&1");
     assert!(checked.contains("Using the backup settings") && checked.contains("restored"), "{checked}");
-    machine.sh("bramblectl put door shut && bramblectl snapshot save sftp://nas@127.0.0.1/home/nas/backups");
+    machine.sh("bramblectl put door shut && bramblectl snapshot save sftp://nas@127.0.0.1/srv/nas/backups");
     let list = machine.sh("bramblectl snapshot list -o json");
     assert!(list.contains(r#""encrypted":true"#) && !list.contains(r#""encrypted":false"#), "{list}");
 

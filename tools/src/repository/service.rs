@@ -211,16 +211,16 @@ mod tests {
     #[test]
     fn the_settings_apply_only_to_their_destination() {
         let file = "#ETCD_BACKUP_TO=s3://old\r\n BRAMBLE_BACKUP_PASSPHRASE = it's # long \r\n\
-                    BRAMBLE_OPTIONS=\"init --backup-to s3://bucket/home/?region=eu\"\n";
+                    BRAMBLE_OPTIONS=\"init --backup-to s3://bucket/shop/?region=eu\"\n";
         let service =
             ServiceBackups { data_dir: PathBuf::new(), source: String::new(), variables: of_defaults(file) };
         assert_eq!(service.variables["BRAMBLE_BACKUP_PASSPHRASE"], "it's # long");
 
         for (url, is_covered) in [
-            ("s3://bucket/home?region=eu", true),
-            ("s3://bucket/home/bramble-1-2?history=a&region=eu", true),
-            ("s3://bucket/home?region=eu&endpoint=http://other", false),
-            ("s3://bucket/home2?region=eu", false),
+            ("s3://bucket/shop?region=eu", true),
+            ("s3://bucket/shop/bramble-1-2?history=a&region=eu", true),
+            ("s3://bucket/shop?region=eu&endpoint=http://other", false),
+            ("s3://bucket/shop2?region=eu", false),
             ("s3://old", false),
         ] {
             assert_eq!(service.covers(url), is_covered, "{url}");
