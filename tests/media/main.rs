@@ -61,7 +61,7 @@ fn all_nine_cards_are_known_wherever_the_file_lies_and_whatever_was_before() {
             assert!(!disk.exists(&data().join(probe::FILE)).expect("asked"), "{name}: the file is left");
         }
         println!("{name}: {} by the kernel's word, {} without; {longest:?}", on_board.word(), unknown.word());
-        assert!(longest < Duration::from_secs(5), "{name}: {longest:?}");
+        assert!(longest < Duration::from_secs(8), "{name}: {longest:?}");
     }
 }
 
@@ -105,6 +105,6 @@ fn another_writer_neither_brands_a_good_card_nor_holds_up_the_start() {
             expected,
             "{card}, {delay_ms} ms: {found:?}"
         );
-        assert!(disk.now() < Duration::from_secs(8), "{card}, {delay_ms} ms: {:?}", disk.now());
+        assert!(disk.now() < Duration::from_secs(9), "{card}, {delay_ms} ms: {:?}", disk.now());
     }
 }

@@ -196,12 +196,14 @@ async fn appended_tables_are_not_rewritten() {
     let mut random = Rng::new(super::SEED);
 
     for number in 0..800 {
-        let value: Vec<u8> = (0..12_500).flat_map(|_| random.number().to_le_bytes()).collect();
+        // A flush that compresses to more than 12 MiB would be split once.
+        let mut value: Vec<u8> = (0..6_250).flat_map(|_| random.number().to_le_bytes()).collect();
+        value.resize(100_000, 0);
         node.handle().put(format!("k{number}"), value).await.expect("it is put");
     }
 
     let [flushed, rewritten] = ["engine_flush", "compaction"].map(written);
-    assert!(flushed > 4e7 && rewritten < flushed / 4.0, "{rewritten} bytes rewritten of {flushed}");
+    assert!(flushed > 2e7 && rewritten < flushed / 4.0, "{rewritten} bytes rewritten of {flushed}");
     node.shutdown().await;
 }
 

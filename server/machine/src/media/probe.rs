@@ -32,8 +32,9 @@ const LARGE: u64 = 64 << 10;
 const SERIES_MAX: usize = 8;
 /// The number of scattered pages for each alignment. Each may take 0.4 s on a basic card.
 const SCATTERED_PAGES: usize = 3;
-/// The member's start waits for the probe.
-const TIMEOUT: Duration = Duration::from_secs(6);
+/// The member's start waits for the probe. After the first of these times, a series ends with its first quick write.
+const HURRY_AFTER: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Measures the device that holds `dir`.
 ///
@@ -63,7 +64,7 @@ pub fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 fn measure(disk: &dyn Disk, clock: &dyn Clock, path: &Path) -> io::Result<Measured> {
     let file = disk.open(path, Open::CreateNew)?;
     let bytes = AlignedBuf::zeroed(FILE_BYTES as usize);
-    let scratch = Scratch { file: &*file, clock, bytes, deadline: clock.now() + TIMEOUT };
+    let scratch = Scratch { file: &*file, clock, bytes, begun: clock.now() };
     scratch.write(0, FILE_BYTES)?;
 
     Ok(Measured {
@@ -90,7 +91,7 @@ struct Scratch<'a> {
     file: &'a dyn File,
     clock: &'a dyn Clock,
     bytes: AlignedBuf,
-    deadline: Duration,
+    begun: Duration,
 }
 
 impl Scratch<'_> {
@@ -130,7 +131,10 @@ impl Scratch<'_> {
         let mut shortest = Duration::MAX;
         for call in calls.take(SERIES_MAX) {
             let called = self.clock.now();
-            if called > self.deadline {
+            if called > self.begun + HURRY_AFTER && shortest < UNIT_COPIED {
+                break;
+            }
+            if called > self.begun + TIMEOUT {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the device is too busy to be measured"));
             }
 
