@@ -6,6 +6,7 @@ const BUMP_MIN: i64 = 500_000_000;
 
 /// What a backup file says about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct FileBackup {
     /// The cluster ID, which is derived from flags.
     pub cluster: u64,
@@ -18,6 +19,11 @@ pub struct FileBackup {
 }
 
 impl FileBackup {
+    /// Takes the parts in the order of a scheduled backup's file name.
+    pub fn new(cluster: u64, incarnation: u64, revision: i64, made_at_s: u64) -> FileBackup {
+        FileBackup { cluster, incarnation, revision, made_at_s }
+    }
+
     /// Returns whether two backups are of one store.
     pub fn is_of_same_store(&self, other: &FileBackup) -> bool {
         (self.cluster, self.incarnation) == (other.cluster, other.incarnation)

@@ -49,8 +49,7 @@ impl Name {
     }
 
     pub(super) fn backup(&self) -> FileBackup {
-        let Name { cluster, incarnation, revision, made_at_s } = *self;
-        FileBackup { cluster, incarnation, revision, made_at_s }
+        FileBackup::new(self.cluster, self.incarnation, self.revision, self.made_at_s)
     }
 
     /// Returns the names of the backups in a directory, whichever store they are of.

@@ -337,13 +337,11 @@ impl Admission<'_> {
         let decision = decision(situation);
         self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
 
-        match decision.record {
-            Some(RecordChange::Write(record)) => {
-                record.write(&*disk, &situation.dir, situation.incarnation)?;
-                situation.yielded = Some(record);
-            }
-            Some(RecordChange::Clear) => clear_records(&*disk, &situation.dir)?,
-            None => {}
+        if let Some(RecordChange::Write(record)) = decision.record {
+            record.write(&*disk, &situation.dir, situation.incarnation)?;
+            situation.yielded = Some(record);
+        } else if decision.record == Some(RecordChange::Clear) {
+            clear_records(&*disk, &situation.dir)?;
         }
         Ok(decision.verdict)
     }

@@ -318,7 +318,9 @@ impl BackupList {
 
         let line = |backup: &&Backup| {
             let contents = match backup.keys() {
-                Some(keys) => format!(", revision {}, {keys} keys", backup.revision),
+                Some(keys) => {
+                    format!(", revision {}, {}", backup.revision, bramble_health::text::count(keys, "key"))
+                }
                 None if backup.file.is_some() => String::new(),
                 None => format!(", revision {}, damaged", backup.revision),
             };

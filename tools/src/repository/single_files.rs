@@ -40,12 +40,9 @@ fn from_name(path: &Path) -> Option<FileBackup> {
     let part = |range| stamp.get(range);
     let date =
         format!("{}-{}-{}:{}:{}", part(0..4)?, part(4..6)?, part(6..11)?, part(11..13)?, part(13..16)?);
-    Some(FileBackup {
-        cluster: u64::from_str_radix(cluster, 16).ok()?,
-        incarnation: u64::from_str_radix(incarnation, 16).ok()?,
-        revision: revision.parse().ok()?,
-        made_at_s: humantime::parse_rfc3339(&date).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs(),
-    })
+    let made_at_s = humantime::parse_rfc3339(&date).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs();
+    let id = |hex| u64::from_str_radix(hex, 16).ok();
+    Some(FileBackup::new(id(cluster)?, id(incarnation)?, revision.parse().ok()?, made_at_s))
 }
 
 /// A backup file. `name` is what the user knows it by.
@@ -60,11 +57,14 @@ struct Candidate<'a> {
 impl<'a> Candidate<'a> {
     fn read(name: &'a Path, path: &'a Path) -> Candidate<'a> {
         let image = open_image(path).ok();
-        let from_content = image.as_ref().map(|image| FileBackup {
-            cluster: image.ended().label.cluster,
-            incarnation: image.incarnation().unwrap_or(0),
-            revision: image.head().revision,
-            made_at_s: image.ended().label.made_at_s,
+        let from_content = image.as_ref().map(|image| {
+            let label = &image.ended().label;
+            FileBackup::new(
+                label.cluster,
+                image.incarnation().unwrap_or(0),
+                image.head().revision,
+                label.made_at_s,
+            )
         });
         Candidate {
             name,

@@ -21,6 +21,7 @@ impl From<StartVerdict> for Decision {
 
 /// A change to a member's [`YieldRecord`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RecordChange {
     /// The member yields.
     Write(YieldRecord),
