@@ -124,7 +124,7 @@ fn quorum(network: &Network<'_>) -> Option<Finding> {
             "No quorum: {up} of {voters} voters can be reached{with_data}, and {majority} are needed"
         );
         let advice = "Bring the other voters back. They may still be running on the other side of a network partition, so \
-             check each machine before you follow \"When a board dies\" in the manual, which begins with `bramblectl recover`.";
+             check each machine before you follow \"When a board dies\" in the manual.";
         return (up < majority && lost_quorum(network).is_none())
             .then(|| Finding::new(Severity::Outage, "quorum", text, advice));
     }
