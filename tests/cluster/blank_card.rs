@@ -121,9 +121,14 @@ fn damage_is_reported_until_the_store_is_replaced() {
     assert!(!status(&member.start(), &[]).contains("is damaged"));
 }
 
+/// With the same settings, all stores have the same cluster ID.
+fn board(dir: &Path) -> Setup {
+    Setup::bramble().data_dir(dir).arg("--initial-advertise-peer-urls=http://127.0.0.1:2380")
+}
+
 /// Writes a key, and starts the member again with a schedule until that state is saved.
 fn saved_with(value: &str, dir: &Path, destination: &str) -> Server {
-    let member = Setup::bramble().data_dir(dir);
+    let member = board(dir);
     let server = member.clone().start();
     bramblectl(&server.url, &format!("put owner {value}")).expect("written");
     drop(server);
@@ -161,7 +166,7 @@ fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
         let source = format!("{scheme}{}", path("nas").display());
         let destination = format!("{flag}={source}");
         let member = |dir: &str| {
-            let setup = Setup::bramble().data_dir(&path(dir)).arg("--if-blank=restore");
+            let setup = board(&path(dir)).arg("--if-blank=restore");
             setup.arg("--backup-schedule=@hourly").arg(&destination)
         };
 

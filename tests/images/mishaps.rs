@@ -347,19 +347,19 @@ fn every_command_takes_every_source() {
     site.run(&prepare).expect("prepared");
 
     let commands = [
-        ("snapshot status SOURCE", "1 keys"),
-        ("snapshot verify SOURCE", "1 keys"),
-        ("backup check SOURCE", "1 keys"),
+        ("snapshot status SOURCE", "1 key"),
+        ("snapshot verify SOURCE", "1 key"),
+        ("backup check SOURCE", "1 key"),
         ("keys SOURCE", "key\n"),
         ("cat SOURCE key -o json", r#""value":"1""#),
         ("history SOURCE key", "version 1"),
         ("export SOURCE", r#""key":"key""#),
         ("snapshot diff image SOURCE", "1 unchanged"),
-        ("snapshot save $URL-copy --from SOURCE", "1 keys"),
+        ("snapshot save $URL-copy --from SOURCE", "1 key"),
         ("snapshot restore SOURCE --live --prefix k", "1 unchanged"),
         (
             "snapshot restore SOURCE --data-dir restored --skip-hash-check 2>&1 && rm -r restored",
-            "revision 2, 1 keys",
+            "revision 2, 1 key",
         ),
     ];
 

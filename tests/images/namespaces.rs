@@ -322,6 +322,7 @@ async fn a_value_with_a_retired_key_is_held_back() {
         registry.put_bytes(&format!("secrets/app/{key}"), format!("k8s:enc:aescbc:v1:{key}:x").into()).await;
     }
     registry.save_and_lose().await;
+    registry.put("namespaces/kube-system", object("system", &[])).await;
     registry.put_bytes("secrets/other/s", b"k8s:enc:aescbc:v1:new:y".into()).await;
 
     assert_eq!(skipped(&registry.restore("", 1)), ["secrets/app/old encryption_key_unused"]);

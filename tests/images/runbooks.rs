@@ -140,13 +140,16 @@ fn zipped_snapshots_are_read() {
         (good[..good.len() / 2].to_vec(), "cannot unpack"),
         (flipped(&good), "cannot unpack"),
         (zipped(&[&flipped(&whole)]), "s.zip is damaged"),
-        (zipped(&[&whole, &whole]), "Unpack the archive first"),
         (zipped(&[b"notes"]), "contains no etcd snapshot"),
     ] {
         std::fs::write(&archive, bad).expect("written");
         let message = message(&archive, &dir.join("c"), &[]);
         assert!(message.contains(said), "{message}");
     }
+
+    std::fs::write(&archive, zipped(&[&whole, &whole])).expect("written");
+    let refused = bramblectl(dir, "import s.zip --data-dir c").output().expect("it runs");
+    assert_eq!(String::from_utf8_lossy(&refused.stderr).matches("on-demand-").count(), 2, "{refused:?}");
     assert_eq!(names(dir), ["a", "b", "s.zip", "snapshot.db", "source"], "nothing else is left");
 }
 

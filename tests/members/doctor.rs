@@ -57,7 +57,7 @@ async fn all_members_are_checked_through_one() {
     let quorum = value(&facts, "the cluster", "quorum", "ok").expect("a quorum");
     assert!(quorum.contains("3 of 3") && quorum.contains("tolerates 1 failure"), "{quorum}");
 
-    for (name, state) in [("version", "ok"), ("alarms", "ok"), ("backups", "unknown")] {
+    for (name, state) in [("version", "ok"), ("alarms", "ok"), ("backups", "ok")] {
         assert!(value(&facts, "the cluster", name, state).is_some(), "{name}: {facts:#?}");
     }
 

@@ -5,7 +5,7 @@ use crate::{package, prepared, processor};
 /// An SFTP server that only the service's user can log in to.
 const NAS: &str = "set -e
     useradd --create-home --home-dir /srv/nas --password '*' nas
-    mkdir -p /run/sshd /srv/nas/.ssh && systemd-run /usr/sbin/sshd -D -o ListenAddress=127.0.0.1
+    mkdir -p /run/sshd /srv/nas/.ssh && systemd-run /usr/sbin/sshd -D -o UsePAM=no -o ListenAddress=127.0.0.1
     runuser -u bramble -- ssh-keygen -q -t ed25519 -N '' -f /var/lib/bramble/.ssh/id_ed25519
     cp /var/lib/bramble/.ssh/id_ed25519.pub /srv/nas/.ssh/authorized_keys && chown -R nas /srv/nas";
 

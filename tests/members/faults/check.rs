@@ -59,15 +59,12 @@ impl Sample {
             problems.iter().map(|problem| Finding::read(problem, "check", "text")).collect()
         });
 
-        let mut facts = terminal.doctor();
-        facts.retain(|fact| {
-            fact["state"] != "ok" && !(fact["fact"] == "backups" && fact["state"] == "unknown")
-        });
+        let facts = terminal.doctor().into_iter().filter(|fact| fact["state"] != "ok");
         Sample {
             begun,
             page: problems,
             tolerates: page.and_then(|page| page["tolerated_failures"].as_u64()),
-            doctor: facts.iter().map(|fact| Finding::read(fact, "fact", "value")).collect(),
+            doctor: facts.map(|fact| Finding::read(&fact, "fact", "value")).collect(),
         }
     }
 
