@@ -377,7 +377,7 @@ fn every_command_takes_every_source() {
 
     says(
         site.run("gzip </dev/zero | head -c 99999 | bramblectl keys -").expect_err("no backup"),
-        "does not contain",
+        "contains no",
     );
 }
 

@@ -154,7 +154,7 @@ impl BackupDir {
     }
 
     /// Returns the backups of this cluster, oldest first. Only the cluster id has to match if the file name has no
-    /// incarnation (as in older versions), or if the incarnation is not yet known (right after startup).
+    /// incarnation (as in older versions).
     ///
     /// # Errors
     /// [`FolderError`].
@@ -166,7 +166,7 @@ impl BackupDir {
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
             let known = self.incarnation.load(Ordering::Relaxed);
             let is_own = |name: &Name| {
-                let is_foreign = known != 0 && ![0, known].contains(&name.incarnation);
+                let is_foreign = ![0, known].contains(&name.incarnation);
                 name.cluster == self.ids.cluster && !is_foreign
             };
             names.extend(name.filter(|name| is_file && is_own(name)));

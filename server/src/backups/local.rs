@@ -47,8 +47,6 @@ pub(crate) struct Backups {
     directory: Arc<BackupDir>,
     status: BackupStatus,
     calendar: Arc<dyn Calendar>,
-    /// The creation time of the newest backup found at startup, in seconds since 1970.
-    newest_s: Option<u64>,
     /// A dedicated thread for backup I/O, which may block for a long time.
     pub(crate) files: BlockingPool,
 }
@@ -71,16 +69,20 @@ impl Backups {
         let directory = BackupDir::open(&settings.dir, retention, ids, incarnation, data_dir, MIN_FREE_BYTES);
         let status = BackupStatus::new(settings.clone(), calendar.now_s());
 
-        // An unreadable directory counts as empty: the error may be resolved before the first backup is due.
-        let newest = directory.newest().unwrap_or_default();
-        if let Some((name, bytes)) = newest {
-            status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
-        }
-
-        let newest_s = newest.map(|(name, _)| name.made_at_s);
         let directory = Arc::new(directory);
         let files = BlockingPool::new(threads, 1)?;
-        Ok(Backups { schedule: settings.schedule, directory, status, calendar, newest_s, files })
+        let backups = Backups { schedule: settings.schedule, directory, status, calendar, files };
+        backups.find_newest();
+        Ok(backups)
+    }
+
+    /// Looks for the newest backup of this store, and for copies of the store. Returns when that backup was made.
+    fn find_newest(&self) -> Option<u64> {
+        // An unreadable directory counts as empty: the error may be resolved before the first backup is due.
+        let (name, bytes) = self.directory.newest().ok()??;
+        self.status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
+        self.status.set_copy(self.directory.mark_copies(&name));
+        Some(name.made_at_s)
     }
 
     /// Returns the path of the newest backup.
@@ -137,7 +139,12 @@ pub(crate) async fn run(
     bytes_per_s: Option<u64>,
     version: String,
 ) {
-    let mut timetable = Timetable::new(backups.schedule.clone(), backups.newest_s);
+    // The incarnation of a young store is only in its log, which has been read by now.
+    backups.directory.set_incarnation(replica.raft.incarnation().id);
+    let opened = backups.clone();
+    let Ok(newest_s) = backups.files.work(move || opened.find_newest()).await else { return };
+
+    let mut timetable = Timetable::new(backups.schedule.clone(), newest_s);
     let mut writer =
         LocalWriter { images: ImageMaker { version, replica, bytes_per_s }, backups, clock, verified: None };
     loop {
