@@ -150,7 +150,7 @@ pub trait Cursor {
 /// The memory that an engine may use, and its rate of background work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// A single-board computer with 1 or 2 GB of RAM and an SD card: one background thread, 8 MiB/s.
+    /// A single-board computer with 1 or 2 GB of RAM and an SD card: one compaction at a time.
     Pi,
     /// Anything larger.
     #[default]
