@@ -9,7 +9,7 @@ use bramble_store::seams::{Clock, Entropy};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::VoteRequest;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::elections::Elections;
 use super::eligibility::Eligibility;
@@ -108,6 +108,7 @@ impl Timers {
         let mut without_quorum = Duration::ZERO;
         let mut without_commit = Duration::ZERO;
         let mut committed = None;
+let mut due = Instant::now();
 
         while let Some(has_quorum) = self
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))
@@ -128,7 +129,9 @@ impl Timers {
 
             let _ = self.raft.trigger().heartbeat().await;
             self.single.until_replicated().await;
-            sleep(self.heartbeat - self.slack).await;
+            // The slack does not add up, and a longer delay causes no burst.
+            due = (due + self.heartbeat).max(Instant::now() + self.heartbeat - self.slack);
+            sleep_until(due).await;
         }
     }
 
