@@ -2,22 +2,28 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
+use bramble_tests::rng::Rng;
 use bramble_tests::wait::{eventually, retry, until};
 use bramble_tests::wire::Wire;
 use bramble_tests::{http_get, tools};
 
-use crate::text::Scraped;
-use crate::world::noise;
-
 const MANUAL: &str = include_str!("../../server/docs/metrics.md");
-/// `moves` checks its metrics one by one, with their amounts.
-const CHECKED_ELSEWHERE: &str = include_str!("moves.rs");
+/// That test checks its metrics one by one, with their amounts.
+const CHECKED_ELSEWHERE: &str = include_str!("../observability/moves.rs");
 const UNMOVED: &str = include_str!("unmoved.txt");
+/// These are above zero only while a write is in progress.
+const DURING_WRITES: [&str; 4] = [
+    "bramble_log_write_wait_seconds",
+    "bramble_peer_lag_entries",
+    "bramble_proposals_in_flight_bytes",
+    "bramble_queue_depth",
+];
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -27,16 +33,26 @@ fn documented() -> BTreeSet<&'static str> {
     MANUAL.lines().filter(is_metric).filter_map(|row| row.split('`').nth(1)).collect()
 }
 
-fn nonzero(address: &SocketAddr) -> Vec<String> {
-    let Some(page) = http_get::fetch(address, "/metrics", PATIENCE).ok().filter(|page| page.status == 200)
-    else {
-        return Vec::new();
-    };
-    let families = Scraped::parse(&page.body).families.into_iter();
-    families
-        .filter(|(_, family)| family.samples.iter().any(|(.., value)| *value != 0.0))
-        .map(|(name, _)| name)
-        .collect()
+/// The metrics that were seen above zero on any member.
+#[derive(Default)]
+struct Moved(Mutex<BTreeSet<String>>);
+
+impl Moved {
+    fn sample(&self, address: SocketAddr) {
+        let Ok(page) = http_get::fetch(address, "/metrics", PATIENCE) else { return };
+        let nonzero = page.body.lines().filter(|line| !line.starts_with('#') && !line.ends_with(" 0"));
+        let names = nonzero.filter_map(|line| line.split([' ', '{']).next());
+        self.0.lock().expect("no panic").extend(names.map(str::to_owned));
+    }
+
+    fn has(&self, metric: &str) -> bool {
+        let names = self.0.lock().expect("no panic");
+        names.contains(metric) || names.contains(&format!("{metric}_count"))
+    }
+
+    fn wait_for(&self, metric: &str) {
+        until(metric, || self.has(metric));
+    }
 }
 
 fn ctl(cluster: &Cluster, at: usize, words: &str) -> Result<String, String> {
@@ -49,32 +65,40 @@ fn ctl(cluster: &Cluster, at: usize, words: &str) -> Result<String, String> {
 
 /// The third member loses its data and gets a snapshot.
 #[tokio::main]
-async fn live(cluster: &mut Cluster) {
-    let addresses = [0, 1, 2].map(|at| cluster.server(at).address());
-    for metric in ["bramble_remote_backup_last_success_timestamp_seconds", "bramble_backup_check_bytes"] {
-        until(metric, || addresses.iter().flat_map(nonzero).any(|name| name == metric));
-    }
-    // The sampler must see these too.
-    std::thread::sleep(SAMPLE_EVERY * 10);
+async fn live(cluster: &mut Cluster, moved: &Moved) {
+    moved.wait_for("bramble_remote_backup_last_success_timestamp_seconds");
+    moved.wait_for("bramble_backup_check_bytes");
 
     // The log is purged only while all members follow it.
     let wire = Wire::connect(&cluster.all_endpoints()[0]).await;
-    let value = bytes::Bytes::from(noise(1 << 20, 1));
+    let mut rng = Rng::from_seed(1);
+    let value: bytes::Bytes = (0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
     for number in 0..90 {
         let put =
             pb::PutRequest { key: format!("k{number}").into(), value: value.clone(), ..Default::default() };
         eventually("a write", async || wire.kv().put(put.clone()).await.ok()).await;
     }
 
-    cluster.wipe(2);
-    let failures = "etcd_server_heartbeat_send_failures_total";
-    until(failures, || addresses[..2].iter().flat_map(nonzero).any(|name| name == failures));
+    let write = async || {
+        let puts = (0..500).map(async |_| wire.kv().put(crate::put("k", "v")).await);
+        futures_util::future::join_all(puts).await;
+    };
+    for metric in DURING_WRITES {
+        eventually(metric, async || {
+            write().await;
+            moved.has(metric).then_some(())
+        })
+        .await;
+    }
 
+    cluster.wipe(2);
+    moved.wait_for("etcd_server_heartbeat_send_failures_total");
+
+    // The first transfer is interrupted while its snapshot is verified.
     cluster.restart(2);
-    let is_receiving =
-        || nonzero(&addresses[2]).iter().any(|name| name.ends_with("snapshot_receive_inflights_total"));
-    until("a transfer to interrupt", is_receiving);
+    moved.wait_for("etcd_server_snapshot_apply_in_progress_total");
     cluster.restart(2);
+    moved.wait_for("etcd_server_learner_promote_successes");
     retry("it has caught up", || ctl(cluster, 2, "put k v"));
     ctl(cluster, 0, "member promote 1").expect_err("there is no such learner");
     for words in ["get k", "lease grant 600", "snapshot save backup", "defrag --command-timeout=60s"] {
@@ -96,35 +120,35 @@ fn every_metric_moves_or_has_a_reason_not_to() {
     let backups = tempfile::tempdir().expect("a directory");
     let setup = Setup::bramble()
         .arg("--profile=pi")
+        .arg("--warning-apply-duration=1ms")
         .arg("--backup-schedule=@daily")
         .arg("--backup-check-every=7d")
         .arg(format!("--backup-dir={}/files", backups.path().display()))
         .arg(format!("--backup-to=file://{}/repository", backups.path().display()));
     let mut cluster = Cluster::start(&setup, 3);
     let addresses = [0, 1, 2].map(|at| cluster.server(at).address());
-    let mut moved = BTreeSet::new();
+    let moved = Moved::default();
+    let sample_all = || addresses.into_iter().for_each(|address| moved.sample(address));
 
     std::thread::scope(|scope| {
-        let life = scope.spawn(|| live(&mut cluster));
+        let life = scope.spawn(|| live(&mut cluster, &moved));
         while !life.is_finished() {
-            moved.extend(addresses.iter().flat_map(nonzero));
+            sample_all();
             std::thread::sleep(SAMPLE_EVERY);
         }
     });
-    moved.extend(addresses.iter().flat_map(nonzero));
+    sample_all();
 
     cluster.kill(1);
     cluster.kill(2);
     http_get::fetch(addresses[0], "/health", PATIENCE).expect("an answer");
     ctl(&cluster, 0, "get k --command-timeout=20s").expect_err("there is no quorum");
-    moved.extend(nonzero(&addresses[0]));
+    sample_all();
 
     let excused: BTreeSet<_> =
         UNMOVED.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let mut missing = documented();
     assert!(missing.len() > 100 && excused.is_subset(&missing), "the lists are outdated");
-    missing.retain(|name| {
-        !moved.contains(*name) && !excused.contains(name) && !CHECKED_ELSEWHERE.contains(name)
-    });
+    missing.retain(|name| !moved.has(name) && !excused.contains(name) && !CHECKED_ELSEWHERE.contains(name));
     assert!(missing.is_empty(), "these stay 0: {missing:#?}");
 }

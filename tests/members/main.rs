@@ -7,6 +7,7 @@ mod change;
 mod dns;
 mod doctor;
 mod every_member;
+mod every_metric;
 mod failover;
 mod faults;
 mod invited;

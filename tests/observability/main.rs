@@ -1,6 +1,5 @@
 //! Tests whether `/metrics` works for people who monitor etcd today: with its names and their meaning,
 //! Prometheus' own tools, alert rules and a dashboard.
-mod every_metric;
 mod missing;
 mod moves;
 mod oracle;
