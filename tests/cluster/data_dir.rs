@@ -7,7 +7,11 @@ use std::time::Duration;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
+use bramble_tests::wait::{eventually, until};
 use bramble_tests::wire::Wire;
+use rustix::fs::{Mode, OFlags};
+
+use crate::backups::status;
 
 /// How long a server that cannot start may take to end.
 const END_WITHIN: Duration = Duration::from_secs(60);
@@ -59,7 +63,11 @@ pub struct Mount<'a>(&'a Path);
 
 impl<'a> Mount<'a> {
     pub fn tmpfs(at: &'a Path, options: &str) -> Option<Mount<'a>> {
-        let may = tools::is_root() && mount(&["-t", "tmpfs", "-o", options, "bramble-tests"], at);
+        Mount::new("tmpfs", at, options)
+    }
+
+    fn new(file_system: &str, at: &'a Path, options: &str) -> Option<Mount<'a>> {
+        let may = tools::is_root() && mount(&["-t", file_system, "-o", options, "bramble-tests"], at);
         if may {
             return Some(Mount(at));
         }
@@ -164,6 +172,45 @@ async fn a_disk_that_fills_up() {
     mounted.resize(1 << 30);
     let server = setup.start();
     assert_eq!(count(&Wire::connect(&server.url).await).await, i64::from(acknowledged));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_without_inodes_is_reported_and_counts_as_full() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(_mount) = Mount::tmpfs(dir.path(), "size=1g,nr_inodes=2000") else { return };
+    let server = Setup::bramble().data_dir(&dir.path().join("data")).start();
+    let wire = Wire::connect(&server.url).await;
+    let is_reported = || status(&server, &[]).contains("free inodes");
+    assert!(!is_reported());
+
+    let files = tempfile::tempdir_in(dir.path()).expect("a directory");
+    let free = rustix::fs::statvfs(dir.path()).expect("a file system").f_favail;
+    for number in 30..free {
+        std::fs::write(files.path().join(number.to_string()), "").expect("a file");
+    }
+    let refused = eventually("a refusal", async || wire.kv().put(noise(0)).await.err()).await;
+    assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
+    until("a finding", is_reported);
+
+    drop(files);
+    eventually("a write", async || wire.kv().put(noise(0)).await.ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_system_without_direct_io() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(_mount) = Mount::new("ramfs", dir.path(), "mode=700") else { return };
+    let direct = OFlags::CREATE | OFlags::WRONLY | OFlags::DIRECT;
+    rustix::fs::open(dir.path().join("probe"), direct, Mode::RWXU).expect_err("ramfs has no direct I/O");
+
+    let setup = Setup::bramble().data_dir(&dir.path().join("data"));
+    for round in 1..=2 {
+        let server = setup.clone().start();
+        let wire = Wire::connect(&server.url).await;
+        wire.kv().put(noise(round)).await.expect("the log is written");
+        wire.maintenance().defragment(pb::DefragmentRequest {}).await.expect("tables are written");
+        assert_eq!(count(&wire).await, i64::from(round));
+    }
 }
 
 /// Returns a put of 100 kB that does not compress, with a key for each index.
