@@ -129,12 +129,20 @@ async fn announce(cluster: &Cluster, other: &Address) {
 
 /// Returns this member's view of its cluster.
 pub(crate) async fn own_identity(cluster: &Cluster) -> pb::Identity {
+    identity_within(cluster, cluster.contacts.plus_round_trips(cluster.replica.timing.election, 3)).await
+}
+
+/// Like [`own_identity`], but in time for a starting machine. That would take a late answer for a stopped member.
+pub(crate) async fn prompt_identity(cluster: &Cluster) -> pb::Identity {
+    identity_within(cluster, roll_call::ANSWER_TIMEOUT / 2).await
+}
+
+async fn identity_within(cluster: &Cluster, patience: Duration) -> pb::Identity {
     let replica = &cluster.replica;
     // Without a leader, the read barrier would only time out.
     let confirmed = async { replica.raft.status().leader.is_some() && replica.barrier.pass().await.is_ok() };
-    let current = timeout(cluster.contacts.plus_round_trips(replica.timing.election, 3), confirmed)
-        .await
-        .unwrap_or(false);
+    let current = timeout(patience, confirmed).await.unwrap_or(false);
+
     let applied = |view: View| Some((rows::committed(&view)?, view.membership()?.0, view.revision()));
     // After startup, the applied state may lag behind the log until there is a leader.
     let (known, at, revision) = match (replica.view().ok().and_then(applied), replica.raft.membership()) {

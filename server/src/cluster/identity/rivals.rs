@@ -75,7 +75,7 @@ pub(crate) async fn announce_recovery(cluster: &Cluster) {
 
 /// Answers another machine's roll call.
 pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
-    let identity = exchange::own_identity(cluster).await;
+    let identity = exchange::prompt_identity(cluster).await;
     details::answer(identity, &roll_call::own_details(&situation(cluster), &cluster.config))
 }
 

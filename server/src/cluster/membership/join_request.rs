@@ -45,7 +45,7 @@ pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<PeerResp
         ) {
             return Err(JoinRefusal::InvalidInvitation);
         }
-        return Ok(PeerResponse::Identity(exchange::own_identity(cluster).await));
+        return Ok(PeerResponse::Identity(exchange::prompt_identity(cluster).await));
     }
 
     let secret = <[u8; 16]>::try_from(&join.secret[..]).map_or(0, u128::from_be_bytes);
