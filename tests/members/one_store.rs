@@ -116,6 +116,45 @@ fn a_forced_start_changes_nothing_while_its_cluster_serves() {
     prints(&machines, 0, "status", &["tolerates 1 failure"]);
 }
 
+/// The followers still wait for their leader when it asks them.
+#[test]
+fn a_forced_leader_does_not_take_slow_followers_for_stopped() {
+    let Some(mut machines) = founded(3) else { return };
+    for at in 0..3 {
+        machines.start_typed(at, &format!("{} --election-timeout=5000", machines.members[at].line));
+    }
+    machines.serves(&[0, 1, 2]);
+    let leads = |at: &usize| machines.ctl_output(*at, "endpoint status").contains(", true, ");
+    let leader = (0..3).find(leads).expect("a leader");
+
+    machines.kill(leader);
+    machines.start_typed(leader, &format!("{} --force-new-cluster", machines.members[leader].line));
+    waits(&machines, leader, "restart this member without the flag");
+}
+
+#[test]
+fn cofounders_keep_waiting_while_the_restored_founder_is_down() {
+    let Some(mut machines) = founded(3) else { return };
+    (0..3).for_each(|at| machines.kill(at));
+    machines.ctl(0, "snapshot restore ../backup --data-dir data").expect("restored");
+    machines.restart(0);
+    until("it waits", || machines.log(0).contains("initial members"));
+    for at in [1, 2] {
+        machines.restart(at);
+        waits(&machines, at, "--if-superseded");
+    }
+
+    machines.kill(0);
+    for at in [1, 2] {
+        machines.restart(at);
+        waits(&machines, at, "bramblectl keep");
+        machines.ctl(at, "set-aside --data-dir data --if-superseded").expect("noted");
+    }
+    machines.restart(0);
+    machines.serves(&[0, 1, 2]);
+    assert_eq!(machines.ctl(2, "get newer"), Ok(String::new()));
+}
+
 #[test]
 fn a_spent_flag_is_reported_and_acts_again_after_two_minutes_of_silence() {
     let Some(mut machines) = founded(2) else { return };

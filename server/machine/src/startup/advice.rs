@@ -24,8 +24,9 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     } else {
         "another cluster"
     };
+    let state = if record.rival.agreed().is_some() { "serving" } else { "starting" };
     format!(
-        "{which} was found serving at {urls}, {}. To serve this data instead, stop that cluster's members and run \
+        "{which} was found {state} at {urls}, {}. To serve this data instead, stop that cluster's members and run \
          `{keep}`",
         how_to_join(situation)
     )

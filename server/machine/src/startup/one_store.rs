@@ -4,7 +4,8 @@
 //!    inherits the claims of the store that it replaced. A *rival* is another store that claims this machine, or, until
 //!    this store has served, one that runs at an address that this store claims.
 //! 2. **Yield durably.** A starting or leaderless member that finds a rival serving, and its own cluster not serving,
-//!    records that on disk. It then neither votes, serves nor blocks anyone.
+//!    records that on disk. It then neither votes, serves nor blocks anyone. A starting member also yields to a restore
+//!    of its store that awaits it as a cofounder, because that restore cannot serve first.
 //! 3. **Silence releases nobody.** The record ends with the data, or with `bramblectl keep`. For a restore that has
 //!    never served, it also ends once a majority of the rival's voters have been restored from the same backup.
 //! 4. **Announce, then ask.** Unless its own cluster serves, a starting member pauses, without a record, while a rival
@@ -28,7 +29,7 @@ use super::verdict::{Decision, RecordChange, StartVerdict};
 
 /// Decides the start of a member that has a store.
 pub(super) fn decide(situation: &Situation) -> Decision {
-    if let Some(verdict) = leave_for_rival(situation) {
+    if let Some(verdict) = leave_for_rival(situation).or_else(|| join_recorded_rival(situation)) {
         return verdict.into();
     }
 
@@ -51,6 +52,11 @@ pub(super) fn decide(situation: &Situation) -> Decision {
         return StartVerdict::Wait(advice::yielded(record, situation)).into();
     }
 
+    if let Some(record) = situation.founding_rival() {
+        let verdict = StartVerdict::Wait(advice::yielded(&record, situation));
+        return Decision { verdict, record: Some(RecordChange::Write(record)) };
+    }
+
     let pause = situation.rivals().find_map(|(_, rival)| reason_to_pause(rival, situation));
     match pause {
         Some(why) => StartVerdict::Wait(why).into(),
@@ -67,6 +73,22 @@ impl Situation {
     pub fn serving_rival(&self) -> Option<YieldRecord> {
         let (_, rival) = self.rivals().find(|(_, rival)| rival.phase == PeerPhase::Serving)?;
         Some(YieldRecord::new(rival.incarnation, rival.voter_urls.clone()))
+    }
+
+    /// Earlier versions are left out, because they do not say whether they have yielded themselves.
+    fn founding_rival(&self) -> Option<YieldRecord> {
+        let (_, rival) =
+            self.rivals().find(|(_, rival)| rival.details.is_some() && self.is_awaited_by(rival))?;
+        let urls = rival.urls.split(',').map(str::to_owned).collect();
+        Some(YieldRecord::new(rival.incarnation, vec![urls]))
+    }
+
+    /// Returns whether a restore of this store cannot serve until this machine has the same data or none.
+    fn is_awaited_by(&self, rival: &PeerAnswer) -> bool {
+        let lists_this_machine =
+            rival.details.as_ref().is_none_or(|it| shares_url(&it.configured, &self.own_urls));
+        let is_founder = rival.backup.is_some() && rival.incarnation.agreed().is_none();
+        lists_this_machine && is_founder && replaces(rival.incarnation, self.candidate())
     }
 
     /// A forced start that has yielded to its own cluster has changed nothing. Without the flag, the record is void.
@@ -87,23 +109,26 @@ fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
     let own = situation.candidate();
 
     situation.rivals().find_map(|(index, rival)| {
-        let is_successor = replaces(rival.incarnation, own);
         if rival.phase != PeerPhase::Serving {
-            // Restored founders cannot serve until each of their cofounders has the same data or none.
-            let awaits_this_machine =
-                rival.details.as_ref().is_none_or(|it| shares_url(&it.configured, &situation.own_urls));
-            let is_founder =
-                rival.backup.is_some() && rival.incarnation.agreed().is_none() && awaits_this_machine;
-            return (situation.may_set_aside && is_successor && is_founder).then_some(StartVerdict::SetAside);
+            return (situation.may_set_aside && situation.is_awaited_by(rival))
+                .then_some(StartVerdict::SetAside);
         }
 
         // A cluster that has run on this machine is the one that a restore is meant to replace.
         let is_twin = has_same_backup(rival, situation)
             && rival.listing != Listed::WithOtherData
             && !own.was_restored_from(rival.incarnation);
-        let was_added = is_successor && rival.listing != Listed::No;
+        let was_added = replaces(rival.incarnation, own) && rival.listing != Listed::No;
         (is_twin || was_added || situation.may_set_aside).then_some(StartVerdict::Join(index))
     })
+}
+
+/// The cluster to which the member has yielded may have removed it since, and then claims it no longer.
+fn join_recorded_rival(situation: &Situation) -> Option<StartVerdict> {
+    let record = situation.yield_record()?;
+    let serves = |peer: &PeerAnswer| peer.phase == PeerPhase::Serving && peer.incarnation == record.rival;
+    let index = situation.peers.iter().position(serves)?;
+    situation.may_set_aside.then_some(StartVerdict::Join(index))
 }
 
 fn has_same_backup(peer: &PeerAnswer, situation: &Situation) -> bool {

@@ -173,3 +173,18 @@ fn a_blank_directory_follows_if_blank() {
         assert_verdict(&unfinished(IfBlank::Restore), restoring_again);
     }
 }
+
+#[test]
+fn a_member_can_join_the_cluster_that_has_removed_it_since_it_yielded() {
+    let mut situation = with_store(RESTORED);
+    situation.yielded = Some(YieldRecord::new(OLD, Vec::new()));
+
+    for (may_set_aside, serving, expected) in
+        [(false, OLD, "Wait"), (true, UNRELATED, "Wait"), (true, OLD, "Join(0)")]
+    {
+        situation.may_set_aside = may_set_aside;
+        situation.peers =
+            vec![PeerAnswer { details: Some(PeerDetails::default()), ..peer(serving, Serving) }];
+        assert_verdict(&situation, expected);
+    }
+}

@@ -60,6 +60,8 @@ pub(super) fn runbooks() -> Vec<Runbook> {
         (three, "start012 . restore0 start0 restore1 start1 restore2 start2", Backup('a'), 3),
         (three, "start012 . found0 start0 found1 start1 found2 start2", Backup('a'), 3),
         (three, "found0 start012 . superseded12", Backup('a'), 3),
+        (three, "found0 start012 . stop0 . start0 . superseded12", Backup('a'), 3),
+        (three, "found0 start012 . stop0 keep12 . start0", Original, 2),
         (three, "force0 start0", Recovered, 1),
         (three, "recover012 start012", Recovered, 1),
         (three, "restore0 start012", Backup('a'), 1),

@@ -6,7 +6,7 @@ use super::world::ProcessPhase::{Off, Running, Starting, Waiting};
 use super::world::{
     BoardSet, BoardState, Boards, Cuts, ForceFlag, Intent, ORIGINAL, Operation, Rival, StoreKind, WitnessRole,
 };
-use crate::startup::{PeerPhase, RecordChange, Situation, StartVerdict, YieldRecord, decide, decision};
+use crate::startup::{RecordChange, Situation, StartVerdict, YieldRecord, decide, decision};
 
 /// The error says which property does not hold.
 pub(super) type Checked<T = ()> = Result<T, String>;
@@ -107,12 +107,13 @@ fn has_yielded(board: BoardState) -> bool {
 }
 
 fn yield_to(record: &YieldRecord, situation: &Situation, world: &Boards) -> Intent {
-    let peer = situation
+    let holders = situation
         .peers
         .iter()
-        .find(|peer| peer.phase == PeerPhase::Serving && peer.incarnation == record.rival);
-    let rival = world.boards[board_of(peer.expect("the rival serves"))];
-    Intent::Yield(Rival { store: rival.store.expect("it serves"), voters: rival.voters })
+        .filter(|peer| peer.incarnation == record.rival && peer.is_at(record.voters.iter().flatten()));
+    let rival =
+        world.boards[board_of(holders.max_by_key(|peer| peer.phase).expect("the rival has answered"))];
+    Intent::Yield(Rival { store: rival.store.expect("it has a store"), voters: rival.voters })
 }
 
 /// Founders compare their data before they announce their start.
