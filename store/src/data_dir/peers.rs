@@ -51,13 +51,17 @@ impl PeerNote {
     }
 
     /// Returns what [`FORMER`] must say once the store in `dir` is replaced. `known` describes that store's cluster, if
-    /// the caller has read it from the store. Machines of earlier clusters stay on record.
+    /// the caller has read it from the store. Machines of earlier clusters at this address stay on record.
     pub fn after_replacement(disk: &dyn Disk, dir: &Path, known: Option<PeerNote>) -> PeerNote {
         let earlier = PeerNote::read(disk, dir, FORMER).unwrap_or_default();
         let Some(mut former) = known.or_else(|| PeerNote::read(disk, dir, PEERS)) else { return earlier };
 
-        former.add_machines(earlier.others);
-        former.witness = former.witness.or(earlier.witness);
+        // A drill at another address has never taken the place of the cluster that it was copied from.
+        let shares_url = earlier.own_urls.iter().any(|url| former.own_urls.contains(url));
+        if shares_url || earlier.own_urls.is_empty() || former.own_urls.is_empty() {
+            former.add_machines(earlier.others);
+            former.witness = former.witness.or(earlier.witness);
+        }
         former.revision = former.revision.max(earlier.revision);
         former
     }

@@ -143,7 +143,7 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
             Verdict::Unregistered
         }
         (Lineage::Same, Listing::OtherInstance | Listing::Superseded) => superseded,
-        (Lineage::Recovered, _) if own.has_leader && !shares_address => Verdict::ForeignCluster,
+        (Lineage::Recovered, _) if !shares_address => Verdict::ForeignCluster,
         (Lineage::Recovered, Listing::Absent) => Verdict::Excluded,
         (Lineage::Recovered, _) => superseded,
         (_, Listing::NotStarted) => Verdict::Same,
