@@ -315,6 +315,20 @@ fn tokens_work_as_pasted_and_no_message_repeats_them() {
 
 #[test]
 fn a_card_that_is_lost_during_an_open_rotation_is_locked_out() {
+    lose_a_card_during_a_rotation(|_| {});
+}
+
+#[test]
+fn finishing_that_rotation_does_not_hide_the_lost_card() {
+    lose_a_card_during_a_rotation(|cluster| {
+        for _again in 0..2 {
+            cluster.ctl(0, "cert rotate-ca --finish").expect_err("the card keeps its access");
+        }
+        until("a finding", || cluster.ctl_output(1, "status").contains("did not lock out every card"));
+    });
+}
+
+fn lose_a_card_during_a_rotation(meanwhile: impl FnOnce(&Cluster)) {
     let (Some(mut cluster), Some(_)) = (Cluster::secure(3), tools::curl()) else { return };
     let begun = cluster.ctl(0, "cert rotate-ca").expect("begun");
     assert!(!begun.contains("connected from"), "it lists itself: {begun}");
@@ -328,6 +342,7 @@ fn a_card_that_is_lost_during_an_open_rotation_is_locked_out() {
     until("it is removed", || cluster.ctl(0, "member remove b2").is_ok());
     assert!(ports_open_to_card(&cluster, 1).contains(&2379));
 
+    meanwhile(&cluster);
     cluster.ctl(0, "cert rotate-ca").expect("begun again");
     cluster.ctl(0, "cert rotate-ca --finish").expect("finished");
     (0..2).for_each(|member| assert_eq!(ports_open_to_card(&cluster, member), [0; 0]));

@@ -83,7 +83,11 @@ pub(crate) fn rotation(network: &Network<'_>) -> Option<Finding> {
         .values()
         .filter_map(|seen| seen.rotation.as_ref())
         .max_by_key(|it| it.is_exposed)?;
-    let text = "A rotation of the CAs is not finished, so the old CA still admits clients";
+    let text = if open.is_finished {
+        "The last rotation of the CAs did not lock out every card"
+    } else {
+        "A rotation of the CAs is not finished, so the old CA still admits clients"
+    };
     let advice = if open.is_exposed {
         "A card that has left the cluster has the new CAs too. Run `bramblectl cert rotate-ca` to begin again."
     } else {

@@ -94,6 +94,8 @@ pub struct Observations {
     pub waiting: Vec<WaitingPeer>,
     /// Whether it was started with `--force-new-cluster`.
     pub has_force_flag: bool,
+    /// Set while it cannot reach the witness of the store that it replaces: the command that fences that witness.
+    pub unfenced_witness: Option<String>,
     /// Whether it runs without the data directory that the membership records, and therefore cannot vote.
     pub has_lost_data: bool,
     /// Set if its store was created empty although there were backups: their dates and restore commands.
@@ -137,7 +139,7 @@ pub struct BackupDetails {
     pub is_encrypted: bool,
     /// Whether it has the cluster's CAs.
     pub has_authorities: bool,
-    /// The longest time between two uploads; `None` for a folder.
+    /// The longest time between two backups.
     pub period_s: Option<u64>,
     /// Seconds since the member has started.
     pub scheduled_for_s: u64,
@@ -152,6 +154,8 @@ pub struct RotationFacts {
     pub open_for_s: u64,
     /// Whether a card that has the new CAs has left the cluster.
     pub is_exposed: bool,
+    /// Whether the old CAs are withdrawn.
+    pub is_finished: bool,
     /// Describes the connections to this member that its end would close.
     pub old_connections: Vec<String>,
 }

@@ -70,6 +70,7 @@ pub(crate) fn successor(old: &AuthoritySet, now_s: u64) -> Result<AuthoritySet, 
     new.generation = old.generation.checked_add(1).ok_or_else(exhausted)?;
     new.stage = RotationStage::Members;
     new.begun_at_s = now_s;
+    new.holders.clear();
 
     new.client = AuthorityKind::Client.create(new.generation)?;
     new.old_client.clone_from(&old.client);

@@ -48,7 +48,8 @@ pub struct AuthoritySet {
     pub old_peer: String,
     /// The client CA, cross-signed by its predecessor.
     pub cross_signed_client: String,
-    /// The instance IDs of the data directories that are known to have these CAs, while their rotation is open.
+    /// The instance IDs of the data directories that are known to have these CAs. After the rotation, only those
+    /// remain that had left the cluster by then.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub holders: BTreeSet<u64>,
 }
@@ -112,7 +113,6 @@ impl AuthoritySet {
         }
         if stage == RotationStage::Finished {
             self.old_client.clear();
-            self.holders.clear();
         }
         self
     }

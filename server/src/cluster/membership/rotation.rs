@@ -51,7 +51,9 @@ pub(crate) async fn finish(cluster: &Cluster) -> Result<RotationReport, Certific
     }
 
     let before = report(pki, set.stage, agree(cluster).await?);
-    install(cluster, pki, AuthoritySet::clone(&set).advanced_to(RotationStage::Finished)).await?;
+    let mut finished = AuthoritySet::clone(&set).advanced_to(RotationStage::Finished);
+    finished.holders = cluster.departed_holders(&set);
+    install(cluster, pki, finished).await?;
     Ok(RotationReport { unconfirmed: trust_exchange::with_all(cluster).await.unconfirmed, ..before })
 }
 

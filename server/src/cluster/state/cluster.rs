@@ -1,9 +1,10 @@
 //! The state shared by the `cluster` modules.
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bramble_health::RotationFacts;
-use bramble_machine::credentials::RotationStage;
+use bramble_machine::credentials::{AuthoritySet, RotationStage};
 use bramble_machine::startup::Situation;
 use bramble_store::data_dir::start::Starts;
 use parking_lot::Mutex;
@@ -133,17 +134,23 @@ impl Cluster {
         self.restored.is_none() && self.replica.raft.last_index() == 0 && is_empty()
     }
 
-    /// Describes the rotation of the CAs, if one is open.
+    /// Returns the data directories that have got these CAs during their rotation, and have left the cluster.
+    pub(crate) fn departed_holders(&self, set: &AuthoritySet) -> BTreeSet<u64> {
+        let instances = self.replica.raft.members().peers.values().map(|peer| peer.instance).collect();
+        &set.holders - &instances
+    }
+
+    /// Describes the rotation of the CAs, if it is open, or has failed to lock a card out.
     pub(crate) fn open_rotation(&self) -> Option<RotationFacts> {
         let pki = self.pki.as_ref()?;
-        let set = Some(pki.authorities()).filter(|set| set.stage != RotationStage::Finished)?;
-        let instances = self.replica.raft.members().peers.values().map(|peer| peer.instance).collect();
+        let set = pki.authorities();
 
         let mut facts = RotationFacts::default();
         facts.open_for_s = self.environment.calendar.now_s().saturating_sub(set.begun_at_s);
-        facts.is_exposed = !set.holders.is_subset(&instances);
+        facts.is_exposed = !self.departed_holders(&set).is_empty();
+        facts.is_finished = set.stage == RotationStage::Finished;
         facts.old_connections = pki.old_connections().into_iter().collect();
-        Some(facts)
+        (facts.is_exposed || !facts.is_finished).then_some(facts)
     }
 
     /// Returns the etcd members that must receive the data before clients are served: see [`EtcdHandover::awaited`].

@@ -40,6 +40,7 @@ pub(super) async fn run(session: &Session, finish: bool) -> Result<RotateReport,
     }
 
     let mut answer = rotate(session, finish).await?;
+    is_exposed &= finish || answer.was_in_progress;
     // Only one old CA is trusted at a time, so the open rotation must end before the next begins.
     if is_exposed && !finish && answer.old_clients.is_empty() && answer.unconfirmed.is_empty() {
         rotate(session, true).await?;
