@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use bramble_tests::cluster::Cluster;
 use bramble_tests::http_get;
-use bramble_tests::process::Setup;
+use bramble_tests::process::{Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::times::promised;
 use bramble_tests::tools;
-use bramble_tests::wait::retry;
+use bramble_tests::wait::{retry, until};
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::{Witness, bramblectl, until_protected, until_status_says};
 use futures_util::{StreamExt, stream};
@@ -186,7 +186,7 @@ fn damage_log(dir: &Path, text: &str) {
 
 /// Damage before the witness's entry also takes its address, in a directory without the PEERS file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
+async fn a_drill_keeps_the_record_and_a_repaired_member_deletes_it() {
     let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
     let witness = Witness::start();
     let urls = cluster.all_endpoints();
@@ -225,7 +225,47 @@ async fn a_drill_keeps_the_record_and_a_repair_deletes_it_or_says_how() {
     let id = &witness.run(&["list"]).lines().nth(1).expect("a record")[..16].to_owned();
     assert!(records == 1 && told.contains(&format!("`bramble-witness forget {id}`")), "{told}");
     let (told, records) = on_a_copy("late", Some("After#It"), &["repair", "--accept-loss"]);
-    assert!(records == 0 && told.contains("no longer votes") && !told.contains("forget"), "{told}");
+    assert!(records == 1 && told.contains("Once this member serves"), "{told}");
+
+    fs::remove_dir_all(&dir).expect("removed");
+    fs::rename(dir.with_file_name("late"), &dir).expect("moved");
+    cluster.start_with_command(1, &[]);
+    until("the record is gone", || witness.run(&["list"]).lines().count() == 1);
+}
+
+#[test]
+fn a_witness_that_starts_after_the_recovery_is_fenced_too() {
+    let (mut cluster, urls, mut witness) = pair();
+    until("it has met the witness", || cluster.dir(1).join("WITNESS").exists());
+    (0..2).for_each(|at| cluster.kill(at));
+    witness.kill();
+
+    cluster.force_new(1);
+    until_status_says(&urls[1], "cannot reach its former witness");
+    witness.restart();
+    until("the record is gone", || witness.run(&["list"]).lines().count() == 1);
+    until("the finding ends", || {
+        bramblectl(&urls[1], "status").is_ok_and(|it| !it.contains("former witness"))
+    });
+}
+
+#[test]
+fn a_repeated_drill_at_another_address_keeps_the_record() {
+    let (mut cluster, _, witness) = pair();
+    let dir = cluster.dir(1);
+    until("it is recorded", || fs::read_to_string(dir.join("PEERS")).is_ok_and(|it| it.contains("witness")));
+    cluster.kill(1);
+    let copy = dir.with_file_name("drill");
+    assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+    cluster.restart(1);
+
+    let ports = (free_port(), free_port());
+    for is_forced in [true, false, true] {
+        let drill = Setup::bramble().data_dir(&copy).arg(format!("--force-new-cluster={is_forced}"));
+        let drill = drill.arg(format!("--listen-peer-urls=http://127.0.0.1:{}", ports.1));
+        bramblectl(&drill.start_on(ports).url, "put k drill").expect("written");
+        assert_eq!(witness.run(&["list"]).lines().count(), 2);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,10 +13,10 @@ use bramble_health::LinkCause;
 use bramble_machine::layout;
 use bramble_machine::startup::{
     IfBlank, PeerAnswer, PeerPhase, RecordChange, Situation, StartVerdict, TokenState, clear_records,
-    decision, shares_url,
+    decision,
 };
 use bramble_store::data_dir::aside::set_aside_for;
-use bramble_store::data_dir::peers::{FORMER, PeerNote};
+use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, DirectoryState, note, replacement};
 use bramble_store::disk::Disk;
 use futures_util::StreamExt;
@@ -38,7 +38,7 @@ use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::Settings;
 use crate::media::Media;
-use crate::peer::{PeerNet, proto as pb};
+use crate::peer::proto as pb;
 use crate::threads::Threads;
 
 /// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
@@ -93,22 +93,6 @@ pub(super) async fn look_for_backups(situation: &mut Situation, config: &Setting
         let own =
             blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
         situation.backups = Some(blank::find(config, own, threads).await.map_err(|error| error.to_string()));
-    }
-}
-
-/// Fences the witness of a replaced store. A drill on a copy, at another address, leaves it to the original.
-pub(super) async fn fence_witness(context: &StartContext, admitted: &Situation, net: &dyn PeerNet) {
-    let config = &context.settings;
-    let disk = context.disk();
-    let Some(mut former) = PeerNote::read(&*disk, &config.data_dir, FORMER) else { return };
-
-    let is_sole_survivor = admitted.forces() && admitted.peers.is_empty();
-    if (is_sole_survivor || shares_url(&former.own_urls, &config.advertise_peer))
-        && let Some(witness) = former.witness.take()
-        && witness::fence(net, &witness).await
-    {
-        // If this fails, the next start fences the witness again.
-        let _ = former.write(&*disk, &config.data_dir, FORMER);
     }
 }
 

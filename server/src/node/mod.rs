@@ -19,6 +19,7 @@ mod client_tls;
 mod context;
 mod devices;
 mod etcd_dir;
+mod former_witness;
 mod front;
 mod hints;
 mod mdns;

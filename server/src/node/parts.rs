@@ -45,7 +45,7 @@ pub(super) struct Parts {
     pub(super) served: Option<JoinHandle<()>>,
     pub(super) workers: WorkerThreads,
     pools: Vec<BlockingPool>,
-    tasks: Vec<JoinHandle<()>>,
+    pub(super) tasks: Vec<JoinHandle<()>>,
     pub(super) replica: Option<ReplicaThreads>,
     watches: Arc<Watches>,
     pump: Option<Box<dyn Thread>>,

@@ -15,7 +15,7 @@ use super::open::open_store;
 use super::parts::Parts;
 use super::peer_network::PeerNetwork;
 use super::start_error::StartError;
-use super::{admission, front};
+use super::{admission, former_witness, front};
 use crate::client::{Services, export_at_each_scrape};
 use crate::cluster::identity::rivals;
 use crate::cluster::inbox;
@@ -55,7 +55,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
 
     let (mut opened, data, context) =
         open_store(context, placement.clone(), situation.clone(), metrics.clone(), apply_meter).await?;
-    admission::fence_witness(&context, &situation, &*network.net).await;
+    let unfenced = former_witness::fence(&context, &situation, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 
@@ -67,6 +67,9 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     lost.check(services.replica.raft.members().peers.len())?;
     export_at_each_scrape(&services);
 
+    parts.tasks.extend(
+        unfenced.map(|witness| tokio::spawn(former_witness::retry(services.cluster.clone(), witness))),
+    );
     serve_peers(&services, &mut parts, startup, wire);
     prepare_for_clients(&services, &listeners).await;
 

@@ -296,9 +296,11 @@ impl Examination {
         }
 
         // A repaired member stays in its cluster, but its witness must not elect it without the lost writes.
-        let former = recovery
-            .map(|recovery| recovery.former.clone())
-            .or_else(|| Some(self.former_cluster()).filter(|former| former.witness.is_some()));
+        let former = match recovery {
+            Some(recovery) => Some(recovery.former.clone()),
+            None if self.findings.source == RepairSource::Untouched => None,
+            None => Some(self.former_cluster()).filter(|former| former.witness.is_some()),
+        };
         let kept_at = replacement.commit(former.as_ref())?.pop().unwrap_or_default();
         let (saved_revision, revision) = revisions.unzip();
         Ok(Repaired { kept_at, saved_revision, revision })

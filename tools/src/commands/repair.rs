@@ -102,7 +102,7 @@ fn conclude(
 
     let unknown = former_witness::unknown_witness(&data_dir);
     let repaired = examination.repair()?;
-    former_witness::fence(&data_dir).or(unknown).iter().for_each(|text| eprintln!("{text}"));
+    former_witness::announce_fence(&data_dir).or(unknown).iter().for_each(|text| eprintln!("{text}"));
     Ok(RepairReport::Repaired { data_dir, findings, repaired, cluster })
 }
 

@@ -13,7 +13,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::members::Witness;
 use bramble_store::types::LogId;
 use bramble_witness::{
-    Denial, LogPosition, Request, Secret, WitnessAction, WitnessDialer, WitnessError, WitnessRecord,
+    LogPosition, Request, Secret, WitnessAction, WitnessDialer, WitnessError, WitnessRecord,
 };
 
 use super::cluster_record::ClusterRecord;
@@ -22,8 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const ADD_AGAIN: &str = "Add a witness again once the cluster has two members.";
 
 /// Sends a request from a thread of its own, because the caller may or may not be inside a runtime.
-fn ask(witness: &Witness, action: WitnessAction) -> Result<WitnessRecord, WitnessError> {
-    let request = Request { id: witness.id, secret: Secret(witness.secret), seen: 0, action };
+fn read_record(witness: &Witness) -> Result<WitnessRecord, WitnessError> {
+    let request =
+        Request { id: witness.id, secret: Secret(witness.secret), seen: 0, action: WitnessAction::Read };
     let asked = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let reply =
@@ -45,7 +46,7 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
         2 * [cluster.own, witness.id].iter().filter(|id| voters.contains(id)).count() > voters.len()
     };
 
-    let record = match ask(witness, WitnessAction::Read) {
+    let record = match read_record(witness) {
         Ok(record) if record.accepts(cluster.own, last) && cluster.members.voters.iter().all(is_quorum) => {
             return format!(
                 "The witness at {address} would elect {name}, so no recovery is needed: start {name}."
@@ -88,7 +89,7 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
     }
 }
 
-/// Says what becomes of the witness of a store that was restored or recovered. The new store may yet have to yield, so
+/// Says what becomes of the witness of a store that was restored, recovered or repaired. That store may never serve, so
 /// only the member that is about to serve it fences the witness.
 pub(crate) fn announce_fence(data_dir: &Path) -> Option<String> {
     let former = PeerNote::read(&RealDisk, data_dir, FORMER)?;
@@ -106,30 +107,6 @@ fn left_alone(former: &PeerNote, witness: &Witness) -> Option<String> {
              drill, run `bramble-witness forget {:016x}` there.",
             witness.address, witness.id
         )
-    })
-}
-
-/// Fences the witness that a repair has recorded in `data_dir`, and describes the result. If that fails, the
-/// server tries again at each start.
-pub(crate) fn fence(data_dir: &Path) -> Option<String> {
-    let mut former = PeerNote::read(&RealDisk, data_dir, FORMER)?;
-    let witness = former.witness.take()?;
-    let forget = format!("`bramble-witness forget {:016x}`", witness.id);
-    let address = &witness.address;
-
-    if let Some(advice) = left_alone(&former, &witness) {
-        return Some(advice);
-    }
-
-    Some(match ask(&witness, WitnessAction::Forget) {
-        Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => {
-            let _ = former.write(&RealDisk, data_dir, FORMER);
-            format!("The witness no longer votes for the old cluster. {ADD_AGAIN}")
-        }
-        Err(error) => format!(
-            "The witness at {address} could not be told: {error}. It could elect a member of the old cluster, so run \
-             {forget} there. {ADD_AGAIN}"
-        ),
     })
 }
 

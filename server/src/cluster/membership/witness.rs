@@ -156,8 +156,8 @@ async fn forget(net: &dyn PeerNet, unused: Option<Witness>) -> Option<String> {
 
 /// Deletes the record at a witness, so that it cannot elect a member of a former cluster. Returns whether it is gone.
 pub(crate) async fn fence(net: &dyn PeerNet, witness: &Witness) -> bool {
-    match ask(net, witness, WitnessAction::Forget, FORGET_TIMEOUT).await {
-        Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => true,
+    match delete_record(net, witness).await {
+        Ok(()) => true,
         Err(error) => {
             tracing::warn!(
                 %error,
@@ -167,6 +167,13 @@ pub(crate) async fn fence(net: &dyn PeerNet, witness: &Witness) -> bool {
             );
             false
         }
+    }
+}
+
+pub(crate) async fn delete_record(net: &dyn PeerNet, witness: &Witness) -> Result<(), WitnessError> {
+    match ask(net, witness, WitnessAction::Forget, FORGET_TIMEOUT).await {
+        Ok(_) | Err(WitnessError::Denied(Denial::NoRecord)) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
