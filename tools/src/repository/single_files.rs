@@ -74,15 +74,13 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Files that differ only from their timestamps on are a series, as k3s and cron jobs write them.
+    /// Files that differ only in their timestamps are a series, as k3s and cron jobs write them.
     fn series(&self) -> String {
         if self.name != self.path {
             // A file from an archive has no date to compare.
             return self.name.display().to_string();
         }
-        let name = self.name.file_name().unwrap_or_default().to_string_lossy();
-        let timestamp = name.as_bytes().windows(4).position(|digits| digits.iter().all(u8::is_ascii_digit));
-        name[..timestamp.unwrap_or(0)].to_owned()
+        without_timestamp(&self.name.file_name().unwrap_or_default().to_string_lossy())
     }
 
     fn backup(&self, all: &[FileBackup], folder: &Path) -> Backup {
@@ -97,6 +95,18 @@ impl<'a> Candidate<'a> {
         let summary = Summary { descent, keys: self.keys, bytes: length(self.path), ..Summary::default() };
         Backup { summary: Some(summary), file: Some(self.name.to_owned()), ..backup }
     }
+}
+
+/// Also removes the extensions after the timestamp, because older files may have been compressed.
+fn without_timestamp(name: &str) -> String {
+    let is_timestamp = |digits: &&str| digits.len() >= 8 || digits.len() >= 4 && digits.starts_with("20");
+    let start = name.split(|letter: char| !letter.is_ascii_digit()).find(is_timestamp);
+    let Some((before, rest)) = start.and_then(|digits| name.split_once(digits)) else {
+        return name.to_owned();
+    };
+
+    let after = rest.trim_start_matches(|letter: char| letter.is_ascii_digit() || "-_:+ TZ".contains(letter));
+    [before, after.split('.').next().unwrap_or_default()].concat()
 }
 
 fn directory(store: &FileBackup) -> String {
@@ -163,4 +173,23 @@ pub(super) fn choose_in_archive(archive: &Path, files: Vec<ArchivedFile>) -> Res
     let chosen =
         chosen.map_err(|failure| Failure::new(format!("{}\nUnpack the archive first.", failure.text)))?;
     Ok(files.into_iter().rfind(|entry| entry.name == chosen).expect("it was chosen among these"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_timestamp_may_differ_within_a_series() {
+        for (one, other, is_one_series) in [
+            ("etcd-snapshot-pi1-1798600000", "etcd-snapshot-pi1-1798700000.zip", true),
+            ("etcd-2026-12-29T10:00:00Z.db.gz", "etcd-2027-01-01T09:30:00Z.db", true),
+            ("20261229-shop.db", "20261230-shop.db", true),
+            ("20261230-shop.db", "20261230-home.db", false),
+            ("shop-1001-20261230.db", "shop-1002-20261230.db", false),
+            ("shop.image.gz", "home.image.gz", false),
+        ] {
+            assert_eq!(without_timestamp(one) == without_timestamp(other), is_one_series, "{one} {other}");
+        }
+    }
 }
