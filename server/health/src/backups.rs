@@ -72,7 +72,7 @@ fn newest(place: &str, views: &[DestinationView<'_>]) -> Finding {
         "backups",
         value,
         "The backups are overdue".to_owned(),
-        "See the leader's log for the cause.",
+        "See the log for the cause: for a URL, that of the leader.",
     )
 }
 

@@ -385,3 +385,24 @@ fn a_reported_cause_counts_whatever_the_message_says() {
     cluster.observations.entry(1).or_default().link_causes.insert(3, LinkCause::UnknownAuthority);
     assert!(cluster.assess().problems().iter().any(|problem| problem.text.contains("invitation")));
 }
+
+#[test]
+fn uploads_are_overdue_only_if_no_member_knows_a_recent_one() {
+    let severity = |ages_s: [Option<u64>; 2], scheduled_for_s| {
+        let mut cluster = ClusterReport { facts: healthy(2), ..ClusterReport::default() };
+        for (id, age_s) in (1..).zip(ages_s) {
+            let url =
+                BackupTarget { place: "s3://b".into(), age_s, period_s: u64::MAX, ..BackupTarget::default() };
+            report(&mut cluster.facts, id).resources.backups.as_mut().expect("it tells").url = Some(url);
+            let details =
+                BackupDetails { period_s: Some(DAY_S), scheduled_for_s, ..BackupDetails::default() };
+            cluster.observations.entry(id).or_default().backups.insert("s3://b".into(), details);
+        }
+        cluster.assess().findings.iter().filter(|it| it.check == "backups").map(|it| it.severity).max()
+    };
+
+    assert_eq!(severity([Some(6 * DAY_S), Some(60)], 9 * DAY_S), Some(Severity::Ok));
+    assert_eq!(severity([Some(3 * DAY_S), None], 9 * DAY_S), Some(Severity::Warning));
+    assert_eq!(severity([None, None], 60), Some(Severity::Ok));
+    assert_eq!(severity([None, None], 6 * DAY_S), Some(Severity::Fault));
+}
