@@ -38,6 +38,13 @@ pub fn has_authority(data_dir: &Path) -> bool {
 
 /// Ends the version in a backup of a cluster from `bramble init`. Every backup format has kept that text.
 pub const TLS_VERSION_SUFFIX: &str = "+tls";
+/// The results of the scheduled backup checks.
+pub const BACKUP_CHECKS: &str = "backup-check/results.json";
+
+/// Returns whether a backup with this version is of a cluster from `bramble init`.
+pub fn has_tls(version: &str) -> bool {
+    version.ends_with(TLS_VERSION_SUFFIX)
+}
 
 /// Returns whether a data directory holds a restored cluster from `bramble init` that has not started yet.
 pub fn is_restored_with_tls(data_dir: &Path) -> bool {

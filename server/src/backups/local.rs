@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bramble_health::{BackupDetails, BackupTarget};
+use bramble_machine::layout::has_tls;
 use bramble_retention::{BackupPeriods, Retention};
 use bramble_store::data_dir::Ids;
 use bramble_store::seams::Clock;
@@ -238,6 +239,9 @@ impl LocalWriter {
         let Some((name, ended)) = self.backups.files.work(move || directory.newest_with(&head)).await? else {
             return Ok(None);
         };
+        if has_tls(&ended.label.version) != has_tls(&self.images.version) {
+            return Ok(None);
+        }
         if self.verified == Some((name, position)) {
             return Ok(Some(name));
         }

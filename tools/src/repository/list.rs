@@ -129,6 +129,11 @@ impl Backup {
         self.summary.as_ref().is_some_and(|summary| summary.is_encrypted)
     }
 
+    /// Returns whether only a private key opens the backup.
+    pub(crate) fn needs_identity(&self) -> bool {
+        self.summary.as_ref().is_some_and(|summary| summary.is_encrypted && !summary.has_passphrase)
+    }
+
     /// Returns the name of the file, if the backup is a single one.
     pub(crate) fn file_name(&self) -> Option<String> {
         Some(self.file.as_ref()?.file_name()?.to_string_lossy().into_owned())
@@ -212,6 +217,16 @@ impl BackupList {
         Ok(BackupList(backups))
     }
 
+    /// Keeps the directory that the member with this history saves to, if it has saved here.
+    pub(crate) fn keep_own(&mut self, own: &History) {
+        let is_own = |backup: &&Backup| {
+            backup.history().is_some_and(|it| own.includes(it.timeline(), backup.revision))
+        };
+        if let Some(newest) = self.0.iter().filter(is_own).max_by_key(|backup| backup.rank()).cloned() {
+            self.0.retain(|backup| backup.folder == newest.folder);
+        }
+    }
+
     /// Returns the directories that contain backups.
     pub fn clusters(&self) -> Vec<&str> {
         let mut clusters: Vec<_> = self.0.iter().map(Backup::cluster).collect();
@@ -292,14 +307,13 @@ impl BackupList {
 
         let has_identity = std::env::var_os(IDENTITY_VARIABLE).is_some();
         let describe = |backup: &&Backup| {
-            let needs_key = backup.summary.as_ref().is_some_and(|it| it.is_encrypted && !it.has_passphrase);
             json!({
                 "url": if newest.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), backup) },
                 "made_at": backup.made_at(),
                 "revision": backup.revision,
                 "keys": backup.keys(),
                 "single_member": backup.history().is_some_and(History::is_of_single_member),
-                "needs_identity": needs_key && !has_identity,
+                "needs_identity": backup.needs_identity() && !has_identity,
             })
         };
         newest

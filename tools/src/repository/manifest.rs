@@ -1,4 +1,5 @@
 //! The manifest of a backup: a JSON file with the backup's totals and piece ids, written after all pieces are stored.
+use bramble_machine::layout::has_tls;
 use bramble_retention::History;
 use bramble_store::auth::AuthStatus;
 use bramble_store::snapshot::image::{Ended, Head, Label, Totals};
@@ -42,6 +43,10 @@ pub(super) struct Manifest {
     /// The private key, if it is protected by a passphrase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) locked_key: Option<String>,
+    /// Tells whether the keys have changed since this backup. Earlier versions do not know it, so the checksum omits it.
+    /// A damaged one only causes another save.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recipients_hash: Option<String>,
     #[serde(flatten)]
     pub(super) descent: Descent,
     #[serde(with = "piece_ids")]
@@ -122,6 +127,7 @@ impl Manifest {
             encrypted: recipients.is_some(),
             key: hex::encode(secrets),
             locked_key: recipients.and_then(|recipients| recipients.locked_key.clone()),
+            recipients_hash: recipients.map(hash_of),
             descent,
             pieces,
             checksum: String::new(),
@@ -133,7 +139,9 @@ impl Manifest {
     }
 
     fn checksum(&self) -> String {
-        hex::encode(Sha256::digest(Manifest { made_at_s: 0, checksum: String::new(), ..self.clone() }.json()))
+        let covered =
+            Manifest { made_at_s: 0, checksum: String::new(), recipients_hash: None, ..self.clone() };
+        hex::encode(Sha256::digest(covered.json()))
     }
 
     /// Encodes the manifest file for a backup dated `made_at_s`.
@@ -174,9 +182,15 @@ impl Manifest {
         self.format == FORMAT
     }
 
-    /// Returns whether an image with the given header and pieces has the same contents as this backup.
-    pub(super) fn holds(&self, head: &Head, pieces: &[PieceId]) -> bool {
-        self.head() == *head && self.pieces == pieces
+    pub(super) fn is_encrypted_to(&self, recipients: &Recipients) -> bool {
+        self.recipients_hash == Some(hash_of(recipients))
+    }
+
+    /// Returns whether an image with the given metadata and pieces restores to the same store as this backup.
+    pub(super) fn holds(&self, (head, ended): &(Head, Ended), pieces: &[PieceId]) -> bool {
+        self.head() == *head
+            && self.pieces == pieces
+            && has_tls(&self.version) == has_tls(&ended.label.version)
     }
 
     fn head(&self) -> Head {
@@ -236,6 +250,10 @@ impl Manifest {
             rest.last_chunk().map(|origin| u64::from_be_bytes(*origin)).filter(|origin| *origin != 0);
         Ok(Secrets { key: *key, content: content.ok_or_else(damaged)?, origin })
     }
+}
+
+fn hash_of(recipients: &Recipients) -> String {
+    hex::encode(&Sha256::digest(recipients.text())[..8])
 }
 
 /// Serializes piece ids as strings.

@@ -109,9 +109,7 @@ impl ClusterFolder {
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
             self.rely_on(&earlier, &listing);
         }
-        if let Some(recipients) = &mut recipients {
-            passphrase::add_key(recipients, self).await?;
-        }
+        self.unlock_passphrase(&mut recipients).await?;
         let (sender, new) = mpsc::channel(QUEUED_PIECES);
         let key =
             id_key_derivation(cluster, recipients.as_ref(), secret.unwrap_or_else(|| self.storage.random()));
@@ -125,7 +123,7 @@ impl ClusterFolder {
         let now_s = self.storage.now_s();
         let parent = self.parent(&listing, history.as_ref(), revision).await?;
         let same = parent.as_ref().filter(|(backup, manifest)| {
-            manifest.has_checksums() && manifest.holds(&metadata.0, &pieces) && !backup.is_from_future(now_s)
+            manifest.has_checksums() && manifest.holds(&metadata, &pieces) && !backup.is_from_future(now_s)
         });
 
         let backup = match same {
@@ -159,8 +157,16 @@ impl ClusterFolder {
         })
     }
 
+    /// Replaces a passphrase among the recipients by this directory's key for it.
+    pub(crate) async fn unlock_passphrase(&self, recipients: &mut Option<Recipients>) -> Result<(), Failure> {
+        match recipients {
+            Some(recipients) => passphrase::add_key(recipients, self).await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns the newest backup of a timeline history, if it is intact and was created between `since_s` and now. If
-    /// new backups are to be encrypted, it must be encrypted too.
+    /// new backups are to be encrypted, it must be encrypted to the same keys.
     ///
     /// # Errors
     /// The repository cannot be read.
@@ -175,8 +181,12 @@ impl ClusterFolder {
         else {
             return Ok(None);
         };
+        // The key of a passphrase is known only after `unlock_passphrase`.
+        let is_protected = |keys: &Recipients| {
+            manifest.is_encrypted_to(keys) || manifest.encrypted && keys.text().is_empty()
+        };
         let is_enough = (since_s..=now_s).contains(&backup.made_at_s)
-            && (manifest.encrypted || options.recipients.is_none())
+            && options.recipients.as_ref().is_none_or(is_protected)
             && self
                 .missing_pieces(&listing, &manifest.pieces, Requirement::Checksum)
                 .await

@@ -122,7 +122,7 @@ impl RemoteSave {
         // Backups contain every secret, so local backup files must not be readable by other users.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
         let storage = self.verify.open(url)?.with_rate(self.rate);
-        let options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
+        let mut options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
 
         let (folder, report) = match self.from.as_deref() {
             None => interruption.run(self.save_member(&storage, connection, options)).await?,
@@ -135,6 +135,7 @@ impl RemoteSave {
                 let how = if self.unless_busy { Verification::Size } else { self.verify.how() };
                 let folder = ClusterFolder::of(&storage.clone().with_verification(how), cluster);
 
+                folder.unlock_passphrase(&mut options.recipients).await?;
                 if let Some(since_s) = self.unless_since
                     && let Some(mut report) = folder.saved_since(since_s, &options).await?
                 {
@@ -367,7 +368,11 @@ impl Report for RemoteSaveReport {
         lines.extend(
             self.report.warnings.iter().cloned().chain(unpruned).map(|text| format!("Warning: {text}")),
         );
-        lines.push(format!("Restore it: bramblectl snapshot restore {} --data-dir DIR\n", self.restore_url));
+        let key = if backup.needs_identity() { " --identity KEY_FILE" } else { "" };
+        lines.push(format!(
+            "Restore it: bramblectl snapshot restore {} --data-dir DIR{key}\n",
+            self.restore_url
+        ));
         lines.join("\n")
     }
 

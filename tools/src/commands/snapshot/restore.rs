@@ -196,7 +196,7 @@ impl Restore {
             local.replaced.iter().map(|(_, revision)| *revision).fold(former.revision, i64::max);
         let image = open_and_announce(&local)?;
         let history = InheritedHistory::of(data_dir, &image, &local.replaced);
-        let had_tls = image.ended().label.version.ends_with(layout::TLS_VERSION_SUFFIX);
+        let had_tls = self.new_ca || layout::has_tls(&image.ended().label.version);
         drop(image);
 
         let work = (format!("restoring {}", from.display()), length(local.path()));
