@@ -18,7 +18,13 @@ const PUBLIC_KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9
 
 /// Runs `bramblectl` with a passphrase. Returns its output, or its error.
 fn with_passphrase(passphrase: &str, line: &str) -> Result<String, String> {
+    on_board(Path::new(""), passphrase, line)
+}
+
+/// Like [`with_passphrase`], on the machine of the member with this data directory.
+pub fn on_board(data_dir: &Path, passphrase: &str, line: &str) -> Result<String, String> {
     let mut command = Command::new(tools::bramblectl());
+    command.env("ETCD_DATA_DIR", data_dir);
     let output =
         command.args(line.split(' ')).env("BRAMBLE_BACKUP_PASSPHRASE", passphrase).output().expect("it runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");
@@ -76,6 +82,12 @@ async fn a_member_checks_its_backups_and_remembers_a_failure() {
     );
 
     assert!(passed["checks"]["url"]["bytes"].as_u64() > Some(1_000_000), "{passed:#}");
+    let last_check = || {
+        let list = on_board(&data, "", &format!("snapshot list {} -o json", folder.display()));
+        serde_json::from_str::<serde_json::Value>(&list.expect("a list")).expect("JSON")["last_check"].take()
+    };
+    assert_eq!(last_check()["revision"], 21);
+
     let by_hand = format!("backup check {}", folder.display());
     says(bramblectl(&by_hand).expect("it is whole"), "revision 21, 20 keys");
     says(
@@ -92,6 +104,7 @@ async fn a_member_checks_its_backups_and_remembers_a_failure() {
     fs::remove_file(&pieces(&there)[0]).expect("removed");
     backups_when(&server, |all| all["checks"]["url"]["error"].is_string());
     says(status(&server, &[]), "lifecycle rule");
+    says(last_check()["error"].to_string(), "damaged");
 
     // Without any backup to look at, the next start can only know of the damage from before.
     drop(server);
@@ -201,5 +214,21 @@ fn secrets_in_flags_are_refused_and_not_repeated() {
             .expect("it runs");
         let said = format!("{output:?}");
         assert!(!output.status.success() && said.contains("--backup-") && !said.contains("HUSH"), "{said}");
+    }
+}
+
+#[test]
+fn a_new_passphrase_gets_a_backup_at_once() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let url = format!("file://{}/nas", dir.path().display());
+    let member = Setup::bramble().data_dir(&dir.path().join("data")).arg("--backup-schedule=@yearly");
+    let member = member.arg(format!("--backup-to={url}")).arg("--backup-encrypt-to=passphrase");
+
+    for (passphrase, made) in [("first one", 1), ("first one", 0), ("second one", 1)] {
+        let server = member.clone().env("BRAMBLE_BACKUP_PASSPHRASE", passphrase).start();
+        let backups = backups_when(&server, |all| all["remote"]["last"].is_object());
+        assert_eq!(backups["remote"]["outcomes"]["made"], made, "{backups:#}");
+        with_passphrase(passphrase, &format!("backup check {url}")).expect("it opens");
+        bramblectl(&format!("--endpoints={} put k v", server.url)).expect("written");
     }
 }

@@ -10,6 +10,7 @@ use bramble_tests::wait::until;
 use bramble_tests::witness::{bramblectl, until_status_says};
 use bramble_tests::{http_get, tools};
 
+use crate::backup_checks::on_board;
 use crate::backups::{backups_when, status};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -176,7 +177,14 @@ fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
         offline(&format!("snapshot restore {source}"), &path("third"))
             .expect("so far, the spare is the successor");
 
-        until_status_says(&member("original").start().url, "if that was a drill");
+        let original = member("original").start();
+        until_status_says(&original.url, "if that was a drill");
+        if !scheme.is_empty() {
+            let checked = on_board(&path("original"), "", "backup check").expect("it knows its own");
+            assert!(checked.contains("revision 2,"), "{checked}");
+        }
+
+        drop(original);
         let said = refusal(member("blank"));
         assert!(said.matches("snapshot restore").count() >= 2, "{said}");
     }

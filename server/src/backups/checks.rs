@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::BackupTarget;
-use bramble_machine::part_file;
+use bramble_machine::{layout, part_file};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -32,7 +32,6 @@ use crate::threads::run_blocking;
 
 /// The subdirectory of the data directory that holds the results and the restored store.
 const DIR: &str = "backup-check";
-const RESULTS: &str = "results.json";
 const SCRATCH: &str = "scratch";
 /// The backup targets, as named in JSON keys and metric labels.
 const FOLDER: &str = "folder";
@@ -46,6 +45,7 @@ const SPACE_FACTOR: u64 = 3;
 pub(crate) struct BackupChecks {
     every: Duration,
     dir: PathBuf,
+    results_file: PathBuf,
     environment: Environment,
     /// The latest check result for each backup target that has a schedule.
     results: Mutex<BTreeMap<&'static str, Option<CheckResult>>>,
@@ -55,7 +55,7 @@ pub(crate) struct BackupChecks {
 struct CheckResult {
     /// The time of the check, in seconds since 1970.
     at_s: u64,
-    /// The report or the error message, as stored in [`RESULTS`].
+    /// The report or the error message, as stored in [`layout::BACKUP_CHECKS`].
     outcome: Result<CheckReport, String>,
 }
 
@@ -89,6 +89,7 @@ impl BackupChecks {
             Arc::new(BackupChecks {
                 every,
                 dir,
+                results_file: config.data_dir.join(layout::BACKUP_CHECKS),
                 environment: environment.clone(),
                 results: Mutex::new(results),
             })
@@ -147,7 +148,7 @@ impl BackupChecks {
     /// Loads the results of earlier runs. If there are none, the checks are due immediately.
     fn load(&self) {
         let _ = fs::remove_dir_all(self.dir.join(SCRATCH));
-        let kept = fs::read(self.dir.join(RESULTS)).unwrap_or_default();
+        let kept = fs::read(&self.results_file).unwrap_or_default();
         let mut kept: BTreeMap<String, Option<CheckResult>> =
             serde_json::from_slice(&kept).unwrap_or_default();
         self.results.lock().iter_mut().for_each(|(place, result)| *result = kept.remove(*place).flatten());
@@ -156,7 +157,7 @@ impl BackupChecks {
     fn store(&self) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.dir.join(SCRATCH));
         let results = serde_json::to_vec(&*self.results.lock())?;
-        part_file::replace(&self.dir.join(RESULTS), &results)
+        part_file::replace(&self.results_file, &results)
     }
 
     /// Starts a check, unless it would use disk space that the member needs.

@@ -108,7 +108,7 @@ impl Timers {
         let mut without_quorum = Duration::ZERO;
         let mut without_commit = Duration::ZERO;
         let mut committed = None;
-let mut due = Instant::now();
+        let mut due = Instant::now();
 
         while let Some(has_quorum) = self
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))

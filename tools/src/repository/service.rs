@@ -10,6 +10,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_machine::layout;
+use bramble_retention::History;
+use bramble_store::data_dir::note;
+use bramble_store::disk::real::RealDisk;
+use serde::Serialize;
 use serde_json::Value;
 
 use super::backup_url::BackupUrl;
@@ -18,35 +22,39 @@ use crate::cli::report::Failure;
 const DEFAULTS: &str = "/etc/default/bramble";
 const URL: &str = "ETCD_BACKUP_TO";
 const FOLDER: &str = "ETCD_BACKUP_DIR";
+const KEYS: &str = "ETCD_BACKUP_ENCRYPT_TO";
+const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
 /// If this is set, no settings are looked for. Once they apply, it holds the member's data directory.
 pub(crate) const ADOPTED: &str = "BRAMBLE_BACKUP_SERVICE";
 pub(crate) const ENCRYPT_TO: &str = "BRAMBLE_BACKUP_ENCRYPT_TO";
 
 /// A group is adopted only if the user has set none of it. No variable may name a program, because root adopts what the
 /// service can write.
-const CREDENTIALS: [&[&str]; 7] = [
+const CREDENTIALS: [&[&str]; 10] = [
     &["BRAMBLE_BACKUP_PASSPHRASE"],
     &["BRAMBLE_BACKUP_IDENTITY"],
     &["BRAMBLE_BACKUP_CACERT"],
     &["BRAMBLE_BACKUP_USER", "BRAMBLE_BACKUP_PASSWORD"],
     &["GOOGLE_APPLICATION_CREDENTIALS"],
     &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
-    &[
-        "AWS_ACCESS_KEY_ID",
-        "AWS_SECRET_ACCESS_KEY",
-        "AWS_SESSION_TOKEN",
-        "AWS_PROFILE",
-        "AWS_REGION",
-        "AWS_DEFAULT_REGION",
-        "AWS_ENDPOINT_URL",
-        "AWS_ENDPOINT",
-        "AWS_S3_ENDPOINT",
-        "AWS_CA_BUNDLE",
-    ],
+    &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_PROFILE"],
+    &["AWS_REGION", "AWS_DEFAULT_REGION"],
+    &["AWS_CA_BUNDLE"],
+    AWS_ENDPOINTS,
 ];
+/// These choose the server. The service's keys are not for one that the user has chosen.
+const AWS_ENDPOINTS: &[&str] = &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_ENDPOINT"];
 
 /// Flags appear under the names of their variables.
 type Variables = BTreeMap<String, String>;
+
+#[derive(Serialize)]
+pub(crate) struct LastCheck {
+    pub(crate) at_s: u64,
+    /// Of the backup that passed.
+    pub(crate) revision: Option<i64>,
+    pub(crate) error: Option<String>,
+}
 
 pub(crate) struct ServiceBackups {
     data_dir: PathBuf,
@@ -74,9 +82,8 @@ impl ServiceBackups {
         }
 
         let mut variables = of_mapping(&read_yaml(&saved)["flags"]);
-        variables.extend(
-            given.get("ETCD_CONFIG_FILE").iter().flat_map(|file| of_mapping(&read_yaml(file.as_ref()))),
-        );
+        variables
+            .extend(given.get(CONFIG_FILE).iter().flat_map(|file| of_mapping(&read_yaml(file.as_ref()))));
         variables.extend(given);
         variables.retain(|_, value| !value.is_empty());
         ServiceBackups { data_dir, source, variables }
@@ -98,12 +105,38 @@ impl ServiceBackups {
 
     /// Returns the variables that the user has not set.
     pub(crate) fn credentials(&self) -> Vec<(&'static str, String)> {
-        let unset = CREDENTIALS.into_iter().filter(|group| !group.iter().any(|name| is_set(name)));
-        unset.flatten().filter_map(|name| Some((*name, self.variables.get(*name)?.clone()))).collect()
+        self.credentials_unless(is_set)
+    }
+
+    fn credentials_unless(&self, is_set: impl Fn(&str) -> bool) -> Vec<(&'static str, String)> {
+        let is_overridden = |group: &[&str]| group.iter().any(|name| is_set(name));
+        let is_other_server = is_overridden(AWS_ENDPOINTS);
+
+        let unset = CREDENTIALS.into_iter().filter(|group| !is_overridden(group)).flatten();
+        let adopted = unset.filter(|name| !(is_other_server && name.starts_with("AWS_")));
+        adopted.filter_map(|name| Some((*name, self.variables.get(*name)?.clone()))).collect()
+    }
+
+    /// Returns the member's last scheduled check, if `place` is one of its destinations.
+    pub(crate) fn last_check(&self, place: &Path) -> Option<LastCheck> {
+        let is_folder = self.variables.get(FOLDER).is_some_and(|own| Path::new(own) == place);
+        let is_url = super::url(place).is_some_and(|url| self.covers(url));
+        if !is_folder && !is_url {
+            return None;
+        }
+
+        let results = fs::read(self.data_dir.join(layout::BACKUP_CHECKS)).ok()?;
+        let results: Value = serde_json::from_slice(&results).ok()?;
+        let result = &results[if is_url { "url" } else { "folder" }];
+        Some(LastCheck {
+            at_s: result["at_s"].as_u64()?,
+            revision: result["outcome"]["Ok"]["revision"].as_i64(),
+            error: result["outcome"]["Err"].as_str().map(str::to_owned),
+        })
     }
 
     pub(crate) fn encrypt_to(&self) -> Option<&String> {
-        self.variables.get("ETCD_BACKUP_ENCRYPT_TO")
+        self.variables.get(KEYS)
     }
 
     /// Returns all that makes a command use these settings.
@@ -129,6 +162,13 @@ pub(crate) fn place_or_default(place: Option<&Path>, command: &str) -> Result<Pa
     place.map(Path::to_owned).or_else(default_place).ok_or_else(|| {
         Failure::new(format!("no backup location given: run `bramblectl {command} URL|DIR`, or run it with sudo on a member's machine"))
     })
+}
+
+/// Returns the history of the last upload by the member whose settings were adopted.
+pub(crate) fn history() -> Option<History> {
+    let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
+    let noted = note::read(&RealDisk, &data_dir, note::HISTORY).ok()??;
+    noted.split(' ').next()?.parse().ok()
 }
 
 /// Returns the service's account, if root has adopted its settings.
@@ -201,12 +241,37 @@ fn of_process(data_dir: &Path) -> Option<Variables> {
     };
     let pair =
         |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    Some(words("environ")?.iter().filter_map(pair).chain(of_flags(&words("cmdline")?)).collect())
+    let mut variables: Variables =
+        words("environ")?.iter().filter_map(pair).chain(of_flags(&words("cmdline")?)).collect();
+
+    let working_dir = process.join("cwd").read_link().ok()?;
+    for name in [FOLDER, KEYS, CONFIG_FILE] {
+        if let Some(value) = variables.get_mut(name)
+            && !["", "passphrase"].contains(&value.as_str())
+            && working_dir.join(&value).exists()
+        {
+            *value = working_dir.join(&value).display().to_string();
+        }
+    }
+    Some(variables)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn own_keys_go_to_the_server_of_the_service_and_its_keys_to_no_other() {
+        let variables = of_defaults("AWS_ACCESS_KEY_ID=a\nAWS_ENDPOINT_URL=http://nas\n");
+        let service = ServiceBackups { data_dir: PathBuf::new(), source: String::new(), variables };
+        let adopted = |own: &str| {
+            Vec::from_iter(service.credentials_unless(|name| name == own).into_iter().map(|(name, _)| name))
+        };
+
+        assert_eq!(adopted("AWS_REGION"), ["AWS_ACCESS_KEY_ID", "AWS_ENDPOINT_URL"]);
+        assert_eq!(adopted("AWS_PROFILE"), ["AWS_ENDPOINT_URL"]);
+        assert!(adopted("AWS_ENDPOINT").is_empty());
+    }
 
     #[test]
     fn the_settings_apply_only_to_their_destination() {

@@ -14,7 +14,7 @@ use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
-use crate::repository::service::place_or_default;
+use crate::repository::service::{self, place_or_default};
 use crate::repository::{BackupList, Choice, Identities, Storage, Verification, fetch};
 
 /// Commands for a member's scheduled backups.
@@ -84,7 +84,14 @@ impl BackupCheck {
         interruption: &mut Interruption,
     ) -> Result<CheckedBackup, Failure> {
         let storage = Storage::open(url)?;
-        let backups = interruption.run(BackupList::find(&storage)).await?;
+        let mut backups = interruption.run(BackupList::find(&storage)).await?;
+        if self.place.is_none()
+            && let Some(own) = service::history()
+        {
+            // Another store's backup, such as that of a drill, proves nothing about this member.
+            backups.keep_own(&own);
+        }
+
         let backup = backups.choose(url, Choice::default())?;
         let [by_size, by_contents] =
             [Verification::Size, Verification::Contents].map(|how| storage.clone().with_verification(how));

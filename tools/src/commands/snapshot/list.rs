@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::report::{CommandResult, Failure, Report, done};
-use crate::repository::service::place_or_default;
+use crate::client::local_member;
+use crate::repository::service::{LastCheck, ServiceBackups, place_or_default};
 use crate::repository::{Backup, BackupList, Storage, as_url};
 
 /// Arguments of `snapshot list`.
@@ -34,41 +35,66 @@ struct ListReport {
     /// The directories that hold CAs.
     with_credentials: Vec<String>,
     warnings: Vec<String>,
+    last_check: Option<LastCheck>,
 }
 
 impl ListBackups {
     pub(super) async fn run(&self) -> CommandResult {
         let place = place_or_default(self.place.as_deref(), "snapshot list")?;
-        let url = match as_url(&place) {
-            Some(url) => url,
-            None if place.is_dir() => return done(ListReport::of_folder(place)?),
-            None => place.display().to_string(),
+        let mut report = match as_url(&place) {
+            None if place.is_dir() => ListReport::of_folder(place.clone())?,
+            url => {
+                let url = url.unwrap_or_else(|| place.display().to_string());
+                let storage = Storage::open(&url)?;
+                let backups = BackupList::find(&storage).await?;
+                if self.lineages {
+                    println!("{}", backups.lineages_json(&url, self.except.map(|ClusterArgument(own)| own)));
+                    return Ok(None);
+                }
+                ListReport::of_url(&url, &storage, backups).await?
+            }
         };
 
-        let storage = Storage::open(&url)?;
-        let backups = BackupList::find(&storage).await?;
-        if self.lineages {
-            println!("{}", backups.lineages_json(&url, self.except.map(|ClusterArgument(own)| own)));
-            return Ok(None);
+        report.last_check =
+            ServiceBackups::find(local_member::data_dirs()).and_then(|service| service.last_check(&place));
+        if let Some(check) = &report.last_check {
+            // Scripts read one backup from each line of standard output.
+            eprintln!("{}", describe(check));
         }
+        done(report)
+    }
+}
 
-        let folder = url.strip_prefix("file://").map(PathBuf::from).filter(|folder| folder.is_dir());
-        if let Some(folder) = folder
-            && backups.0.is_empty()
-        {
-            return done(ListReport { place: storage.url().to_owned(), ..ListReport::of_folder(folder)? });
-        }
-
-        done(ListReport {
-            place: storage.url().to_owned(),
-            with_credentials: backups.with_credentials(&storage).await?,
-            warnings: backups.warnings(&storage),
-            backups,
-        })
+fn describe(check: &LastCheck) -> String {
+    let ago = duration(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(check.at_s));
+    match check.revision {
+        Some(revision) => format!("The member's last check passed {ago} ago, for revision {revision}"),
+        None => format!(
+            "The member's last check failed {ago} ago: {}",
+            check.error.as_deref().unwrap_or_default()
+        ),
     }
 }
 
 impl ListReport {
+    async fn of_url(url: &str, storage: &Storage, backups: BackupList) -> Result<ListReport, Failure> {
+        let place = storage.url().to_owned();
+        let folder = url.strip_prefix("file://").map(PathBuf::from).filter(|folder| folder.is_dir());
+        if let Some(folder) = folder
+            && backups.0.is_empty()
+        {
+            return Ok(ListReport { place, ..ListReport::of_folder(folder)? });
+        }
+
+        Ok(ListReport {
+            place,
+            with_credentials: backups.with_credentials(storage).await?,
+            warnings: backups.warnings(storage),
+            backups,
+            last_check: None,
+        })
+    }
+
     fn of_folder(place: PathBuf) -> Result<ListReport, Failure> {
         Ok(ListReport {
             backups: BackupList::in_folder(&place)?,
@@ -128,6 +154,6 @@ impl Report for ListReport {
             })
         };
         let backups: Vec<_> = self.backups.0.iter().map(backup).collect();
-        json!({ "url": self.place, "backups": backups, "warnings": self.warnings })
+        json!({ "url": self.place, "backups": backups, "warnings": self.warnings, "last_check": self.last_check })
     }
 }
