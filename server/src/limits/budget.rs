@@ -174,11 +174,11 @@ impl Budget {
         self.limits[kind as usize]
     }
 
-    /// Returns the member's limit for a connection that would use `own`. The last sixteenth of the bytes is kept for
-    /// connections that use little, so that their small calls never wait for slow transfers.
+    /// Returns the member's limit for a connection that would use `own`. It must leave as many bytes free as it uses, up to
+    /// a tenth. However many slow transfers there are, a call of half their size then still fits.
     fn limit_for(&self, kind: Kind, own: usize) -> usize {
         let all = self.limit(kind).all;
-        if kind.is_bytes() && own > all / 32 { all - all / 16 } else { all }
+        if kind.is_bytes() { all - own.min(all / 10) } else { all }
     }
 
     /// Returns the share of a new connection; `None` if there are too many connections.

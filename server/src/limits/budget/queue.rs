@@ -345,11 +345,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_transfers_leave_room_for_small_calls() {
-        let [one, other, local] = connections();
-        let _held = [granted(call(&one, 5 * MB)), granted(call(&other, 4 * MB))];
-        let _last = waiting(call(&other, MB));
-        granted(call(&local, MB / 10));
+    async fn transfers_of_any_size_leave_room_for_smaller_calls() {
+        for bytes in [MB / 20, MB / 4, MB, 5 * MB] {
+            let [local, ..] = connections();
+            let transfer = || call(&local.budget.connection().expect("a share"), bytes).now_or_never();
+            let _held = Vec::from_iter(std::iter::from_fn(transfer));
+            granted(call(&local, bytes.min(MB) / 2));
+        }
     }
 
     #[tokio::test(start_paused = true)]
