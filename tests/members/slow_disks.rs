@@ -5,8 +5,9 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::slow_flushes::SlowFlushes;
+use bramble_tests::wait::until;
 use bramble_tests::wire::Wire;
-use bramble_tests::witness::{until_protected, until_status_says};
+use bramble_tests::witness::{bramblectl, until_protected, until_status_says};
 
 use super::change::{add, list};
 use super::reachability::serves;
@@ -63,6 +64,21 @@ async fn a_voter_whose_disk_hangs_is_replaced() {
 async fn a_leader_of_the_last_release_replaces_a_voter_whose_disk_hangs() {
     let Some(cluster) = mixed::upgraded(1, with_standby) else { return };
     replace_hung_voter(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_hangs_looks_stopped_until_it_recovers() {
+    let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 3);
+    let leader = cluster.leader().await;
+    let url = cluster.all_endpoints().remove(leader);
+    let Some(hung) = SlowFlushes::of(cluster.server(leader).pid(), Duration::from_secs(600)) else { return };
+
+    until("it gives the reason", || {
+        bramblectl(&url, "put k v --command-timeout=2s")
+            .is_err_and(|why| why.contains("a write to its disk hangs"))
+    });
+    drop(hung);
+    serves(&url).await;
 }
 
 fn with_standby(setup: Setup) -> Setup {

@@ -49,12 +49,15 @@ fn lack_of_space(cluster: &Cluster) -> Option<String> {
 
 fn other_reason(cluster: &Cluster, copying_since: Option<Instant>) -> Option<&'static str> {
     let replica = &cluster.replica;
-    if replica.raft.status().leader.is_none_or(|leader| leader == replica.ids.member) {
+    let leader = replica.raft.status().leader;
+
+    if leader == Some(replica.ids.member) {
         None
-    } else if copying_since.is_some_and(|since| since.elapsed() >= LONG) {
-        Some("it is copying the cluster's data. Use another member until it has caught up")
     } else if replica.raft.log_wait() >= LONG {
+        // It may know no leader only because it cannot record the new term.
         Some("a write to its disk hangs. Use another member, and check the kernel log for I/O errors")
+    } else if leader.is_some() && copying_since.is_some_and(|since| since.elapsed() >= LONG) {
+        Some("it is copying the cluster's data. Use another member until it has caught up")
     } else {
         None
     }
