@@ -30,7 +30,7 @@ pub fn detect(
     let written = || device.and_then(BlockDevice::written_bytes).unwrap_or(0);
     let deadline = clock.now() + REPEAT_WITHIN;
 
-    let mut result = Err(io::Error::other("other programs were writing to the device"));
+    let mut result = None;
     for _ in 0..PROBES_MAX {
         let before = written();
         let measured = probe::run(disk, clock, dir)?;
@@ -42,12 +42,13 @@ pub fn detect(
         }
 
         // Even a basic card is quick at sequential writes, unless it is busy.
-        if measured.page_in_row < UNIT_COPIED && written().saturating_sub(before) <= DEVICE_BYTES_MAX {
-            result = Ok(found);
-        }
+        let is_quiet =
+            measured.page_in_row < UNIT_COPIED && written().saturating_sub(before) <= DEVICE_BYTES_MAX;
+        // A disturbance may have begun during the previous probe, so that result is void too.
+        result = is_quiet.then_some(found);
         if clock.now() >= deadline {
             break;
         }
     }
-    result
+    result.ok_or_else(|| io::Error::other("other programs were writing to the device"))
 }
