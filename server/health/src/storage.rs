@@ -50,7 +50,8 @@ pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
 
     let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(FREE_BYTES_AGAIN));
     let mut advice = format!(
-        "Free up disk space, or delete keys and compact. It catches up and serves again once {needed} is free."
+        "Free up disk space, or delete keys and compact. It catches up and serves again once {needed} is free. \
+         If neither helps, replace the member."
     );
     if !seen.replaced_stores.is_empty() {
         let stores =
