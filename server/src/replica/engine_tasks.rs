@@ -23,6 +23,7 @@ use bramble_store::types::LogId;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
+use super::admission::{Admission, admission};
 use super::apply::Work;
 use crate::failure::Failure;
 use crate::limits::memory;
@@ -338,6 +339,14 @@ impl EngineThread {
         unflushed_bytes >= share(self.budget_bytes, rank, members)
             || (usage.owed_bytes >= share(usage.ring_bytes / 2, rank, members)
                 && (unflushed_bytes > 0 || *self.applied.borrow() > durable))
+            || self.has_stale_purge(&usage, durable)
+    }
+
+    /// A leader postpones the purge of entries that it is sending. If it steps down meanwhile, openraft purges again only
+    /// for a higher index. Until then, the full log would hold up every write through this member.
+    fn has_stale_purge(&self, usage: &log::Usage, durable: Option<LogId>) -> bool {
+        let term = |id: Option<LogId>| id.map(|id| id.term);
+        admission(0, usage) != Admission::Free && term(*self.applied.borrow()) > term(durable)
     }
 
     /// Flushes the engine and notifies the log of which entries it may purge. Returns false if the apply thread has
