@@ -140,7 +140,7 @@ pub trait File: Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 
     /// Makes the whole content of the file durable, including bytes that an earlier process wrote and never synced.
-    /// Recovery calls it before it relies on what it has read.
+    /// Bytes whose sync has failed are discarded. Recovery calls it before it relies on what it has read.
     ///
     /// # Errors
     /// As for `sync`.

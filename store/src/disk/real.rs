@@ -319,7 +319,10 @@ impl File for RealFile {
     }
 
     fn settle(&self) -> io::Result<()> {
-        self.plain.sync_data()
+        self.plain.sync_data()?;
+        // After a failed sync, Linux keeps pages that it will never write. Not every file system takes this advice.
+        let _ = rustix::fs::fadvise(&self.plain, 0, None, rustix::fs::Advice::DontNeed);
+        Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {

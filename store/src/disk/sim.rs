@@ -433,7 +433,13 @@ impl File for SimFile {
     }
 
     fn settle(&self) -> io::Result<()> {
-        self.sync()
+        self.sync()?;
+
+        let inode = &mut self.disk.world().inodes[self.id];
+        if inode.unsynced.is_empty() {
+            inode.live.clone_from(&inode.durable);
+        }
+        Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
