@@ -25,9 +25,13 @@ impl Confirmations {
 
     /// Notes that the answer to a request has reached its sender.
     pub fn answered(&self, sender: usize, receiver: usize, sent_at: Instant, answer: &Answer) {
-        if let Some(PeerResponse::Appended(appended)) = &answer.say
-            && !matches!(appended.outcome, Some(Outcome::Higher(_)))
-        {
+        let is_acknowledgement = match &answer.say {
+            Some(PeerResponse::Appended(appended)) => !matches!(appended.outcome, Some(Outcome::Higher(_))),
+            Some(PeerResponse::Image(taken)) => taken.vote.is_some(),
+            _ => false,
+        };
+
+        if is_acknowledgement {
             let mut seen = self.seen();
             let newest = seen.sent_at.entry(sender).or_default().entry(receiver).or_insert(sent_at);
             *newest = sent_at.max(*newest);

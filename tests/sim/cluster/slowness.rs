@@ -50,6 +50,12 @@ impl Slow {
         }
     }
 
+    /// Returns the leader if the requests of a follower could be lost. The leadership may move to a better connected one.
+    fn required_member(self, world: &World) -> Option<Client> {
+        matches!(self, Slow::Acknowledgements)
+            .then(|| member(world, liveness::leader(world).expect("a leader")))
+    }
+
     /// Keeps the cluster slow and writing. Never returns.
     async fn sustain(self, delay: Duration, world: &World, client: &Client) {
         let leader = liveness::leader(world).expect("a leader");
@@ -72,12 +78,7 @@ impl Slow {
 
 pub async fn check(world: &World, rng: &mut Rng) {
     for slow in [Slow::Flushes, Slow::Apply, Slow::Links, Slow::Acknowledgements] {
-        let asked = match slow {
-            // The followers' own requests would be lost.
-            Slow::Acknowledgements => liveness::leader(world).expect("a leader"),
-            _ => rng.below(3) as usize,
-        };
-        let client = world.shared.registry.clients().remove(&asked).expect("all members run");
+        let client = slow.required_member(world).unwrap_or_else(|| member(world, rng.below(3) as usize));
         let delay = slow.delay(rng);
         if let Err(why) = check_leases(slow, delay, world, &client).await {
             world.shared.invariants.violated(format_args!("{slow:?} of {delay:?}: {why}"));
@@ -87,6 +88,10 @@ pub async fn check(world: &World, rng: &mut Rng) {
 
     check_election(world, Duration::from_millis(500 + rng.below(2000))).await;
     speed_up(world).await;
+}
+
+fn member(world: &World, at: usize) -> Client {
+    world.shared.registry.clients().remove(&at).expect("all members run")
 }
 
 async fn speed_up(world: &World) {
@@ -123,8 +128,9 @@ async fn check_leases(
         sleep(TTL + slow.commit_time(delay)).await;
         if is_locked().await? { Err("an abandoned lease has not expired".into()) } else { Ok(()) }
     };
+    let renewer = || slow.required_member(world).unwrap_or_else(|| client.clone());
     let keep_renewing = async {
-        while client.lease_keep_alive(&caller, renewed).await?.body > 0 {
+        while renewer().lease_keep_alive(&caller, renewed).await?.body > 0 {
             sleep(TTL * 2 / 3).await;
         }
         Err("a lease expired while it was being renewed".into())
