@@ -14,14 +14,14 @@ fn a_connection_has_its_bound_and_the_member_its_own() {
     let shares = [hog, other, quiet].map(|share| share.expect("room for three"));
     let permits = shares.each_ref().map(|share| share.permit(Kind::Requests).expect("a permit"));
     let [hog, other, quiet] = &permits;
-    assert!(hog.take(Kind::AnswerBytes, 6) && !hog.take(Kind::AnswerBytes, 1), "its own bound");
-    assert!(other.take(Kind::AnswerBytes, 4) && !other.take(Kind::AnswerBytes, 1), "the one of all");
-    assert!(quiet.take(Kind::AnswerBytes, 2) && !quiet.take(Kind::AnswerBytes, 1), "what is sure");
-    assert!(quiet.take(Kind::AnswerBytes, 0), "nothing is always there");
+    assert!(hog.take(Kind::Watches, 6) && !hog.take(Kind::Watches, 1), "its own bound");
+    assert!(other.take(Kind::Watches, 4) && !other.take(Kind::Watches, 1), "the one of all");
+    assert!(quiet.take(Kind::Watches, 2) && !quiet.take(Kind::Watches, 1), "what is sure");
+    assert!(quiet.take(Kind::Watches, 0), "nothing is always there");
 
-    hog.give(Kind::AnswerBytes, 3);
-    assert!(other.take(Kind::AnswerBytes, 1), "9 of 10 were left");
-    assert_eq!(budget.usage(Kind::AnswerBytes).used, 10);
+    hog.give(Kind::Watches, 3);
+    assert!(other.take(Kind::Watches, 1), "9 of 10 were left");
+    assert_eq!(budget.usage(Kind::Watches).used, 10);
     drop((permits, shares));
     for kind in KINDS {
         assert_eq!(budget.usage(kind), Usage { used: 0, max: 10, refused: 0 }, "{kind:?}");
@@ -80,7 +80,7 @@ fn a_part_of_a_place_gives_back_what_it_took() {
 fn callers_in_this_process_are_bounded_in_total_only() {
     let budget = small();
     let permit = budget.in_process().permit(Kind::Requests).expect("a permit");
-    assert!(permit.take(Kind::AnswerBytes, 10) && !permit.take(Kind::AnswerBytes, 1));
+    assert!(permit.take(Kind::Watches, 10) && !permit.take(Kind::Watches, 1));
     assert_eq!(budget.usage(Kind::Connections).used, 0);
 }
 
