@@ -151,6 +151,7 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
         return Outcome::NotLeader;
     }
 
+    let _planning = cluster.planning.lock().await;
     let members = cluster.replica.raft.members();
     let meter = &cluster.replica.metrics.peers;
     let is_promotion = matches!(requested, MemberChange::Promote(_));

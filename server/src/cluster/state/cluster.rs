@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     pub(crate) logged_foreign_cluster: AtomicBool,
     /// Whether this member has learnt that its data is stale.
     pub(crate) is_outdated: AtomicBool,
+    /// Held from planning a requested membership change until it is made. A stale plan would revert other changes.
+    pub(crate) planning: tokio::sync::Mutex<()>,
     /// Whether an earlier version of Bramble can open this member's data: see `versions`.
     pub(crate) is_downgrade_ready: AtomicBool,
     pub(crate) health: Mutex<OwnHealth>,
@@ -105,6 +107,7 @@ impl Cluster {
             incoming: Arc::default(),
             logged_foreign_cluster: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
+            planning: Default::default(),
             is_downgrade_ready: AtomicBool::new(false),
             health: Mutex::default(),
             out_of_service: Default::default(),
