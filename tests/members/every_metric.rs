@@ -17,8 +17,8 @@ const MANUAL: &str = include_str!("../../server/docs/metrics.md");
 /// That test checks its metrics one by one, with their amounts.
 const CHECKED_ELSEWHERE: &str = include_str!("../observability/moves.rs");
 const UNMOVED: &str = include_str!("unmoved.txt");
-/// These are above zero only while a write is in progress.
-const DURING_WRITES: [&str; 4] = [
+/// These are above zero only while requests are in progress.
+const UNDER_LOAD: [&str; 4] = [
     "bramble_log_write_wait_seconds",
     "bramble_peer_lag_entries",
     "bramble_proposals_in_flight_bytes",
@@ -79,13 +79,17 @@ async fn live(cluster: &mut Cluster, moved: &Moved) {
         eventually("a write", async || wire.kv().put(put.clone()).await.ok()).await;
     }
 
-    let write = async || {
-        let puts = (0..500).map(async |_| wire.kv().put(crate::put("k", "v")).await);
-        futures_util::future::join_all(puts).await;
+    // Readers queue behind the barrier that is in progress.
+    let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let client = async |_| {
+        for _ in 0..10 {
+            let _ = wire.kv().put(crate::put("k", "v")).await;
+            let _ = wire.kv().range(read.clone()).await;
+        }
     };
-    for metric in DURING_WRITES {
+    for metric in UNDER_LOAD {
         eventually(metric, async || {
-            write().await;
+            futures_util::future::join_all((0..50).map(&client)).await;
             moved.has(metric).then_some(())
         })
         .await;
