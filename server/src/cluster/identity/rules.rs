@@ -134,6 +134,8 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
     let founded_duplicate =
         is_recorded && is_founder && has_same_ids && is_at_own_url && own.is_at_first_address;
     let shares_address = own.members.peers.values().any(|peer| by_url(&peer.peer_urls, members).is_some());
+    // All machines may have moved before the recovery.
+    let is_added_again = is_at_own_url && !own.has_leader;
 
     match (lineage, record) {
         (Lineage::Same, _) if !theirs.current || is_recorded && at < own.at => Verdict::Same,
@@ -143,7 +145,7 @@ pub(crate) fn check_identity(own: &LocalIdentity<'_>, theirs: &pb::Identity) -> 
             Verdict::Unregistered
         }
         (Lineage::Same, Listing::OtherInstance | Listing::Superseded) => superseded,
-        (Lineage::Recovered, _) if !shares_address => Verdict::ForeignCluster,
+        (Lineage::Recovered, _) if !shares_address && !is_added_again => Verdict::ForeignCluster,
         (Lineage::Recovered, Listing::Absent) => Verdict::Excluded,
         (Lineage::Recovered, _) => superseded,
         (_, Listing::NotStarted) => Verdict::Same,
