@@ -8,16 +8,12 @@
 //! ```
 use bramble_machine::credentials::ClusterCredentials;
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
+use super::manifest::short_hash;
 use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage, passphrase};
 use crate::cli::report::Failure;
 
 const PREFIX: &str = "credentials-";
-
-fn short_hash(bytes: &[u8]) -> String {
-    hex::encode(&Sha256::digest(bytes)[..8])
-}
 
 fn suffix(stored: &[u8]) -> String {
     format!("-{}.age", short_hash(stored))

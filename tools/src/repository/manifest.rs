@@ -253,7 +253,11 @@ impl Manifest {
 }
 
 fn hash_of(recipients: &Recipients) -> String {
-    hex::encode(&Sha256::digest(recipients.text())[..8])
+    short_hash(recipients.text().as_bytes())
+}
+
+pub(super) fn short_hash(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes)[..8])
 }
 
 /// Serializes piece ids as strings.
