@@ -39,7 +39,11 @@ struct Moved(Mutex<BTreeSet<String>>);
 
 impl Moved {
     fn sample(&self, address: SocketAddr) {
-        let Ok(page) = http_get::fetch(address, "/metrics", PATIENCE) else { return };
+        let Some(page) =
+            http_get::fetch(address, "/metrics", PATIENCE).ok().filter(|page| page.status == 200)
+        else {
+            return;
+        };
         let nonzero = page.body.lines().filter(|line| !line.starts_with('#') && !line.ends_with(" 0"));
         let names = nonzero.filter_map(|line| line.split([' ', '{']).next());
         self.0.lock().expect("no panic").extend(names.map(str::to_owned));

@@ -226,6 +226,7 @@ async fn a_drill_keeps_the_record_and_a_repaired_member_deletes_it() {
     assert!(records == 1 && told.contains(&format!("`bramble-witness forget {id}`")), "{told}");
     let (told, records) = on_a_copy("late", Some("After#It"), &["repair", "--accept-loss"]);
     assert!(records == 1 && told.contains("Once this member serves"), "{told}");
+    assert!(told.contains("no longer votes") && !told.contains("forget"), "{told}");
 
     fs::remove_dir_all(&dir).expect("removed");
     fs::rename(dir.with_file_name("late"), &dir).expect("moved");

@@ -345,6 +345,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn large_transfers_leave_room_for_small_calls() {
+        let [one, other, local] = connections();
+        let _held = [granted(call(&one, 5 * MB)), granted(call(&other, 4 * MB))];
+        let _last = waiting(call(&other, MB));
+        granted(call(&local, MB / 10));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn transfers_of_any_size_leave_room_for_smaller_calls() {
         for bytes in [MB / 20, MB / 4, MB, 5 * MB] {
             let [local, ..] = connections();
