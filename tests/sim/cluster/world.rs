@@ -243,12 +243,6 @@ impl World {
     }
 
     async fn may_lose_disk(&self, who: usize) -> bool {
-        // A paused member cannot reach the founder: see `wait_for_founder`.
-        let is_any_paused = (0..self.orders.len()).any(|other| self.shared.registry.pauses.is_paused(other));
-        if self.plan.members == 1 && who == 0 && is_any_paused {
-            return false;
-        }
-
         self.all_know(who).await
             && (!self.plan.witness || self.orders.len() > 2 || witnessed::may_lose_disk(self, who))
     }
