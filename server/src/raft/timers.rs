@@ -32,6 +32,8 @@ pub(super) const HUNG_AFTER: u32 = 15;
 const FLUSHES_PER_WRITE_MAX: u32 = 4;
 /// Maximum backoff of a candidate that keeps losing, in election timeouts.
 const BACKOFF_MAX: u32 = 3;
+/// Round trips until a successor is known: a pre-vote that learns the term, another one, the vote and a heartbeat.
+const ELECTION_ROUND_TRIPS: u32 = 4;
 /// No member has this id.
 const NO_MEMBER: u64 = 0;
 
@@ -161,7 +163,10 @@ impl Timers {
         // The vote is never durable on a disk that hangs.
         let _ = tokio::time::timeout(self.election, self.step_down()).await;
 
-        while begun.elapsed() < self.elections.leader_contact.elapsed().min(self.election * BACKOFF_MAX) {
+        // Winning again would cost another STUCK_AFTER, so the others get that long. The wait is bounded, because they
+        // may be unable to reach each other.
+        let head_start = self.election * STUCK_AFTER + self.elections.round_trip() * ELECTION_ROUND_TRIPS;
+        while begun.elapsed() < self.elections.leader_contact.elapsed().min(head_start) {
             sleep(self.heartbeat).await;
         }
     }
