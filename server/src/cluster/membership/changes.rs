@@ -188,6 +188,19 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
     }
 }
 
+/// Makes a change that the leader has planned by itself, unless the membership has changed since.
+pub(super) async fn make_if_current(
+    cluster: &Cluster,
+    planned_for: &Members,
+    change: Change,
+) -> Result<(), ChangeError> {
+    let _planning = cluster.planning.lock().await;
+    if cluster.replica.raft.members() != *planned_for {
+        return Err(ChangeError::Busy);
+    }
+    cluster.replica.raft.change(change).await
+}
+
 /// Returns whether a new connection to the announced member reaches the process that sent the announcement. Without
 /// this check, a clone could displace the original.
 async fn is_reachable_process(cluster: &Cluster, new: &pb::PeerRow) -> bool {

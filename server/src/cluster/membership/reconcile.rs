@@ -153,7 +153,7 @@ async fn promote(cluster: &Cluster, members: &Members) {
 
     if let Some((id, peer)) = members.peers.iter().find(ready) {
         let promoted = Peer { joining: false, ..peer.clone() };
-        match cluster.replica.raft.change(Change::Promote(*id, promoted)).await {
+        match changes::make_if_current(cluster, members, Change::Promote(*id, promoted)).await {
             Ok(()) => {
                 cluster.replica.metrics.peers.promotions.inc();
                 tracing::info!(member = format!("{id:x}"), "promoted a member to voter after it caught up")
@@ -179,7 +179,7 @@ async fn replace_unreachable_voter(cluster: &Cluster, members: &Members, led_for
         .keys()
         .find(|id| !members.votes(**id) && active.contains(id) && changes::in_sync(cluster, **id));
     let Some((from, to)) = silent.copied().zip(spare.copied()) else { return };
-    match cluster.replica.raft.change(Change::Relieve { from, to }).await {
+    match changes::make_if_current(cluster, members, Change::Relieve { from, to }).await {
         Ok(()) => tracing::warn!(
             silent = format!("{from:x}"),
             votes = format!("{to:x}"),

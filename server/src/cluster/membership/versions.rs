@@ -55,7 +55,7 @@ pub(crate) async fn negotiate(cluster: &Cluster, members: &Members) {
         None => Incarnation::new(random, None),
     };
 
-    match cluster.replica.raft.change(Change::Speak(wanted, incarnation)).await {
+    match changes::make_if_current(cluster, members, Change::Speak(wanted, incarnation)).await {
         Ok(()) => tracing::info!("the cluster's state version is now {wanted}"),
         Err(error) => tracing::debug!(%error, "cannot change the cluster's state version yet"),
     }

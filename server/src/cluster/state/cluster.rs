@@ -56,7 +56,7 @@ pub(crate) struct Cluster {
     pub(crate) logged_foreign_cluster: AtomicBool,
     /// Whether this member has learnt that its data is stale.
     pub(crate) is_outdated: AtomicBool,
-    /// Held from planning a requested membership change until it is made. A stale plan would revert other changes.
+    /// Held from planning a membership change until it is made. A stale plan would revert other changes.
     pub(crate) planning: tokio::sync::Mutex<()>,
     /// Whether an earlier version of Bramble can open this member's data: see `versions`.
     pub(crate) is_downgrade_ready: AtomicBool,
