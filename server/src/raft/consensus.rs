@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
 use openraft::raft::linearizable_read::LinearizerOption;
-use openraft::{Config, Raft, RaftMetrics, ServerState, SnapshotPolicy};
+use openraft::{Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +30,7 @@ use super::machine::{Inbox, StateMachine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
 use super::role::{self, RoleWatch};
+use super::settings::settings;
 use super::single_member::SingleMember;
 use super::standing::{ConsensusError, Metrics, Standing};
 use super::tail::Tail;
@@ -160,7 +161,8 @@ impl Consensus {
         let shared = SharedLog::new(&log, &recovered, tail, threads.bell(), failure, start.meter);
         let tasks = start.tasks;
         let log_thread = spawn_log(&*threads, log, &shared, start.clock.clone(), start.notes)?;
-        let config = Arc::new(settings(start.election)?);
+        let config =
+            Arc::new(settings(start.election).map_err(|error| StartError::Settings(error.to_string()))?);
         let ids = start.ids;
         let net = start.net;
         let eligibility = Arc::new(Eligibility::new(ids, start.joined));
@@ -606,31 +608,4 @@ fn spawn_log(
 ) -> std::io::Result<Box<dyn Thread>> {
     let shared = shared.clone();
     threads.spawn("log", Box::new(move || log_thread::run(log, &shared, clock, notes)))
-}
-
-fn settings(election: Duration) -> Result<Config, StartError> {
-    let lease_ms = (leader_lease(election).as_millis() as u64).max(3);
-    let config = Config {
-        cluster_name: "bramble".into(),
-        // See `timers`. With ticks disabled, the three values below are the timeouts of heartbeats and pre-votes,
-        // and the leader lease. openraft requires them to be strictly increasing.
-        enable_tick: false,
-        heartbeat_interval: lease_ms - 2,
-        election_timeout_min: lease_ms - 1,
-        election_timeout_max: lease_ms,
-        enable_pre_vote: Some(true),
-        enable_elect: false,
-        // A restarted leader would otherwise campaign at once, before `eligibility` and the check of a sole voter.
-        enable_leader_restore: Some(false),
-        // Snapshots are triggered by engine flushes, which depend on bytes written; openraft's policy counts entries.
-        snapshot_policy: SnapshotPolicy::Never,
-        // Disable openraft's automatic purging: see `purge`.
-        max_in_snapshot_log_to_keep: u64::MAX,
-        // A member may restart without entries that it acknowledged. This setting makes the leader resend them, instead
-        // of repeating the same rejected message forever. In the meantime, `known_commit` stops the member from voting
-        // for a candidate that lacks them.
-        allow_log_reversion: Some(true),
-        ..Config::default()
-    };
-    config.validate().map_err(|error| StartError::Settings(error.to_string()))
 }

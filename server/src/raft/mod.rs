@@ -34,6 +34,7 @@ mod proposal_forwarder;
 mod purge;
 mod read_ahead;
 mod role;
+mod settings;
 mod single_member;
 mod slow_votes;
 mod standing;
