@@ -1,5 +1,6 @@
-//! A machine whose data are from before a restore or recovery. Clients do not use it and the invariants do not look at
-//! it, but it runs on the same network with the same ids, until its data are set aside or its disk is replaced.
+//! A machine whose data are from before a restore or recovery, or a founder that cannot know of its peers. Clients do not
+//! use it and the invariants do not look at it, but it runs on the same network with the same ids, until its data are set
+//! aside or its disk is replaced.
 use std::time::Duration;
 
 use bramble_server::node::client::Client;

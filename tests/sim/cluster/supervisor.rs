@@ -7,7 +7,7 @@ use bramble_store::disk::sim::{Fault as DiskFault, Rng, SimDisk};
 use bramble_store::engine::mem::Mem;
 use bramble_store::members::{Members, Peer};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::left_behind::{self, LeftBehind};
 use super::probe;
@@ -19,6 +19,9 @@ use crate::world::count_recovery;
 
 /// The time after which a disk call that stalled when the faults ended has returned.
 const CALM: Duration = Duration::from_secs(11);
+
+/// The time within which a peer that has resumed stops a founder that went on alone. The peer may have to restart first.
+const FOUNDER_STOPS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Part of the message of a member that finds out that its data are an old copy.
 const OUTDATED: &str = "the cluster has seen this member with newer data";
@@ -101,6 +104,10 @@ pub struct Supervisor {
     copy: Option<DiskCopy>,
     /// Whether the member may find that its data are outdated.
     put_back: bool,
+    /// Whether its disk is a copy from before the cluster had other machines.
+    is_on_lone_copy: bool,
+    /// When a member on such a copy must have noticed the others.
+    must_stop_by: Option<Instant>,
     /// Whether its disk was replaced by an empty one, on which it may derive wrong ids.
     wiped: bool,
     behind: Option<LeftBehind>,
@@ -130,6 +137,8 @@ impl Supervisor {
             retires: false,
             copy: None,
             put_back: false,
+            is_on_lone_copy: false,
+            must_stop_by: None,
             wiped: false,
             behind: None,
             machines: 0,
@@ -142,6 +151,7 @@ impl Supervisor {
         self.machines = machines;
         self.retires = false;
         self.put_back = false;
+        self.is_on_lone_copy = false;
         self.copy.iter_mut().for_each(|copy| copy.left_behind = true);
     }
 
@@ -208,6 +218,7 @@ impl Supervisor {
                 return None;
             }
 
+            self.note_unreachable_founder();
             count_recovery(&self.shared.invariants, &self.machine);
             self.doomed = None;
             if self.cuts && self.rng.chance(10) {
@@ -240,6 +251,7 @@ impl Supervisor {
     /// Does what comes before a start: by the member, or by an operator.
     fn prepare_disk(&mut self) {
         let is_aside = self.machine.set_outdated_aside();
+        self.is_on_lone_copy &= !is_aside;
         // Without data a machine is no longer of the old cluster, and would join the new one unobserved.
         let is_empty = || self.machine.replayed().is_none_or(|(writer, _)| writer.applied().is_none());
         match &mut self.behind {
@@ -253,6 +265,23 @@ impl Supervisor {
             _ => {}
         }
         self.machine.setup.as_mut().expect("a machine of a cluster").forced = self.forced_starts > 0;
+    }
+
+    /// A founder on a copy from when it was alone has the same disk, flags and messages as a single member that reboots,
+    /// for as long as all its peers are paused. The manual's guarantees name this limit and what holds instead: it stops
+    /// when a peer reaches it, and none of its writes enter the cluster.
+    fn note_unreachable_founder(&mut self) {
+        if !self.is_on_lone_copy || self.behind.is_some() {
+            return;
+        }
+
+        let registry = &self.shared.registry;
+        let pause_ends = registry.clients().into_keys().map(|peer| registry.pauses.end_of(peer));
+        // A peer that is not paused sorts first.
+        let Some(resumes_at) = pause_ends.min().flatten() else { return };
+        self.must_stop_by = Some(resumes_at + FOUNDER_STOPS_WITHIN);
+        self.leave_behind(LeftBehind { on: true, awaited: true, gives_way: true });
+        self.shared.invariants.note(format_args!("the founder starts while all its peers are paused"));
     }
 
     /// Returns `None` if the member is to stop for good.
@@ -323,12 +352,16 @@ impl Supervisor {
             probe::read_and_renew(&self.shared, life.node.client());
         }
 
+        let must_stop_by = self.must_stop_by.filter(|_| is_behind && self.is_on_lone_copy);
         loop {
             let order = tokio::select! {
                 biased;
                 why = life.node.failed() => return self.died(&why),
                 order = self.orders.recv() => order,
                 () = self.shared.registry.stop_old_cluster.notified(), if is_outside => Some(Order::Off),
+                () = sleep_until(must_stop_by.unwrap_or_else(Instant::now)), if must_stop_by.is_some() => {
+                    invariants.violated(format_args!("the founder still serves alone after its peers have resumed"))
+                }
                 _ = left_behind::write(life.node.client(), &invariants), if is_behind => continue,
             };
 
@@ -508,6 +541,7 @@ impl Supervisor {
                     self.machine.engine = engine.survivor();
                     self.machine.set_free_bytes(u64::MAX);
                     self.put_back = true;
+                    self.is_on_lone_copy = *alone && !*left_behind;
                     if *alone {
                         self.shared.invariants.hit("copy of a lone founder put back");
                     }

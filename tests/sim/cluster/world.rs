@@ -258,6 +258,10 @@ impl World {
         self.wiped = true;
         self.suspect.insert(who);
         self.shared.registry.quorum.store(0, Ordering::SeqCst);
+        // Chance alone rarely pauses all peers of a founder just now.
+        if self.plan.members == 1 && who == 0 && self.seed.is_multiple_of(8) {
+            (1..self.orders.len()).for_each(|peer| self.order(peer, Order::Do(Fault::Pause(FAULT_TIME))));
+        }
         self.order(who, Order::Back);
         self.wait_for_founder(who).await;
         if is_pair {
