@@ -29,9 +29,16 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
     }
 
     found.extend(seen.unfenced_witness.iter().map(|command| {
-        Finding::new(Severity::Warning, "former witness",
-            format!("{name} cannot reach its former witness, which could still elect a member of the old cluster"),
-            format!("Start the witness, or run {command}. If it is lost, this finding ends after a day, or with a new witness."),
+        Finding::new(
+            Severity::Warning,
+            "former witness",
+            format!(
+                "{name} cannot reach its former witness, which could still elect a member of the old cluster"
+            ),
+            format!(
+                "Start the witness, or run {command}. If it is lost, this finding ends after a day, or with a \
+                 new witness."
+            ),
         )
     }));
 
