@@ -334,7 +334,9 @@ fn all_that_is_wrong_is_named_at_once() {
         "--listen-client-urls=https://192.0.2.1:2379".to_owned(),
         "--advertise-client-urls=https://192.0.2.1:2379".to_owned(),
     ]);
-    assert_eq!((code, told.as_str()), (Some(1), ""), "{errors}");
+    assert_eq!(code, Some(1), "{errors}");
+    // In a container, there is a note about its limit.
+    assert!(told.lines().all(|line| line.starts_with("note: the cgroup memory limit")), "{told}");
     for part in ["none.crt", "192.0.2.1", "bramblectl import"] {
         assert!(errors.lines().any(|line| line.contains(part)), "{part}: {errors}");
     }
