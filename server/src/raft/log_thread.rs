@@ -104,7 +104,7 @@ struct SharedLogState {
     visible: VisibleLog,
     closing: bool,
     counts: LogCounts,
-    /// How long the last batch took.
+    /// How long the last batch with a flush took. Other batches say nothing about the disk.
     last_write: Duration,
 }
 
@@ -329,9 +329,11 @@ impl LogWriter {
             self.sealed = false;
             self.last_write = now;
             attach_note(&mut self.log, &self.notes, Occasion::Frames);
-            let written = write_batch(&mut self.log, shared, batch);
-            shared.state.lock().last_write = self.clock.now().saturating_sub(now);
-            written
+            write_batch(&mut self.log, shared, batch).map(|flushed| {
+                if flushed.is_some() {
+                    shared.state.lock().last_write = self.clock.now().saturating_sub(now);
+                }
+            })
         } else if closing || (!self.sealed && self.idle_for() >= SEAL_AFTER) {
             self.sealed = true;
             let occasion = if self.log.is_sealed() { Occasion::Nothing } else { Occasion::Seal };
@@ -404,7 +406,7 @@ fn attach_note(log: &mut Log, notes: &Notes, occasion: Occasion) {
 }
 
 /// Writes one batch: encodes all operations, flushes once and runs the callbacks.
-fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<(), Fatal> {
+fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<Option<Flushed>, Fatal> {
     let mut waiting = FlushWaiters::default();
     let mut ops = batch.ops.into_iter();
     let mut entries = 0;
@@ -431,7 +433,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<(
             drop(state);
             debug_assert!(!log.pending(), "no operation is done before its flush");
             waiting.complete(None);
-            Ok(())
+            Ok(flushed)
         }
     }
 }
