@@ -65,13 +65,15 @@ fn has_acknowledged(metrics: &RaftMetrics<TypeConfig>, member: u64, within: Dura
     sent_at.is_some_and(|at| at.elapsed() < within)
 }
 
-/// Returns whether entries await their commit, and the other voters that respond within `within` are a quorum.
-fn is_replaceable_and_waiting(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
+fn awaits_commit(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    metrics.last_log_index > metrics.local_committed.map(|id| id.index)
+}
+
+/// Returns whether the other voters that respond within `within` are a quorum.
+fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
     let responds = |id: &&u64| **id != metrics.id && has_acknowledged(metrics, **id, within);
     let voters = metrics.membership_config.membership().get_joint_config();
-
-    metrics.last_log_index > metrics.local_committed.map(|id| id.index)
-        && voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
+    voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
 }
 
 /// Drives heartbeats and elections. See the module documentation.
@@ -121,10 +123,12 @@ impl Timers {
             }
 
             let before = std::mem::replace(&mut committed, self.with_metrics(|now| now.local_committed));
-            let has_committed = before != committed;
-            let is_stuck =
-                !has_committed && self.with_metrics(|now| is_replaceable_and_waiting(now, self.election * 2));
-            without_commit = if is_stuck { without_commit + self.heartbeat } else { Duration::ZERO };
+            // Only progress resets the count. Otherwise a follower on a flapping link would keep this leader for ever.
+            if before != committed || !self.with_metrics(awaits_commit) {
+                without_commit = Duration::ZERO;
+            } else if self.with_metrics(|now| is_replaceable(now, self.election * 2)) {
+                without_commit += self.heartbeat;
+            }
             if without_commit >= self.election * STUCK_AFTER + self.time_for_write() {
                 return self.make_way().await;
             }
