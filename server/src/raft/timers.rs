@@ -16,7 +16,7 @@ use super::eligibility::Eligibility;
 use super::log_thread::SharedLog;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
-use super::types::{RaftLogId, RaftVote, TypeConfig};
+use super::types::{RaftLogId, RaftVote, TypeConfig, peer_in};
 use super::witness::WitnessState;
 
 /// Number of election timeouts without a quorum after which a leader steps down. If it remained leader, its heartbeats
@@ -76,6 +76,12 @@ fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
     voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
 }
 
+/// A witness is no peer.
+fn has_two_voting_peers(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    let membership = metrics.membership_config.membership();
+    membership.voter_ids().filter(|id| *id != metrics.id && peer_in(membership, *id).is_some()).count() >= 2
+}
+
 /// Drives heartbeats and elections. See the module documentation.
 pub(super) struct Timers {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
@@ -113,6 +119,7 @@ impl Timers {
         let mut without_commit = Duration::ZERO;
         let mut committed = None;
         let mut due = Instant::now();
+        let term = self.with_metrics(|now| now.vote.leader_id.term);
 
         while let Some(has_quorum) = self
             .with_metrics(|now| (now.state == ServerState::Leader).then(|| has_quorum(now, self.election)))
@@ -130,6 +137,9 @@ impl Timers {
                 without_commit += self.heartbeat;
             }
             if without_commit >= self.election * STUCK_AFTER + self.time_for_write() {
+                tracing::warn!("the followers respond, but do not acknowledge entries; stepping down");
+                // The vote is never durable on a disk that hangs.
+                let _ = tokio::time::timeout(self.election, self.step_down()).await;
                 return self.make_way().await;
             }
 
@@ -138,6 +148,12 @@ impl Timers {
             // The slack does not add up, and a longer delay causes no burst.
             due = (due + self.heartbeat).max(Instant::now() + self.heartbeat - self.slack);
             sleep_until(due).await;
+        }
+
+        // A transfer fails if the entries do not reach the successor.
+        let has_resigned = self.elections.of(term + 1).is_some_and(|next| next.handed_over.is_some());
+        if has_resigned && self.with_metrics(|now| awaits_commit(now) && has_two_voting_peers(now)) {
+            self.make_way().await;
         }
     }
 
@@ -160,17 +176,15 @@ impl Timers {
         self.election * STEP_DOWN_AFTER + flushes.max(self.witness.time_for_promise())
     }
 
-    /// Steps down and lets the others campaign first, because this member's longer log would win again.
+    /// Lets the others campaign first, because this member's longer log would win again.
     async fn make_way(&self) {
-        tracing::warn!("the followers respond, but do not acknowledge entries; stepping down");
         let begun = Instant::now();
-        // The vote is never durable on a disk that hangs.
-        let _ = tokio::time::timeout(self.election, self.step_down()).await;
 
         // Winning again would cost another STUCK_AFTER, so the others get that long. The wait is bounded, because they
         // may be unable to reach each other.
         let head_start = self.election * STUCK_AFTER + self.elections.round_trip() * ELECTION_ROUND_TRIPS;
-        while begun.elapsed() < self.elections.leader_contact.elapsed().min(head_start) {
+        let contact = &self.elections.leader_contact;
+        while begun.elapsed() < head_start && !(contact.was_recorded() && contact.elapsed() < self.election) {
             sleep(self.heartbeat).await;
         }
     }
