@@ -268,8 +268,8 @@ impl Supervisor {
     }
 
     /// A founder on a copy from when it was alone has the same disk, flags and messages as a single member that reboots,
-    /// for as long as all its peers are paused. The manual's guarantees name this limit and what holds instead: it stops
-    /// when a peer reaches it, and none of its writes enter the cluster.
+    /// for as long as all its peers are paused or down. The manual's guarantees name this limit and what holds instead: it
+    /// stops when a peer reaches it, and none of its writes enter the cluster.
     fn note_unreachable_founder(&mut self) {
         if !self.is_on_lone_copy || self.behind.is_some() {
             return;
@@ -277,11 +277,13 @@ impl Supervisor {
 
         let registry = &self.shared.registry;
         let pause_ends = registry.clients().into_keys().map(|peer| registry.pauses.end_of(peer));
-        // A peer that is not paused sorts first.
-        let Some(resumes_at) = pause_ends.min().flatten() else { return };
+        // A peer that is not paused sorts first. If none runs, one is about to restart.
+        let Some(resumes_at) = pause_ends.min().unwrap_or(Some(Instant::now())) else { return };
         self.must_stop_by = Some(resumes_at + FOUNDER_STOPS_WITHIN);
         self.leave_behind(LeftBehind { on: true, awaited: true, gives_way: true });
-        self.shared.invariants.note(format_args!("the founder starts while all its peers are paused"));
+        self.shared
+            .invariants
+            .note(format_args!("the founder starts while all its peers are paused or down"));
     }
 
     /// Returns `None` if the member is to stop for good.
