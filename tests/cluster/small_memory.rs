@@ -93,7 +93,10 @@ async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize) {
         let response = tokio::time::timeout(WITHIN, stream.message()).await;
         let response =
             response.unwrap_or_else(|_| panic!("{seen} of {events} events came, the last at {revision}"));
-        for event in response.expect("the stream continues").expect("the stream continues").events {
+        let response = response.expect("the stream continues").expect("the stream continues");
+        assert!(!response.canceled, "canceled after revision {revision}: {response:?}");
+
+        for event in response.events {
             let at = event.kv.expect("a record").mod_revision;
             assert!(at > revision, "{at} after {revision}");
             seen += 1;
