@@ -451,7 +451,7 @@ impl Consensus {
 
     /// Returns whether this member has heard from a leader since startup.
     pub fn has_heard_a_leader(&self) -> bool {
-        self.elections.leader_contact.was_recorded()
+        self.elections.leader_contact.silence().is_some()
     }
 
     /// Returns the reasons why voters rejected this member's latest vote requests.

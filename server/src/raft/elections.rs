@@ -28,10 +28,12 @@ impl LeaderContact {
         self.ms.store((self.epoch.elapsed().as_millis() as u64).max(1), Ordering::Relaxed);
     }
 
-    pub(super) fn was_recorded(&self) -> bool {
-        self.ms.load(Ordering::Relaxed) > 0
+    /// Returns the time since the last contact, if there was one.
+    pub(super) fn silence(&self) -> Option<Duration> {
+        (self.ms.load(Ordering::Relaxed) > 0).then(|| self.elapsed())
     }
 
+    /// Returns the time since the last contact, or since startup if there was none.
     pub(super) fn elapsed(&self) -> Duration {
         self.epoch.elapsed().saturating_sub(Duration::from_millis(self.ms.load(Ordering::Relaxed)))
     }

@@ -184,7 +184,8 @@ impl Timers {
         // may be unable to reach each other.
         let head_start = self.election * STUCK_AFTER + self.elections.round_trip() * ELECTION_ROUND_TRIPS;
         let contact = &self.elections.leader_contact;
-        while begun.elapsed() < head_start && !(contact.was_recorded() && contact.elapsed() < self.election) {
+        while begun.elapsed() < head_start && contact.silence().is_none_or(|silence| silence >= self.election)
+        {
             sleep(self.heartbeat).await;
         }
     }
@@ -233,7 +234,7 @@ impl Timers {
                 timeout = self.election + self.jitter();
             }
 
-            let silence = if contact.was_recorded() { contact.elapsed() } else { timeout };
+            let silence = contact.silence().unwrap_or(timeout);
             let due = timeout.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
             if !due.is_zero() {
                 sleep(due.min(self.heartbeat)).await;
