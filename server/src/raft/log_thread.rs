@@ -105,7 +105,7 @@ struct SharedLogState {
     closing: bool,
     counts: LogCounts,
     /// How long the last batch with a flush took. Other batches say nothing about the disk.
-    last_write: Duration,
+    write_time: Duration,
 }
 
 /// The log state that is shared with other threads.
@@ -147,7 +147,7 @@ impl SharedLog {
             visible,
             closing: false,
             counts,
-            last_write: Duration::ZERO,
+            write_time: Duration::ZERO,
         };
 
         let state = Mutex::new(state);
@@ -213,8 +213,8 @@ impl SharedLog {
 
     /// Returns how long a write takes at present.
     pub(super) fn write_time(&self, clock: &dyn Clock) -> Duration {
-        let last_write = self.state.lock().last_write;
-        last_write.max(self.wait_time(clock))
+        let previous = self.state.lock().write_time;
+        previous.max(self.wait_time(clock))
     }
 
     pub(super) fn counts(&self) -> LogCounts {
@@ -331,7 +331,7 @@ impl LogWriter {
             attach_note(&mut self.log, &self.notes, Occasion::Frames);
             write_batch(&mut self.log, shared, batch).map(|flushed| {
                 if flushed.is_some() {
-                    shared.state.lock().last_write = self.clock.now().saturating_sub(now);
+                    shared.state.lock().write_time = self.clock.now().saturating_sub(now);
                 }
             })
         } else if closing || (!self.sealed && self.idle_for() >= SEAL_AFTER) {
