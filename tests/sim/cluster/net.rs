@@ -193,6 +193,12 @@ impl Net {
         named.or_else(|| self.state().addresses.owner(urls.first()?))
     }
 
+    /// Returns the machine of a member of the newest membership.
+    pub fn machine_of_member(&self, id: u64) -> Option<usize> {
+        let peer = self.raft.memberships().pop()?.peers.remove(&id)?;
+        self.machine_of(&peer.name, &peer.peer_urls)
+    }
+
     /// Returns the machine that a member is connected to at a URL, once the name is resolved.
     async fn dial(&self, from: End, url: &str) -> Result<usize, PeerError> {
         let now = self.invariants.now();

@@ -1,13 +1,14 @@
 //! Streams of requests and answers: messages keep their order, and a link that is cut for too long ends the
 //! stream.
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_server::peer::{Answers, PeerError, Questions};
+use bramble_server::peer::{Answer, Answers, PeerError, Question, Questions};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::net::{Direction, End, Net};
 use super::setup::ELECTION;
@@ -16,6 +17,8 @@ use super::setup::ELECTION;
 const UNDER_WAY_MAX: usize = 64;
 /// How often a stream checks whether its cut link is open again.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The real transport's ping interval and timeout, rounded up.
+const SILENCE_MAX: Duration = ELECTION.saturating_mul(2);
 
 /// A message, and when it arrives.
 type Sent<T> = (Instant, T);
@@ -39,7 +42,10 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
         let _ = note_sent.send(Instant::now());
     });
     let narrow = net.clone();
-    let questions = questions.then(move |question| narrow.clone().squeeze([from.at, to], question)).boxed();
+    let timed_out = say.clone();
+    let questions = questions
+        .then(move |question| squeeze(narrow.clone(), from, to, question, timed_out.clone()))
+        .boxed();
     let asked = arriving(net.clone(), to, asked);
     let invariants = net.invariants.clone();
     let said = arriving(net.clone(), from.at, said).inspect(move |answer| {
@@ -63,6 +69,30 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
         }
     });
     Ok(said.boxed())
+}
+
+/// Holds a request while its link is too narrow for it.
+///
+/// The real transport closes such a connection as silent. Here a stream to the right member stays open, which is the
+/// harder case. One that a stale address led to another machine has nothing but that timeout to end it.
+async fn squeeze(
+    net: Arc<Net>,
+    from: End,
+    to: usize,
+    question: Question,
+    say: Sender<Sent<Result<Answer, PeerError>>>,
+) -> Question {
+    let addressee = question.greeting.as_ref().map_or(0, |greeting| greeting.to);
+    let mut passed = pin!(net.clone().squeeze([from.at, to], question));
+    if let Ok(question) = timeout(SILENCE_MAX, &mut passed).await {
+        return question;
+    }
+
+    if net.machine_of_member(addressee).is_some_and(|machine| machine != to) {
+        net.invariants.note(format_args!("a stream to the wrong machine times out"));
+        breaks(&say).await;
+    }
+    passed.await
 }
 
 struct Broken;
