@@ -116,9 +116,10 @@ async fn check_leases(
     }
     client.put(&caller, PutRequest { key: "lock".into(), lease: abandoned, ..PutRequest::default() }).await?;
 
+    let serving = || slow.required_member(world).unwrap_or_else(|| client.clone());
     let is_locked = async || {
         let read = RangeRequest::new(KeyRange::single("lock"));
-        client.range(&caller, read, Consistency::Serializable).await.map(|found| found.body.count > 0)
+        serving().range(&caller, read, Consistency::Serializable).await.map(|found| found.body.count > 0)
     };
     let expires_in_time = async {
         sleep(TTL - granted_at.elapsed()).await;
@@ -128,9 +129,8 @@ async fn check_leases(
         sleep(TTL + slow.commit_time(delay)).await;
         if is_locked().await? { Err("an abandoned lease has not expired".into()) } else { Ok(()) }
     };
-    let renewer = || slow.required_member(world).unwrap_or_else(|| client.clone());
     let keep_renewing = async {
-        while renewer().lease_keep_alive(&caller, renewed).await?.body > 0 {
+        while serving().lease_keep_alive(&caller, renewed).await?.body > 0 {
             sleep(TTL * 2 / 3).await;
         }
         Err("a lease expired while it was being renewed".into())
