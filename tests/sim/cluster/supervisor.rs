@@ -104,10 +104,7 @@ pub struct Supervisor {
     copy: Option<DiskCopy>,
     /// Whether the member may find that its data are outdated.
     put_back: bool,
-    /// Whether its disk is a copy from before the cluster had other machines.
-    is_on_lone_copy: bool,
-    /// When a member on such a copy must have noticed the others.
-    must_stop_by: Option<Instant>,
+    lone_copy: Option<LoneCopy>,
     /// Whether its disk was replaced by an empty one, on which it may derive wrong ids.
     wiped: bool,
     behind: Option<LeftBehind>,
@@ -115,6 +112,13 @@ pub struct Supervisor {
     machines: usize,
     /// Whether the faults are over.
     is_calm: bool,
+}
+
+/// The state of a member whose disk is a copy from before the cluster had other machines.
+#[derive(Clone, Copy, Default)]
+struct LoneCopy {
+    /// When it must have noticed the others, if it started while they were unreachable.
+    must_stop_by: Option<Instant>,
 }
 
 impl Supervisor {
@@ -137,8 +141,7 @@ impl Supervisor {
             retires: false,
             copy: None,
             put_back: false,
-            is_on_lone_copy: false,
-            must_stop_by: None,
+            lone_copy: None,
             wiped: false,
             behind: None,
             machines: 0,
@@ -151,7 +154,7 @@ impl Supervisor {
         self.machines = machines;
         self.retires = false;
         self.put_back = false;
-        self.is_on_lone_copy = false;
+        self.lone_copy = None;
         self.copy.iter_mut().for_each(|copy| copy.left_behind = true);
     }
 
@@ -251,7 +254,7 @@ impl Supervisor {
     /// Does what comes before a start: by the member, or by an operator.
     fn prepare_disk(&mut self) {
         let is_aside = self.machine.set_outdated_aside();
-        self.is_on_lone_copy &= !is_aside;
+        self.lone_copy.take_if(|_| is_aside);
         // Without data a machine is no longer of the old cluster, and would join the new one unobserved.
         let is_empty = || self.machine.replayed().is_none_or(|(writer, _)| writer.applied().is_none());
         match &mut self.behind {
@@ -271,7 +274,7 @@ impl Supervisor {
     /// for as long as all its peers are paused or down. The manual's guarantees name this limit and what holds instead: it
     /// stops when a peer reaches it, and none of its writes enter the cluster.
     fn note_unreachable_founder(&mut self) {
-        if !self.is_on_lone_copy || self.behind.is_some() {
+        if self.lone_copy.is_none() || self.behind.is_some() {
             return;
         }
 
@@ -279,7 +282,7 @@ impl Supervisor {
         let pause_ends = registry.clients().into_keys().map(|peer| registry.pauses.end_of(peer));
         // A peer that is not paused sorts first. If none runs, one is about to restart.
         let Some(resumes_at) = pause_ends.min().unwrap_or(Some(Instant::now())) else { return };
-        self.must_stop_by = Some(resumes_at + FOUNDER_STOPS_WITHIN);
+        self.lone_copy = Some(LoneCopy { must_stop_by: Some(resumes_at + FOUNDER_STOPS_WITHIN) });
         self.leave_behind(LeftBehind { on: true, awaited: true, gives_way: true });
         self.shared
             .invariants
@@ -354,7 +357,7 @@ impl Supervisor {
             probe::read_and_renew(&self.shared, life.node.client());
         }
 
-        let must_stop_by = self.must_stop_by.filter(|_| is_behind && self.is_on_lone_copy);
+        let must_stop_by = self.lone_copy.and_then(|copy| copy.must_stop_by).filter(|_| is_behind);
         loop {
             let order = tokio::select! {
                 biased;
@@ -543,7 +546,7 @@ impl Supervisor {
                     self.machine.engine = engine.survivor();
                     self.machine.set_free_bytes(u64::MAX);
                     self.put_back = true;
-                    self.is_on_lone_copy = *alone && !*left_behind;
+                    self.lone_copy = (*alone && !*left_behind).then(LoneCopy::default);
                     if *alone {
                         self.shared.invariants.hit("copy of a lone founder put back");
                     }
