@@ -42,6 +42,27 @@ fn the_lease_checker_finds_all_damage() {
     });
 }
 
+#[test]
+fn an_outage_extends_a_lease_by_its_length_and_no_more() {
+    let is_late = |outage_s: std::ops::Range<u64>, renewed_at: u64| {
+        let answered = |body| Outcome::Answered(Answer { revision: 1, body });
+        let mut history = History { second: SECOND, ..History::default() };
+        history.outages.push(outage_s.start * SECOND..outage_s.end * SECOND);
+        let grant = Request::Grant { lease: 1, ttl_s: 3 };
+        add(&mut history, (10 * SECOND - 1, 10 * SECOND), grant, answered(Body::Granted(3)));
+        add(&mut history, (renewed_at, renewed_at + 1), Request::KeepAlive(1), answered(Body::KeptAlive(3)));
+
+        let (log, _) = replay::check(&history);
+        let violations = lease::check(&history, &log, Bounds { late: 5 * SECOND });
+        violations.iter().any(|violation| violation.property == Late)
+    };
+
+    for (outage_s, deadline_s) in [(1..9, 18), (9..12, 20), (11..20, 27), (19..30, 18)] {
+        assert!(!is_late(outage_s.clone(), deadline_s * SECOND), "{outage_s:?}");
+        assert!(is_late(outage_s.clone(), deadline_s * SECOND + 1), "{outage_s:?}");
+    }
+}
+
 fn some<T: Clone>(found: Vec<T>, rng: &mut Rng) -> Option<T> {
     if found.is_empty() { None } else { Some(rng.pick(&found).clone()) }
 }

@@ -121,11 +121,21 @@ async fn split(cluster: Cluster, run: &Run, partitions: &[u32]) -> Cluster {
         let lost: Vec<_> = (0..6).filter(|at| bits >> at & 1 == 1).map(|at| DIRECTIONS[at]).collect();
         let what = format!("{lost:?} are lost");
         let machine = [leads, 1 - leads, 2];
+        let has_quorum = (bits | bits >> 3) & 7 != 7;
+
+        let cut_at = run.now();
         lost.iter().for_each(|(from, to)| cluster.networks().drop_packets(machine[*from], machine[*to]));
         tokio::time::sleep(Duration::from_secs(3)).await;
-        let serving = if (bits | bits >> 3) & 7 == 7 { leads } else { round.one_goes_on(&what).await };
+        let serving = if has_quorum { round.one_goes_on(&what).await } else { leads };
 
-        round.end_fault(serving, || cluster.networks().heal()).await;
+        let heal = || {
+            cluster.networks().heal();
+            if !has_quorum {
+                println!("{what}: no quorum for {:?}", Duration::from_nanos(run.now() - cut_at));
+                run.write(|history| history.outages.push(cut_at..run.now()));
+            }
+        };
+        round.end_fault(serving, heal).await;
         round.is_whole(&what).await;
         let url = round.urls[0].clone();
         tokio::task::spawn_blocking(move || until_protected(&url)).await.expect("no panic");

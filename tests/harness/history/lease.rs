@@ -3,8 +3,8 @@
 //! A lease exists at least from the answer to its grant until its time to live has passed since the *begin*
 //! of the last answered grant or keep-alive, unless it is revoked. It is gone at the latest its time to live
 //! plus [`Bounds::late`] after the *end* of the last one, or after a member last began to lead, since a new
-//! leader restarts the time to live of all leases. The end of a lease shows where its keys are deleted, and
-//! where a call is refused because it does not exist.
+//! leader restarts the time to live of all leases. Outages do not count towards that limit. The end of a lease
+//! shows where its keys are deleted, and where a call is refused because it does not exist.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::order::Highest;
@@ -299,7 +299,7 @@ impl LeasePresence {
             return None;
         }
 
-        let due = |ended: Time| due(history, ended + life.ttl, life.ttl, bounds);
+        let deadline = |renewed: Time| deadline(history, renewed, life.ttl + bounds.late);
         // A renewal that is still open may have taken effect up to that moment.
         let before = |seen: Time| {
             let begun = life.refreshed.iter().filter(move |(_, began, _)| *began < seen);
@@ -308,14 +308,13 @@ impl LeasePresence {
         let renewed = life.refreshed.iter().map(|one| one.1);
         let seen = renewed.chain(self.still_there(lease, life));
         let late = seen
-            .filter_map(|seen| Some((seen, due(before(seen)?))))
-            .find(|(seen, due)| *seen > *due + bounds.late);
+            .filter_map(|seen| Some((seen, deadline(before(seen)?))))
+            .find(|(seen, deadline)| seen > deadline);
 
-        late.map(|(seen, due)| {
+        late.map(|(seen, deadline)| {
             let what = format!(
-                "lease {lease} of {} s should have ended at {due}, and at {} at the latest, but was there at {seen}\n{}",
+                "lease {lease} of {} s should have ended by {deadline}, but was there at {seen}\n{}",
                 life.ttl_s,
-                due + bounds.late,
                 text::around(history, seen, None)
             );
             Violation::new(Property::Late, what)
@@ -323,15 +322,27 @@ impl LeasePresence {
     }
 }
 
-/// Returns the time at which a lease ends that was to end at `due`, since a member that begins to lead before
-/// that restarts its time to live.
-fn due(history: &History, mut due: Time, ttl: Time, bounds: Bounds) -> Time {
+/// Returns the time by which a lease must be gone. A member that begins to lead before then restarts its lifetime.
+fn deadline(history: &History, renewed: Time, lifetime: Time) -> Time {
     let mut led = history.led.clone();
     led.sort_unstable();
+
+    let mut deadline = after_uptime(history, renewed, lifetime);
     for began in led {
-        if began <= due + bounds.late {
-            due = due.max(began + ttl);
+        if (renewed..=deadline).contains(&began) {
+            deadline = after_uptime(history, began, lifetime);
         }
     }
-    due
+    deadline
+}
+
+/// Returns the moment at which `uptime` has passed since `start`, not counting outages.
+fn after_uptime(history: &History, start: Time, uptime: Time) -> Time {
+    let mut end = start + uptime;
+    for outage in &history.outages {
+        if outage.start <= end {
+            end += outage.end.saturating_sub(outage.start.max(start));
+        }
+    }
+    end
 }
