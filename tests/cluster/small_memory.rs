@@ -3,8 +3,6 @@
 //!
 //! Without cgroups, the test gives the member the memory ceiling that it would derive from the limit, and
 //! checks its peak memory against that.
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
@@ -16,6 +14,7 @@ use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
 use bramble_tests::times::promised;
 use bramble_tests::wire::Wire;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::Streaming;
 
@@ -40,7 +39,7 @@ const CONNECTIONS: usize = 10;
 /// The load while they watch: so many clients overwrite keys, and one compacts the history.
 const WRITERS: usize = 4;
 const WRITES: usize = 500;
-const COMPACT_EVERY: i64 = 400;
+const COMPACT_EVERY: usize = 400;
 const COMPACT_BEHIND: i64 = 100;
 
 /// A busy machine stays below this; a member that hangs does not.
@@ -85,8 +84,8 @@ async fn watch(wire: &Wire, tenth: Option<usize>) -> Streaming<pb::WatchResponse
     answers
 }
 
-/// Reads so many events and checks that revisions only grow.
-async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize) {
+/// Reads so many events and checks that revisions only grow. Publishes the last revision in `progress`.
+async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize, progress: watch::Sender<i64>) {
     let mut seen = 0;
     let mut revision = 0;
     while seen < events {
@@ -102,6 +101,7 @@ async fn read_all(mut stream: Streaming<pb::WatchResponse>, events: usize) {
             seen += 1;
             revision = at;
         }
+        progress.send_replace(revision);
     }
 }
 
@@ -136,20 +136,25 @@ async fn write(wire: Wire, writer: usize) -> Vec<Duration> {
     times
 }
 
-/// Compacts up to just below the newest revision until `over` is set.
-async fn compact(wire: Wire, over: Arc<AtomicBool>) -> usize {
-    let mut compacted = 0;
+async fn newest_revision(wire: &Wire) -> i64 {
+    let response = wire.kv().range(pb::RangeRequest { key: "x".into(), ..Default::default() }).await;
+    response.expect("read").into_inner().header.expect("a header").revision
+}
+
+/// Compacts behind the writes that follow `filled_at`, and returns how often. It waits for the readers, because a
+/// compaction cancels one that lags, as it does the stalled ones.
+async fn compact(wire: Wire, filled_at: i64, mut readers: Vec<watch::Receiver<i64>>) -> usize {
     let mut times = 0;
-    while !over.load(Ordering::Relaxed) {
-        let head = wire.kv().range(pb::RangeRequest { key: "x".into(), ..Default::default() }).await;
-        let revision = head.expect("read").into_inner().header.expect("a header").revision - COMPACT_BEHIND;
-        if revision >= compacted + COMPACT_EVERY {
-            let request = pb::CompactionRequest { revision, ..Default::default() };
-            wire.kv().compact(request).await.expect("compacted");
-            compacted = revision;
-            times += 1;
+    for written in (0..=WRITES * WRITERS).step_by(COMPACT_EVERY) {
+        let revision = filled_at + written as i64 - COMPACT_BEHIND;
+        for reader in &mut readers {
+            // An error means that the reader has finished.
+            let _ = reader.wait_for(|read| *read >= revision).await;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+
+        let request = pb::CompactionRequest { revision, ..Default::default() };
+        wire.kv().compact(request).await.expect("compacted");
+        times += 1;
     }
     times
 }
@@ -192,6 +197,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     let (cgroup, mut server) = start();
     let wire = Wire::connect(&server.url).await;
     fill(&wire).await;
+    let filled_at = newest_revision(&wire).await;
 
     // A connection lives as long as the last handle to it.
     let mut standing = Vec::new();
@@ -203,26 +209,27 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     }
 
     let mut reading: Vec<JoinHandle<()>> = Vec::new();
+    let mut readers = Vec::new();
     for connection in 0..CONNECTIONS {
         let wire = Wire::connect_with_window(&server.url, 1 << 20).await;
         for n in (connection..WATCHERS - STALLED).step_by(CONNECTIONS) {
             // The overwritten keys are spread evenly over the last digits.
             let (tenth, events) =
                 if n % 5 == 0 { (None, WRITES * WRITERS) } else { (Some(n % 10), WRITES * WRITERS / 10) };
-            reading.push(tokio::spawn(read_all(watch(&wire, tenth).await, events)));
+            let progress = watch::Sender::new(filled_at);
+            readers.push(progress.subscribe());
+            reading.push(tokio::spawn(read_all(watch(&wire, tenth).await, events, progress)));
         }
         connections.push(wire);
     }
 
-    let over = Arc::new(AtomicBool::new(false));
-    let compacting = tokio::spawn(compact(wire.clone(), over.clone()));
+    let compacting = tokio::spawn(compact(wire.clone(), filled_at, readers));
     let writers: Vec<_> = (0..WRITERS).map(|writer| tokio::spawn(write(wire.clone(), writer))).collect();
     let mut times = Vec::new();
     for writer in writers {
         times.extend(writer.await.expect("all is written"));
     }
 
-    over.store(true, Ordering::Relaxed);
     for reader in reading {
         reader.await.expect("every event comes, in order");
     }
