@@ -68,9 +68,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let explore = |to| async move { drop(probe(cluster, contacts.routes.direct(), &to).await) }.boxed();
         pending.extend(alternatives.into_iter().map(explore));
 
+        let replicated = |id| cluster.replica.raft.progress(id).map_or(0, |(matched, _)| matched);
         // Followers run this timer too, so that a follower that has just become leader can transfer leadership again
         // without another delay.
-        let better = connectivity.better_leader(&members.voters, cluster.replica.ids.member);
+        let better = connectivity.better_leader(&members.voters, cluster.replica.ids.member, replicated);
         better_since = better.map(|_| better_since.unwrap_or(now));
 
         if let Some(better) = better
