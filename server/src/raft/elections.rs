@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::known_commit::KnownCommit;
 use super::slow_votes::SlowVotes;
+use super::types::RaftVote;
 use crate::peer::proto as pb;
 
 /// A leadership transfer is considered failed if no vote request follows within this time.
@@ -63,6 +64,12 @@ pub(super) struct Elections {
     round_trip: Mutex<Duration>,
     /// The reason why each voter rejected the last vote request.
     refusals: Mutex<BTreeMap<u64, String>>,
+    last_answered: Mutex<Option<AnsweredCandidacy>>,
+}
+
+struct AnsweredCandidacy {
+    vote: RaftVote,
+    at: Instant,
 }
 
 #[derive(Default)]
@@ -82,6 +89,7 @@ impl Elections {
             reason: Mutex::default(),
             round_trip: Mutex::default(),
             refusals: Mutex::default(),
+            last_answered: Mutex::default(),
         }
     }
 
@@ -101,6 +109,16 @@ impl Elections {
                 newest.election.handed_over = None;
             }
         }
+    }
+
+    /// Records that this member has granted or rejected a candidate's request for `vote`.
+    pub(super) fn record_answer(&self, vote: RaftVote) {
+        *self.last_answered.lock() = Some(AnsweredCandidacy { vote, at: Instant::now() });
+    }
+
+    /// Returns when this member answered the request for `vote`, if that was the last one.
+    pub(super) fn answered_at(&self, vote: RaftVote) -> Option<Instant> {
+        self.last_answered.lock().as_ref().filter(|last| last.vote == vote).map(|last| last.at)
     }
 
     /// Records a voter's response to this member's vote request.

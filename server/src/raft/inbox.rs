@@ -81,10 +81,14 @@ impl Consensus {
         }
 
         let begun = Instant::now();
+        let requested = request.vote;
         let response = if ballot.trial { raft.pre_vote(request).await } else { raft.vote(request).await };
         let response = response.map_err(io_error)?;
-        if response.vote_granted && !ballot.trial {
-            self.elections.votes.granted(begun.elapsed(), self.election);
+        if !ballot.trial {
+            self.elections.record_answer(requested);
+            if response.vote_granted {
+                self.elections.votes.granted(begun.elapsed(), self.election);
+            }
         }
         Ok(PeerResponse::Balloted(messages::vote_response_to_proto(&response)))
     }

@@ -30,7 +30,7 @@ const STUCK_AFTER: u32 = 5;
 pub(super) const HUNG_AFTER: u32 = 15;
 /// A write that begins a new segment of the log takes this many flushes.
 const FLUSHES_PER_WRITE_MAX: u32 = 4;
-/// Maximum backoff of a candidate that keeps losing, in election timeouts.
+/// Maximum backoff of a slow candidate, in election timeouts.
 const BACKOFF_MAX: u32 = 3;
 /// Round trips until a successor is known: a pre-vote that learns the term, another one, the vote and a heartbeat.
 const ELECTION_ROUND_TRIPS: u32 = 4;
@@ -206,7 +206,7 @@ impl Timers {
     /// Starts an election whenever the election timeout expires, until this member is the leader.
     async fn run_as_follower(&self) {
         let mut vote = self.with_metrics(|now| now.vote);
-        let mut retry_at = self.retry_at();
+        let mut retry_at = self.retry_at() + self.backoff(0);
         let mut timeout = self.election + self.jitter();
 
         // The number of consecutive terms in which this member was a candidate, and the start time of the first such
@@ -229,7 +229,8 @@ impl Timers {
                 let is_candidate = state == ServerState::Candidate;
                 candidacies += u32::from(is_candidate);
                 // An election is in progress: give it time to finish.
-                retry_at = self.next_term_at() + self.backoff(if is_candidate { candidacies } else { 0 });
+                retry_at =
+                    self.next_term_at(voted) + self.backoff(if is_candidate { candidacies } else { 0 });
                 vote = voted;
                 timeout = self.election + self.jitter();
             }
@@ -263,21 +264,23 @@ impl Timers {
 
     /// Returns when to start the next term if the current election has no winner. Voters take turns in id order, one
     /// round trip apart, because random timeouts would cause repeated split votes on a slow link.
-    fn next_term_at(&self) -> Instant {
+    fn next_term_at(&self, current: RaftVote) -> Instant {
+        // A member that rejected the candidate while it had a leader adopts the term only much later.
+        let begun = self.elections.answered_at(current).unwrap_or_else(Instant::now);
         let before =
             self.with_metrics(|now| now.membership_config.voter_ids().filter(|id| *id < now.id).count());
         let turn = self.elections.round_trip() * 5 / 4 + self.election / 10;
-        Instant::now()
-            + self.election / 3
-            + self.elections.round_trip()
-            + turn * before as u32
-            + self.jitter() / 8
+        begun + self.election / 3 + self.elections.round_trip() + turn * before as u32 + self.jitter() / 8
     }
 
-    /// Returns the extra delay after this many consecutive candidacies. Without it, a member whose link is slightly too
-    /// slow to win would keep resetting the election timers of the members that can win.
+    /// Returns the extra delay after a change of term, given the number of consecutive candidacies. Without it, a member
+    /// with a slow link or disk would keep resetting the election timers of the members that can win sooner.
     fn backoff(&self, candidacies: u32) -> Duration {
-        if candidacies < 2 { Duration::ZERO } else { self.election * candidacies.min(BACKOFF_MAX) }
+        let for_losing = if candidacies < 2 { Duration::ZERO } else { self.election * candidacies };
+        let for_disk =
+            if self.with_metrics(has_two_voting_peers) { self.time_for_write() } else { Duration::ZERO };
+
+        for_losing.max(for_disk).min(self.election * BACKOFF_MAX)
     }
 
     /// Returns when to retry if the pre-vote fails.
