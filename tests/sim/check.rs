@@ -42,8 +42,7 @@ pub fn check(
     violations.extend(search::check(&history));
     if violations.is_empty() {
         violations.extend(watch::check(&history, &log));
-        let late = LATE.late + recorded.leaderless_s * SECOND;
-        violations.extend(lease::check(&history, &log, Bounds { late }));
+        violations.extend(lease::check(&history, &log, LATE));
     }
 
     if let Some(first) = violations.first() {

@@ -13,6 +13,8 @@ use crate::truth::{Change, Truth};
 
 /// A second, less the nanoseconds that tell apart events at the same instant.
 pub const SECOND: Time = 1_000_000_000 - 20_000;
+/// The shortest time without an acknowledged write that is an outage.
+const OUTAGE_MIN: Time = 5 * SECOND;
 
 /// Converts the whole history.
 ///
@@ -20,7 +22,8 @@ pub const SECOND: Time = 1_000_000_000 - 20_000;
 /// A client was refused without reason, or got an answer that histories cannot express.
 pub fn history(recorded: &record::History, truth: &Truth, led: Vec<Time>) -> Result<History, String> {
     let several = recorded.several;
-    let mut history = History { second: SECOND, led, several, ..History::default() };
+    let outages = if several { outages(&recorded.calls) } else { Vec::new() };
+    let mut history = History { second: SECOND, led, outages, several, ..History::default() };
     for call in &recorded.calls {
         let Some(request) = request(&call.op) else { continue };
         let outcome = match &call.outcome {
@@ -41,6 +44,27 @@ pub fn history(recorded: &record::History, truth: &Truth, led: Vec<Time>) -> Res
     history.watches.push(truth_watch(truth, recorded.known));
     history.watches.extend(recorded.watches.iter().cloned());
     Ok(history)
+}
+
+/// Returns the long intervals between two acknowledged writes in which a request went unanswered. `liveness` checks
+/// that they end.
+fn outages(calls: &[record::Call]) -> Vec<std::ops::Range<Time>> {
+    let mut written_at = Vec::new();
+    let mut failed_at = Vec::new();
+    for call in calls {
+        match call.outcome {
+            record::Outcome::Answered(Reply::Put(_) | Reply::Granted(_) | Reply::Revoked, _) => {
+                written_at.push(call.ended)
+            }
+            record::Outcome::Open | record::Outcome::Refused(Error::NotNow(_)) => failed_at.push(call.began),
+            _ => {}
+        }
+    }
+
+    written_at.sort_unstable();
+    let gaps = written_at.windows(2).map(|pair| pair[0]..pair[1]);
+    gaps.filter(|gap| gap.end - gap.start >= OUTAGE_MIN && failed_at.iter().any(|at| gap.contains(at)))
+        .collect()
 }
 
 /// Returns the watch that saw every change. It ends with a progress notification at the newest revision in

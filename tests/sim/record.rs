@@ -71,8 +71,6 @@ pub struct History {
     pub watches: Vec<Watch>,
     /// Whether the cluster has several members.
     pub several: bool,
-    /// The time in seconds for which the cluster may have had no leader: no lease ends then.
-    pub leaderless_s: u64,
     /// The newest revision in any answer.
     pub known: i64,
     /// The highest revision that a client asked to compact.

@@ -48,7 +48,7 @@ pub struct History {
     pub watches: Vec<Watch>,
     /// When members began to lead, which may have restarted the time to live of all leases.
     pub led: Vec<Time>,
-    /// When the test left the cluster without a quorum, in order. This time does not count against leases.
+    /// When the cluster had no quorum, in order. This time does not count against leases.
     pub outages: Vec<std::ops::Range<Time>>,
     /// Whether several members answered. A member that lags behind may show a watcher history that the others
     /// have compacted, as etcd's do.

@@ -102,7 +102,6 @@ async fn halt(world: &mut World) -> Option<(Vec<Supervisor>, usize)> {
     invariants.note(format_args!("all machines are off; m{newest} has the newest entry, {last:?}"));
     invariants.forget_entries();
     invariants.takes_longer(BEGINS);
-    world.shared.recorder.history().leaderless_s += BEGINS.as_secs();
     world.net.raft.forget();
     world.outside.clear();
     world.wiped = false;

@@ -41,7 +41,6 @@ const PROBER: usize = 100;
 /// Repairs a majority and checks that each of its members serves. Does nothing if no majority has its data.
 pub async fn check(world: &mut World) {
     let shared = world.shared.clone();
-    let begun = Instant::now();
     let Some(majority) = choose(world) else { return };
     if calm(world, &majority).await {
         if world.network.firewalls {
@@ -68,7 +67,6 @@ pub async fn check(world: &mut World) {
         }
         tokio::time::sleep_until(sick_until).await;
     }
-    shared.recorder.history().leaderless_s += begun.elapsed().as_secs();
 }
 
 /// Makes machines outside the majority half-dead for at least `time`. Returns how long a disk hangs.

@@ -244,7 +244,6 @@ pub async fn check_liveness(world: &mut World) -> bool {
     let running: Vec<usize> = (0..world.orders.len()).filter(|who| !world.outside.contains(who)).collect();
     let ([a, b], Some(_)) = (&running[..], record(world)) else { return false };
     let (stays, goes) = if world.rng.chance(50) { (*a, *b) } else { (*b, *a) };
-    let begun = Instant::now();
 
     if liveness::calm(world, &BTreeSet::from([stays])).await && !world.suspect.contains(&stays) {
         set_power(world, true);
@@ -267,7 +266,6 @@ pub async fn check_liveness(world: &mut World) -> bool {
             Err(_) => world.shared.invariants.hit("a member waited for the one that wrote alone"),
         }
     }
-    world.shared.recorder.history().leaderless_s += begun.elapsed().as_secs();
     true
 }
 

@@ -82,7 +82,6 @@ async fn run(seed: u64, mut plan: FaultPlan, rng: Rng, longer: Duration, verbose
     }
 
     world.shared.invariants.takes_longer(longer);
-    world.shared.recorder.history().leaderless_s = longer.as_secs();
     if world.plan.witness {
         witnessed::begin(&mut world).await;
     }
