@@ -112,7 +112,12 @@ impl Node {
     /// Returns [`error::NotNow`] if `timeout` expires first or the node fails.
     pub async fn ready(&self, timeout: Duration) -> Result<(), error::NotNow> {
         let ready = async {
-            self.services.replica.barrier.pass().await?;
+            // Each attempt has the timeout of a request, which may be shorter than the caller's.
+            while let Err(error) = self.services.replica.barrier.pass().await {
+                if !matches!(error, error::Error::NotNow(error::NotNow::ReadTimedOut)) {
+                    return Err(error);
+                }
+            }
             reconcile::wait_until_joined(&self.services.cluster).await;
             Ok(())
         };

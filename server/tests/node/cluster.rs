@@ -133,6 +133,29 @@ async fn a_member_that_is_too_far_behind_gets_the_whole_state() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ready_waits_for_its_own_timeout_and_not_for_that_of_a_request() {
+    let machines = machines();
+    let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
+    for node in [&first, &second, &third] {
+        node.ready(PATIENCE).await.expect("a leader is found");
+    }
+    second.shutdown().await;
+    third.shutdown().await;
+    within("a short timeout", first.ready(SECOND / 10)).await.expect_err("there is no quorum");
+
+    let returns_late = async {
+        first.handle().get("k").await.expect_err("the read times out");
+        machines[1].start().await
+    };
+    let (ready, second) = tokio::join!(biased; first.ready(PATIENCE), returns_late);
+    ready.expect("the quorum is back");
+
+    for node in [first, second] {
+        node.shutdown().await;
+    }
+}
+
 /// A snapshot takes a second or two here. Meanwhile the small log wraps around often, but must keep the
 /// entries after the snapshot; otherwise the node would need another snapshot, and so on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
