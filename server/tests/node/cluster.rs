@@ -66,6 +66,15 @@ impl Machine {
     }
 }
 
+/// Starts the three machines, and waits until all are ready.
+async fn start_cluster(machines: &[Machine]) -> [Node; 3] {
+    let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
+    for node in [&first, &second, &third] {
+        node.ready(PATIENCE).await.expect("a leader is found");
+    }
+    [first, second, third]
+}
+
 async fn hash_of(node: &Node) -> Option<(u32, i64)> {
     let hash = node.client().hash_kv(&anyone(), 0).await.ok()?.body;
     Some((hash.hash, hash.hash_revision))
@@ -100,10 +109,7 @@ fn noise(seed: u64) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_too_far_behind_gets_the_whole_state() {
     let machines = machines();
-    let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
-    for node in [&first, &second, &third] {
-        node.ready(PATIENCE).await.expect("a leader is found");
-    }
+    let [first, second, third] = start_cluster(&machines).await;
 
     put_at(&third.client(), "before", "1").await;
     third.shutdown().await;
@@ -136,10 +142,7 @@ async fn a_member_that_is_too_far_behind_gets_the_whole_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ready_waits_for_its_own_timeout_and_not_for_that_of_a_request() {
     let machines = machines();
-    let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
-    for node in [&first, &second, &third] {
-        node.ready(PATIENCE).await.expect("a leader is found");
-    }
+    let [first, second, third] = start_cluster(&machines).await;
     second.shutdown().await;
     third.shutdown().await;
     within("a short timeout", first.ready(SECOND / 10)).await.expect_err("there is no quorum");
@@ -167,10 +170,7 @@ async fn one_image_is_enough_while_clients_write() {
         machine.config.election = Some(SECOND);
     }
 
-    let (first, second, third) = tokio::join!(machines[0].start(), machines[1].start(), machines[2].start());
-    for node in [&first, &second, &third] {
-        node.ready(PATIENCE).await.expect("a leader is found");
-    }
+    let [first, second, third] = start_cluster(&machines).await;
 
     third.shutdown().await;
     write(&first, 0..400).await;
