@@ -13,11 +13,6 @@ use tonic::Code;
 /// etcd's limit on the size of a request; that on a message is 512 KiB higher.
 const REQUEST_MAX_BYTES: usize = 1_572_864;
 
-async fn revision(wire: &Wire) -> i64 {
-    let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    wire.kv().range(read).await.expect("the server lives").into_inner().header.expect("a header").revision
-}
-
 async fn started() -> (Server, Wire) {
     let server = Setup::bramble().start();
     let wire = Wire::connect(&server.url).await;
@@ -54,7 +49,7 @@ async fn garbage_on_the_port() {
             held.push(stream);
         }
     }
-    assert_eq!(revision(&wire).await, 2, "nothing was written");
+    assert_eq!(wire.revision().await, 2, "nothing was written");
     assert!(server.alive());
 }
 
@@ -74,7 +69,7 @@ async fn sizes() {
     let larger = wire.kv().put(put(1, 3_000_000)).await.expect_err("above a message");
     let text = "grpc: received message larger than max (3000008 vs. 2097152)";
     assert_eq!((larger.code(), larger.message()), (Code::ResourceExhausted, text));
-    assert_eq!(revision(&wire).await, 2, "nothing was written");
+    assert_eq!(wire.revision().await, 2, "nothing was written");
 
     wire.kv().put(put(1_500_000, 10)).await.expect("a key of 1.5 MB is legal");
     wire.kv().put(put(10, 1_500_000)).await.expect("so is a value");
@@ -105,7 +100,7 @@ async fn numbers_that_mean_nothing() {
         let refused = wire.maintenance().alarm(alarm).await.expect_err("no such action");
         assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
     }
-    assert_eq!(revision(&wire).await, 2, "nothing was written");
+    assert_eq!(wire.revision().await, 2, "nothing was written");
     assert!(server.alive());
 }
 
@@ -143,7 +138,7 @@ async fn say_transactions_without_bounds() {
     let refused = wire.kv().txn(wide).await.expect_err("too many operations");
     let text = "etcdserver: too many operations in txn request";
     assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, text));
-    assert_eq!(revision(&wire).await, 2, "nothing was written");
+    assert_eq!(wire.revision().await, 2, "nothing was written");
     assert!(server.alive());
 }
 
@@ -177,11 +172,11 @@ async fn delete_then_keep_the_value_is_answered() {
             println!("{round}, keeping the {keep}: {answer:?}");
             let code = answer.map_or_else(|refused| refused.code(), |_| Code::Ok);
             assert!(matches!(code, Code::Ok | Code::InvalidArgument), "{round}: {code:?}");
-            revision(&wire).await;
+            wire.revision().await;
         }
         assert!(server.alive());
         server.kill();
     }
     let server = setup.start();
-    revision(&Wire::connect(&server.url).await).await;
+    Wire::connect(&server.url).await.revision().await;
 }

@@ -15,7 +15,7 @@ use bramble_tests::rng::Rng;
 use bramble_tests::times::promised;
 use bramble_tests::wire::Wire;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tonic::Streaming;
 
 const MIB: u64 = 1 << 20;
@@ -39,7 +39,8 @@ const CONNECTIONS: usize = 10;
 /// The load while they watch: so many clients overwrite keys, and one compacts the history.
 const WRITERS: usize = 4;
 const WRITES: usize = 500;
-const COMPACT_EVERY: usize = 400;
+/// The writes are divided into rounds, each with a compaction.
+const ROUNDS: usize = 5;
 const COMPACT_BEHIND: i64 = 100;
 
 /// A busy machine stays below this; a member that hangs does not.
@@ -126,9 +127,10 @@ async fn read_until_compacted(mut stream: Streaming<pb::WatchResponse>) {
 }
 
 /// Overwrites this writer's share of the keys, and returns how long each write took.
-async fn write(wire: Wire, writer: usize) -> Vec<Duration> {
+async fn write(wire: Wire, writer: usize, round: usize) -> Vec<Duration> {
+    let per_round = WRITES / ROUNDS;
     let mut times = Vec::new();
-    for n in 0..WRITES {
+    for n in round * per_round..(round + 1) * per_round {
         let begun = Instant::now();
         wire.kv().put(put((n * WRITERS + writer) * 7 % KEYS, 1)).await.expect("written");
         times.push(begun.elapsed());
@@ -136,26 +138,29 @@ async fn write(wire: Wire, writer: usize) -> Vec<Duration> {
     times
 }
 
-async fn newest_revision(wire: &Wire) -> i64 {
-    let response = wire.kv().range(pb::RangeRequest { key: "x".into(), ..Default::default() }).await;
-    response.expect("read").into_inner().header.expect("a header").revision
+/// Compacts once the readers have passed `revision`, because a compaction cancels one that lags, as it does the
+/// stalled ones.
+async fn compact(wire: &Wire, revision: i64, readers: &mut [watch::Receiver<i64>]) {
+    for reader in readers {
+        // An error means that the reader has finished.
+        let _ = reader.wait_for(|read| *read >= revision).await;
+    }
+
+    let request = pb::CompactionRequest { revision, ..Default::default() };
+    wire.kv().compact(request).await.expect("compacted");
 }
 
-/// Compacts behind the writes that follow `filled_at`, and returns how often. It waits for the readers, because a
-/// compaction cancels one that lags, as it does the stalled ones.
-async fn compact(wire: Wire, filled_at: i64, mut readers: Vec<watch::Receiver<i64>>) -> usize {
-    let mut times = 0;
-    for written in (0..=WRITES * WRITERS).step_by(COMPACT_EVERY) {
-        let revision = filled_at + written as i64 - COMPACT_BEHIND;
-        for reader in &mut readers {
-            // An error means that the reader has finished.
-            let _ = reader.wait_for(|read| *read >= revision).await;
-        }
-
-        let request = pb::CompactionRequest { revision, ..Default::default() };
-        wire.kv().compact(request).await.expect("compacted");
-        times += 1;
+/// Writes each round while it compacts the previous one, and returns how long each write took.
+async fn write_and_compact(wire: &Wire, readers: &mut [watch::Receiver<i64>]) -> Vec<Duration> {
+    let mut times = Vec::new();
+    for round in 0..ROUNDS {
+        let revision = wire.revision().await;
+        let writers: JoinSet<_> = (0..WRITERS).map(|writer| write(wire.clone(), writer, round)).collect();
+        compact(wire, revision - COMPACT_BEHIND, readers).await;
+        times.extend(writers.join_all().await.concat());
     }
+
+    compact(wire, wire.revision().await - COMPACT_BEHIND, readers).await;
     times
 }
 
@@ -197,7 +202,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     let (cgroup, mut server) = start();
     let wire = Wire::connect(&server.url).await;
     fill(&wire).await;
-    let filled_at = newest_revision(&wire).await;
+    let filled_at = wire.revision().await;
 
     // A connection lives as long as the last handle to it.
     let mut standing = Vec::new();
@@ -223,18 +228,10 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
         connections.push(wire);
     }
 
-    let compacting = tokio::spawn(compact(wire.clone(), filled_at, readers));
-    let writers: Vec<_> = (0..WRITERS).map(|writer| tokio::spawn(write(wire.clone(), writer))).collect();
-    let mut times = Vec::new();
-    for writer in writers {
-        times.extend(writer.await.expect("all is written"));
-    }
-
+    let mut times = write_and_compact(&wire, &mut readers).await;
     for reader in reading {
         reader.await.expect("every event comes, in order");
     }
-    let compactions = compacting.await.expect("history is compacted");
-    assert!(compactions > 2, "history was compacted {compactions} times");
 
     times.sort_unstable();
     let p99 = times[times.len() * 99 / 100];
@@ -255,7 +252,7 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     let taken = cgroup.as_ref().map(Cgroup::peak_bytes);
     println!(
         "{flushes} flushes of the engine, peak {} MiB resident, {} MiB of it anonymous at the end, {} MiB \
-         with the kernel's; {compactions} compactions, p99 {p99:?}",
+         with the kernel's; p99 {p99:?}",
         peak / MIB,
         anonymous / MIB,
         taken.unwrap_or(0) / MIB

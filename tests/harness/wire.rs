@@ -1,4 +1,5 @@
 //! A raw gRPC connection with generated clients only, so that tests see exactly what a server sends.
+use bramble_proto::etcdserverpb::RangeRequest;
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
@@ -57,6 +58,13 @@ impl Wire {
         let endpoint = Endpoint::from_shared(url.to_string()).expect("a URL the harness made");
         let endpoint = endpoint.tcp_nodelay(true).tls_config(tls).expect("certificates the harness made");
         Wire { channel: endpoint.connect().await.expect("the server was ready") }
+    }
+
+    /// Returns the store's current revision.
+    pub async fn revision(&self) -> i64 {
+        let read = RangeRequest { key: "k".into(), ..Default::default() };
+        let response = self.kv().range(read).await.expect("the server answers");
+        response.into_inner().header.expect("a header").revision
     }
 
     /// Returns a client for keys and values.
