@@ -22,11 +22,13 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// The approximate number of disk calls for a backup.
 const CALLS: usize = 800;
 
+fn without_backups(card: &Card) -> Setup {
+    Setup::bramble().data_dir(&card.files().join("data")).arg("--media=sd-basic")
+}
+
 /// Returns a server whose clock is ahead by so many minutes, so that a backup is due immediately.
 fn server(card: &Card, minutes: u64) -> Option<Setup> {
-    let setup = Setup::bramble()
-        .data_dir(&card.files().join("data"))
-        .arg("--media=sd-basic")
+    let setup = without_backups(card)
         .arg("--backup-schedule=* * * * *")
         .arg(format!("--backup-dir={}", card.files().join("backups").display()))
         .arg(format!("--backup-keep={KEPT}"))
@@ -43,6 +45,16 @@ async fn put(wire: &Wire, key: u64) -> bool {
     let put =
         pb::PutRequest { key: key.to_be_bytes().to_vec().into(), value: value.into(), ..Default::default() };
     wire.kv().put(put).await.is_ok()
+}
+
+/// Makes revisions that no backup has. A member skips its backup if the newest one is up to date.
+async fn put_before_backup(card: &Card, keys: impl IntoIterator<Item = u64>) {
+    let mut member = without_backups(card).start();
+    let wire = Wire::connect(&member.url).await;
+    for key in keys {
+        assert!(put(&wire, key).await, "it is written");
+    }
+    member.terminate(WITHIN).expect("it stops");
 }
 
 /// Waits until `so` holds.
@@ -77,24 +89,23 @@ async fn a_cut_leaves_whole_backups() {
     let mut rng = Rng::from_seed(seed());
     let folder = card.files().join("backups");
     let Some(setup) = server(&card, 0) else { return };
-    let mut first = setup.start();
-    let wire = Wire::connect(&first.url).await;
-    for key in 0..40 {
-        assert!(put(&wire, key).await, "it is written");
-    }
 
+    put_before_backup(&card, 0..40).await;
+    let mut first = setup.start();
     until("the first backup", &first, || made(&first));
-    first.terminate(Duration::from_secs(10)).expect("it stops");
+    first.terminate(WITHIN).expect("it stops");
+
     let mut before = whole(&folder);
     let mut begun = 0;
     let mut new = 0;
     let cuts = cuts_wanted(8);
     for cut in 1..=cuts {
+        put_before_backup(&card, [cut]).await;
         let mut member = server(&card, 2 * cut).expect("as before").start();
         let wire = Wire::connect(&member.url).await;
         card.cut_at(rng.below(CALLS) as u64, *rng.pick(&CUTS), rng.next_u64());
 
-        // Gives the next backup new data.
+        // The log is written beside the backup.
         put(&wire, 100 + cut).await;
         until("a cut, or a backup", &member, || !card.powered() || made(&member));
         member.kill();
@@ -112,6 +123,7 @@ async fn a_cut_leaves_whole_backups() {
     }
 
     println!("{cuts} cuts: {begun} backups were left half-made, {new} were made");
+    put_before_backup(&card, [0]).await;
     let last = server(&card, 2 * cuts + 2).expect("as before").start();
     until("the last backup", &last, || made(&last));
     assert_eq!(whole(&folder).len(), before.len().saturating_add(1).min(KEPT));
