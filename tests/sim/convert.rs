@@ -53,9 +53,7 @@ fn outages(calls: &[record::Call]) -> Vec<std::ops::Range<Time>> {
     let mut failed_at = Vec::new();
     for call in calls {
         match call.outcome {
-            record::Outcome::Answered(Reply::Put(_) | Reply::Granted(_) | Reply::Revoked, _) => {
-                written_at.push(call.ended)
-            }
+            record::Outcome::Answered(..) if call.op.is_write() => written_at.push(call.ended),
             record::Outcome::Open | record::Outcome::Refused(Error::NotNow(_)) => failed_at.push(call.began),
             _ => {}
         }

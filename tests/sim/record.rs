@@ -24,6 +24,17 @@ pub enum Op {
     TimeToLive(LeaseId),
 }
 
+impl Op {
+    /// Returns whether the request is answered only after a quorum has committed it.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Op::Put(_) | Op::Delete(_) | Op::Compact { .. } | Op::Grant { .. } | Op::Revoke(_) => true,
+            Op::Txn(txn) => !txn.is_read_only(),
+            Op::Range(..) | Op::KeepAlive(_) | Op::TimeToLive(_) => false,
+        }
+    }
+}
+
 /// An answer.
 #[derive(Clone, Debug)]
 pub enum Reply {
