@@ -113,12 +113,6 @@ pub async fn calm(world: &World, machines: &BTreeSet<usize>) -> bool {
     timeout(STARTS, all_run).await.is_ok()
 }
 
-/// Returns the machine of a voter; `None` for the witness.
-fn machine_of(world: &World, members: &Members, id: u64) -> Option<usize> {
-    let peer = members.peers.get(&id)?;
-    world.net.machine_of(&peer.name, &peer.peer_urls)
-}
-
 pub fn leader(world: &World) -> Option<usize> {
     let id = world.net.raft.leader()?;
     world
@@ -162,7 +156,7 @@ fn memberships(world: &World) -> Vec<Members> {
 }
 
 fn has_vote(world: &World, members: &Members, who: usize) -> bool {
-    let machine = |id: &u64| machine_of(world, members, *id);
+    let machine = |id: &u64| world.net.machine_of_member(members, *id);
     members.voters.iter().all(|set| set.iter().any(|id| machine(id) == Some(who)))
 }
 
@@ -170,7 +164,7 @@ fn has_vote(world: &World, members: &Members, who: usize) -> bool {
 fn voter_sets(world: &World) -> Vec<Vec<usize>> {
     let of = |members: Members| {
         let future: BTreeSet<u64> = members.peers.keys().copied().filter(|id| members.votes(*id)).collect();
-        let machine = |id: &u64| machine_of(world, &members, *id);
+        let machine = |id: &u64| world.net.machine_of_member(&members, *id);
         let machines = |set: &BTreeSet<u64>| set.iter().map(|id| machine(id).unwrap_or(usize::MAX)).collect();
         members.voters.iter().chain([&future]).map(machines).collect::<Vec<Vec<usize>>>()
     };

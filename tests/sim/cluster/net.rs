@@ -10,7 +10,7 @@ use bramble_server::peer::{
     WitnessCall,
 };
 use bramble_store::disk::sim::Rng;
-use bramble_store::members::Witness;
+use bramble_store::members::{Members, Witness};
 use bramble_witness::{Request, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -193,9 +193,9 @@ impl Net {
         named.or_else(|| self.state().addresses.owner(urls.first()?))
     }
 
-    /// Returns the machine of a member of the newest membership.
-    pub fn machine_of_member(&self, id: u64) -> Option<usize> {
-        let peer = self.raft.memberships().pop()?.peers.remove(&id)?;
+    /// Returns the machine of a member; `None` for the witness.
+    pub fn machine_of_member(&self, members: &Members, id: u64) -> Option<usize> {
+        let peer = members.peers.get(&id)?;
         self.machine_of(&peer.name, &peer.peer_urls)
     }
 

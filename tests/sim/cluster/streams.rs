@@ -88,7 +88,8 @@ async fn squeeze(
         return question;
     }
 
-    if net.machine_of_member(addressee).is_some_and(|machine| machine != to) {
+    let machine = net.raft.memberships().last().and_then(|newest| net.machine_of_member(newest, addressee));
+    if machine.is_some_and(|machine| machine != to) {
         net.invariants.note(format_args!("a stream to the wrong machine times out"));
         breaks(&say).await;
     }
