@@ -16,7 +16,8 @@ const LINE_CHARS_MAX: usize = 300;
 /// The exit code of `timeout` if it ended the command.
 const TIME_IS_UP: i32 = 124;
 /// The copied parts of the workspace.
-const TREE: [&str; 8] = ["Cargo.toml", "Cargo.lock", "store", "server", "proto", "bench", "tests", "tools"];
+const TREE: [&str; 9] =
+    ["Cargo.toml", "Cargo.lock", "LICENSE", "store", "server", "proto", "bench", "tests", "tools"];
 /// Optimises these packages little, since they are built for every bug and run for seconds only.
 const OPTIMIZATION: [(&str, u8); 5] = [("store", 1), ("server", 0), ("proto", 0), ("tests", 0), ("bench", 0)];
 
@@ -67,11 +68,7 @@ impl Workspace {
     /// # Errors
     /// The patch does not apply, the product does not build with it, or the test does not find the bug.
     pub fn test(&self, patch: &Patch) -> Result<Found, String> {
-        remove(&self.draft);
-        fs::create_dir_all(&self.draft).expect("a folder for the copy");
-        for name in TREE {
-            copy(&["-r"], &tools::workspace().join(name), &self.draft);
-        }
+        copy_sources(&self.draft);
         patch.apply(&self.git, &self.draft)?;
         mirror(&self.draft, &self.tree);
         self.look_for(patch)
@@ -125,6 +122,28 @@ impl Workspace {
         command.args(words);
         command
     }
+}
+
+/// Replaces `to` with a copy of the workspace's sources.
+fn copy_sources(to: &Path) {
+    remove(to);
+    fs::create_dir_all(to).expect("a folder for the copy");
+    for name in TREE {
+        copy(&["-r"], &tools::workspace().join(name), to);
+    }
+}
+
+#[test]
+fn a_copy_of_the_sources_is_a_whole_workspace() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [draft, tree] = ["draft", "tree"].map(|name| dir.path().join(name));
+    copy_sources(&draft);
+    mirror(&draft, &tree);
+
+    let mut metadata = Command::new(tools::cargo());
+    metadata.args(["metadata", "--no-deps", "--offline", "--format-version=1"]).current_dir(&tree);
+    let (code, printed) = finish(metadata).expect("cargo runs");
+    assert_eq!(code, Some(0), "{printed}");
 }
 
 /// Makes `to` equal to `from`. It writes only files that differ, so the others keep their timestamps.
