@@ -14,6 +14,9 @@ mod read_back;
 mod restore;
 mod stalls;
 
+use std::io::Read;
+use std::process::{Command, Stdio};
+
 use bramble_bench::cardsim::{CardOptions, Cut};
 use bramble_tests::cards;
 use bramble_tests::rng::Rng;
@@ -89,6 +92,21 @@ async fn cuts_on_ext4_lose_nothing_acknowledged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cuts_on_xfs_lose_nothing_acknowledged() {
     nothing_acknowledged_is_lost(CardOptions::xfs(), &["", "logbsize=32k"], 25).await;
+}
+
+/// Other tests make mount namespaces at any time. xfs refuses a file system that is still mounted in one.
+#[test]
+fn a_cut_also_unmounts_the_card_in_other_namespaces() {
+    let Some(mut card) = cards::card(CardOptions::xfs()) else { return };
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "sh", "-c", "echo && cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut bystander = unshare.spawn().expect("unshare runs");
+    bystander.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has its namespace");
+
+    card.cut(Cut::Drop, 1).expect("the image can be written");
+    let mounted = card.power_on();
+    bystander.wait().expect("it ends with its input");
+    mounted.expect("the card is mounted again");
 }
 
 /// Tests the test itself: it must catch a card that reports flushes without doing them.

@@ -362,11 +362,31 @@ impl Card {
     fn detach(&mut self) -> Result<(), CardError> {
         let Some(device) = self.loop_device.take() else { return Ok(()) };
         run("losetup", ["--detach", &device])?;
-        // The kernel detaches the device later if another process still has it open.
-        let backing = format!("/sys/block/{}/loop", device.trim_start_matches("/dev/"));
+
+        // The kernel detaches the device later if it is still open.
         let deadline = Instant::now() + LET_GO;
-        while Path::new(&backing).exists() && Instant::now() < deadline {
+        while self.is_attached_to(&device) {
+            if Instant::now() > deadline {
+                return Err(doing(format!("detaching {device}"))(io::ErrorKind::ResourceBusy.into()));
+            }
+            self.unmount_in_other_namespaces()?;
             std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    /// Another card may take a loop device as soon as it is free.
+    fn is_attached_to(&self, device: &str) -> bool {
+        let setting = format!("/sys/block/{}/loop/backing_file", device.trim_start_matches("/dev/"));
+        let Ok(file) = std::fs::read_to_string(setting) else { return false };
+        Path::new(&file).iter().any(|name| Some(name) == self.dir.path().file_name())
+    }
+
+    /// A new mount namespace of any process gets a copy of the mount, which would keep the file system and its cache
+    /// alive through a power cut. The kernel unmounts all copies when their mount point is removed.
+    fn unmount_in_other_namespaces(&self) -> Result<(), CardError> {
+        if std::fs::remove_dir(self.files()).is_ok() {
+            std::fs::create_dir(self.files()).map_err(doing("the mount point"))?;
         }
         Ok(())
     }
