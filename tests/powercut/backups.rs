@@ -93,7 +93,7 @@ async fn a_cut_leaves_whole_backups() {
     put_before_backup(&card, 0..40).await;
     let mut first = setup.start();
     until("the first backup", &first, || made(&first));
-    first.terminate(WITHIN).expect("it stops");
+    first.terminate(Duration::from_secs(10)).expect("it stops");
 
     let mut before = whole(&folder);
     let mut begun = 0;
