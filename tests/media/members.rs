@@ -14,11 +14,17 @@ use bramble_server::node::{Builder, Node};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::sim::Rng;
 use bramble_store::types::{KeyRange, LeaseId, PutRequest, RangeRequest};
+use bramble_tests::cards;
 use tempfile::TempDir;
 
-/// Creates kernel information that describes the device of temporary files as an SD card with this id.
+/// Creates a directory in which a probe measures short latencies, even if this machine's disk is slow or busy.
+fn fast_dir() -> TempDir {
+    tempfile::tempdir_in(cards::within()).expect("a directory")
+}
+
+/// Creates kernel information that describes the device of [`fast_dir`] as an SD card with this id.
 fn card(cid: &str) -> TempDir {
-    let root = tempfile::tempdir().expect("a directory");
+    let root = fast_dir();
     for (file, text) in [("device/type", "SD"), ("device/cid", cid), ("stat", "0 0 0 0 0 0 0")] {
         show(root.path(), &format!("sys/block/mmcblk0/{file}"), text);
     }
@@ -96,7 +102,7 @@ async fn shortest_ttl_s(node: &Node) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_start_uses_the_measured_profile() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = fast_dir();
     let kernel = card("1b534d45");
     let data = dir.path().join("data");
     let stored = || Remembered::read(&RealDisk, &data).expect("it is whole").expect("it is stored");
@@ -170,7 +176,7 @@ async fn a_flag_has_precedence_over_the_stored_result() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_note_that_is_damaged_or_about_another_card_is_not_believed() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = fast_dir();
     let kernel = card("a new card");
     start(builder(dir.path(), &kernel, Config::default())).await.shutdown().await;
     remember(dir.path(), Media::SdBasic, "an old card");
