@@ -20,7 +20,7 @@ fn sleeps(server: &Server, thread: &str) -> u64 {
 
 #[tokio::test]
 async fn a_single_member_applies_in_place_and_then_sleeps() {
-    let server = Setup::bramble().in_memory().arg("--media=ssd").start();
+    let server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
     let before = sleeps(&server, "apply");
     for _ in 0..300 {

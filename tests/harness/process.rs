@@ -21,6 +21,10 @@ const MEMORY: &str = "/dev/shm";
 /// Servers reserve space for their logs; with less free memory than this, their data go to the disk.
 const MEMORY_FREE_MIN_BYTES: u64 = 512 << 20;
 
+/// The profile with etcd's timeouts. A measured profile would make the election timeout, the minimum TTL and the size of
+/// the log depend on this machine's disk and on its load.
+pub const DEVICE_PROFILE: &str = "--media=ssd";
+
 /// The ports that servers get.
 const PORTS: std::ops::Range<u32> = 12_000..32_000;
 
@@ -116,6 +120,11 @@ impl Setup {
         self
     }
 
+    /// Lets the server measure its device, as it does for users.
+    pub fn probing_device(self) -> Self {
+        self.arg("--media=auto")
+    }
+
     /// Uses this directory instead of a new one, and leaves it there.
     pub fn data_dir(mut self, dir: &Path) -> Self {
         self.data_dir = Some(dir.to_path_buf());
@@ -197,6 +206,10 @@ impl Setup {
         self.spawn_on(free_port(), free_port())
     }
 
+    fn has_flag(&self, name: &str) -> bool {
+        self.arguments.iter().any(|argument| argument.starts_with(name))
+    }
+
     pub(crate) fn spawn_on(self, client: u16, peer: u16) -> Server {
         let scratch = match self.scratch_in {
             Some(dir) => tempfile::tempdir_in(dir),
@@ -211,12 +224,14 @@ impl Setup {
         let initial = format!("n1={peer_url}");
         // With a peer listener, Bramble waits for the other members before it starts. Without one, it runs
         // alone.
-        let has_peers = self.arguments.iter().any(|argument| argument.starts_with("--listen-peer-urls"));
+        let has_peers = self.has_flag("--listen-peer-urls");
         let peers: &[&str] = if self.kind == Kind::Etcd || has_peers {
             &["--listen-peer-urls", &peer_url, "--initial-cluster", &initial]
         } else {
             &[]
         };
+
+        let needs_profile = self.kind == Kind::Bramble && !self.has_flag("--media");
 
         let mut command = self.command();
         command
@@ -225,6 +240,7 @@ impl Setup {
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
             .args(["--initial-advertise-peer-urls", &peer_url])
             .args(peers)
+            .args(needs_profile.then_some(DEVICE_PROFILE))
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)));
 

@@ -50,7 +50,7 @@ impl CountedServer {
 
         fs::write(&script, text).expect("written");
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("set");
-        let setup = Setup::bramble_at(&script).in_memory().arg("--media=ssd");
+        let setup = Setup::bramble_at(&script).in_memory();
         Some(CountedServer { server: setup.start(), dir, dumps: 0 })
     }
 

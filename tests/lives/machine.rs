@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Member;
+use bramble_tests::process::DEVICE_PROFILE;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 
@@ -49,7 +50,7 @@ impl Machine {
         let url = self.member.client_url();
 
         let mut command = Command::new(tools::bramble());
-        command.args(&self.service).args(self.member.peer_flags());
+        command.args(&self.service).args(self.member.peer_flags()).arg(DEVICE_PROFILE);
         command
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--data-dir"])
             .arg(self.member.dir());

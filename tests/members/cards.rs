@@ -164,7 +164,7 @@ impl CardCluster {
         let seed = Rng::first_seed();
         let cards = (0..3).map(|_| cards::card(CardOptions::ext4())).collect::<Option<Vec<_>>>()?;
         let dirs: Vec<_> = cards.iter().map(|card| card.files().join("data")).collect();
-        let cluster = Cluster::start_in(&Setup::bramble(), &dirs);
+        let cluster = Cluster::start_in(&Setup::bramble().probing_device(), &dirs);
         Some(CardCluster { cluster, cards, rng: Rng::from_seed(seed) })
     }
 

@@ -39,7 +39,7 @@ pub async fn move_leader(cluster: &Cluster, to: usize) -> u64 {
 }
 
 fn without_chance_elections(setup: Setup) -> Setup {
-    setup.arg("--media=ssd").arg("--election-timeout=5000")
+    setup.arg("--election-timeout=5000")
 }
 
 /// With the third member down, the former leader must grant its vote despite its lease.
@@ -60,7 +60,7 @@ async fn a_transfer_between_the_versions_takes_one_term() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_version_adds_a_voter_and_the_other_removes_it() {
     for adding in [0, 1] {
-        let Some(mut cluster) = upgraded(1, |setup| setup.arg("--media=ssd")) else { return };
+        let Some(mut cluster) = upgraded(1, |setup| setup) else { return };
         let urls = cluster.all_endpoints();
         move_leader(&cluster, adding).await;
         let (fourth, peer_url) = cluster.add_member_slot();
@@ -86,8 +86,7 @@ async fn one_version_adds_a_voter_and_the_other_removes_it() {
 /// A restarted follower refuses to vote for one lease, but no longer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_restarts_as_the_leader_dies_votes_and_catches_up() {
-    let Some(mut cluster) = upgraded(2, |setup| setup.arg("--media=ssd").arg("--election-timeout=2000"))
-    else {
+    let Some(mut cluster) = upgraded(2, |setup| setup.arg("--election-timeout=2000")) else {
         return;
     };
     let urls = cluster.all_endpoints();

@@ -9,7 +9,7 @@ use crate::{agree, eventually, here, patient, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_gets_again_what_its_disk_has_forgotten() {
-    let mut cluster = Cluster::start(&patient().arg("--media=ssd"), 3);
+    let mut cluster = Cluster::start(&patient(), 3);
     let urls = cluster.all_endpoints();
     let leader = cluster.leader().await;
     let wire = Wire::connect(&urls[leader]).await;

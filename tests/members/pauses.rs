@@ -14,7 +14,7 @@ use super::{eventually, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_wakes_knows_of_its_successors_writes_and_leases() {
-    let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 3);
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
     let urls = cluster.all_endpoints();
     let members: Vec<_> = urls.iter().map(|url| Wire::connect_later(url)).collect();
     let pauses = Rng::number("BRAMBLE_PAUSES").unwrap_or(5);

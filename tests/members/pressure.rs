@@ -25,7 +25,7 @@ pub async fn write_megabytes(url: &str, count: usize, last_key: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_catches_up_within_its_memory() {
-    let mut boards = SmallBoards::start(patient().arg("--media=ssd"), 3);
+    let mut boards = SmallBoards::start(patient(), 3);
     let urls = boards.cluster.all_endpoints();
     let leader = boards.cluster.leader().await;
     let follower = (leader + 1) % 3;
@@ -45,7 +45,7 @@ async fn a_follower_catches_up_within_its_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_time_in_which_a_member_is_frozen_does_not_count_for_its_leases() {
     const TTL_S: u64 = 6;
-    let server = Setup::bramble().arg("--media=ssd").start();
+    let server = Setup::bramble().start();
     let wire = Wire::connect(&server.url).await;
     wire.lease().lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL_S as i64 }).await.expect("granted");
     wire.kv().put(pb::PutRequest { lease: 1, ..put("leased", "v") }).await.expect("written");
@@ -86,7 +86,7 @@ async fn connection_threads_never_read_the_disk() {
     let Some(strace) = tools::strace().filter(|_| tools::require_root("tracing a running process")) else {
         return;
     };
-    let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 1);
+    let mut cluster = Cluster::start(&Setup::bramble(), 1);
     let url = cluster.all_endpoints().remove(0);
     many_keys::fill(&Wire::connect(&url).await, KEYS).await;
     Wire::connect(&url).await.maintenance().defragment(pb::DefragmentRequest {}).await.expect("flushed");

@@ -68,7 +68,7 @@ async fn a_leader_of_the_last_release_replaces_a_voter_whose_disk_hangs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_looks_stopped_until_it_recovers() {
-    let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 3);
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
     let leader = cluster.leader().await;
     let url = cluster.all_endpoints().remove(leader);
     let Some(hung) = SlowFlushes::of(cluster.server(leader).pid(), Duration::from_secs(600)) else { return };
@@ -82,7 +82,7 @@ async fn a_leader_whose_disk_hangs_looks_stopped_until_it_recovers() {
 }
 
 fn with_standby(setup: Setup) -> Setup {
-    setup.arg("--media=ssd").arg("--voters=3").arg("--relieve-voter-after=5s")
+    setup.arg("--voters=3").arg("--relieve-voter-after=5s")
 }
 
 async fn replace_hung_voter(mut cluster: Cluster) {

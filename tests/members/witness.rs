@@ -25,7 +25,7 @@ use super::failover::{has_all, write};
 use super::{agree, assert_lacks_quorum, eventually, put};
 
 pub fn pair() -> (Cluster, Vec<String>, Witness) {
-    let cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
+    let cluster = Cluster::start(&Setup::bramble(), 2);
     let witness = Witness::start();
     let urls = cluster.all_endpoints();
     witness.add_to(&urls[0]);
@@ -187,7 +187,7 @@ fn damage_log(dir: &Path, text: &str) {
 /// Damage before the witness's entry also takes its address, in a directory without the PEERS file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drill_keeps_the_record_and_a_repaired_member_deletes_it() {
-    let mut cluster = Cluster::start(&Setup::bramble().arg("--media=ssd"), 2);
+    let mut cluster = Cluster::start(&Setup::bramble(), 2);
     let witness = Witness::start();
     let urls = cluster.all_endpoints();
     let dir = cluster.dir(1);

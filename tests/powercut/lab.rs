@@ -119,7 +119,7 @@ impl fmt::Display for Tally {
 fn server_under_test() -> Setup {
     match std::env::var("BRAMBLE_POWERCUT_SERVER").as_deref() {
         Ok("etcd") => Setup::etcd().expect("the oracle was asked for"),
-        _ => Setup::bramble(),
+        _ => Setup::bramble().probing_device(),
     }
 }
 

@@ -20,7 +20,7 @@ const KEYS: usize = 40_000;
 const FLUSH_CALLS: usize = 20;
 
 fn start(card: &Card) -> Server {
-    Setup::bramble().data_dir(&card.files().join("data")).arg("--media=ssd").arg("--memory-max=80MiB").start()
+    Setup::bramble().data_dir(&card.files().join("data")).arg("--memory-max=80MiB").start()
 }
 
 /// Returns whether the engine's files hold a part of an entry.

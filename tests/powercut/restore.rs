@@ -271,7 +271,7 @@ fn a_cut_start_on_etcds_files_keeps_both_states() {
         bench.card.counts().writes + bench.card.counts().flushes
     };
 
-    let server = || Setup::bramble().data_dir(&data).arg("--media=ssd");
+    let server = || Setup::bramble().data_dir(&data);
     let before = prepare(&bench);
     drop(server().start());
     let calls = bench.card.counts().writes + bench.card.counts().flushes - before;

@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bramble_server::config::Profile;
+use bramble_server::config::{Config, Media, Profile};
 use bramble_server::node::budget::{Budget, Kind};
 use bramble_server::node::error::Error;
 use bramble_server::node::memory::Memory;
@@ -159,7 +159,7 @@ impl bramble_store::seams::Clock for ManualClock {
 
 pub(super) async fn by_hand(dir: &Path, lease_checkpoints: bool) -> (Node, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::default());
-    let config = bramble_server::config::Config { lease_checkpoints, ..Default::default() };
+    let config = Config { lease_checkpoints, media: Some(Media::Ssd), ..Config::default() };
     let builder = Node::builder().config(config).data_dir(dir).in_process_only().clock(clock.clone());
     let node = builder.build().await.expect("the node starts");
     node.ready(PATIENCE).await.expect("the node gets ready");

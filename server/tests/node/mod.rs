@@ -31,8 +31,9 @@ use bramble_server::node::client::{Caller, Client, WatchCreate, WatchResponse, W
 use bramble_server::node::{Builder, Node};
 use bramble_store::types::{KeyRange, PutRequest, RangeRequest};
 
+/// Returns a builder whose timeouts and minimum TTL do not depend on this machine's disk.
 fn builder(dir: &Path) -> Builder {
-    Node::builder().data_dir(dir).name("n").in_process_only()
+    Node::builder().data_dir(dir).name("n").flag("media", "ssd").in_process_only()
 }
 
 async fn start(dir: &Path) -> Node {
