@@ -1,10 +1,11 @@
 //! Takes and returns the witness's promise, and reads the record regularly so that a lost witness is reported early.
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_store::members::Witness;
-use bramble_witness::{LogPosition, WitnessAction};
+use bramble_witness::{LogPosition, Reply, WitnessAction, WitnessError};
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::alias::InstantOf;
 use openraft::{Raft, RaftMetrics, ServerState};
@@ -38,8 +39,7 @@ pub(in crate::raft) struct Keeper {
 /// A leader's dealings with the witness in one term.
 struct Tenure {
     term: u64,
-    /// The counter of the last promise or release that was sent. A member never resumes a term after a restart.
-    counter: u64,
+    changes: RecordChanges,
     /// Whether a request for the promise was sent since the last confirmed release. It may still be on its way.
     may_be_out: bool,
     /// Covers all that the stand-in has acknowledged in this term.
@@ -48,6 +48,14 @@ struct Tenure {
     /// The time at which the last heartbeat that each follower has answered was sent.
     answered: BTreeMap<u64, InstantOf<TypeConfig>>,
     observed_at: Instant,
+}
+
+/// Numbers the promises and releases of one term. A member never resumes a term after a restart.
+#[derive(Default)]
+struct RecordChanges {
+    counter: u64,
+    /// The last request, until the witness has answered it.
+    unanswered: Option<WitnessAction>,
 }
 
 /// What a leader knows at one moment.
@@ -203,7 +211,7 @@ impl Keeper {
     async fn take(&self, witness: &Witness, tenure: &mut Tenure, view: &LeaderView) -> bool {
         // A leader that can send but not receive must not get the promise: it could not use it, and the witness would
         // refuse the other member.
-        if !self.send(witness, WitnessAction::Read).await {
+        if self.send(witness, WitnessAction::Read).await.is_err() {
             return false;
         }
 
@@ -213,13 +221,11 @@ impl Keeper {
             return false;
         }
 
-        tenure.counter += 1;
         tenure.may_be_out = true;
-        let Tenure { term, counter, .. } = *tenure;
+        let term = tenure.term;
         let now_s = self.state.client.environment.calendar.now_s();
-        let granted = self
-            .send(witness, WitnessAction::Promise { term, leader: view.leader, counter, floor, now_s })
-            .await;
+        let promise = |counter| WitnessAction::Promise { term, leader: view.leader, counter, floor, now_s };
+        let granted = self.change(witness, &mut tenure.changes, promise).await;
 
         if granted {
             self.state.stand_in.turn_on(witness.id, term);
@@ -239,21 +245,53 @@ impl Keeper {
             );
         }
 
-        tenure.counter += 1;
         let term = tenure.term;
-        let counter = tenure.counter;
         let floor = tenure.acknowledged.max(view.committed);
         debug_assert!(!self.state.stand_in.is_on(witness.id, term), "the floor covers every acknowledgement");
-        let granted =
-            self.send(witness, WitnessAction::Release { term, leader: view.leader, counter, floor }).await;
+        let release = |counter| WitnessAction::Release { term, leader: view.leader, counter, floor };
+        let granted = self.change(witness, &mut tenure.changes, release).await;
         tenure.may_be_out &= !granted;
         granted
     }
 
-    /// Returns whether the action was granted.
-    async fn send(&self, witness: &Witness, action: WitnessAction) -> bool {
+    /// Sends a promise or a release, and returns whether it was granted.
+    async fn change(
+        &self,
+        witness: &Witness,
+        changes: &mut RecordChanges,
+        with_counter: impl FnOnce(u64) -> WitnessAction,
+    ) -> bool {
+        let Ok(reply) = self.send(witness, changes.next(with_counter)).await else { return false };
+        changes.note_answer();
+        reply.granted
+    }
+
+    async fn send(&self, witness: &Witness, action: WitnessAction) -> Result<Reply, WitnessError> {
         let ask = || self.state.client.ask(witness, action, vote_timeout(self.election));
-        hedged(self.election / 2, ask).await.is_ok_and(|reply| reply.granted)
+        hedged(self.election / 2, ask).await
+    }
+}
+
+impl RecordChanges {
+    /// Returns the request to send. A retry repeats the unanswered request unchanged, which costs the witness no write.
+    /// If each retry were a new write, a slow witness would fall further behind with every timeout.
+    ///
+    /// The floor of a repeated release still covers all acknowledgements, because further ones need a promise first.
+    fn next(&mut self, with_counter: impl FnOnce(u64) -> WitnessAction) -> WitnessAction {
+        let new = with_counter(self.counter + 1);
+        if let Some(unanswered) = self.unanswered
+            && discriminant(&unanswered) == discriminant(&new)
+        {
+            return unanswered;
+        }
+
+        self.counter += 1;
+        self.unanswered = Some(new);
+        new
+    }
+
+    fn note_answer(&mut self) {
+        self.unanswered = None;
     }
 }
 
@@ -261,12 +299,43 @@ impl Tenure {
     fn new(term: u64, election: Duration) -> Tenure {
         Tenure {
             term,
-            counter: 0,
+            changes: RecordChanges::default(),
             may_be_out: false,
             acknowledged: LogPosition::default(),
             followers: Followers::new(election),
             answered: BTreeMap::new(),
             observed_at: Instant::now(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn promise(index: u64) -> impl Fn(u64) -> WitnessAction {
+        let floor = LogPosition { term: 2, index };
+        move |counter| WitnessAction::Promise { term: 2, leader: 1, counter, floor, now_s: index }
+    }
+
+    fn release(index: u64) -> impl Fn(u64) -> WitnessAction {
+        let floor = LogPosition { term: 2, index };
+        move |counter| WitnessAction::Release { term: 2, leader: 1, counter, floor }
+    }
+
+    #[test]
+    fn a_request_is_repeated_until_it_is_answered_or_reversed() {
+        let mut changes = RecordChanges::default();
+        assert_eq!(changes.next(promise(10)), promise(10)(1));
+        assert_eq!(changes.next(promise(11)), promise(10)(1), "a retry");
+
+        assert_eq!(changes.next(release(12)), release(12)(2), "it must overtake the promise");
+        assert_eq!(changes.next(release(13)), release(12)(2), "a retry");
+
+        changes.note_answer();
+        assert_eq!(changes.next(release(14)), release(14)(3), "a higher floor");
+
+        assert_eq!(changes.next(promise(15)), promise(15)(4));
+        assert_eq!(changes.next(release(16)), release(16)(5), "the stand-in may have acknowledged more");
     }
 }
