@@ -56,6 +56,18 @@ async fn a_witness_that_is_too_slow_is_reported_before_it_is_needed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retries_do_not_make_a_slow_witness_unreachable() {
+    let (mut cluster, urls, witness) = pair();
+    cluster.kill(0);
+    serves(&urls[1]).await;
+
+    // The release of the promise takes two flushes, and so outlasts the leader's request.
+    let Some(_slow) = SlowFlushes::of(witness.pid(), Duration::from_secs(2)) else { return };
+    cluster.restart(0);
+    until_status_says(&urls[1], "its disk is too slow");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_whose_disk_hangs_is_replaced() {
     replace_hung_voter(Cluster::start(&with_standby(Setup::bramble()), 3)).await;
 }

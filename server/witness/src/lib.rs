@@ -17,6 +17,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 mod token;
+mod write_time;
 
 pub use directory::Directory;
 pub use files::DirectoryError;

@@ -19,6 +19,7 @@ use crate::protocol::{self, Denial, Reply, Request, WitnessAction};
 use crate::protocol::{FullReply, Readiness};
 use crate::records::RECORDS_MAX;
 use crate::reserve;
+use crate::write_time::WriteTime;
 
 /// The time for the TLS handshake, and for the first request after it.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,24 +35,8 @@ const SPARE_DESCRIPTORS: u64 = 32;
 /// The number of locks over which the records are spread, so that one cluster's flush rarely delays another cluster.
 const LOCKS: usize = 64;
 
-/// After a write that took this long, the disk is timed again at once, and then at each interval until it is fast.
-const SLOW_WRITE: Duration = Duration::from_millis(500);
-const RETIME_INTERVAL: Duration = Duration::from_secs(60);
-
-#[derive(Clone, Copy)]
-struct LastWrite {
-    took: Duration,
-    rehearsed_at: Option<Instant>,
-}
-
-impl LastWrite {
-    fn needs_retiming(self) -> bool {
-        self.took >= SLOW_WRITE && self.rehearsed_at.is_none_or(|at| at.elapsed() >= RETIME_INTERVAL)
-    }
-}
-
 struct Server {
-    last_write: Mutex<Option<LastWrite>>,
+    write_time: Mutex<WriteTime>,
     directory: Directory,
     tls: TlsAcceptor,
     locks: [Mutex<()>; LOCKS],
@@ -71,7 +56,7 @@ pub async fn serve(directory: Directory, listener: TcpListener, report: fn(&str)
     let has_failed = AtomicBool::new(false);
 
     let server = Arc::new(Server {
-        last_write: Mutex::default(),
+        write_time: Mutex::default(),
         directory,
         tls,
         locks,
@@ -159,7 +144,7 @@ impl Server {
         if let (Ok(Ok(Reply { granted: true, .. })), Some(event)) = (&executed, event(request.action))
             && self.directory.record(request.id) != before
         {
-            *self.last_write.lock() = Some(LastWrite { took: begun.elapsed(), rehearsed_at: None });
+            self.write_time.lock().record(begun, Instant::now());
             (self.report)(&format!("record {:016x}: {event}", request.id));
         }
         Some(
@@ -175,15 +160,15 @@ impl Server {
         }
         let record = self.directory.record_path(request.id);
 
-        let is_due = self.last_write.lock().is_none_or(LastWrite::needs_retiming);
         let begun = Instant::now();
+        let is_due = self.write_time.lock().needs_rehearsal(begun);
         if is_due && request.action == WitnessAction::Read && reserve::rehearse(&record).is_ok() {
-            *self.last_write.lock() = Some(LastWrite { took: begun.elapsed(), rehearsed_at: Some(begun) });
+            self.write_time.lock().record(begun, Instant::now());
         }
 
         Readiness {
             lacks_space: !reserve::replenish(&record),
-            write_ms: self.last_write.lock().map_or(0, |last| last.took.as_millis() as u64),
+            write_ms: self.write_time.lock().last().as_millis() as u64,
         }
     }
 }
