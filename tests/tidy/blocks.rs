@@ -1,5 +1,5 @@
-//! People paste the manual's shell blocks whole. One that changes state in several steps must check its prerequisites,
-//! and stop at the first error without closing the terminal.
+//! People paste the manual's code blocks whole. A shell block that changes state in several steps must check its
+//! prerequisites, and stop at the first error without closing the terminal. A Rust block must compile as it is shown.
 use crate::tree::Source;
 
 const CHANGES_STATE: [&str; 12] = [
@@ -19,14 +19,29 @@ const CHANGES_STATE: [&str; 12] = [
 const CHECKS: [&str; 3] = ["command -v", "test", "grep -q"];
 
 pub fn unguarded(source: &Source) -> Vec<String> {
-    let blocks = source.text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let blocks = blocks.filter(|block| source.path.ends_with(".md") && !is_safe(block));
-    let first_line = |block: &str| block.lines().next().unwrap_or_default().to_owned();
-    blocks
-        .map(|block| {
-            format!("{}: `{}`: begin with `(set -e`, and check prerequisites", source.path, first_line(block))
-        })
+    let unsafe_blocks = code_blocks(source, "sh").into_iter().filter(|block| !is_safe(block));
+    let first_lines = unsafe_blocks.filter_map(|block| block.lines().next());
+
+    first_lines
+        .map(|line| format!("{}: `{line}`: begin with `(set -e`, and check prerequisites", source.path))
         .collect()
+}
+
+/// Finds the lines that rustdoc would hide. Other viewers show them, and they do not compile.
+pub fn hidden_lines(source: &Source) -> Vec<String> {
+    let lines = code_blocks(source, "rust").into_iter().flat_map(str::lines);
+    let hidden = lines.filter(|line| line.split_whitespace().next() == Some("#"));
+
+    hidden.map(|line| format!("{}: `{line}`: only rustdoc hides this line", source.path)).collect()
+}
+
+fn code_blocks<'a>(source: &'a Source, language: &str) -> Vec<&'a str> {
+    if !source.path.ends_with(".md") {
+        return Vec::new();
+    }
+
+    let opening = format!("```{language}\n");
+    source.text.split(&opening).skip(1).filter_map(|rest| rest.split("```").next()).collect()
 }
 
 fn is_safe(block: &str) -> bool {

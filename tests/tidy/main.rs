@@ -48,6 +48,7 @@ fn breaches_in(sources: &[Source]) -> Vec<String> {
         found.extend(dependencies(source));
         found.extend(links::broken(source));
         found.extend(blocks::unguarded(source));
+        found.extend(blocks::hidden_lines(source));
         found.extend(LAYERS.iter().flat_map(|rule| layers(source, rule)));
         found
     });
@@ -182,6 +183,7 @@ fn planted_breaches_are_seen() {
         ("README.md", "see [that](server/nowhere.md)"),
         ("server/docs/http.md", "see [that](flags.md#nowhere)"),
         ("server/README.md", "# Here\n\nsee [that](#there)"),
+        ("store/README.md", "```rust\n# fn main() {\n```"),
         ("store/Cargo.toml", "[dependencies]\ntokio = \"1\""),
     ];
 
