@@ -86,8 +86,10 @@ fn install(board: &Board) {
         assert!(process.contains(restriction), "the unit does not set {restriction}");
     }
 
+    // Which class of card the server measures depends on the speed of the emulator.
     let profile = board.sh("journalctl --unit=bramble --output=cat | grep 'using device profile'");
-    assert!(profile.contains(r#""kind":"sd-basic""#) && profile.contains("mmcblk0"), "{profile}");
+    let is_card = [r#""kind":"sd-basic""#, r#""kind":"sd-a1""#].iter().any(|kind| profile.contains(kind));
+    assert!(is_card && profile.contains("mmcblk0"), "{profile}");
 }
 
 async fn connect(board: &Board) -> Wire {
