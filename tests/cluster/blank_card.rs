@@ -124,7 +124,11 @@ fn damage_is_reported_until_the_store_is_replaced() {
 
 /// With the same settings, all stores have the same cluster ID.
 fn board(dir: &Path) -> Setup {
-    Setup::bramble().data_dir(dir).arg("--initial-advertise-peer-urls=http://127.0.0.1:2380")
+    board_with(&tools::bramble(), dir)
+}
+
+fn board_with(server: &Path, dir: &Path) -> Setup {
+    Setup::bramble_at(server).data_dir(dir).arg("--initial-advertise-peer-urls=http://127.0.0.1:2380")
 }
 
 /// Writes a key, and starts the member again with a schedule until that state is saved.
@@ -161,13 +165,24 @@ fn a_folder_that_two_stores_share_is_listed_and_not_chosen_from() {
 
 #[test]
 fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
+    drill_beside(&tools::bramble());
+}
+
+#[test]
+fn the_last_release_marks_a_drill_so_that_this_one_knows_it() {
+    let Some(released) = tools::Release::LAST.server() else { return };
+    drill_beside(&released);
+}
+
+/// Restores a spare from a store's backups, and then runs the original store again with this server.
+fn drill_beside(original_server: &Path) {
     for (flag, scheme) in [("--backup-dir", ""), ("--backup-to", "file://")] {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| scratch.path().join(name);
         let source = format!("{scheme}{}", path("nas").display());
         let destination = format!("{flag}={source}");
-        let member = |dir: &str| {
-            let setup = board(&path(dir)).arg("--if-blank=restore");
+        let member = |server: &Path, dir: &str| {
+            let setup = board_with(server, &path(dir)).arg("--if-blank=restore");
             setup.arg("--backup-schedule=@hourly").arg(&destination)
         };
 
@@ -177,7 +192,7 @@ fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
         offline(&format!("snapshot restore {source}"), &path("third"))
             .expect("so far, the spare is the successor");
 
-        let original = member("original").start();
+        let original = member(original_server, "original").start();
         until_status_says(&original.url, "if that was a drill");
         if !scheme.is_empty() {
             let checked = on_board(&path("original"), "", "backup check").expect("it knows its own");
@@ -185,7 +200,7 @@ fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
         }
 
         drop(original);
-        let said = refusal(member("blank"));
+        let said = refusal(member(&tools::bramble(), "blank"));
         assert!(said.matches("snapshot restore").count() >= 2, "{said}");
     }
 }

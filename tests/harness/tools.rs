@@ -114,8 +114,10 @@ impl Release {
     pub const SECOND: Release = Release { commit: "13507b2" };
     /// The release that added `bramble init`, the witness and repository format 2.
     pub const THIRD: Release = Release { commit: "4ee9946" };
-    /// The most recent release, 0.1.1, which added the directory's markers and the rotation of CAs.
-    pub const LAST: Release = Release { commit: "42117901" };
+    /// The release 0.1.1, which added the directory's markers and the rotation of CAs.
+    pub const FOURTH: Release = Release { commit: "42117901" };
+    /// The most recent release, 0.1.2, which added `YIELDED` and the `outlived-` markers of backups.
+    pub const LAST: Release = Release { commit: "e08d4c8b" };
 
     /// Returns its server.
     pub fn server(self) -> Option<PathBuf> {

@@ -89,6 +89,20 @@ fn a_leaderless_member_yields_to_a_restore_on_a_blank_card() {
 }
 
 #[test]
+fn a_store_that_yielded_under_the_last_release_keeps_waiting() {
+    let Some(released) = tools::Release::LAST.server() else { return };
+    let Some(mut machines) = founded(3) else { return };
+    machines.set_setup(&Setup::bramble_at(&released));
+    restore_alone(&mut machines, 2);
+    until("it has yielded", || machines.home(2).join("data/YIELDED").exists());
+
+    (0..3).for_each(|at| machines.kill(at));
+    machines.set_setup(&Setup::bramble());
+    machines.restart(2);
+    waits(&machines, 2, "was found serving");
+}
+
+#[test]
 fn a_drill_on_a_retired_board_does_not_stop_production() {
     let Some(mut machines) = founded(2) else { return };
     (0..2).for_each(|at| machines.kill(at));

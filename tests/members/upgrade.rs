@@ -84,6 +84,7 @@ async fn members_of_the_last_release_are_upgraded_and_go_back() {
 async fn members_of_earlier_releases_are_upgraded_and_go_back() {
     upgrade_and_go_back(Release::SECOND).await;
     upgrade_and_go_back(Release::THIRD).await;
+    upgrade_and_go_back(Release::FOURTH).await;
 }
 
 async fn upgrade_and_go_back(release: Release) {
@@ -118,8 +119,9 @@ fn a_cluster_from_init_with_a_witness_is_upgraded() {
 }
 
 #[test]
-fn a_cluster_from_init_of_version_0_1_0_is_upgraded() {
+fn clusters_from_init_of_earlier_releases_are_upgraded() {
     upgrade_with_a_witness(Release::THIRD);
+    upgrade_with_a_witness(Release::FOURTH);
 }
 
 /// The release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
