@@ -27,6 +27,7 @@ mod reasons;
 mod secure;
 mod sick;
 mod slow_disks;
+mod stalls;
 mod transport;
 mod trust;
 mod upgrade;

@@ -41,6 +41,11 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
     let facts = network.facts;
     let elections = || reports(facts).filter_map(|(_, report)| report.election.as_ref());
     let Some(leader) = network.leader else {
+        // A member learns the membership, and so the leader's name, only from the data.
+        if facts.voters().count() == 0 && facts.members.iter().any(|member| network.copy(member).is_some()) {
+            return Vec::new();
+        }
+
         let (text, advice) = if facts.voters().count() == 0 {
             (
                 "No leader has contacted this member",
@@ -64,7 +69,9 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
     };
 
     let term = elections().map(|known| known.term).max().unwrap_or(0);
-    let unserved = facts.voters().filter(|voter| network.is_running(voter) && !network.serves(voter));
+    let unserved = facts
+        .voters()
+        .filter(|voter| network.is_running(voter) && !network.serves(voter) && !network.is_held_up(voter));
     let unserved = unserved.map(|voter| {
         let name = &voter.name;
         let report = voter.report.as_ref();
@@ -187,11 +194,12 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
 }
 
 fn lags(network: &Network<'_>) -> Vec<Finding> {
+    let is_copying = |member: &MemberFacts| member.seat == Seat::Joining || network.copy(member).is_some();
     let lagging = reports(network.facts).filter_map(|(member, report)| {
         let name = &member.name;
         let lag = network.lag(member)?;
         let is_stalled = storage::is_stalled(report);
-        if lag <= LAG_ENTRIES && !(is_stalled && lag > 0) || member.seat == Seat::Joining {
+        if lag <= LAG_ENTRIES && !(is_stalled && lag > 0) || is_copying(member) {
             return None;
         }
 
@@ -217,20 +225,9 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
         Some(found.about(member.id))
     });
 
-    let joining = network
-        .facts
-        .members
-        .iter()
-        .filter(|member| member.seat == Seat::Joining && network.is_running(member));
-    let joining = joining.map(|member| {
-        let text =
-            format!("{} is copying the data, and cannot vote or serve until it has caught up", member.name);
-        Finding::new(Severity::Warning, "lag", text, "It will be promoted to voter automatically.")
-            .about(member.id)
-    });
-
-    let found: Vec<_> = lagging.chain(joining).collect();
-    if found.is_empty() && reports(network.facts).count() > 1 {
+    let found: Vec<_> = lagging.collect();
+    if found.is_empty() && reports(network.facts).count() > 1 && !network.facts.members.iter().any(is_copying)
+    {
         vec![Finding::ok("lag", "none")]
     } else {
         found

@@ -7,6 +7,7 @@
 mod backups;
 mod certificates;
 mod cluster;
+mod copy;
 mod facts;
 mod finding;
 mod machine;
@@ -20,10 +21,12 @@ mod store;
 mod tests;
 pub mod text;
 mod witness;
+mod writes;
 
 use std::collections::BTreeMap;
 
 pub use certificates::certificate;
+pub use copy::{CopyStage, DataCopy};
 pub use facts::*;
 pub use finding::{Finding, Severity};
 pub use machine::throttling;
@@ -33,6 +36,7 @@ pub use reachability::why_no_leader;
 pub use storage::{device_setting, emmc_life, flush_time, is_slow, lack_of_space};
 pub use store::damage;
 use witness::WitnessViews;
+pub use writes::{StallCause, WriteStall};
 
 /// What [`assess`] concludes.
 #[derive(Clone, Debug, PartialEq)]
@@ -140,6 +144,8 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(storage::withdrawn(&network));
     findings.extend(reachability::check(&network));
     findings.extend(store::waiting_outsiders(&network));
+    findings.extend(writes::check(&network));
+    findings.extend(copy::check(&network));
     findings.extend(cluster::check(&network));
     findings.extend(certificates::rotation(&network));
     findings.extend(certificates::issued(&network));
@@ -155,7 +161,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
             machine::check(facts, member, report),
             reachability::round_trips(facts, member, report),
             backups::check(member, report),
-            outcomes::check(&member.name, &seen),
+            outcomes::check(&network, &member.name, &seen),
             outcomes::unreported(&network, member, report),
         ];
         findings.extend(own.into_iter().flatten().map(|found| found.in_section_of(member.id)));

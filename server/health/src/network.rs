@@ -1,9 +1,9 @@
 //! Combines the members' reports: liveness, connectivity, the leader, and which members can serve clients.
 use std::collections::BTreeMap;
 
-use crate::Observations;
 use crate::facts::{Facts, Link, LinkFailure, MemberFacts};
 use crate::witness::WitnessViews;
+use crate::{DataCopy, Observations, WriteStall};
 
 /// An unreachable member still counts as running if it was heard from within this time.
 const HEARD_WITHIN_S: f64 = 5.0;
@@ -63,6 +63,24 @@ impl<'a> Network<'a> {
         self.observations.get(&member.id).is_some_and(|seen| seen.has_lost_data)
     }
 
+    pub(crate) fn stall(&self, member: &MemberFacts) -> Option<WriteStall> {
+        self.observations.get(&member.id)?.write_stall
+    }
+
+    /// Returns whether the leader commits no member's writes.
+    pub(crate) fn has_stalled_leader(&self) -> bool {
+        self.leader.and_then(|leader| self.stall(leader)).is_some_and(|stall| stall.stops_cluster)
+    }
+
+    pub(crate) fn copy(&self, member: &MemberFacts) -> Option<DataCopy> {
+        self.observations.get(&member.id)?.copy
+    }
+
+    /// Returns whether a stall or a copy keeps a member from serving. These have findings of their own.
+    pub(crate) fn is_held_up(&self, member: &MemberFacts) -> bool {
+        self.has_stalled_leader() || self.stall(member).is_some() || self.copy(member).is_some()
+    }
+
     /// Returns the number of voters that can take part in an election.
     pub(crate) fn electors(&self) -> usize {
         self.facts.voters().filter(|voter| self.is_running(voter) && !self.has_lost_data(voter)).count()
@@ -111,7 +129,7 @@ impl<'a> Network<'a> {
             Some(_) => self.are_linked(member, leader),
             None => member.report.is_some(),
         };
-        is_linked && !objects
+        is_linked && !objects && !self.is_held_up(member)
     }
 
     pub(crate) fn majority(&self) -> usize {

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Assessment, Facts, MemberReport};
+use crate::{Assessment, DataCopy, Facts, MemberReport, WriteStall};
 
 /// Everything that is known about a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -126,6 +126,14 @@ pub struct Observations {
     pub undervoltages: Option<usize>,
     /// For each name that the cluster has issued a certificate to, the last expiry in Unix time.
     pub issued_until_s: BTreeMap<String, u64>,
+    /// For how long its writes have made no progress; 0 if nothing is in their way.
+    pub write_wait_ms: u64,
+    /// Set if that is longer than its request timeout.
+    pub write_stall: Option<WriteStall>,
+    /// Seconds since its own storage last caused such a stall.
+    pub storage_stalled_ago_s: Option<u64>,
+    /// Set while it copies the cluster's data from the leader.
+    pub copy: Option<DataCopy>,
 }
 
 /// The newest backup at a destination, and its schedule.

@@ -1,5 +1,6 @@
 //! Judges what has happened to a member and its clients, whether or not another check knows the cause.
 use crate::network::Network;
+use crate::writes::advice_for_failures;
 use crate::{ClientFailure, FailureKind, Finding, MemberFacts, MemberReport, Observations, Severity};
 
 /// This many crashes or address changes in ten minutes are a problem.
@@ -7,7 +8,7 @@ const REPEATS: f64 = 4.0;
 /// Failures are rare if they are further apart than this on average.
 const RARE_AFTER_S: u64 = 8;
 
-pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
+pub(crate) fn check(network: &Network<'_>, name: &str, seen: &Observations) -> Vec<Finding> {
     let repeated = |check, count: usize, problem: String, advice| {
         let severity = Severity::of(count as f64, [REPEATS, f64::INFINITY]);
         (count > 0)
@@ -33,7 +34,7 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
     events
         .into_iter()
         .flatten()
-        .chain(seen.client_failures.iter().map(|failure| clients(name, failure)))
+        .chain(seen.client_failures.iter().map(|failure| clients(network, name, failure)))
         .collect()
 }
 
@@ -47,7 +48,7 @@ fn undervoltage(name: &str, count: usize) -> Finding {
     )
 }
 
-fn clients(name: &str, failure: &ClientFailure) -> Finding {
+fn clients(network: &Network<'_>, name: &str, failure: &ClientFailure) -> Finding {
     // Probes and scanners fail in these ways too. Rare failures may be a person's.
     let may_be_harmless = matches!(
         failure.kind,
@@ -61,8 +62,6 @@ fn clients(name: &str, failure: &ClientFailure) -> Finding {
             format!("Clients of {name} {problem}: {} times, such as {}", failure.count, failure.example);
         Finding::new(severity, check, text, advice).since(Some(failure.for_s))
     };
-    let unexplained = "If no other finding explains this, check that member's log, and that large packets pass between \
-        the machines (MTU).";
 
     match failure.kind {
         FailureKind::Handshake => found(
@@ -92,8 +91,8 @@ fn clients(name: &str, failure: &ClientFailure) -> Finding {
             "keep using an invalid token",
             "Restart those clients, so that they log in again.",
         ),
-        FailureKind::Timeout => found("timeouts", "keep timing out", unexplained),
-        FailureKind::Error => found("errors", "keep getting errors", unexplained),
+        FailureKind::Timeout => found("timeouts", "keep timing out", &advice_for_failures(network)),
+        FailureKind::Error => found("errors", "keep getting errors", &advice_for_failures(network)),
     }
 }
 

@@ -406,3 +406,83 @@ fn uploads_are_overdue_only_if_no_member_knows_a_recent_one() {
     assert_eq!(severity([None, None], 60), Some(Severity::Ok));
     assert_eq!(severity([None, None], 6 * DAY_S), Some(Severity::Fault));
 }
+
+fn stall(cluster: &mut ClusterReport, id: u64, cause: StallCause, stops_cluster: bool) {
+    cluster.observations.entry(id).or_default().write_stall =
+        Some(WriteStall { cause, for_s: 9, stops_cluster });
+    report(cluster, id).read_error = Some(cause.reason().into());
+}
+
+#[test]
+fn a_stall_is_named_once_and_counts_for_the_members_that_it_stops() {
+    let outages = |cluster: &ClusterReport| {
+        let assessment = cluster.assess();
+        let outages = assessment.problems().into_iter().filter(|found| found.severity == Severity::Outage);
+        let serving = assessment.members.values().filter(|member| member.state != MemberState::NotServing);
+        (outages.map(|found| found.text.as_str()).collect::<Vec<_>>().join("; "), serving.count())
+    };
+
+    let mut cluster = ClusterReport::from(healthy(3));
+    stall(&mut cluster, 2, StallCause::Apply, false);
+    let text = "n2 cannot commit writes: applying committed entries to its store hangs";
+    assert_eq!(outages(&cluster), (text.into(), 2));
+
+    stall(&mut cluster, 2, StallCause::LogFull, true);
+    stall(&mut cluster, 1, StallCause::Leader, false);
+    let text =
+        "No member can commit writes, because the leader n2 cannot: its log is full, and cannot be purged";
+    assert_eq!(outages(&cluster), (text.into(), 0));
+
+    stall(&mut cluster, 3, StallCause::Disk, false);
+    assert!(outages(&cluster).0.starts_with("n3 cannot commit writes: a write to its disk hangs; No member"));
+}
+
+#[test]
+fn the_network_is_suspected_only_if_no_disk_has_hung() {
+    let suspects_network = |log_wait_s, storage_stalled_ago_s| {
+        let mut cluster = ClusterReport::from(healthy(3));
+        stall(&mut cluster, 2, StallCause::Quorum, true);
+        cluster.observations.entry(1).or_default().client_failures.push(ClientFailure::default());
+        cluster.observations.entry(3).or_default().storage_stalled_ago_s = storage_stalled_ago_s;
+        report(&mut cluster, 3).log_wait_s = log_wait_s;
+        cluster.assess().problems().iter().any(|found| found.advice.contains("MTU"))
+    };
+
+    assert!(suspects_network(0.1, None) && suspects_network(0.1, Some(3600)));
+    assert!(!suspects_network(20.0, None) && !suspects_network(0.1, Some(10)));
+}
+
+#[test]
+fn a_copy_is_shown_in_place_of_its_consequences() {
+    let problems = |mut cluster: ClusterReport, stage| {
+        cluster.observations.entry(1).or_default().copy = Some(DataCopy::new(stage, GB / 10, GB / 2));
+        let assessment = cluster.assess();
+        let problems = assessment.problems().into_iter().filter(|found| found.check != "quorum");
+        problems
+            .map(|found| format!("{}: {}", found.severity.name(), found.text))
+            .collect::<Vec<_>>()
+            .join("; ")
+    };
+
+    let mut blank = healthy(1);
+    blank.members[0].seat = Seat::Joining;
+    leader(&mut blank, 1, None);
+    assert_eq!(assess(&blank).problems()[0].text, "No leader has contacted this member");
+    assert_eq!(
+        problems(blank.into(), CopyStage::Receiving),
+        "warning: n1 is copying the data from the leader (100.0 MB of about 500.0 MB), and cannot vote or serve until \
+         it has caught up"
+    );
+
+    for (seat, severity) in [(Seat::Learner, "warning"), (Seat::Voter, "outage")] {
+        let mut facts = healthy(4);
+        facts.members[0].seat = seat;
+        report(&mut facts, 1).applied = 1;
+        assert_eq!(
+            problems(facts.into(), CopyStage::Installing),
+            format!(
+                "{severity}: n1 is installing its copy of the data (100.0 MB), and cannot serve until it has caught up"
+            )
+        );
+    }
+}

@@ -6,7 +6,7 @@ use bramble_store::store::{AnswerBudget, Reply};
 use bramble_store::types::AlarmKind;
 
 use super::base::Client;
-use crate::error::{Error, MembersError, Refusal, Unknown};
+use crate::error::{Error, MembersError, NotNow, Refusal, Unknown};
 use crate::replica::answers::{Answer, Caller, Consistency, HashKv};
 use crate::replica::{UserView, View};
 use crate::version;
@@ -22,10 +22,15 @@ impl Client {
     /// Returns the raised alarms. This is a linearizable read and writes no log entry.
     ///
     /// # Errors
-    /// [`NotNow`](crate::error::NotNow).
+    /// [`NotNow`], also if no alarm is raised but writes have not been committed for longer than the request timeout.
     pub async fn alarms(&self, caller: &Caller) -> Result<Answer<Vec<Alarm>>, Error> {
         let UserView { view, .. } =
             self.fresh(caller, Consistency::Linearizable, || vec![Need::User]).await?;
+
+        // etcd commits this request like a write, and `endpoint health` relies on that.
+        if view.alarms().is_empty() && self.stalled_writes().await.is_some() {
+            return Err(NotNow::ReadTimedOut.into());
+        }
         Ok(self.answer(view.revision(), view.alarms().to_vec()))
     }
 
@@ -33,7 +38,7 @@ impl Client {
     /// given, the call is a no-op but still requires the same permission.
     ///
     /// # Errors
-    /// [`NotNow`](crate::error::NotNow); [`Unknown`].
+    /// [`NotNow`]; [`Unknown`].
     pub async fn change_alarm(
         &self,
         caller: &Caller,
@@ -53,7 +58,7 @@ impl Client {
     /// the same hash.
     ///
     /// # Errors
-    /// [`NotNow`](crate::error::NotNow).
+    /// [`NotNow`].
     pub async fn hash(&self, caller: &Caller) -> Result<Answer<u32>, Error> {
         let UserView { view, .. } = self.replica().access.permitted(caller, &root()).await?;
         let metrics = self.replica().metrics.clone();
@@ -65,7 +70,7 @@ impl Client {
     /// Returns the hash of the history up to `revision`; 0 means the current revision.
     ///
     /// # Errors
-    /// `Refusal::Compacted`, `Refusal::Future`; [`NotNow`](crate::error::NotNow).
+    /// `Refusal::Compacted`, `Refusal::Future`; [`NotNow`].
     pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<Answer<HashKv>, Error> {
         let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::Root]).await?;
         let at = view.revision();
@@ -78,7 +83,7 @@ impl Client {
     /// requests meanwhile. Requests that wait concurrently share one defragmentation.
     ///
     /// # Errors
-    /// [`NotNow`](crate::error::NotNow); [`Unknown::Stopped`].
+    /// [`NotNow`]; [`Unknown::Stopped`].
     pub async fn defragment(&self, caller: &Caller) -> Result<(), Error> {
         drop(self.replica().access.permitted(caller, &root()).await?);
         let done = self.queue_for_engine(|| self.replica().engine.defragment()).await?;
@@ -91,7 +96,7 @@ impl Client {
     /// Checks whether a downgrade to the version `target` could begin.
     ///
     /// # Errors
-    /// `Invalid::DowngradeFormat`, `Invalid::DowngradeTarget`; `Refusal::DowngradeInProgress`; [`NotNow`](crate::error::NotNow).
+    /// `Invalid::DowngradeFormat`, `Invalid::DowngradeTarget`; `Refusal::DowngradeInProgress`; [`NotNow`].
     pub async fn check_downgrade(&self, caller: &Caller, target: &str) -> Result<Answer<()>, Error> {
         let (view, _) = self.downgradable(caller, target).await?;
         Ok(self.answer(view.revision(), ()))
@@ -110,7 +115,7 @@ impl Client {
     /// Ends a downgrade: the members resume writing all data formats that this version supports.
     ///
     /// # Errors
-    /// `Refusal::NoDowngrade`; [`NotNow`](crate::error::NotNow); [`Unknown`].
+    /// `Refusal::NoDowngrade`; [`NotNow`]; [`Unknown`].
     pub async fn end_downgrade(&self, caller: &Caller) -> Result<Answer<()>, Error> {
         let UserView { view, .. } = self.fresh(caller, Consistency::Linearizable, root).await?;
         if view.downgrade().is_none() {

@@ -5,7 +5,9 @@ use bramble_store::auth::Need;
 use bramble_store::types::AlarmKind;
 
 use super::base::Client;
+use super::health::StalledWrites;
 use super::services::Services;
+use crate::cluster::reachability::health;
 use crate::cluster::state::members;
 use crate::error::{Error, NotNow};
 use crate::replica::answers::{Answer, Caller, Status};
@@ -30,7 +32,9 @@ fn status_of(services: &Services, view: &View) -> Result<Status, NotNow> {
     let size = services.replica.size()?;
     let no_leader = standing.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let alarms = view.alarms().iter().map(|(member, kind)| alarm_line(*member, *kind));
-    let errors = no_leader.into_iter().chain(alarms).collect();
+    let stall = health::own_writes(&services.cluster).stall;
+    let stalled = stall.map(|stall| StalledWrites::Here(stall.cause).to_string());
+    let errors = no_leader.into_iter().chain(alarms).chain(stalled).collect();
 
     Ok(Status {
         leader: standing.leader.unwrap_or(0),

@@ -255,6 +255,10 @@ fn validate(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) -> Result
         _ if matches!(ask, PeerRequest::Ballot(ballot) if cluster.replica.raft.is_outdated_for(ballot)) => {
             Ok(())
         }
+        // A member that is still copying the data knows no peers, and they want to show its progress.
+        None if matches!(ask, PeerRequest::Report(_)) && cluster.replica.raft.members().peers.is_empty() => {
+            Ok(())
+        }
         None => Err(declined(
             Reason::Removed,
             format!("member {:x} does not belong to the cluster", greeting.from),

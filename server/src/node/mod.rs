@@ -48,7 +48,7 @@ use crate::client::Handle;
 use crate::client::Services;
 use crate::cluster::identity::boot;
 use crate::cluster::membership::reconcile;
-use crate::cluster::reachability::leadership;
+use crate::cluster::reachability::{health, leadership};
 use crate::config::Config;
 use crate::media::Choice;
 use budget::{Kind, Usage};
@@ -138,6 +138,10 @@ impl Node {
                  permanently lost, start this member once with --force-new-cluster",
                 awaited.join("; ")
             );
+        }
+
+        if let Some(copy) = health::own_copy(cluster) {
+            return format!("this member is {copy}");
         }
 
         if replica.raft.members().peers.is_empty() {

@@ -27,6 +27,7 @@ mod revocations;
 mod rounds;
 mod start;
 mod state;
+mod write_wait;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -61,6 +62,10 @@ pub(crate) use reads::{COPIES, Larger, Reads, Size};
 pub(crate) use rounds::Rounds;
 pub(crate) use start::{Beginning, Hooks, OpenedStore, ReplicaThreads, Setup, start};
 pub(crate) use state::{ReplicaState, View};
+pub(crate) use write_wait::WriteWait;
+
+/// How often the path of a write is checked for obstacles.
+const WRITE_WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decides whether there is space for a change before the change is proposed.
 pub(crate) trait SpaceGate: Send + Sync {
@@ -204,6 +209,19 @@ impl Replica {
     /// Abandons all pending proposals and reports an unknown outcome to their callers.
     pub(crate) fn abandon(&self) {
         self.proposer.abandon();
+    }
+
+    /// Returns for how long writes have made no progress, and why.
+    pub(crate) fn write_wait(&self) -> WriteWait {
+        self.proposer.write_wait()
+    }
+
+    /// Notices when writes begin to wait although this member has no client. Runs until the member stops.
+    pub(crate) async fn time_write_waits(self: Arc<Self>) {
+        let mut rounds = Rounds::every(WRITE_WAIT_INTERVAL, &self).when_single(WRITE_WAIT_INTERVAL * 10);
+        while rounds.next().await {
+            self.write_wait();
+        }
     }
 
     /// Returns the number of readers waiting at the barrier.

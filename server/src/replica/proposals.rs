@@ -8,7 +8,7 @@ use std::time::Duration;
 use bramble_store::codec;
 use bramble_store::command::{Action, Command, Origin, RequestId};
 use bytes::Bytes;
-use prometheus::IntCounter;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -18,6 +18,7 @@ use super::pending::{PendingProposals, Settled};
 use super::replies::KeptReply;
 use super::revocations::UnappliedRevocations;
 use super::state::ReplicaState;
+use super::write_wait::{WaitTimer, WritePath, WriteRole, WriteWait};
 use crate::error::{Error, NotNow, Unknown};
 use crate::limits::budget::BudgetPermit;
 use crate::limits::refusals::Exceeded;
@@ -82,6 +83,7 @@ pub(super) struct Proposer {
     /// not matched to callers in the current run.
     counter: AtomicU64,
     pub(super) revocations: UnappliedRevocations,
+    wait_timer: Mutex<WaitTimer>,
     metrics: Arc<Metrics>,
 }
 
@@ -106,6 +108,7 @@ impl Proposer {
             in_flight,
             counter,
             revocations: UnappliedRevocations::default(),
+            wait_timer: Mutex::default(),
             metrics,
         }
     }
@@ -137,7 +140,7 @@ impl Proposer {
     ) -> Result<KeptReply, Error> {
         let timer = self.metrics.raft.request(proposal.op);
         // If the caller cancels, this future is dropped, and the proposal is also counted as failed.
-        let unanswered = Unanswered(&self.metrics.raft.proposals_failed);
+        let mut caller = WaitingCaller::arrive(self);
         let mut admission_failure = pin!(async { Box::pin(self.admission_failure(permit)).await });
         let mut timeout = None;
 
@@ -151,7 +154,7 @@ impl Proposer {
 
             match self.attempt(&proposal, permit, in_flight, deadline).await? {
                 Settled::Applied(outcome) => {
-                    unanswered.answered();
+                    caller.is_answered = true;
                     let reply = outcome.map_err(Error::from)?;
                     timer.answered();
                     return Ok(reply);
@@ -281,7 +284,7 @@ impl Proposer {
         let raft = &self.state.raft;
         loop {
             let committed = raft.status().committed.map_or(0, |id| id.index);
-            let applied = self.state.position.borrow().map_or(0, |id| id.index);
+            let applied = self.applied();
             let has_backlog = raft.log_backlog_bytes() > self.limits.backlog_bytes_max;
             match admission(committed.saturating_sub(applied), &raft.log_counts().usage) {
                 Admission::Free if !has_backlog => return,
@@ -295,7 +298,48 @@ impl Proposer {
                 }
                 Admission::Free | Admission::Behind => {}
             }
+            self.wait_timer.lock().note_waiting(applied);
             sleep(HELD_PAUSE).await;
+        }
+    }
+
+    fn applied(&self) -> u64 {
+        self.state.position.borrow().map_or(0, |id| id.index)
+    }
+
+    /// Returns for how long writes have made no progress, and why.
+    pub(super) fn write_wait(&self) -> WriteWait {
+        let path = self.write_path();
+        if path.admission == Admission::Full {
+            // A waiting proposal would do the same. Without it, the log could stay full only because nobody writes.
+            self.engine.nudge();
+        }
+        self.wait_timer.lock().check(&path, self.state.request_timeout())
+    }
+
+    fn write_path(&self) -> WritePath {
+        let raft = &self.state.raft;
+        let standing = raft.status();
+        let role = match standing.leader {
+            None => WriteRole::Leaderless,
+            Some(leader) if leader != self.state.ids.member => WriteRole::Follower,
+            Some(_) if raft.sole_leader().is_some() => WriteRole::OnlyMember {
+                has_proposals: self.in_flight.available_permits() < self.limits.in_flight_kib_max,
+            },
+            Some(_) => WriteRole::Leader,
+        };
+
+        // Raft's metrics may lag behind the state.
+        let applied = self.applied();
+        let committed = standing.committed.map_or(0, |id| id.index).max(applied);
+        WritePath {
+            role,
+            admission: admission(committed - applied, &raft.log_counts().usage),
+            has_backlog: raft.log_backlog_bytes() > self.limits.backlog_bytes_max,
+            log_wait: raft.log_wait(),
+            last_index: raft.last_index(),
+            committed,
+            applied,
         }
     }
 
@@ -325,17 +369,27 @@ impl Proposer {
     }
 }
 
-/// A guard for a proposal that has no reply yet. Dropping the guard counts the proposal as failed.
-struct Unanswered<'a>(&'a IntCounter);
+/// A caller that waits for a proposal. Dropping it without an answer counts the proposal as failed.
+struct WaitingCaller<'a> {
+    proposer: &'a Proposer,
+    is_answered: bool,
+}
 
-impl Unanswered<'_> {
-    fn answered(self) {
-        std::mem::forget(self);
+impl WaitingCaller<'_> {
+    fn arrive(proposer: &Proposer) -> WaitingCaller<'_> {
+        proposer.wait_timer.lock().caller_arrived(proposer.applied());
+        WaitingCaller { proposer, is_answered: false }
     }
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
-        self.0.inc();
+        let proposer = self.proposer;
+        if !self.is_answered {
+            proposer.metrics.raft.proposals_failed.inc();
+            // Records the cause, which no periodic check can do while Raft's thread hangs.
+            proposer.write_wait();
+        }
+        proposer.wait_timer.lock().caller_left(proposer.applied());
     }
 }

@@ -10,7 +10,7 @@ use bramble_store::engine::mem::Mem;
 use bramble_store::log::LogOptions;
 use bramble_store::types::LeaseId;
 
-use super::pausable_apply::PausableApply;
+use super::pausable_thread::PausableThread;
 use super::*;
 use crate::common::rng::Rng;
 
@@ -58,7 +58,7 @@ impl Machine {
         self.builder().build().await.expect("the node starts")
     }
 
-    fn builder(&self) -> Builder {
+    pub(super) fn builder(&self) -> Builder {
         let segments = LogOptions { ring_segments: 4, spare_segments: 28, ..LogOptions::default() };
         let log = LogOptions { segment_bytes: 64 << 10, ..segments };
         let builder = Node::builder().config(self.config.clone()).data_dir("/data").log(log);
@@ -101,7 +101,7 @@ async fn write(node: &Node, numbers: Range<u64>) {
     }
 }
 
-fn noise(seed: u64) -> String {
+pub(super) fn noise(seed: u64) -> String {
     let mut rng = Rng::from_seed(seed);
     (0..1024).map(|_| format!("{:016x}", rng.next_u64())).collect()
 }
@@ -212,7 +212,7 @@ async fn one_image_is_enough_while_clients_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_knows_a_lease_that_it_has_not_applied() {
     let machines = machines();
-    let held = [0; 3].map(|_| PausableApply::default());
+    let held = [0; 3].map(|_| PausableThread::named("apply"));
     let start = |at: usize| machines[at].builder().threads(Arc::new(held[at].clone())).build();
     let (first, second, third) = tokio::join!(start(0), start(1), start(2));
     let nodes = [first, second, third].map(|node| node.expect("the node starts"));
@@ -247,7 +247,7 @@ async fn a_leader_knows_a_lease_that_it_has_not_applied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_learner_reads_what_the_learner_acknowledged() {
     let mut machines = machines();
-    let apply = PausableApply::default();
+    let apply = PausableThread::named("apply");
     let caller = anyone();
     let founder = machines[0].config.cluster.initial[0].clone();
     let joins = machines[1].config.cluster.initial[1].clone();

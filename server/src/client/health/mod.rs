@@ -1,6 +1,7 @@
 //! Collects the facts about the cluster, from which [`bramble_health::assess`] derives findings.
 mod names;
 mod resources;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use crate::error::{Error, NotNow};
 use crate::replica::View;
 pub(crate) use names::Names;
 pub(crate) use resources::Sensors;
+use writes::LeaderAnswer;
+pub(crate) use writes::StalledWrites;
 
 /// How long a linearizable read may take before the member counts as not serving. Shorter than `bramblectl`'s timeout.
 const READ_WITHIN: Duration = Duration::from_secs(3);
@@ -29,6 +32,7 @@ pub(crate) struct Diagnosis {
     latest: tokio::sync::Mutex<Option<(Instant, ClusterReport)>>,
     /// When each ongoing problem was first detected, keyed by the finding's key.
     first_found: Mutex<BTreeMap<String, Instant>>,
+    leader_answer: tokio::sync::Mutex<Option<LeaderAnswer>>,
 }
 
 impl Client {

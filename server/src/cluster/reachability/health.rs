@@ -1,7 +1,7 @@
 //! Members report their health to each other, so that any member can describe the whole cluster.
 use std::time::Duration;
 
-use bramble_health::WitnessObstacle;
+use bramble_health::{CopyStage, DataCopy, StallCause, WitnessObstacle};
 use bramble_health::{
     DeviceFacts, ElectionFacts, FullReport, LinkFailure, MemberReport, Observations, Resources, Usage,
     WitnessFacts,
@@ -10,10 +10,12 @@ use tokio::time::Instant;
 
 use crate::cluster::call::PeerCallError;
 use crate::cluster::state::Cluster;
+use crate::cluster::state::own_health::SnapshotStep;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::raft::{Standing, WitnessStatus, vote_timeout};
+use crate::replica::WriteWait;
 use crate::version;
 
 /// The window over which leader changes are counted.
@@ -22,6 +24,9 @@ const LEADER_CHANGES_WINDOW: Duration = Duration::from_secs(3600);
 /// The window over which unclean starts and address changes are counted.
 pub(crate) const EVENTS_WINDOW: Duration = Duration::from_secs(600);
 const UNDERVOLTAGE_WINDOW: Duration = Duration::from_secs(3600);
+
+/// An interrupted snapshot counts as arriving for this long, because the leader resumes it.
+const RESUMED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Returns this member's report, which requires neither disk access nor a leader.
 pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
@@ -32,11 +37,19 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     let mut links = cluster.contacts.book().links(Instant::now());
     links.iter_mut().for_each(|link| link.vote_refusal = refusals.remove(&link.to));
 
+    let stall = own_writes(cluster).stall;
+    let copy = own_copy(cluster).filter(|_| replica.raft.has_vote());
+
+    // Earlier versions learn only from this field that a member does not serve.
     let own = cluster.health.lock();
     let read_error = if replica.raft.is_withdrawn() {
         Some("its disk is full".to_owned())
     } else if cluster.awaited_from_etcd().is_some() {
         Some("a majority of etcd's members must copy the data first".to_owned())
+    } else if let Some(copy) = copy {
+        Some(format!("it is {copy}"))
+    } else if let Some(stall) = stall {
+        Some(stall.cause.reason().to_owned())
     } else {
         leader.and(own.read_error.clone())
     };
@@ -72,10 +85,50 @@ pub(crate) fn own_report(cluster: &Cluster) -> MemberReport {
     }
 }
 
+/// Returns how this member's writes are doing. One that has withdrawn or copies the data reports that instead.
+pub(crate) fn own_writes(cluster: &Cluster) -> WriteWait {
+    let mut writes = cluster.replica.write_wait();
+    let is_explained = || cluster.replica.raft.is_withdrawn() || own_copy(cluster).is_some();
+    writes.stall.take_if(|stall| stall.cause != StallCause::Disk && is_explained());
+    writes
+}
+
+/// Returns the progress of this member while it copies the cluster's data.
+pub(crate) fn own_copy(cluster: &Cluster) -> Option<DataCopy> {
+    let replica = &cluster.replica;
+    let step = cluster.health.lock().snapshot_step.clone();
+    let is_arriving = |at: Instant| at.elapsed() < RESUMED_WITHIN || cluster.incoming.try_lock().is_err();
+
+    match step {
+        Some(SnapshotStep::Received { bytes, announced_bytes, at }) if is_arriving(at) => {
+            Some(DataCopy::new(CopyStage::Receiving, bytes, announced_bytes))
+        }
+        Some(SnapshotStep::Installing { bytes, reader }) if reader.strong_count() > 0 => {
+            Some(DataCopy::new(CopyStage::Installing, bytes, bytes))
+        }
+        _ if replica.raft.members().peers.is_empty() && hears_a_leader(cluster) => {
+            Some(DataCopy::new(CopyStage::Waiting, 0, 0))
+        }
+        _ => None,
+    }
+}
+
+fn hears_a_leader(cluster: &Cluster) -> bool {
+    let replica = &cluster.replica;
+    replica.raft.has_heard_a_leader() && replica.raft.hears_a_leader(replica.timing.election * 2)
+}
+
 pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     let replica = &cluster.replica;
+    let writes = own_writes(cluster);
+    let copy = own_copy(cluster);
     let own = cluster.health.lock();
     let mut seen = own.observations.clone();
+
+    seen.write_wait_ms = writes.waited.as_millis() as u64;
+    seen.write_stall = writes.stall;
+    seen.storage_stalled_ago_s = writes.since_storage_stall.map(|ago| ago.as_secs());
+    seen.copy = copy;
 
     seen.incarnation = replica.raft.incarnation().agreed();
     seen.rotation = cluster.open_rotation();

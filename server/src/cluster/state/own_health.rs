@@ -1,5 +1,6 @@
 //! The parts of this member's health report that are collected in the background.
 use std::collections::VecDeque;
+use std::sync::Weak;
 use std::time::Duration;
 
 use bramble_health::{Observations, Resources};
@@ -7,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::peer::wire::Wire;
-use crate::raft::Standing;
+use crate::raft::{Pace, Standing};
 
 /// The maximum number of leader changes that are remembered.
 const LEADER_CHANGES_MAX: usize = 100;
@@ -40,6 +41,8 @@ pub(crate) struct OwnHealth {
     /// Why this member's last linearizable read failed, although it had a leader.
     pub(crate) read_error: Option<String>,
     pub(crate) declined_snapshot: Option<DeclinedSnapshot>,
+    /// The last step of the latest snapshot from a leader.
+    pub(crate) snapshot_step: Option<SnapshotStep>,
     pub(crate) unclean_starts: Occurrences,
     pub(crate) address_changes: Occurrences,
     /// `None` without a sensor.
@@ -58,6 +61,21 @@ pub(crate) struct DeclinedSnapshot {
     pub(crate) announced_bytes: u64,
     pub(crate) needed_bytes: u64,
     pub(crate) at: Instant,
+}
+
+/// How far a snapshot from the leader has come.
+#[derive(Clone)]
+pub(crate) enum SnapshotStep {
+    Received {
+        bytes: u64,
+        announced_bytes: u64,
+        at: Instant,
+    },
+    Installing {
+        bytes: u64,
+        /// Lives for as long as the file is read. The installation continues if the leader's stream ends.
+        reader: Weak<Pace>,
+    },
 }
 
 /// When something has happened.

@@ -19,10 +19,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
 
 use super::snapshot_space;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::incoming_image::IncomingImage;
+use crate::cluster::state::own_health::SnapshotStep;
 use crate::environment::Environment;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::peer::greeting::{DISK_FULL, decline};
@@ -174,6 +176,8 @@ async fn receive(
     let saving = meter.save.start_timer();
 
     loop {
+        cluster.health.lock().snapshot_step =
+            Some(SnapshotStep::Received { bytes: file.bytes(), announced_bytes, at: Instant::now() });
         let Some(part) = parts.next().await else { return Ok(None) };
         if part.end {
             break;
@@ -190,6 +194,8 @@ async fn receive(
     drop((syncing, saving));
 
     let _installing = meter.installing();
+    cluster.health.lock().snapshot_step =
+        Some(SnapshotStep::Installing { bytes: stored.bytes, reader: Arc::downgrade(&stored.pace) });
     let (position, image) = open_and_verify(cluster, stored).await?;
     Ok(Some(cluster.replica.raft.install(vote, &position, image).await?))
 }

@@ -1,9 +1,10 @@
-//! `/health`, `/livez`, `/readyz` and `/version`. The responses are byte-for-byte identical to etcd's.
+//! `/health`, `/livez`, `/readyz` and `/version`. The responses are byte-for-byte identical to etcd's, except while
+//! writes are stalled, which etcd does not check.
 //!
 //! ```text
-//! /health   no alarm, a leader, a linearizable read     {"health":"true","reason":""}
-//! /livez    serializable_read                           ok
-//! /readyz   data_corruption serializable_read linearizable_read non_learner
+//! /health   no alarm, a leader, writes, a linearizable read     {"health":"true","reason":""}
+//! /livez    serializable_read                                   ok
+//! /readyz   data_corruption serializable_read linearizable_read non_learner writes
 //! ```
 //! Automated probes read the status code; operators can add `?verbose` for details.
 use std::convert::Infallible;
@@ -15,6 +16,7 @@ use bramble_store::types::{Detail, KeyRange, RangeRequest};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tracing::warn;
 
+use crate::client::health::StalledWrites;
 use crate::client::{Caller, Client, Consistency};
 use crate::error::{Error, NotNow};
 use crate::http::plain_text::text;
@@ -101,14 +103,18 @@ impl Probe {
     fn checks(self) -> &'static [Check] {
         match self {
             Probe::Live => &[Check::SerializableRead],
-            Probe::Ready => {
-                &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner]
-            }
+            Probe::Ready => &[
+                Check::DataCorruption,
+                Check::SerializableRead,
+                Check::LinearizableRead,
+                Check::NonLearner,
+                Check::Writes,
+            ],
         }
     }
 }
 
-/// Why a check failed. The messages match etcd's.
+/// Why a check failed. The messages match etcd's, where it has the check.
 #[derive(Debug, thiserror::Error)]
 enum HealthCheckError {
     #[error("{}", etcd_message(.0.clone()))]
@@ -117,6 +123,8 @@ enum HealthCheckError {
     Corrupt,
     #[error("not supported for learner")]
     Learner,
+    #[error("{0}")]
+    Stalled(StalledWrites),
 }
 
 /// One check of a probe.
@@ -126,6 +134,8 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    /// etcd lacks this check, so it is listed only if it fails.
+    Writes,
 }
 
 impl Check {
@@ -135,6 +145,7 @@ impl Check {
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
+            Check::Writes => "writes",
         }
     }
 
@@ -148,6 +159,7 @@ impl Check {
             Check::NonLearner if own_status(client).await?.learner || client.is_joining() => {
                 Err(HealthCheckError::Learner)
             }
+            Check::Writes => client.stalled_writes().await.map(HealthCheckError::Stalled).map_or(Ok(()), Err),
             Check::DataCorruption | Check::NonLearner => Ok(()),
         }
     }
@@ -160,6 +172,7 @@ async fn run(client: &Client, probe: Probe, checks: &[Check], query: &Query) -> 
         let checked = check.run(client).await;
         client.metrics().health.checked(&probe.path()[1..], check.name(), checked.is_ok());
         match checked {
+            Ok(()) if *check == Check::Writes => {}
             Ok(()) => lines += &format!("[+]{} ok\n", check.name()),
             Err(why) => {
                 healthy = false;
@@ -211,6 +224,11 @@ async fn find_problem(client: &Client, query: &Query) -> Option<String> {
     }
     if !query.serializable && status.leader == 0 {
         return Some("RAFT NO LEADER".to_owned());
+    }
+    if !query.serializable
+        && let Some(stalled) = client.stalled_writes().await
+    {
+        return Some(format!("WRITE ERROR:{stalled}"));
     }
 
     let consistency = if query.serializable { Consistency::Serializable } else { Consistency::Linearizable };

@@ -147,9 +147,16 @@ async fn health_of(connection: &Connection, endpoint: String) -> Health {
         session.with_deadline(session.maintenance().alarm(session.request(AlarmRequest::default()))).await;
     let error = match alarms {
         Ok(alarms) => active(&alarms),
-        Err(_) => "Unable to fetch the alarm list".into(),
+        Err(_) => why_no_alarm_list(&session).await,
     };
     Health { endpoint, took, error }
+}
+
+/// A member that cannot commit writes refuses the alarm list, and gives the cause in its status.
+async fn why_no_alarm_list(session: &Session) -> String {
+    let status = session.with_deadline(session.maintenance().status(session.request(StatusRequest {}))).await;
+    let causes = status.map(|status| status.errors).unwrap_or_default();
+    if causes.is_empty() { "Unable to fetch the alarm list".into() } else { causes.join("; ") }
 }
 
 fn active(response: &AlarmResponse) -> String {

@@ -1,5 +1,5 @@
-//! Real threads, of which the test can pause the one that applies entries: the member then knows of commits
-//! that it has not applied.
+//! Real threads, of which the test can pause one. Without `apply`, the member knows of commits that it has not applied.
+//! Without `background`, it does not flush its store, and so cannot purge its log.
 use std::io;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -7,11 +7,12 @@ use std::time::Duration;
 use bramble_server::node::seams::{Body, Notifier, SystemThreads, Tasks, Thread, Threads};
 
 /// The threads of one member.
-#[derive(Clone, Default)]
-pub struct PausableApply(Arc<Gate>);
+#[derive(Clone)]
+pub struct PausableThread(Arc<Gate>);
 
 #[derive(Default)]
 struct Gate {
+    thread: &'static str,
     is_shut: Mutex<bool>,
     opens: Condvar,
 }
@@ -21,8 +22,11 @@ struct PausableBell {
     bell: Arc<dyn Notifier>,
 }
 
-impl PausableApply {
-    /// Pauses the apply thread.
+impl PausableThread {
+    pub fn named(thread: &'static str) -> PausableThread {
+        PausableThread(Arc::new(Gate { thread, ..Gate::default() }))
+    }
+
     pub fn pause(&self) {
         *self.0.is_shut.lock().expect("no panic") = true;
     }
@@ -33,7 +37,7 @@ impl PausableApply {
     }
 }
 
-impl Threads for PausableApply {
+impl Threads for PausableThread {
     fn spawn(&self, name: &'static str, body: Body) -> io::Result<Box<dyn Thread>> {
         SystemThreads.spawn(name, body)
     }
@@ -58,7 +62,7 @@ impl Notifier for PausableBell {
 
     fn wait(&self, pause: Duration) -> bool {
         let was_rung = self.bell.wait(pause);
-        if std::thread::current().name() == Some("apply") {
+        if std::thread::current().name() == Some(self.gate.thread) {
             let shut = self.gate.is_shut.lock().expect("no panic");
             drop(self.gate.opens.wait_while(shut, |is_shut| *is_shut).expect("no panic"));
         }

@@ -1,0 +1,115 @@
+//! The probes fail on exactly those members whose writes are stalled.
+use std::sync::Arc;
+
+use super::cluster::{machines, noise};
+use super::pausable_thread::PausableThread;
+use super::*;
+
+/// Three members, the leader first, and the threads of the leader.
+struct StalledCluster {
+    nodes: [Node; 3],
+    threads: PausableThread,
+}
+
+impl StalledCluster {
+    /// Starts a cluster, and pauses this thread of its leader.
+    async fn start(thread: &'static str) -> StalledCluster {
+        let machines = machines();
+        let threads = [0; 3].map(|_| PausableThread::named(thread));
+        // With this timeout, a busy machine causes no election.
+        let start = |at: usize| {
+            machines[at]
+                .builder()
+                .flag("election-timeout", "2500")
+                .threads(Arc::new(threads[at].clone()))
+                .build()
+        };
+        let (first, second, third) = tokio::join!(start(0), start(1), start(2));
+        let mut nodes = [first, second, third].map(|node| node.expect("the node starts"));
+        for node in &nodes {
+            node.ready(PATIENCE).await.expect("a leader is found");
+        }
+
+        let leader = nodes[0].client().status(&anyone()).await.expect("answered").body.leader;
+        let at = nodes.iter().position(|node| node.ids().member == leader).expect("one of them leads");
+        nodes.swap(0, at);
+        threads[at].pause();
+        StalledCluster { nodes, threads: threads[at].clone() }
+    }
+
+    async fn assert_recovers_without_writes(&self) {
+        self.threads.resume();
+        for node in &self.nodes {
+            until_probe_says(node, "/health", r#""health":"true""#).await;
+            assert_eq!(probe(node, "/readyz").await, "200 ok\n");
+            node.client().alarms(&anyone()).await.expect("`endpoint health` succeeds");
+        }
+    }
+}
+
+impl Drop for StalledCluster {
+    fn drop(&mut self) {
+        // A node waits for its threads.
+        self.threads.resume();
+    }
+}
+
+/// Returns the status code and the body.
+async fn probe(node: &Node, path: &str) -> String {
+    let request = http::Request::get(path).body(axum::body::Body::empty()).expect("a request");
+    let routes = bramble_server::http::routes(node.client());
+    let response = tower::ServiceExt::oneshot(routes, request).await.expect("a response");
+    let status = response.status().as_u16();
+    let body = http_body_util::BodyExt::collect(response.into_body()).await.expect("a body").to_bytes();
+    format!("{status} {}", String::from_utf8_lossy(&body))
+}
+
+async fn until_probe_says(node: &Node, path: &str, wanted: &str) {
+    let says = async {
+        while !probe(node, path).await.contains(wanted) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    within(wanted, says).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_log_of_the_leader_fails_the_probes_of_all_members() {
+    let cluster = StalledCluster::start("background").await;
+    let [leader, followers @ ..] = &cluster.nodes;
+    let mut number = 0;
+    while leader.client().put(&anyone(), put("k", &noise(number))).await.is_ok() {
+        number += 1;
+    }
+
+    until_probe_says(leader, "/health", "this member cannot commit writes: its log is full").await;
+    for follower in followers {
+        until_probe_says(follower, "/health", "the leader cannot commit writes: its log is full").await;
+    }
+    let entries = leader.log_use().entries;
+    for node in &cluster.nodes {
+        let ready = probe(node, "/readyz").await;
+        assert!(ready.starts_with("503") && ready.contains("[-]writes failed"), "{ready}");
+        assert_eq!(probe(node, "/livez").await, "200 ok\n");
+        assert!(probe(node, "/health?serializable=true").await.starts_with("200"));
+        node.client().alarms(&anyone()).await.expect_err("`endpoint health` fails");
+    }
+
+    cluster.assert_recovers_without_writes().await;
+    assert_eq!(leader.log_use().entries, entries, "probes write nothing");
+    put_at(&leader.client(), "k", "v").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_does_not_apply_fails_only_its_own_probes() {
+    let cluster = StalledCluster::start("apply").await;
+    let [leader, follower, _] = &cluster.nodes;
+    put_at(&follower.client(), "k", "1").await;
+
+    until_probe_says(leader, "/readyz/writes", "applying committed entries to its store hangs").await;
+    assert_eq!(probe(leader, "/livez").await, "200 ok\n");
+    assert_eq!(probe(follower, "/readyz").await, "200 ok\n");
+    put_at(&follower.client(), "k", "2").await;
+
+    cluster.assert_recovers_without_writes().await;
+}
