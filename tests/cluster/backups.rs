@@ -4,9 +4,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bramble_bench::cardsim::CardOptions;
 use bramble_store::snapshot::image::{ImageError, open_image};
+use bramble_tests::cards;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
+use bramble_tests::wait::until;
 use bramble_tests::wire::Wire;
 use serde_json::Value;
 
@@ -88,4 +91,36 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
     let image = open_image(&folder.join(made["last"]["file"].as_str().expect("a name"))).expect("it opens");
     image.walk(|_| Ok::<(), ImageError>(())).expect("it is whole");
     assert_eq!(image.ended().totals.keys, 21);
+}
+
+/// A mounted file system that accepts no writes until it is dropped.
+struct FrozenStick<'a>(&'a Path);
+
+impl Drop for FrozenStick<'_> {
+    fn drop(&mut self) {
+        Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status().ok();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_starts_although_its_stick_hangs() {
+    let Some(stick) = cards::card(CardOptions::ext4()) else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mount_point = stick.files();
+    let folder = mount_point.join("bramble");
+    fs::create_dir(&folder).expect("made");
+    let setup = Setup::bramble().data_dir(&dir.path().join("data")).arg("--backup-schedule=0 0 * * *");
+    let setup = setup.arg(format!("--backup-dir={}", folder.display()));
+
+    // Declared first, because a process that waits for the stick cannot be killed.
+    let server;
+    let frozen = FrozenStick(&mount_point);
+    assert!(Command::new("fsfreeze").arg("--freeze").arg(frozen.0).status().expect("it runs").success());
+    server = setup.spawn();
+    until("it serves", || server.log().contains("ready to serve"));
+    Wire::connect(&server.url).await.kv().put(noise(0)).await.expect("written");
+    assert!(server.log().contains("the backup directory does not respond"), "{}", server.log());
+
+    drop(frozen);
+    ended(&server, "made", 1);
 }

@@ -8,7 +8,7 @@ use bramble_store::snapshot::image::open_image;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::bramblectl::Bramblectl;
+use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::{FolderError, Name};
 use crate::calendar::date_time;
@@ -54,7 +54,9 @@ pub(crate) async fn find(
     }
     let mut at_url = Vec::new();
     if let Some(remote) = &config.remote_backup {
-        remote.folder().as_deref().map(super::check).transpose()?;
+        if let Some(dir) = remote.folder() {
+            run_blocking(threads, move || super::check(&dir)).await.ok_or(BackupError::Stopped)??;
+        }
         at_url = find_at(&remote.url, own, threads).await?;
     }
 
@@ -70,7 +72,7 @@ pub(crate) async fn find(
 
 pub(crate) async fn restore(source: &str, data_dir: &Path, threads: &dyn Threads) -> Result<(), BackupError> {
     let words = ["snapshot", "restore", source, "--if-empty", "--data-dir"].map(Path::new);
-    let process = Bramblectl::start(&[&words[..], &[data_dir]].concat(), threads)?;
+    let process = Bramblectl::start(&[&words[..], &[data_dir]].concat(), threads, &ProcessSlot::default())?;
     process.result::<IgnoredAny>().await.map(drop)
 }
 
@@ -78,7 +80,8 @@ async fn find_at(url: &str, own: StoreId, threads: &dyn Threads) -> Result<Vec<L
     let mut arguments = ["snapshot", "list", url, "--lineages"].map(String::from).to_vec();
     arguments.push(format!("--except={:x}-{:x}", own.cluster, own.incarnation));
 
-    let listed: Vec<ListedLineage> = Bramblectl::start(&arguments, threads)?.result().await?;
+    let listed: Vec<ListedLineage> =
+        Bramblectl::start(&arguments, threads, &ProcessSlot::default())?.result().await?;
     Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Lineage::from).collect())
 }
 

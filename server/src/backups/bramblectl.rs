@@ -3,14 +3,17 @@
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{sleep, timeout};
 
 use super::error::BackupError;
 use super::image_maker::ImageSink;
+use crate::replica::{Holder, Released};
 use crate::threads::Threads;
 
 const PROGRAM: &str = "bramblectl";
@@ -32,6 +35,10 @@ pub(crate) enum BramblectlError {
     NotFound,
     #[error("cannot start {PROGRAM}: {0}")]
     Start(#[source] io::Error),
+    #[error(
+        "an earlier {PROGRAM} hangs and cannot be killed; check the destination's disk and the kernel log"
+    )]
+    StillRunning,
     #[error("cannot wait for {PROGRAM}: {0}")]
     Wait(#[source] io::Error),
     #[error("cannot parse the output of {PROGRAM} ({0}); install the same version as the server")]
@@ -47,11 +54,29 @@ pub(crate) enum BramblectlError {
     Exited(ExitStatus),
 }
 
-/// A running `bramblectl`. Dropping it kills the process.
+/// Admits one process at a time. A process that waits for a hung disk cannot be killed, so retries would add up.
+#[derive(Clone)]
+pub(super) struct ProcessSlot(Arc<Semaphore>);
+
+impl Default for ProcessSlot {
+    fn default() -> ProcessSlot {
+        ProcessSlot(Arc::new(Semaphore::new(1)))
+    }
+}
+
+struct RunningProcess {
+    child: Child,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// A running `bramblectl`. Dropping it kills the process, and does not block.
 pub(super) struct Bramblectl {
-    process: Child,
+    /// `None` only during the drop.
+    process: Option<RunningProcess>,
     /// The last line on standard error.
-    last_stderr_line: oneshot::Receiver<String>,
+    last_stderr_line: watch::Receiver<String>,
+    /// Leads to a thread that waits for a killed process.
+    reaper: mpsc::Sender<RunningProcess>,
 }
 
 impl Bramblectl {
@@ -59,62 +84,116 @@ impl Bramblectl {
     pub(super) fn start(
         arguments: &[impl AsRef<OsStr>],
         threads: &dyn Threads,
+        slot: &ProcessSlot,
     ) -> Result<Bramblectl, BackupError> {
+        let mut command = Command::new(program());
+        command.args(arguments).args(["-o", "json"]).env("BRAMBLE_BACKUP_SERVICE", "off");
+        Ok(Bramblectl::spawn(&mut command, threads, slot)?)
+    }
+
+    fn spawn(
+        command: &mut Command,
+        threads: &dyn Threads,
+        slot: &ProcessSlot,
+    ) -> Result<Bramblectl, BramblectlError> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => BramblectlError::NotFound,
             _ => BramblectlError::Start(error),
         };
-        let mut command = Command::new(program());
-        command.args(arguments).args(["-o", "json"]).env("BRAMBLE_BACKUP_SERVICE", "off");
+        let slot = slot.0.clone().try_acquire_owned().map_err(|_| BramblectlError::StillRunning)?;
+
+        let (reaper, killed) = mpsc::channel::<RunningProcess>();
+        let reap = move || killed.into_iter().for_each(|mut process| drop(process.child.wait()));
+        threads.spawn(PROGRAM, Box::new(reap)).map_err(failed)?;
 
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let (line_sender, last_stderr_line) = oneshot::channel();
-        let mut running = Bramblectl { process: started.map_err(failed)?, last_stderr_line };
+        let mut child = started.map_err(failed)?;
+        let stderr = child.stderr.take();
+        let (line_sender, last_stderr_line) = watch::channel(String::new());
+        let running =
+            Bramblectl { process: Some(RunningProcess { child, _slot: slot }), last_stderr_line, reaper };
+
         // Drain stderr: the process prints its progress there, and would block once the pipe is full.
-        let lines = running.process.stderr.take().into_iter().flat_map(|pipe| BufReader::new(pipe).lines());
-        let read = move || drop(line_sender.send(lines.map_while(Result::ok).last().unwrap_or_default()));
+        let lines = stderr.into_iter().flat_map(|pipe| BufReader::new(pipe).lines());
+        let read = move || lines.map_while(Result::ok).for_each(|line| drop(line_sender.send_replace(line)));
         threads.spawn(PROGRAM, Box::new(read)).map_err(failed)?;
         Ok(running)
     }
 
+    fn child(&mut self) -> &mut Child {
+        &mut self.process.as_mut().expect("only the drop takes it").child
+    }
+
+    pub(super) fn take_stdin(&mut self) -> Option<ChildStdin> {
+        self.child().stdin.take()
+    }
+
     /// Waits for the process to exit, and parses the line of JSON that it printed.
     pub(super) async fn result<T: DeserializeOwned>(mut self) -> Result<T, BackupError> {
-        self.process.stdin = None;
+        drop(self.take_stdin());
         let status = loop {
-            match self.process.try_wait().map_err(BramblectlError::Wait)? {
+            match self.child().try_wait().map_err(BramblectlError::Wait)? {
                 Some(status) => break status,
-                None => tokio::time::sleep(POLL_INTERVAL).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         };
 
-        if let Some(output) = self.process.stdout.take().filter(|_| status.success()) {
+        if let Some(output) = self.child().stdout.take().filter(|_| status.success()) {
             let line = BufReader::new(output).lines().next().and_then(Result::ok).unwrap_or_default();
             return Ok(serde_json::from_str(&line).map_err(BramblectlError::Output)?);
         }
 
-        let line = tokio::time::timeout(STDERR_TIMEOUT, &mut self.last_stderr_line).await;
-        let error =
-            line.ok().and_then(Result::ok).and_then(|line| Some(line.strip_prefix("Error: ")?.to_owned()));
-        Err(BackupError::Bramblectl(match (error, status.code()) {
-            (Some(message), _) => BramblectlError::Reported(message),
+        let end_of_stderr = async { while self.last_stderr_line.changed().await.is_ok() {} };
+        let _ = timeout(STDERR_TIMEOUT, end_of_stderr).await;
+        Err(BackupError::Bramblectl(match (reported_error(&self.last_stderr_line), status.code()) {
+            (Some(error), _) => error,
             (None, Some(USAGE_ERROR)) => BramblectlError::Usage,
             (None, _) => BramblectlError::Exited(status),
         }))
     }
+
+    /// Like [`Bramblectl::result`], but gives up on a process that takes too long, or has failed and cannot exit because
+    /// one of its threads waits for a hung disk.
+    pub(super) async fn result_unless_hung<T: DeserializeOwned>(self) -> Result<T, BackupError> {
+        let last_line = self.last_stderr_line.clone();
+        let has_failed = async {
+            loop {
+                sleep(STDERR_TIMEOUT).await;
+                if let Some(error) = reported_error(&last_line) {
+                    return error;
+                }
+            }
+        };
+
+        let limit = Holder::Transfer.age_max();
+        tokio::select! {
+            biased;
+            result = self.result() => result,
+            error = has_failed => Err(error.into()),
+            () = sleep(limit) => Err(Released::TooOld(limit).into()),
+        }
+    }
 }
 
-impl ImageSink for Bramblectl {
+fn reported_error(last_line: &watch::Receiver<String>) -> Option<BramblectlError> {
+    Some(BramblectlError::Reported(last_line.borrow().strip_prefix("Error: ")?.to_owned()))
+}
+
+impl ImageSink for ChildStdin {
     fn accept(&mut self, bytes: &[u8]) -> Result<bool, BackupError> {
         // If the process has closed its stdin, `result` reports the reason.
-        Ok(self.process.stdin.as_mut().is_some_and(|input| input.write_all(bytes).is_ok()))
+        Ok(self.write_all(bytes).is_ok())
     }
 }
 
 impl Drop for Bramblectl {
     fn drop(&mut self) {
-        // Both calls are no-ops if the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let Some(mut process) = self.process.take() else { return };
+        let _ = process.child.kill();
+        // This may be Raft's thread, which must not wait for a process that hangs in the kernel.
+        if let Ok(None) = process.child.try_wait() {
+            let _ = self.reaper.send(process);
+        }
     }
 }
 
@@ -122,4 +201,35 @@ impl Drop for Bramblectl {
 fn program() -> PathBuf {
     let sibling = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
     sibling.filter(|path| path.is_file()).unwrap_or_else(|| PROGRAM.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::threads::SystemThreads;
+
+    fn shell(script: &str, slot: &ProcessSlot) -> Result<Bramblectl, BramblectlError> {
+        Bramblectl::spawn(Command::new("sh").args(["-c", script]), &SystemThreads, slot)
+    }
+
+    #[tokio::test]
+    async fn a_slot_admits_one_process_at_a_time() {
+        let slot = ProcessSlot::default();
+        let first = shell("cat; echo 7", &slot).expect("it starts");
+        assert!(matches!(shell("true", &slot), Err(BramblectlError::StillRunning)));
+
+        assert_eq!(first.result_unless_hung::<u8>().await.expect("it succeeds"), 7);
+        shell("true", &slot).expect("the slot is free at once");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_that_cannot_exit_is_given_up_and_killed() {
+        let slot = ProcessSlot::default();
+        let mut process = shell("echo Error: the disk hangs >&2; exec sleep 600", &slot).expect("it starts");
+        process.last_stderr_line.changed().await.expect("it reports");
+
+        let error = process.result_unless_hung::<u8>().await.expect_err("it has failed");
+        assert_eq!(error.to_string(), "the disk hangs");
+        slot.0.acquire().await.map(drop).expect("the process is gone");
+    }
 }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::bramblectl::Bramblectl;
+use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::local::{Backups, MIN_FREE_BYTES, POLL_INTERVAL};
 use super::remote::RemoteBackups;
@@ -161,7 +161,12 @@ impl BackupChecks {
     }
 
     /// Starts a check, unless it would use disk space that the member needs.
-    fn start(&self, backup: OsString, data_bytes: u64) -> Result<Bramblectl, BackupError> {
+    fn start(
+        &self,
+        backup: OsString,
+        data_bytes: u64,
+        slot: &ProcessSlot,
+    ) -> Result<Bramblectl, BackupError> {
         let scratch = self.dir.join(SCRATCH);
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&scratch);
         made.map_err(|error| BackupError::CreateScratch { dir: scratch.clone(), source: error })?;
@@ -173,7 +178,7 @@ impl BackupChecks {
         let mut arguments =
             ["backup", "check", "--key-optional", "--scratch-dir"].map(OsString::from).to_vec();
         arguments.extend([scratch.into(), backup]);
-        Bramblectl::start(&arguments, &*self.environment.threads)
+        Bramblectl::start(&arguments, &*self.environment.threads, slot)
     }
 
     /// Runs blocking file I/O outside the async runtime.
@@ -186,7 +191,13 @@ impl BackupChecks {
     }
 
     /// Checks a backup if a check is due, and records the result.
-    async fn check(self: &Arc<Self>, place: &'static str, backup: OsString, replica: &Replica) {
+    async fn check(
+        self: &Arc<Self>,
+        place: &'static str,
+        backup: OsString,
+        slot: ProcessSlot,
+        replica: &Replica,
+    ) {
         let now_s = self.environment.calendar.now_s();
         let last = self.results.lock().get(place).cloned().flatten();
         if now_s < CLOCK_IS_SET_FROM_S || last.is_some_and(|last| !last.is_stale(now_s, self.every)) {
@@ -194,8 +205,12 @@ impl BackupChecks {
         }
 
         let data_bytes = replica.db_bytes();
-        let checked =
-            async { self.run_blocking(move |this| this.start(backup, data_bytes)).await??.result().await };
+        let checked = async {
+            self.run_blocking(move |this| this.start(backup, data_bytes, &slot))
+                .await??
+                .result_unless_hung()
+                .await
+        };
         let outcome = match checked.await {
             Ok(passed @ CheckReport { restored, revision, .. }) => {
                 tracing::info!(place, restored, revision, "the newest backup passed its check");
@@ -224,13 +239,15 @@ impl BackupChecks {
         remote: Option<Arc<RemoteBackups>>,
     ) {
         let _ = self.run_blocking(BackupChecks::load).await;
+        let folder_slot = ProcessSlot::default();
+        let url_slot = ProcessSlot::default();
         while replica.alive().is_ok() {
             sleep(POLL_INTERVAL).await;
             if let Some(file) = folder.as_ref().and_then(|backups| backups.newest()) {
-                self.check(FOLDER, file.into(), &replica).await;
+                self.check(FOLDER, file.into(), folder_slot.clone(), &replica).await;
             }
             if let Some(url) = remote.as_ref().and_then(|backups| backups.own_url()) {
-                self.check(URL, url.into(), &replica).await;
+                self.check(URL, url.into(), url_slot.clone(), &replica).await;
             }
         }
     }

@@ -95,8 +95,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), FolderError> {
 }
 
 impl BackupDir {
-    /// Creates the directory if it does not exist, and removes any incomplete backup left by the previous run. Errors
-    /// are only logged, because they may be resolved before the first backup is due.
+    /// Creates the directory if it does not exist.
     pub(crate) fn open(
         dir: &Path,
         retention: Retention,
@@ -108,10 +107,6 @@ impl BackupDir {
         let mount = Mount::open(dir, data_dir);
         let incarnation = AtomicU64::new(incarnation);
         let directory = BackupDir { dir: dir.to_owned(), ids, incarnation, retention, mount, reserve_bytes };
-        if let Err(error) = directory.mount.check().and_then(|()| directory.remove_partial()) {
-            tracing::warn!(%error, "the backup directory is unusable; backups will fail until this is fixed");
-        }
-
         if directory.is_beside_data() {
             tracing::warn!(
                 dir = %directory.dir.display(),
@@ -119,6 +114,14 @@ impl BackupDir {
             );
         }
         directory
+    }
+
+    /// Removes any incomplete backup left by the previous run. Errors are only logged, because they may be resolved
+    /// before the first backup is due.
+    pub(crate) fn clean_up(&self) {
+        if let Err(error) = self.mount.check().and_then(|()| self.remove_partial()) {
+            tracing::warn!(%error, "the backup directory is unusable; backups will fail until this is fixed");
+        }
     }
 
     /// Returns whether the backups are on the same device as the data.

@@ -7,6 +7,7 @@ use bramble_store::snapshot::ExportError;
 use super::bramblectl::BramblectlError;
 use super::directory::FolderError;
 use crate::error::{Error, NotNow};
+use crate::replica::Released;
 
 /// Every variant except `Stopped` is shown in the log and in the backup status.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +24,8 @@ pub(crate) enum BackupError {
     Directory(#[from] FolderError),
     #[error(transparent)]
     Bramblectl(#[from] BramblectlError),
+    #[error("it was given up, because {0}; check the destination and the kernel log")]
+    GivenUp(Released),
     #[error("cannot create {}: {source}", dir.display())]
     CreateScratch { dir: PathBuf, source: io::Error },
     #[error(
@@ -38,6 +41,15 @@ impl From<NotNow> for BackupError {
         match reason {
             NotNow::Stopped => BackupError::Stopped,
             other => BackupError::Unavailable(other),
+        }
+    }
+}
+
+impl From<Released> for BackupError {
+    fn from(reason: Released) -> BackupError {
+        match reason {
+            Released::Closed => BackupError::Stopped,
+            other => BackupError::GivenUp(other),
         }
     }
 }

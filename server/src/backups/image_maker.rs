@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::error::BackupError;
 use crate::limits::blocking_pool::BlockingPool;
-use crate::replica::{Replica, View};
+use crate::replica::{Holder, Pinned, Replica, View};
 
 /// The maximum pause after an export step. A step may take much longer than this on a slow USB stick, but an equally
 /// long pause would have no benefit.
@@ -28,6 +28,33 @@ pub(super) trait ImageSink: Send + 'static {
 }
 
 pub(super) type Image = ImageExport<AnyView>;
+
+/// The destination's side of one backup: its I/O thread, and the limits on how long the backup's view waits for it.
+pub(super) struct Destination<'a> {
+    files: &'a BlockingPool,
+    pub(super) pin: Arc<Pinned<()>>,
+}
+
+impl Destination<'_> {
+    /// Runs `work` on the I/O thread. If the pin is released first, the caller must return, and so drop its view. The
+    /// thread then drops the result, which may do I/O too.
+    pub(super) async fn io<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let pin = self.pin.clone();
+        // On the thread, so that the values in `work` are dropped there.
+        let unless_released = move || pin.check().map(|()| work());
+        tokio::select! {
+            biased;
+            done = self.files.work(unless_released) => {
+                self.pin.touch();
+                Ok(done??)
+            }
+            released = self.pin.released() => Err(released.into()),
+        }
+    }
+}
 
 pub(super) struct ImageMaker {
     pub(super) version: String,
@@ -46,22 +73,27 @@ impl ImageMaker {
         Ok((self.replica.view()?, position))
     }
 
+    /// Starts the limits for a view that has just been taken.
+    pub(super) fn destination<'a>(&self, holder: Holder, files: &'a BlockingPool) -> Destination<'a> {
+        Destination { files, pin: self.replica.pin(holder, ()) }
+    }
+
     pub(super) fn image(&self, view: View, made_at_s: u64) -> Image {
         let Ids { cluster, member, .. } = self.replica.ids;
         ImageExport::of(view, Label { made_at_s, cluster, member, version: self.version.clone() })
     }
 
-    /// Exports an image and writes it to `sink` on a thread of the `files` pool. Returns the checksum and totals of the
+    /// Exports an image and writes it to `sink` on the destination's thread. Returns the checksum and totals of the
     /// export, and the sink.
     pub(super) async fn make<S: ImageSink>(
         &self,
         mut image: Image,
-        files: &BlockingPool,
+        destination: &Destination<'_>,
         mut sink: Option<S>,
     ) -> Result<((u32, Totals), Option<S>), BackupError> {
         loop {
             let started_at = Instant::now();
-            let thread = self.replica.reads.scans.one().await?;
+            let thread = destination.pin.in_use(self.replica.reads.scans.one()).await?;
             self.replica.alive()?;
             let (returned, step) = thread
                 .work(move || {
@@ -79,7 +111,7 @@ impl ImageMaker {
             let made = bytes.len();
 
             if let Some(mut open) = sink.take() {
-                let taken = files.work(move || open.accept(&bytes).map(|wants_more| (open, wants_more)));
+                let taken = destination.io(move || open.accept(&bytes).map(|wants_more| (open, wants_more)));
                 let (open, wants_more) = taken.await??;
                 sink = Some(open);
                 if !wants_more {

@@ -20,11 +20,11 @@ use bramble_store::seams::Clock;
 use bramble_store::snapshot::image::{Head, Totals};
 use bramble_store::types::LogId;
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::directory::{BackupDir, PartialBackup};
 use super::error::BackupError;
-use super::image_maker::{ImageMaker, ImageSink, PAUSE_MAX};
+use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
 use super::name::Name;
 use super::status::{BackupOutcome, BackupStatus, LatestBackup};
 use super::timetable::{Due, Timetable};
@@ -33,7 +33,7 @@ use crate::config::{BackupSettings, Schedule};
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::Scrape;
-use crate::replica::{Replica, View};
+use crate::replica::{Holder, Replica, View};
 use crate::threads::Threads;
 
 /// How often to read the wall clock while waiting for the next backup. Polling is necessary because the clock may jump.
@@ -41,6 +41,9 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Free space that backups must leave on the device that holds the data, in bytes. It is the sum of the disk reserve,
 /// the margin needed to clear the NOSPACE alarm, and the bytes written between two syncs.
 pub(super) const MIN_FREE_BYTES: u64 = DISK_RESERVE_BYTES + (32 << 20);
+
+/// How long the member's start waits for the backup directory.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of local backups, shared between the task and status requests.
 pub(crate) struct Backups {
@@ -72,9 +75,20 @@ impl Backups {
 
         let directory = Arc::new(directory);
         let files = BlockingPool::new(threads, 1)?;
-        let backups = Backups { schedule: settings.schedule, directory, status, calendar, files };
-        backups.find_newest();
-        Ok(backups)
+        Ok(Backups { schedule: settings.schedule, directory, status, calendar, files })
+    }
+
+    /// Cleans up after the previous run, and looks for the newest backup. If the directory hangs, that continues in the
+    /// background.
+    pub(crate) async fn prepare(self: &Arc<Self>) {
+        let this = self.clone();
+        let prepared = self.files.work(move || {
+            this.directory.clean_up();
+            this.find_newest();
+        });
+        if timeout(PREPARE_TIMEOUT, prepared).await.is_err() {
+            tracing::warn!("the backup directory does not respond; backups will fail until it does");
+        }
     }
 
     /// Looks for the newest backup of this store, and for copies of the store. Returns when that backup was made.
@@ -143,7 +157,10 @@ pub(crate) async fn run(
     // The incarnation of a young store is only in its log, which has been read by now.
     backups.directory.set_incarnation(replica.raft.incarnation().id);
     let opened = backups.clone();
-    let Ok(newest_s) = backups.files.work(move || opened.find_newest()).await else { return };
+    // If the directory hangs, the first backup reports that.
+    let found =
+        timeout(Holder::Directory.unused_max(), backups.files.work(move || opened.find_newest())).await;
+    let Ok(newest_s) = found.unwrap_or(Ok(None)) else { return };
 
     let mut timetable = Timetable::new(backups.schedule.clone(), newest_s);
     let mut writer =
@@ -198,6 +215,7 @@ impl LocalWriter {
     async fn back_up(&mut self, made_at_s: u64) -> Result<BackupOutcome, BackupError> {
         let started_at = self.clock.now();
         let (view, position) = self.images.newest().await?;
+        let destination = self.images.destination(Holder::Directory, &self.backups.files);
         let replica = &self.images.replica;
         let cluster = replica.ids.cluster;
         let incarnation = replica.raft.incarnation().id;
@@ -205,9 +223,9 @@ impl LocalWriter {
 
         let name = Name { cluster, incarnation, revision: view.revision(), made_at_s };
         let directory = self.backups.directory.clone();
-        self.backups.status.set_copy(self.backups.files.work(move || directory.mark_copies(&name)).await?);
+        self.backups.status.set_copy(destination.io(move || directory.mark_copies(&name)).await?);
 
-        if let Some(name) = self.unchanged(&view, position).await? {
+        if let Some(name) = self.unchanged(&destination, &view, position).await? {
             self.verified = Some((name, position));
             return Ok(BackupOutcome::Unchanged(made_at_s));
         }
@@ -222,21 +240,26 @@ impl LocalWriter {
             Ok::<_, super::FolderError>(part)
         };
 
-        let part = self.backups.files.work(create).await??;
+        let part = destination.io(create).await??;
         let image = self.images.image(view, made_at_s);
-        let (made, part) = self.images.make(image, &self.backups.files, Some(part)).await?;
+        let (made, part) = self.images.make(image, &destination, Some(part)).await?;
         let part = part.ok_or(BackupError::Stopped)?;
-        let bytes = self.verify_and_rename(part, made, name).await?;
+        let bytes = self.verify_and_rename(&destination, part, made, name).await?;
         self.verified = Some((name, position));
         let took = Some(self.clock.now().saturating_sub(started_at));
         Ok(BackupOutcome::Made(LatestBackup { name, bytes, current_at_s: made_at_s, took }))
     }
 
     /// Returns the newest backup if it matches the state in `view`.
-    async fn unchanged(&self, view: &View, position: Option<LogId>) -> Result<Option<Name>, BackupError> {
+    async fn unchanged(
+        &self,
+        destination: &Destination<'_>,
+        view: &View,
+        position: Option<LogId>,
+    ) -> Result<Option<Name>, BackupError> {
         let head = Head { revision: view.revision(), compacted: view.compacted(), auth: view.auth() };
         let directory = self.backups.directory.clone();
-        let Some((name, ended)) = self.backups.files.work(move || directory.newest_with(&head)).await? else {
+        let Some((name, ended)) = destination.io(move || directory.newest_with(&head)).await? else {
             return Ok(None);
         };
         if has_tls(&ended.label.version) != has_tls(&self.images.version) {
@@ -249,27 +272,30 @@ impl LocalWriter {
         // Equal headers do not imply equal states: lease changes do not advance the revision, and the data may have
         // been restored from a backup.
         let image = self.images.image(view.clone(), 0);
-        let (made, _) = self.images.make(image, &self.backups.files, None::<PartialBackup>).await?;
+        let (made, _) = self.images.make(image, destination, None::<PartialBackup>).await?;
         Ok((made == (ended.content, ended.totals)).then_some(name))
     }
 
     /// Verifies the file by reading it back, and renames it to its final name. Returns its length in bytes.
     async fn verify_and_rename(
         &self,
+        destination: &Destination<'_>,
         part: PartialBackup,
         made: (u32, Totals),
         name: Name,
     ) -> Result<u64, BackupError> {
         let stop = self.images.replica.stop.clone();
+        let pin = destination.pin.clone();
         let mut started_at = Instant::now();
         let pause = move || {
             // This sleeps on the backup I/O thread, so it does not delay scans or other work.
             std::thread::sleep(started_at.elapsed().min(PAUSE_MAX));
             started_at = Instant::now();
-            if stop.is_cancelled() { Err(BackupError::Stopped) } else { Ok(()) }
+            pin.touch();
+            if stop.is_cancelled() { Err(BackupError::Stopped) } else { Ok(pin.check()?) }
         };
 
-        let renamed = self.backups.files.work(move || {
+        let renamed = destination.io(move || {
             part.verify(made, pause)?;
             part.finish(&name).map_err(BackupError::from)
         });

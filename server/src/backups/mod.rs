@@ -9,6 +9,7 @@
 //! - A backup file is renamed to its final name only after it has been synced and verified by reading it back.
 //! - Only this cluster's backup files are ever removed, and only after a newer backup was created.
 //! - Backups have the lowest priority: a backup failure never stops or delays other work.
+//! - A destination may hang. So only the backup I/O thread and `bramblectl` touch it, and every wait for them has a limit.
 pub(crate) mod blank;
 mod bramblectl;
 mod checks;

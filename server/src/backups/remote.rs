@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::bramblectl::Bramblectl;
+use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::image_maker::ImageMaker;
 use super::local::{POLL_INTERVAL, until_due};
@@ -22,7 +22,7 @@ use crate::calendar::{Calendar, date_time};
 use crate::config::RemoteBackupSettings;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::{Kind, Scrape};
-use crate::replica::Replica;
+use crate::replica::{Holder, Replica};
 use crate::threads::Threads;
 use crate::tls::pki::Pki;
 
@@ -42,6 +42,7 @@ pub(crate) struct RemoteBackups {
     /// The thread that writes to the stdin of `bramblectl`.
     pub(crate) files: BlockingPool,
     threads: Arc<dyn Threads>,
+    process_slot: ProcessSlot,
     /// The longest time between two runs of the schedule, in seconds.
     period_s: u64,
     started_at: Instant,
@@ -100,6 +101,7 @@ impl RemoteBackups {
             state: Mutex::default(),
             files: BlockingPool::new(&*threads, 1)?,
             threads,
+            process_slot: ProcessSlot::default(),
         };
 
         for warning in backups.setting_warnings() {
@@ -372,6 +374,7 @@ impl Uploader {
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveOutput>, BackupError> {
         let Uploader { maker, backups, timelines, pki } = self;
         let (view, _) = maker.newest().await?;
+        let destination = maker.destination(Holder::Transfer, &backups.files);
         let cluster = maker.replica.ids.cluster;
         let incarnation = maker.replica.raft.incarnation();
         let history = timelines.record(&maker.replica, view.revision()).await;
@@ -387,12 +390,15 @@ impl Uploader {
 
         let image = maker.image(view, backups.calendar.now_s());
         let shared = backups.clone();
-        let started = backups.files.work(move || {
+        let started = destination.io(move || {
             shared.mount.as_ref().map(Mount::check).transpose()?;
-            Bramblectl::start(&arguments, &*shared.threads)
+            Bramblectl::start(&arguments, &*shared.threads, &shared.process_slot)
         });
-        let (_, process) = maker.make(image, &backups.files, Some(started.await??)).await?;
-        process.ok_or(BackupError::Stopped)?.result().await
+        // The process stays here, so that it can be killed while the I/O thread waits for its pipe.
+        let mut process = started.await??;
+        maker.make(image, &destination, process.take_stdin()).await?;
+        drop(destination);
+        process.result_unless_hung().await
     }
 }
 

@@ -15,11 +15,10 @@ use bramble_store::store::AnswerBudget;
 use bramble_store::types::{Detail, KeyRange, KeyValue, RangeRequest};
 
 use super::base::Client;
-use super::pinned_view::PinnedView;
 use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::{Caller, Consistency, Header};
-use crate::replica::{COPIES, CheckedUser, Larger, Size, UserView, View};
+use crate::replica::{COPIES, CheckedUser, Holder, Larger, Pinned, Size, UserView, View};
 
 /// Number of keys in the first chunk, as in etcd.
 const FIRST_KEYS: usize = 10;
@@ -58,7 +57,7 @@ pub struct RangeStream {
     /// The unread part of the range; `None` after the last chunk or an error.
     rest: Option<KeyRange>,
     /// The view for all chunks, if they are parts of one message.
-    pinned: Option<Arc<PinnedView>>,
+    pinned: Option<Arc<Pinned<View>>>,
     detail: Detail,
     read_at: i64,
     /// The revision that was current when the stream began.
@@ -100,7 +99,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<RangeStream, Error> {
         let (stream, view) = self.open_range(caller, request, consistency).await?;
-        Ok(RangeStream { pinned: Some(PinnedView::new(view, self.replica().closed.clone())), ..stream })
+        Ok(RangeStream { pinned: Some(self.replica().pin(Holder::Response, view)), ..stream })
     }
 
     async fn open_range(

@@ -5,7 +5,6 @@ use serde_json::Value;
 
 use super::health::Diagnosis;
 use super::open_guards::OpenGuards;
-use super::open_snapshots::OpenSnapshots;
 use crate::auth::passwords::Passwords;
 use crate::backups::{BackupChecks, Backups, RemoteBackups, Timelines};
 use crate::cluster::Cluster;
@@ -33,7 +32,6 @@ pub(crate) struct Services {
     pub(crate) timelines: Arc<Timelines>,
     pub(crate) wear: Arc<Wear>,
     pub(crate) passwords: Passwords,
-    pub(crate) snapshots: OpenSnapshots,
     pub(crate) guards: OpenGuards,
     /// Limits how much of the member's memory clients can use.
     pub(crate) budget: Arc<Budget>,
@@ -68,8 +66,6 @@ impl Services {
 
     /// Closes the engine: new requests are rejected, and reads in progress are aborted.
     pub(crate) fn close(&self) {
-        self.replica.closed.cancel();
-        self.snapshots.close();
         self.replica.close();
     }
 

@@ -4,8 +4,8 @@
 //! ```text
 //!   pinned view ─ a step on the thread of scans ─► 256 KiB ─ 32 KiB, 32 KiB, … ─► reader
 //! ```
-//! Each chunk is produced on demand, and no thread blocks on a reader. The view pins its data on disk for as long as
-//! the stream is open. When the member stops, it drops the view regardless of what the reader is doing.
+//! Each chunk is produced on demand, and no thread blocks on a reader. The view keeps its data on disk, so the member
+//! drops it when it stops or the reader is too slow, regardless of what the reader is doing: see `replica::pins`.
 use std::sync::Arc;
 
 use bramble_retention::History;
@@ -17,11 +17,10 @@ use bramble_store::snapshot::{Export, ExportError, Step};
 use bytes::Bytes;
 
 use super::base::Client;
-use super::open_snapshots::HeldExport;
-use crate::error::{Error, NotNow};
+use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::Caller;
-use crate::replica::{Replica, UserView, View};
+use crate::replica::{Holder, Pinned, Released, Replica, UserView, View};
 
 /// The size of a snapshot chunk, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -44,7 +43,7 @@ pub struct Blob {
 pub struct SnapshotStream {
     replica: Arc<Replica>,
     permit: Arc<BudgetPermit>,
-    held: Arc<HeldExport>,
+    held: Arc<Pinned<Box<dyn Export>>>,
     revision: i64,
     /// Bytes that have been produced but not requested yet.
     ready: Bytes,
@@ -100,7 +99,7 @@ impl Client {
         let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::Root]).await?;
         let export = of(view);
         let revision = export.revision();
-        let held = self.services.snapshots.open(export);
+        let held = self.replica().pin(Holder::Transfer, export);
         let replica = self.replica().clone();
         let ready = Bytes::new();
         Ok(SnapshotStream {
@@ -131,7 +130,8 @@ impl SnapshotStream {
     /// Returns the next chunk; `None` after the last chunk, and after an error.
     ///
     /// # Errors
-    /// [`NotNow`].
+    /// [`NotNow`], also if the reader has paused for 30 minutes or taken a day. `Refusal::NoSpace` if space has run out
+    /// while the snapshot kept compacted data on disk.
     pub async fn next(&mut self) -> Option<Result<Blob, Error>> {
         while self.ready.is_empty() && !self.ended {
             self.taken = None;
@@ -165,18 +165,19 @@ impl SnapshotStream {
     /// Runs the next export step on the scan thread, which serves one reader at a time. Also returns the file size, if
     /// known.
     async fn step(&self) -> Result<(Step, Option<u64>), Error> {
-        let thread = self.replica.reads.scans.one().await?;
-        let mut export = self.held.take().ok_or(NotNow::Stopped)?;
+        let thread = self.held.in_use(self.replica.reads.scans.one()).await?;
+        let mut export = self.held.take().map_err(|released| match released {
+            Released::Unused(_) | Released::TooOld(_) => Error::from(NotNow::ReadTimedOut),
+            Released::NoSpace => Refusal::NoSpace.into(),
+            Released::Closed => NotNow::Stopped.into(),
+        })?;
         self.replica.alive()?;
         let held = self.held.clone();
-        let end = self.replica.closed.clone();
 
         let done = thread.work(move || {
             let step = export.step();
             let bytes = export.bytes();
-            if !end.is_cancelled() {
-                held.put(export);
-            }
+            held.put_back(export);
             step.map(|step| (step, bytes))
         });
 

@@ -9,8 +9,8 @@ use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::backups::{BackupChecks, Timelines};
 use crate::client::OpenGuards;
+use crate::client::Services;
 use crate::client::health::Diagnosis;
-use crate::client::{OpenSnapshots, Services};
 use crate::cluster::bootstrap::starting_member::{InitialMembership, StartingMember};
 use crate::cluster::identity::boot::{self, SinceLastStart};
 use crate::cluster::origin::etcd_handover::EtcdHandover;
@@ -184,7 +184,6 @@ pub(super) async fn assemble(
         timelines: Timelines::new(&config.data_dir, environment),
         wear,
         passwords: Passwords::new(config.auth.bcrypt_cost),
-        snapshots: OpenSnapshots::default(),
         guards: OpenGuards::default(),
         budget,
         config: config.clone(),

@@ -236,6 +236,12 @@ impl Node {
         LogUse { entries: counts.entries, flushes: counts.flushes, used_bytes: counts.usage.used_bytes }
     }
 
+    /// Returns the number of views that are kept open for clients and backups.
+    #[doc(hidden)]
+    pub fn pinned_views(&self) -> usize {
+        self.services.replica.pins.count()
+    }
+
     /// Returns the output of `/metrics`, for host programs that serve it themselves. Reads files under `/proc`, so it
     /// may block briefly.
     pub fn metrics_text(&self) -> String {

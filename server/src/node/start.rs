@@ -55,6 +55,9 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
 
     let (mut opened, data, context) =
         open_store(context, placement.clone(), situation.clone(), metrics.clone(), apply_meter).await?;
+    if let Some(backups) = &opened.backups {
+        backups.prepare().await;
+    }
     let unfenced = former_witness::fence(&context, &situation, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;

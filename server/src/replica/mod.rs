@@ -20,6 +20,7 @@ mod leader_log;
 mod lookups;
 mod observers;
 mod pending;
+mod pins;
 mod proposals;
 mod reads;
 mod replies;
@@ -56,6 +57,7 @@ pub(crate) use engine_tasks::EngineTasks;
 pub(crate) use leader_log::LeaderLog;
 pub(crate) use lookups::Lookups;
 pub(crate) use observers::Observer;
+pub(crate) use pins::{Holder, Pinned, Released};
 use proposals::Proposer;
 pub(crate) use proposals::{OnSettled, Piggyback};
 pub(crate) use reads::{COPIES, Larger, Reads, Size};
@@ -221,6 +223,14 @@ impl Replica {
         let mut rounds = Rounds::every(WRITE_WAIT_INTERVAL, &self).when_single(WRITE_WAIT_INTERVAL * 10);
         while rounds.next().await {
             self.write_wait();
+        }
+    }
+
+    /// Releases the pinned views that are past their limits. Runs until the task is aborted.
+    pub(crate) async fn limit_pins(self: Arc<Self>) {
+        loop {
+            self.pins.sweep_is_due().await;
+            self.pins.sweep(self.space());
         }
     }
 

@@ -11,6 +11,7 @@ use bramble_store::types::{KeyRange, KeyValue, OpReply, RangeRequest};
 use bytes::Bytes;
 
 use super::Replica;
+use super::pins::Holder;
 use super::reads::COPIES;
 use super::state::View;
 use crate::error::Unknown;
@@ -80,8 +81,9 @@ impl DroppedValues {
     /// Returns `None` if the node stops.
     async fn reload(self, mut reply: Reply, replica: &Replica, permit: &Arc<BudgetPermit>) -> Option<Reply> {
         // This view protects the values from compactions during the wait.
-        let view = replica.view().ok()?;
+        let pinned = replica.pin(Holder::Response, replica.view().ok()?);
         replica.reads.reserve(permit, self.bytes).await.ok()?.keep();
+        let view = pinned.get().or_else(|| replica.view().ok())?;
 
         let read = move || {
             for (record, _) in

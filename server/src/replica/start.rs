@@ -26,6 +26,7 @@ use super::lateness::Lateness;
 use super::lookups::Lookups;
 use super::observers::Observer;
 use super::pending::PendingProposals;
+use super::pins::Pins;
 use super::proposals::{Piggyback, ProposalLimits, Proposer};
 use super::reads::Reads;
 use super::state::{OpenEngine, ReplicaState};
@@ -163,6 +164,7 @@ pub(crate) async fn start(
         closed,
         lateness: Lateness::default(),
         lookups: setup.lookups,
+        pins: Pins::new(environment.clock.clone()),
     });
     let (barrier, served) = ReadBarrier::start(state.clone(), setup.metrics.clone());
     threads.barrier = Some(served);

@@ -7,7 +7,7 @@ use bramble_store::engine::any::{AnyEngine, AnyView};
 use bramble_store::engine::{EngineSize, EngineWork};
 use bramble_store::error::{Fatal, ReadError};
 use bramble_store::store::{Flusher, ReadView, Reader};
-use bramble_store::types::LogId;
+use bramble_store::types::{AlarmKind, LogId};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::answers::{Caller, Header};
 use super::lateness::Lateness;
 use super::lookups::Lookups;
+use super::pins::{Holder, Pinned, Pins, StoreSpace};
 use crate::error::{Error, NotNow};
 use crate::failure::Failure;
 use crate::media::Timing;
@@ -41,6 +42,7 @@ pub(crate) struct ReplicaState {
     /// The recent scheduling delay of this member's timers.
     pub(crate) lateness: Lateness,
     pub(crate) lookups: Lookups,
+    pub(crate) pins: Pins,
 }
 
 /// Access to the open engine.
@@ -74,6 +76,17 @@ impl ReplicaState {
     pub(crate) fn view(&self) -> Result<View, NotNow> {
         self.alive()?;
         self.look(|engine| engine.reader.view())
+    }
+
+    /// Keeps `value`, which contains a view, while this member waits for a client or a backup destination.
+    pub(crate) fn pin<T: Send + 'static>(&self, holder: Holder, value: T) -> Arc<Pinned<T>> {
+        self.pins.add(holder, value, self.space())
+    }
+
+    pub(super) fn space(&self) -> StoreSpace {
+        let Ok(view) = self.view() else { return StoreSpace::default() };
+        let has_alarm = view.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
+        StoreSpace { is_exhausted: has_alarm || self.raft.is_withdrawn(), compacted: view.compacted() }
     }
 
     /// Reads a few rows of `view` without blocking the caller's thread on the disk: see [`Lookups`].
@@ -121,6 +134,7 @@ impl ReplicaState {
     /// Releases the engine, rejects further requests, and aborts running reads.
     pub(crate) fn close(&self) {
         self.closed.cancel();
+        self.pins.close();
         *self.engine.write() = None;
     }
 

@@ -12,6 +12,8 @@ use bramble_store::types::LeaseId;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::pausable_thread::PausableThread;
+use super::pins::SkippingClock;
 use super::*;
 use crate::common::rng::Rng;
 
@@ -327,5 +329,30 @@ async fn the_newest_backup_of_each_hour_stays() {
     let stamps: Vec<String> =
         world.names().iter().filter_map(|name| Some(name.split_once('T')?.1.to_owned())).collect();
     assert_eq!(stamps, ["010159Z.image", "020159Z.image"]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_to_a_folder_that_hangs_fails_and_releases_its_view() {
+    let world = World::keeping(5);
+    let threads = PausableThread::named("blocking");
+    let clock = SkippingClock::new();
+    let builder = world.builder().threads(Arc::new(threads.clone())).clock(clock.clone());
+    let node = builder.build().await.expect("the node starts");
+    ended(&node, "made", 1).await;
+    put_at(&node.client(), "k", "1").await;
+
+    threads.pause();
+    world.later();
+    until(&node, "the backup has its view", |_| node.pinned_views() == 1).await;
+    clock.skip_minutes(2);
+    let failed = ended(&node, "failed", 1).await;
+    assert!(failed["error"].to_string().contains("no progress for 2 min"), "{failed:#}");
+    assert_eq!(node.pinned_views(), 0);
+    let revision = put_at(&node.client(), "k", "2").await;
+
+    threads.resume();
+    world.later();
+    assert_eq!(ended(&node, "made", 2).await["last"]["revision"], revision);
     node.shutdown().await;
 }

@@ -15,6 +15,7 @@ mod maintenance;
 mod names;
 mod pausable_thread;
 mod peers;
+mod pins;
 mod range_stream;
 mod scrub;
 mod space;
