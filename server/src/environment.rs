@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bramble_store::disk::Disk;
+use bramble_store::disk::held::HeldDir;
 use bramble_store::seams::{Clock, Entropy};
 
 use crate::calendar::Calendar;
@@ -17,6 +18,8 @@ pub(crate) struct Environment {
     pub(crate) calendar: Arc<dyn Calendar>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) threads: Arc<dyn Threads>,
-    /// The disk that holds the data directory.
+    /// The disk that holds the data directory. It keeps to the directory that was locked, whatever happens to its path.
     pub(crate) disk: Arc<dyn Disk>,
+    /// That directory. File operations that bypass `disk` must resolve their paths with it.
+    pub(crate) dir: HeldDir,
 }

@@ -2,12 +2,15 @@
 //! the node acknowledges no requests, and the host program shuts the node down.
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bramble_machine::layout;
 use bramble_store::data_dir::note;
-use bramble_store::disk::real::RealDisk;
+use bramble_store::disk::held::HeldDir;
 use bramble_store::error::Fatal;
 use tokio::sync::watch;
+
+const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the repair advice for a damaged data directory, whose log may be on a separate partition.
 pub(crate) fn advice(data_dir: &Path, log_partition: Option<&Path>) -> String {
@@ -43,7 +46,8 @@ pub(crate) struct Failure {
     state: Arc<watch::Sender<Option<NodeFailure>>>,
     data_dir: Arc<Path>,
     log_partition: Option<Arc<Path>>,
-    records_damage: bool,
+    /// `None` if the data is not in a real directory.
+    dir: Option<HeldDir>,
 }
 
 impl Failure {
@@ -52,7 +56,7 @@ impl Failure {
             state: Arc::new(watch::Sender::new(None)),
             data_dir: data_dir.into(),
             log_partition: None,
-            records_damage: false,
+            dir: None,
         }
     }
 
@@ -63,7 +67,10 @@ impl Failure {
 
     /// Trips the latch, and adds advice if files are damaged.
     pub(crate) fn trip_fatal(&self, fatal: &Fatal) {
-        if fatal.is_damage() {
+        // Files that were removed with their directory look like damage, but no repair is needed.
+        if let Some(Err(changed)) = self.dir.as_ref().map(HeldDir::check) {
+            self.trip(&changed)
+        } else if fatal.is_damage() {
             self.record_damage(fatal);
             self.trip(&format_args!("{fatal}; {}", advice(&self.data_dir, self.log_partition.as_deref())))
         } else {
@@ -72,14 +79,14 @@ impl Failure {
     }
 
     /// Makes the latch record damage in the data directory, so that it is still reported after a restart.
-    pub(crate) fn recording_damage(self, records_damage: bool) -> Failure {
-        Failure { records_damage, ..self }
+    pub(crate) fn on_directory(self, dir: Option<HeldDir>) -> Failure {
+        Failure { dir, ..self }
     }
 
     fn record_damage(&self, fatal: &Fatal) {
-        if self.records_damage
+        if let Some(dir) = &self.dir
             && !self.tripped()
-            && let Err(error) = note::record_damage(&RealDisk, &self.data_dir, &fatal.to_string())
+            && let Err(error) = note::record_damage(dir, &self.data_dir, &fatal.to_string())
         {
             tracing::warn!(%error, "cannot record the damage; it will not be reported after a restart");
         }
@@ -109,6 +116,18 @@ impl Failure {
             }
             first
         });
+    }
+
+    /// Trips the latch when the data directory's path names another directory, because the next start would not find
+    /// the writes from then on.
+    pub(crate) async fn watch_path(self) {
+        let Some(dir) = &self.dir else { return };
+        loop {
+            tokio::time::sleep(PATH_CHECK_INTERVAL).await;
+            if let Err(changed) = dir.check() {
+                return self.trip(&changed);
+            }
+        }
     }
 
     /// Returns whether the latch was tripped.

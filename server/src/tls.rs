@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bramble_machine::credentials::AuthorityVersion;
+use bramble_store::disk::held::HeldDir;
 use bramble_tls::common_name;
 use bramble_tls::{Clients, Unfit};
 use parking_lot::Mutex;
@@ -57,6 +58,8 @@ pub struct PeerName(pub Arc<str>);
 /// The server's TLS configuration. It is reloaded when its files change.
 pub struct Identity {
     files: ClientTls,
+    /// Resolves the paths of the files that the member generates.
+    dir: Mutex<HeldDir>,
     current: Mutex<Current>,
     refusals: Refusals,
     /// Set if the cluster issues the client certificates itself.
@@ -86,11 +89,12 @@ impl Identity {
 
     /// Like [`Identity::open`], but also rejects clients whose certificates are revoked in `pki`.
     pub(crate) fn with_pki(files: &ClientTls, pki: Option<Arc<Pki>>) -> Result<Identity, TlsError> {
+        let dir = pki.as_ref().map_or_else(|| HeldDir::by_name(Path::new("")), |pki| pki.dir.clone());
         // A power cut may have left a key that does not match the certificate.
         if let Some(own) = &files.self_signed
             && (generated::is_due(files, own) || generated::is_stale(files) || load(files, None).is_err())
         {
-            generated::make(files, own)?;
+            generated::make(&dir, files, own)?;
         }
 
         // Hash the files first, so that a change during loading is detected.
@@ -104,6 +108,7 @@ impl Identity {
 
         Ok(Identity {
             files: files.clone(),
+            dir: Mutex::new(dir),
             current: Mutex::new(current),
             refusals: Refusals::default(),
             pki,
@@ -143,6 +148,11 @@ impl Identity {
         current.config.clone()
     }
 
+    /// Ties the files that are generated from now on to the data directory that the member locks.
+    pub(crate) fn keep_in(&self, dir: HeldDir) {
+        *self.dir.lock() = dir;
+    }
+
     /// Returns whether clients need a certificate from `bramblectl cert issue`.
     pub(crate) fn has_own_authority(&self) -> bool {
         self.pki.is_some()
@@ -159,7 +169,7 @@ impl Identity {
     /// # Errors
     /// [`TlsError`].
     pub fn adopt(&self, authority: &str) -> Result<(), TlsError> {
-        generated::adopt(&self.files, authority)?;
+        generated::adopt(&self.dir.lock(), &self.files, authority)?;
         self.reload(&mut self.current.lock());
         Ok(())
     }
@@ -188,7 +198,7 @@ impl Identity {
 
     fn reload(&self, current: &mut Current) {
         if let Some(own) = self.files.self_signed.as_ref().filter(|own| generated::is_due(&self.files, own))
-            && let Err(error) = generated::make(&self.files, own)
+            && let Err(error) = generated::make(&self.dir.lock(), &self.files, own)
         {
             warn!(%error, "cannot renew an expiring certificate");
         }

@@ -37,6 +37,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::disk::held::HeldDir;
+use crate::disk::real::RealDisk;
 use crate::disk::{Disk, LockError, LockGuard, Open};
 
 pub mod aside;
@@ -97,6 +99,7 @@ impl Ids {
 /// An open, locked data directory.
 pub struct DataDir {
     path: PathBuf,
+    held: HeldDir,
     ids: Ids,
     fresh: bool,
     _lock: Box<dyn LockGuard>,
@@ -104,6 +107,8 @@ pub struct DataDir {
 
 impl DataDir {
     /// Locks and opens the directory. If it is missing or empty, creates a new store with `new_ids`.
+    ///
+    /// On the real file system, pass the result of [`hold`] as `disk`, and use it for all files of the directory.
     ///
     /// # Errors
     /// See [`DataDirError`]: each message says what to do next.
@@ -128,12 +133,16 @@ impl DataDir {
             refuse_unfit(&*disk, path, &names)?;
         }
         let lock = take_lock(&*disk, path)?;
+        let held = disk.held_dir().cloned().unwrap_or_else(|| HeldDir::by_name(path));
+        // Without this file, another process can lock the directory and put another store into it.
+        let lock_file = path.join("LOCK");
+        held.include(&lock_file).map_err(failed("open", &lock_file))?;
 
         // List the directory again: another process may have changed it before the lock was acquired.
         let names = disk.list(path).map_err(failed("list", path))?;
         keep_private(&*disk, path, &names)?;
         if replacement::has_leftovers(&names) {
-            replacement::finish(path)?;
+            replacement::finish(&held.resolve(path)).map_err(|error| error.shown(&held))?;
         }
 
         let state = DirectoryState::inspect(&*disk, path)?;
@@ -148,7 +157,7 @@ impl DataDir {
         let ids = read_identity(&*disk, &path.join("IDENTITY"))?;
         // Sync even if nothing was written: an earlier process may have been killed between a rename and its sync.
         disk.sync_dir(path).map_err(failed("sync", path))?;
-        Ok(DataDir { path: path.to_owned(), ids, fresh, _lock: lock })
+        Ok(DataDir { path: path.to_owned(), held, ids, fresh, _lock: lock })
     }
 
     /// The ids of the directory.
@@ -166,6 +175,20 @@ impl DataDir {
         &self.path
     }
 
+    /// The handle of the directory. It holds nothing unless the disk came from [`hold`].
+    pub fn held(&self) -> &HeldDir {
+        &self.held
+    }
+
+    /// Runs [`etcd_guard::install`] on this directory.
+    ///
+    /// # Errors
+    /// An I/O error occurred.
+    pub fn guard_against_etcd(&self, expects_member: bool) -> Result<Option<PathBuf>, DataDirError> {
+        let kept = etcd_guard::install(&self.held.resolve(&self.path), expects_member);
+        Ok(kept.map_err(|error| error.shown(&self.held))?.map(|kept| self.held.shown(&kept)))
+    }
+
     /// The path of the log directory, which the log creates itself.
     pub fn log_path(&self) -> PathBuf {
         self.path.join("log")
@@ -175,6 +198,15 @@ impl DataDir {
     pub fn engine_path(&self) -> PathBuf {
         self.path.join("engine")
     }
+}
+
+/// Creates the directory if it is missing, and returns a disk that is tied to it.
+///
+/// # Errors
+/// See [`DataDirError`].
+pub fn hold(path: &Path) -> Result<HeldDir, DataDirError> {
+    make_directories(&RealDisk, path)?;
+    HeldDir::open(path).map_err(failed("open", path))
 }
 
 /// Returns whether a directory holds a member's data. Returns false for an imported or restored directory that has

@@ -29,6 +29,7 @@ mod log_note;
 mod log_partition;
 mod log_real;
 mod model;
+mod path_changes;
 mod private;
 mod repair;
 mod replica;

@@ -1,6 +1,7 @@
 //! What a server may find in its data directory. Each time it must end with one clear message and without a
 //! panic.
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -58,6 +59,63 @@ fn other_programs_files_are_left_alone() {
     assert_eq!(std::fs::read(&file).expect("it stays"), b"another program's file");
 }
 
+/// Returns the contents of every file below `dir`.
+pub fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    for entry in std::fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            all.extend(contents(&path));
+        }
+        all.insert(path.clone(), std::fs::read(path).unwrap_or_default());
+    }
+    all
+}
+
+/// Starts a server that has a key in a table file.
+async fn with_a_table(data: &Path) -> Server {
+    let server = Setup::bramble().data_dir(data).start();
+    let wire = Wire::connect(&server.url).await;
+    wire.kv().put(noise(0)).await.expect("a put");
+    wire.maintenance().defragment(pb::DefragmentRequest {}).await.expect("a flush");
+    server
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clean_stop_leaves_a_store_alone_that_took_over_the_path() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [data, other, old] = ["data", "other", "old"].map(|name| dir.path().join(name));
+    with_a_table(&other).await.terminate(END_WITHIN).expect("it stops");
+    let mut server = Setup::bramble().data_dir(&data).start();
+
+    server.pause();
+    std::fs::rename(&data, old).and_then(|()| std::fs::rename(other, &data)).expect("renamed");
+    let before = contents(&data);
+    server.resume();
+    server.terminate(END_WITHIN).expect("it stops");
+    assert!(contents(&data) == before, "files have changed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_is_mounted_late_ends_the_server_and_keeps_its_store() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [data, disk] = ["data", "disk"].map(|name| dir.path().join(name));
+    with_a_table(&disk).await.terminate(END_WITHIN).expect("it stops");
+    let before = contents(&disk);
+
+    let mut server = Setup::bramble().data_dir(&data).start();
+    let wire = Wire::connect(&server.url).await;
+    let Some(_mount) = Mount::bind(&disk, &data) else { return };
+    // These requests fail once the server has noticed.
+    wire.kv().put(noise(1)).await.ok();
+    wire.maintenance().defragment(pb::DefragmentRequest {}).await.ok();
+    ends_saying(&mut server, &[&data.to_string_lossy(), "hidden by a mount"]);
+    assert!(contents(&disk) == before, "files have changed");
+
+    let server = Setup::bramble().data_dir(&data).start();
+    assert_eq!(count(&Wire::connect(&server.url).await).await, 1);
+}
+
 /// A file system in memory, mounted for one test.
 pub struct Mount<'a>(&'a Path);
 
@@ -66,8 +124,17 @@ impl<'a> Mount<'a> {
         Mount::new("tmpfs", at, options)
     }
 
+    /// Shows the directory `from` at `at` instead.
+    pub fn bind(from: &Path, at: &'a Path) -> Option<Mount<'a>> {
+        Mount::with(&["--bind", &from.to_string_lossy()], at)
+    }
+
     fn new(file_system: &str, at: &'a Path, options: &str) -> Option<Mount<'a>> {
-        let may = tools::is_root() && mount(&["-t", file_system, "-o", options, "bramble-tests"], at);
+        Mount::with(&["-t", file_system, "-o", options, "bramble-tests"], at)
+    }
+
+    fn with(arguments: &[&str], at: &'a Path) -> Option<Mount<'a>> {
+        let may = tools::is_root() && mount(arguments, at);
         if may {
             return Some(Mount(at));
         }

@@ -86,9 +86,19 @@ impl Bramblectl {
         threads: &dyn Threads,
         slot: &ProcessSlot,
     ) -> Result<Bramblectl, BackupError> {
+        Bramblectl::start_with_input(arguments, Stdio::piped(), threads, slot)
+    }
+
+    /// Like [`Bramblectl::start`], with another standard input than a pipe.
+    pub(super) fn start_with_input(
+        arguments: &[impl AsRef<OsStr>],
+        input: Stdio,
+        threads: &dyn Threads,
+        slot: &ProcessSlot,
+    ) -> Result<Bramblectl, BackupError> {
         let mut command = Command::new(program());
         command.args(arguments).args(["-o", "json"]).env("BRAMBLE_BACKUP_SERVICE", "off");
-        Ok(Bramblectl::spawn(&mut command, threads, slot)?)
+        Ok(Bramblectl::spawn(command.stdin(input), threads, slot)?)
     }
 
     fn spawn(
@@ -106,7 +116,7 @@ impl Bramblectl {
         let reap = move || killed.into_iter().for_each(|mut process| drop(process.child.wait()));
         threads.spawn(PROGRAM, Box::new(reap)).map_err(failed)?;
 
-        let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let started = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = started.map_err(failed)?;
         let stderr = child.stderr.take();
         let (line_sender, last_stderr_line) = watch::channel(String::new());
@@ -209,7 +219,7 @@ mod tests {
     use crate::threads::SystemThreads;
 
     fn shell(script: &str, slot: &ProcessSlot) -> Result<Bramblectl, BramblectlError> {
-        Bramblectl::spawn(Command::new("sh").args(["-c", script]), &SystemThreads, slot)
+        Bramblectl::spawn(Command::new("sh").args(["-c", script]).stdin(Stdio::piped()), &SystemThreads, slot)
     }
 
     #[tokio::test]

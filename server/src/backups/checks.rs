@@ -33,6 +33,8 @@ use crate::threads::run_blocking;
 /// The subdirectory of the data directory that holds the results and the restored store.
 const DIR: &str = "backup-check";
 const SCRATCH: &str = "scratch";
+/// `bramblectl` gets the scratch directory as its standard input, so that it keeps to the locked data directory too.
+const INHERITED_SCRATCH: &str = "/proc/self/fd/0";
 /// The backup targets, as named in JSON keys and metric labels.
 const FOLDER: &str = "folder";
 const URL: &str = "url";
@@ -147,17 +149,17 @@ impl BackupChecks {
 
     /// Loads the results of earlier runs. If there are none, the checks are due immediately.
     fn load(&self) {
-        let _ = fs::remove_dir_all(self.dir.join(SCRATCH));
-        let kept = fs::read(&self.results_file).unwrap_or_default();
+        let _ = fs::remove_dir_all(self.environment.dir.resolve(&self.dir.join(SCRATCH)));
+        let kept = fs::read(self.environment.dir.resolve(&self.results_file)).unwrap_or_default();
         let mut kept: BTreeMap<String, Option<CheckResult>> =
             serde_json::from_slice(&kept).unwrap_or_default();
         self.results.lock().iter_mut().for_each(|(place, result)| *result = kept.remove(*place).flatten());
     }
 
     fn store(&self) -> io::Result<()> {
-        let _ = fs::remove_dir_all(self.dir.join(SCRATCH));
+        let _ = fs::remove_dir_all(self.environment.dir.resolve(&self.dir.join(SCRATCH)));
         let results = serde_json::to_vec(&*self.results.lock())?;
-        part_file::replace(&self.results_file, &results)
+        part_file::replace(&self.environment.dir.resolve(&self.results_file), &results)
     }
 
     /// Starts a check, unless it would use disk space that the member needs.
@@ -168,8 +170,11 @@ impl BackupChecks {
         slot: &ProcessSlot,
     ) -> Result<Bramblectl, BackupError> {
         let scratch = self.dir.join(SCRATCH);
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&scratch);
-        made.map_err(|error| BackupError::CreateScratch { dir: scratch.clone(), source: error })?;
+        let resolved = self.environment.dir.resolve(&scratch);
+        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&resolved);
+        let handle = made.and_then(|()| fs::File::open(&resolved));
+        let handle =
+            handle.map_err(|error| BackupError::CreateScratch { dir: scratch.clone(), source: error })?;
         let needed = SPACE_FACTOR * data_bytes + MIN_FREE_BYTES;
         if self.environment.disk.free_bytes(&scratch).is_ok_and(|free| free < needed) {
             return Err(BackupError::NoScratchSpace { dir: self.dir.clone(), needed_mib: needed >> 20 });
@@ -177,8 +182,9 @@ impl BackupChecks {
 
         let mut arguments =
             ["backup", "check", "--key-optional", "--scratch-dir"].map(OsString::from).to_vec();
-        arguments.extend([scratch.into(), backup]);
-        Bramblectl::start(&arguments, &*self.environment.threads, slot)
+        let has_proc = resolved != scratch;
+        arguments.extend([if has_proc { INHERITED_SCRATCH.into() } else { scratch.into() }, backup]);
+        Bramblectl::start_with_input(&arguments, handle.into(), &*self.environment.threads, slot)
     }
 
     /// Runs blocking file I/O outside the async runtime.
@@ -218,8 +224,10 @@ impl BackupChecks {
             }
             Err(BackupError::Stopped) => return,
             Err(error) => {
+                let error =
+                    error.to_string().replace(INHERITED_SCRATCH, &self.dir.join(SCRATCH).to_string_lossy());
                 tracing::warn!(place, %error, "the newest backup failed its check");
-                Err(error.to_string())
+                Err(error)
             }
         };
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bramble_retention::Retention;
 use bramble_store::data_dir::Ids;
+use bramble_store::disk::held::HeldDir;
 use bramble_store::snapshot::image::{
     Ended, Head, Image, ImageError, ImageFileError, Item, Totals, open_image,
 };
@@ -101,7 +102,7 @@ impl BackupDir {
         retention: Retention,
         ids: Ids,
         incarnation: u64,
-        data_dir: &Path,
+        data_dir: &HeldDir,
         reserve_bytes: u64,
     ) -> BackupDir {
         let mount = Mount::open(dir, data_dir);

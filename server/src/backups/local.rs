@@ -8,7 +8,7 @@
 //! applied since then. It also counts as unchanged if the file's header (revision, compacted revision, auth) matches
 //! the state and a dry-run export yields the file's checksum and totals.
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use bramble_health::{BackupDetails, BackupTarget};
 use bramble_machine::layout::has_tls;
 use bramble_retention::{BackupPeriods, Retention};
 use bramble_store::data_dir::Ids;
+use bramble_store::disk::held::HeldDir;
 use bramble_store::seams::Clock;
 use bramble_store::snapshot::image::{Head, Totals};
 use bramble_store::types::LogId;
@@ -65,7 +66,7 @@ impl Backups {
         periods: BackupPeriods,
         ids: Ids,
         incarnation: u64,
-        data_dir: &Path,
+        data_dir: &HeldDir,
         calendar: Arc<dyn Calendar>,
         threads: &dyn Threads,
     ) -> io::Result<Backups> {

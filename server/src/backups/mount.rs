@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use bramble_store::data_dir::note;
-use bramble_store::disk::real::RealDisk;
+use bramble_store::disk::held::HeldDir;
 
 use super::FolderError;
 
@@ -14,7 +14,7 @@ use super::FolderError;
 #[derive(Debug)]
 pub(crate) struct Mount {
     dir: PathBuf,
-    data_dir: PathBuf,
+    data_dir: HeldDir,
     /// Whether the directory is expected to be on the same device as the data.
     beside_data: bool,
     /// Why the directory could not be created.
@@ -24,13 +24,9 @@ pub(crate) struct Mount {
 impl Mount {
     /// Creates the directory, but not its parent. Creation is skipped if an earlier run found the directory on a disk
     /// that is currently not mounted.
-    pub(crate) fn open(dir: &Path, data_dir: &Path) -> Mount {
-        let mut mount = Mount {
-            dir: dir.to_owned(),
-            data_dir: data_dir.to_owned(),
-            beside_data: false,
-            create_error: None,
-        };
+    pub(crate) fn open(dir: &Path, data_dir: &HeldDir) -> Mount {
+        let mut mount =
+            Mount { dir: dir.to_owned(), data_dir: data_dir.clone(), beside_data: false, create_error: None };
         let expected = mount.expected();
         if !dir.is_dir() && dir.parent().is_none_or(|parent| is_below(parent, expected.as_deref())) {
             mount.create_error =
@@ -71,7 +67,7 @@ impl Mount {
         if let Some(point) = mount_point(&dir).filter(|point| expected.is_none() && point.parent().is_some())
         {
             let recorded = format!("{}{}{}\n", self.recorded(), self.line_prefix(), point.display());
-            if let Err(error) = note::write(&RealDisk, &self.data_dir, note::MOUNTS, &recorded) {
+            if let Err(error) = note::write(&self.data_dir, self.data_dir.path(), note::MOUNTS, &recorded) {
                 tracing::warn!(%error, "cannot record the backup disk's mount point; after a restart, an unmounted backup disk will not be detected");
             }
         }
@@ -79,7 +75,7 @@ impl Mount {
     }
 
     fn recorded(&self) -> String {
-        note::read(&RealDisk, &self.data_dir, note::MOUNTS).ok().flatten().unwrap_or_default()
+        note::read(&self.data_dir, self.data_dir.path(), note::MOUNTS).ok().flatten().unwrap_or_default()
     }
 
     /// Returns the prefix of this directory's line in the `MOUNTS` file.
@@ -93,7 +89,7 @@ impl Mount {
     }
 
     fn is_on_data_device(&self) -> bool {
-        device(&self.dir).is_some_and(|own| Some(own) == device(&self.data_dir))
+        device(&self.dir).is_some_and(|own| Some(own) == device(self.data_dir.path()))
     }
 }
 

@@ -1,11 +1,11 @@
 //! Uploads scheduled backups to a URL. Normally the leader uploads them; if it does not, the followers try one after
 //! another.
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
+use bramble_store::disk::held::HeldDir;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -88,7 +88,7 @@ impl RemoteBackups {
     /// The thread cannot be created.
     pub(crate) fn new(
         settings: RemoteBackupSettings,
-        data_dir: &Path,
+        data_dir: &HeldDir,
         calendar: Arc<dyn Calendar>,
         threads: Arc<dyn Threads>,
     ) -> io::Result<RemoteBackups> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use bramble_store::disk::held::HeldDir;
 use bramble_store::disk::{AlignedSlice, Disk, File, LockError, LockGuard, Open};
 use prometheus::Histogram;
 
@@ -86,6 +87,10 @@ impl Disk for MeteredDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, how)?;
         Ok(Arc::new(MeteredFile { file, meter: self.meter.clone() }))
+    }
+
+    fn held_dir(&self) -> Option<&HeldDir> {
+        self.disk.held_dir()
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {

@@ -63,12 +63,13 @@ impl SharedParts {
         hints: Vec<InitialMember>,
     ) -> SharedParts {
         let disk = context.disk();
+        let dir = context.dir();
         let StartContext { settings, storage, clock, calendar, entropy, threads, watch, .. } = context;
-        let environment = Environment { clock, calendar, entropy, threads, disk };
+        let environment = Environment { clock, calendar, entropy, threads, disk, dir };
 
         let failure = Failure::new(&settings.data_dir)
             .with_log_on(settings.log_partition.as_deref())
-            .recording_damage(matches!(storage, Storage::Directory));
+            .on_directory(matches!(storage, Storage::Directory).then(|| environment.dir.clone()));
         let config = Arc::new(settings);
         client_tls::export_expiry_times(&config, &metrics);
         SharedParts { config, environment, metrics, failure, watch, hints }
@@ -255,13 +256,13 @@ async fn start_replica(
 
     let InitialMembership { first, joined, alone } = begun;
     let beginning = Beginning { first, joined, alone, images, net, tasks };
-    let config = setup.config.clone();
+    let dir = environment.dir.clone();
     let (replica, threads) = replica::start(setup, data, beginning, hooks).await?;
 
     if since.is_some() {
         // Record the boot only after a successful startup: after a failed startup, the next one must also wait for
         // other members.
-        boot::record(&config.data_dir);
+        boot::record(&dir);
     }
     parts.replica = Some(threads);
     Ok(Arc::new(replica))

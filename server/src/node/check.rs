@@ -6,6 +6,7 @@ use bramble_health::{Severity, certificate};
 use bramble_machine::layout;
 use bramble_machine::startup::{StartVerdict, decide};
 use bramble_store::data_dir;
+use bramble_store::disk::held::HeldDir;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd_wal::would_adopt;
 
@@ -27,7 +28,9 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let client_tls = if Pki::is_used(config) {
         // Only the CA file is checked, because all other TLS files are generated at startup.
-        layout::has_authority(&config.data_dir).then(|| Pki::open(&config.data_dir).map(drop)).transpose()
+        layout::has_authority(&config.data_dir)
+            .then(|| Pki::open(&HeldDir::by_name(&config.data_dir)).map(drop))
+            .transpose()
     } else {
         config.client_tls.as_ref().map(Identity::check).transpose()
     };

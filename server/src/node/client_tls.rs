@@ -6,6 +6,8 @@ use std::time::Duration;
 use bramble_machine::credentials::{AuthoritySet, ClusterCredentials};
 use bramble_machine::{addresses, layout};
 use bramble_store::data_dir::note;
+use bramble_store::disk::Disk;
+use bramble_store::disk::held::HeldDir;
 use rustls_pki_types::ServerName;
 use tracing::warn;
 
@@ -30,7 +32,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Reads the certificates of the client listeners. Those from the cluster's CA may not exist yet.
 pub(super) fn load_configured(config: &Config) -> Result<Option<Identity>, ListenError> {
     if Pki::is_used(config) {
-        return Ok(load_generated(config, Pki::open(&config.data_dir).ok().map(Arc::new)).ok().flatten());
+        let pki = Pki::open(&HeldDir::by_name(&config.data_dir)).ok();
+        return Ok(load_generated(config, pki.map(Arc::new)).ok().flatten());
     }
     Ok(config.client_tls.as_ref().map(Identity::open).transpose()?)
 }
@@ -54,13 +57,13 @@ pub(super) async fn open(
     let config = &context.settings;
     let dir = &context.settings.data_dir;
     let pki = if Pki::is_used(config) {
-        Some(Arc::new(authority(config, placement, network).await?))
+        Some(Arc::new(authority(config, &context.dir(), placement, network).await?))
     } else {
         None
     };
 
     if let Some(settings) = context.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
-        match tls::save(&dir.join(layout::SETTINGS), settings) {
+        match tls::save(&context.dir(), &dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {
                 warn!(%error, "cannot save the settings; the next start will use the previous ones")
             }
@@ -106,21 +109,26 @@ async fn new_credentials(
     Ok(Some(first))
 }
 
-async fn authority(config: &Config, placement: &Placement, network: &PeerNetwork) -> Result<Pki, StartError> {
+async fn authority(
+    config: &Config,
+    held: &HeldDir,
+    placement: &Placement,
+    network: &PeerNetwork,
+) -> Result<Pki, StartError> {
     let dir = &config.data_dir;
     let new = new_credentials(config, placement, &*network.net).await?;
     if let Some(ClusterCredentials { authorities, .. }) = &new {
-        Pki::save_authorities(dir, authorities)?;
+        Pki::save_authorities(held, authorities)?;
         network.tls.iter().try_for_each(|tls| tls.install(authorities))?;
     }
 
-    let pki = Pki::open(dir)?;
+    let pki = Pki::open(held)?;
     pki.registry.merge(new.unwrap_or_default().records);
     pki.write_local_files(&local_endpoint(config))?;
 
     let restored = dir.join(note::TRUST);
-    if restored.exists() {
-        let removed = std::fs::remove_file(&restored).and_then(|()| std::fs::File::open(dir)?.sync_all());
+    if held.resolve(&restored).exists() {
+        let removed = held.unlink(&restored).and_then(|()| held.sync_dir(dir));
         removed.map_err(|source| tls::TlsError::Unwritable { path: restored, source })?;
     }
 

@@ -2,8 +2,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bramble_store::data_dir::{self, DataDirError};
 use bramble_store::disk::Disk;
-use bramble_store::disk::real::RealDisk;
+use bramble_store::disk::held::HeldDir;
 use bramble_store::engine::mem::Mem;
 use bramble_store::log::LogOptions;
 use bramble_store::seams::{Clock, Entropy};
@@ -26,6 +27,8 @@ pub(super) enum Storage {
 pub(super) struct StartContext {
     pub(super) settings: Settings,
     pub(super) storage: Storage,
+    /// `None` until the member may serve. While it waits, it looks at whatever directory the path names.
+    pub(super) held: Option<HeldDir>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calendar: Arc<dyn Calendar>,
     pub(super) entropy: Arc<dyn Entropy>,
@@ -45,6 +48,7 @@ impl Default for StartContext {
         StartContext {
             settings: Settings::default(),
             storage: Storage::Directory,
+            held: None,
             clock: Arc::new(SystemClock::start()),
             calendar: Arc::new(SystemCalendar),
             entropy: Arc::new(SystemEntropy),
@@ -64,9 +68,25 @@ impl StartContext {
         self.net.is_some() || !self.settings.cluster.listen.is_empty()
     }
 
-    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+    /// Creates and opens the directory that the path names now.
+    pub(super) fn hold(&self) -> Result<HeldDir, DataDirError> {
         match &self.storage {
-            Storage::Directory => Arc::new(RealDisk),
+            Storage::Directory => data_dir::hold(&self.settings.data_dir),
+            Storage::Custom { .. } => Ok(self.dir()),
+        }
+    }
+
+    pub(super) fn dir(&self) -> HeldDir {
+        self.held.clone().unwrap_or_else(|| HeldDir::by_name(&self.settings.data_dir))
+    }
+
+    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+        self.disk_in(self.dir())
+    }
+
+    pub(super) fn disk_in(&self, dir: HeldDir) -> Arc<dyn Disk> {
+        match &self.storage {
+            Storage::Directory => Arc::new(dir),
             Storage::Custom { disk, .. } => disk.clone(),
         }
     }

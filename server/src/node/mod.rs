@@ -281,7 +281,7 @@ impl Node {
         leadership::resign(&self.services.replica, "it is shutting down").await;
         crate::cluster::membership::witness::announce_stop(&self.services.replica).await;
         self.services.replica.stop.cancel();
-        boot::refresh(&self.services.config.data_dir);
+        boot::refresh(&self.services.environment.dir);
         if let Some(parts) = self.parts.take() {
             parts.stop(&self.services).await;
         }

@@ -49,7 +49,7 @@ pub(super) struct OpenedDirectory {
 /// Reads the description of this machine's restored data, for comparison with the other initial members.
 pub(super) async fn read_restored(context: &StartContext) -> Result<pb::Restored, StartError> {
     let config = &context.settings;
-    let dir = DataDir::open(context.disk(), &config.data_dir, Ids::UNCLAIMED)?;
+    let dir = DataDir::open(context.disk_in(context.hold()?), &config.data_dir, Ids::UNCLAIMED)?;
     let memory = Memory::within(config.profile, config.memory_max_bytes);
     let home = engine_home(context, &dir, &memory, config.media.unwrap_or_default());
     let read = run_blocking(&*context.threads, move || {
@@ -104,7 +104,7 @@ fn open(
     let disk: Arc<dyn Disk> = Arc::new(MeteredDisk { disk: context.disk(), meter: metrics.disk.clone() });
     let has_starts = matches!(context.storage, Storage::Directory) && context.has_peers();
     // `boot::since_last_start` must run before anything is written to the directory.
-    let since = has_starts.then(|| boot::since_last_start(&config.data_dir));
+    let since = has_starts.then(|| boot::since_last_start(&context.dir()));
 
     let dir = open_directory(context, &placement, disk.clone())?;
 
@@ -116,7 +116,7 @@ fn open(
     if since == Some(SinceLastStart::Unchanged) {
         // The START file was changed only by this startup. Record that now, so that the next startup can also skip
         // waiting for other members if this startup is interrupted.
-        boot::record(&config.data_dir);
+        boot::record(dir.held());
     }
 
     let is_given = matches!(context.storage, Storage::Custom { .. });
@@ -246,7 +246,7 @@ fn open_directory(
     notes.extend(super::blank_card::marker(config, &*disk));
     let dir = DataDir::open_with_notes(disk, &config.data_dir, new_ids, &notes)?;
     if matches!(context.storage, Storage::Directory) {
-        guard_against_etcd(config)?;
+        guard_against_etcd(&dir, config)?;
     }
     if dir.fresh() {
         let path = config.data_dir.display();
@@ -255,13 +255,12 @@ fn open_directory(
     Ok(dir)
 }
 
-fn guard_against_etcd(config: &Settings) -> Result<(), DataDirError> {
-    let dir = &config.data_dir;
-    if etcd_guard::is_member_mounted(dir) {
-        tracing::error!("{}", etcd_guard::PlaceholderError::MountPoint(dir.clone()));
+fn guard_against_etcd(dir: &DataDir, config: &Settings) -> Result<(), DataDirError> {
+    if etcd_guard::is_member_mounted(dir.path()) {
+        tracing::error!("{}", etcd_guard::PlaceholderError::MountPoint(dir.path().to_owned()));
     }
 
-    match etcd_guard::install(dir, config.called_etcd()) {
+    match dir.guard_against_etcd(config.called_etcd()) {
         Ok(Some(kept)) => tracing::warn!(
             kept = %kept.display(),
             "moved etcd's files. member/ holds no data from now on: change jobs that copy it to `etcdctl snapshot save`"
@@ -287,7 +286,7 @@ fn engine_home(context: &StartContext, dir: &DataDir, memory: &Memory, media: Me
                 rate_bytes_max: None,
                 step_bytes: Some(settings.step_bytes),
             };
-            EngineHome::rocks(&dir.engine_path(), options)
+            EngineHome::rocks_in(dir.held().clone(), &dir.engine_path(), options)
         }
     }
 }
@@ -299,7 +298,7 @@ fn open_backups(
     incarnation: u64,
 ) -> Result<Option<Arc<Backups>>, StartError> {
     let Some(settings) = context.settings.backup.clone() else { return Ok(None) };
-    let data_dir = &context.settings.data_dir;
+    let data_dir = &context.dir();
     let calendar = context.calendar.clone();
     let periods = context.settings.backup_periods.clone();
     let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*context.threads);
@@ -309,7 +308,7 @@ fn open_backups(
 fn open_remote_backups(context: &StartContext) -> Result<Option<Arc<RemoteBackups>>, StartError> {
     let Some(settings) = context.settings.remote_backup.clone() else { return Ok(None) };
 
-    let data_dir = &context.settings.data_dir;
+    let data_dir = &context.dir();
     let opened = RemoteBackups::new(settings, data_dir, context.calendar.clone(), context.threads.clone());
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }

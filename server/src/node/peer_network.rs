@@ -36,7 +36,7 @@ impl PeerNetwork {
             tls.is_required = context.settings.secure().is_some();
         }
         if let Some(tls) = tls.as_ref().filter(|_| Pki::is_used(&context.settings))
-            && let Ok(pki) = Pki::open(&context.settings.data_dir)
+            && let Ok(pki) = Pki::open(&context.dir())
         {
             // The member may have been killed during a rotation.
             tls.install(&pki.authorities())?;

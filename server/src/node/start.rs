@@ -50,6 +50,11 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     let Admitted { placement, situation } = listeners.refusing_during(admitted, inbox.stalled()).await?;
     let startup = context.has_peers().then_some(inbox);
 
+    // From here on, all writes go to this directory, whatever happens to its path.
+    context.held = Some(context.hold()?);
+    listeners.keep_certificates_in(context.dir());
+    network.tls.iter().for_each(|tls| tls.keep_certificates_in(context.dir()));
+
     let pki = client_tls::open(&context, &placement, &network).await?;
     let listeners = listeners.with_identity(client_tls::load_generated(&context.settings, pki.clone())?);
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_machine::credentials::AuthoritySet;
+use bramble_store::disk::held::HeldDir;
 use bramble_tls::{Authorities, Servers, Unfit};
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
@@ -209,6 +210,11 @@ impl PeerTls {
     /// [`TlsError`].
     pub fn adopt(&self, authority: &[u8]) -> Result<(), TlsError> {
         self.server.adopt(&String::from_utf8_lossy(authority))
+    }
+
+    /// See [`Identity::keep_in`].
+    pub(crate) fn keep_certificates_in(&self, dir: HeldDir) {
+        self.server.keep_in(dir);
     }
 
     /// Switches to the peer CAs of `set`. All connections then repeat their handshake.

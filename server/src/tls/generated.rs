@@ -13,6 +13,7 @@ use std::time::SystemTime;
 
 use bramble_machine::credentials::first_certificate;
 use bramble_machine::part_file::{self, directory_of};
+use bramble_store::disk::held::HeldDir;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256,
@@ -38,11 +39,11 @@ pub(super) fn is_due(files: &ClientTls, own: &SelfSigned) -> bool {
 ///
 /// # Errors
 /// They cannot be written, or a host is malformed.
-pub(super) fn make(files: &ClientTls, own: &SelfSigned) -> Result<(), TlsError> {
-    let authority = own.authority.as_deref().map(authority).transpose()?;
+pub(super) fn make(dir: &HeldDir, files: &ClientTls, own: &SelfSigned) -> Result<(), TlsError> {
+    let authority = own.authority.as_deref().map(|path| authority(dir, path)).transpose()?;
     let (cert, key) = signed(own, authority.as_deref()).map_err(made)?;
     for (path, text) in [(&files.key_file, key), (&files.cert_file, cert)] {
-        save(path, &text)?;
+        save(dir, path, &text)?;
     }
     info!(cert = %files.cert_file.display(), hosts = own.hosts.join(","), "generated a certificate");
     Ok(())
@@ -52,21 +53,21 @@ pub(super) fn make(files: &ClientTls, own: &SelfSigned) -> Result<(), TlsError> 
 ///
 /// # Errors
 /// Those of [`make`].
-pub(super) fn adopt(files: &ClientTls, authority: &str) -> Result<(), TlsError> {
+pub(super) fn adopt(dir: &HeldDir, files: &ClientTls, authority: &str) -> Result<(), TlsError> {
     let Some(own) = &files.self_signed else { return Ok(()) };
     if let Some(path) = &own.authority {
-        save(path, authority)?;
+        save(dir, path, authority)?;
     }
-    make(files, own)
+    make(dir, files, own)
 }
 
 /// Returns key and certificate of the cluster's CA, generating the CA if there is none.
-fn authority(path: &Path) -> Result<String, TlsError> {
-    if let Ok(text) = fs::read_to_string(path) {
+fn authority(dir: &HeldDir, path: &Path) -> Result<String, TlsError> {
+    if let Ok(text) = fs::read_to_string(dir.resolve(path)) {
         return Ok(text);
     }
     let created = AuthorityKind::Peer.create(0)?;
-    save(path, &created)?;
+    save(dir, path, &created)?;
     info!(authority = %path.display(), "generated a peer CA for this cluster");
     Ok(created)
 }
@@ -104,8 +105,8 @@ fn signed(own: &SelfSigned, authority: Option<&str>) -> Result<(String, String),
 }
 
 /// Writes a file of `fixtures/` durably.
-pub(crate) fn save(path: &Path, text: &str) -> Result<(), TlsError> {
-    write(path, text).map_err(|source| TlsError::Unwritable { path: path.to_owned(), source })
+pub(crate) fn save(dir: &HeldDir, path: &Path, text: &str) -> Result<(), TlsError> {
+    write(&dir.resolve(path), text).map_err(|source| TlsError::Unwritable { path: path.to_owned(), source })
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {

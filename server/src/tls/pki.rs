@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -14,6 +14,7 @@ use bramble_machine::credentials::{
     AuthoritySet, CertificateRecord, CertificateRole, RotationStage, Serial, first_certificate,
 };
 use bramble_machine::layout;
+use bramble_store::disk::held::HeldDir;
 use parking_lot::Mutex;
 use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
@@ -86,7 +87,7 @@ pub(crate) enum CertificateError {
 
 /// The cluster's CAs, and the certificates that this member has signed with the client CA.
 pub(crate) struct Pki {
-    data_dir: PathBuf,
+    pub(super) dir: HeldDir,
     authorities: Mutex<Arc<AuthoritySet>>,
     sessions: Mutex<ClientSessions>,
     pub(crate) registry: Arc<Registry>,
@@ -150,19 +151,21 @@ impl Pki {
     }
 
     /// Saves the file from which all others are derived, so that a kill leaves either the old CAs or the new ones.
-    pub(crate) fn save_authorities(data_dir: &Path, set: &AuthoritySet) -> Result<(), TlsError> {
-        let rotation = data_dir.join(layout::ROTATION);
-        if set.generation == 0 && !rotation.exists() {
-            return save(&data_dir.join(layout::AUTHORITY), &set.client);
+    pub(crate) fn save_authorities(dir: &HeldDir, set: &AuthoritySet) -> Result<(), TlsError> {
+        let rotation = dir.path().join(layout::ROTATION);
+        if set.generation == 0 && !dir.resolve(&rotation).exists() {
+            return save(dir, &dir.path().join(layout::AUTHORITY), &set.client);
         }
         save(
+            dir,
             &rotation,
             &serde_json::to_string_pretty(set).map_err(|why| malformed(AUTHORITY, &rotation, why))?,
         )
     }
 
     /// Loads the CAs and the records of issued certificates.
-    pub(crate) fn open(data_dir: &Path) -> Result<Pki, TlsError> {
+    pub(crate) fn open(dir: &HeldDir) -> Result<Pki, TlsError> {
+        let data_dir = dir.path();
         let path = data_dir.join(layout::AUTHORITY);
         let set = AuthoritySet::read(data_dir).map_err(|error| malformed("the CAs in", data_dir, error))?;
         let is_usable = |set: &AuthoritySet| {
@@ -173,10 +176,10 @@ impl Pki {
         })?;
 
         Ok(Pki {
-            data_dir: data_dir.to_owned(),
+            dir: dir.clone(),
             authorities: Mutex::new(Arc::new(set)),
             sessions: Mutex::default(),
-            registry: Arc::new(Registry::open(data_dir.join(layout::RECORDS))?),
+            registry: Arc::new(Registry::open(dir.clone(), data_dir.join(layout::RECORDS))?),
             changed: Notify::new(),
             server: Mutex::default(),
             writing: Mutex::default(),
@@ -184,7 +187,7 @@ impl Pki {
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
-        &self.data_dir
+        self.dir.path()
     }
 
     pub(crate) fn authorities(&self) -> Arc<AuthoritySet> {
@@ -202,7 +205,7 @@ impl Pki {
             return Ok(());
         }
 
-        Pki::save_authorities(&self.data_dir, &set)?;
+        Pki::save_authorities(&self.dir, &set)?;
         install_peers(&set)?;
         let hosts = self.server.lock().clone().map(|server| server.hosts).unwrap_or_default();
         self.write_server_certificate(&set, hosts)?;
@@ -222,7 +225,7 @@ impl Pki {
         let mut current = AuthoritySet::clone(&self.authorities());
         if current.client == set.client && !current.old_client.is_empty() && current.holders.insert(instance)
         {
-            Pki::save_authorities(&self.data_dir, &current)?;
+            Pki::save_authorities(&self.dir, &current)?;
             *self.authorities.lock() = Arc::new(current);
         }
         Ok(())
@@ -239,7 +242,7 @@ impl Pki {
         self.update(layout::AUTHORITY, &set.client)?;
         self.update(layout::CA, &set.client_bundle())?;
 
-        if !has_signed(&set.client, &fs::read(self.data_dir.join(layout::ADMIN)).unwrap_or_default()) {
+        if !has_signed(&set.client, &self.read(layout::ADMIN).unwrap_or_default()) {
             let ends = now().max(EARLIEST_NOW) + YEAR * YEARS_MAX;
             let params = leaf_params("root", ends, ExtendedKeyUsagePurpose::ClientAuth);
             self.update(layout::ADMIN, &key_pair(&params, &set.client).map_err(made)?)?;
@@ -252,9 +255,15 @@ impl Pki {
         if self.registry.is_saved() { Ok(()) } else { self.registry.save() }
     }
 
+    fn read(&self, name: &str) -> Option<Vec<u8>> {
+        fs::read(self.dir.resolve(&self.data_dir().join(name))).ok()
+    }
+
     fn update(&self, name: &str, text: &str) -> Result<(), TlsError> {
-        let path = self.data_dir.join(name);
-        if fs::read(&path).is_ok_and(|found| found == text.as_bytes()) { Ok(()) } else { save(&path, text) }
+        if self.read(name).is_some_and(|found| found == text.as_bytes()) {
+            return Ok(());
+        }
+        save(&self.dir, &self.data_dir().join(name), text)
     }
 
     /// Registers a connection. A resumed TLS session skips verification, so the result may already be closed.

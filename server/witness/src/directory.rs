@@ -10,7 +10,8 @@
 //! ```
 use std::fs::{DirBuilder, File, TryLockError};
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -31,8 +32,27 @@ const FAT_MAGICS: [u32; 2] = [0x4d44, 0x2011_bab0];
 /// A data directory on which a witness has run.
 #[derive(Debug)]
 pub struct Directory {
+    /// Leads to the files. For a server, this is the path of a handle, which no mount or rename can redirect.
     pub(crate) path: PathBuf,
-    _lock: Option<File>,
+    held: Option<Held>,
+}
+
+/// The directory of a server.
+#[derive(Debug)]
+struct Held {
+    /// The path as the user has given it.
+    name: PathBuf,
+    folder: File,
+    _lock: File,
+}
+
+/// Returns whether `path` names the open directory, or `None` if that cannot be told.
+fn names(path: &Path, folder: &File) -> Option<bool> {
+    let opened = folder.metadata().ok()?;
+    match path.metadata() {
+        Ok(found) => Some(found.dev() == opened.dev() && found.ino() == opened.ino()),
+        Err(error) => (error.kind() == std::io::ErrorKind::NotFound).then_some(false),
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,23 +81,56 @@ impl Directory {
             return Err(DirectoryError::Fat(path.to_owned()));
         }
 
-        let lock = File::options().create(true).append(true).open(path.join("LOCK")).map_err(failed(path))?;
+        let folder = File::open(path).map_err(failed(path))?;
+        let link = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+        // `/proc` may not be mounted.
+        let link = if names(&link, &folder) == Some(true) { link } else { path.to_owned() };
+
+        let lock = File::options().create(true).append(true).open(link.join("LOCK")).map_err(failed(path))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => DirectoryError::Locked(path.to_owned()),
             TryLockError::Error(error) => failed(path)(error),
         })?;
 
+        let directory =
+            Directory { path: link, held: Some(Held { name: path.to_owned(), folder, _lock: lock }) };
+        directory.prepare(address).map_err(|error| directory.shown(error))?;
+        Ok(directory)
+    }
+
+    fn prepare(&self, address: SocketAddr) -> Result<(), DirectoryError> {
         // An earlier process may have been killed between renaming a record and flushing the directory.
-        files::sync_folder(path)?;
-        if files::load::<KeyAndCertificate>(&path.join(IDENTITY))?.is_none() {
-            files::store(&path.join(IDENTITY), &KeyAndCertificate::generate()?)?;
+        files::sync_folder(&self.path)?;
+        if files::load::<KeyAndCertificate>(&self.path.join(IDENTITY))?.is_none() {
+            files::store(&self.path.join(IDENTITY), &KeyAndCertificate::generate()?)?;
         }
 
-        let directory = Directory { path: path.to_owned(), _lock: Some(lock) };
-        if directory.address().ok() != Some(address) {
-            files::store(&path.join(ADDRESS), &address)?;
+        if self.address().ok() != Some(address) {
+            files::store(&self.path.join(ADDRESS), &address)?;
         }
-        Ok(directory)
+        Ok(())
+    }
+
+    /// Checks that the next start would find the records that are written now.
+    pub(crate) fn check_path(&self) -> Result<(), DirectoryError> {
+        match &self.held {
+            Some(Held { name, folder, .. }) if names(name, folder) == Some(false) => {
+                Err(DirectoryError::PathChanged(name.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts the path that the user knows into an error.
+    pub(crate) fn shown(&self, mut error: DirectoryError) -> DirectoryError {
+        if let DirectoryError::Io { path, .. } | DirectoryError::Damaged(path) | DirectoryError::Unused(path) =
+            &mut error
+            && let Some(held) = &self.held
+            && let Ok(inside) = path.strip_prefix(&self.path)
+        {
+            *path = held.name.join(inside);
+        }
+        error
     }
 
     /// Opens a directory whose server may be running.
@@ -85,13 +138,13 @@ impl Directory {
     /// # Errors
     /// [`DirectoryError::Unused`] if no server has run on it.
     pub fn open(path: &Path) -> Result<Directory, DirectoryError> {
-        let directory = Directory { path: path.to_owned(), _lock: None };
+        let directory = Directory { path: path.to_owned(), held: None };
         directory.address().map(|_| directory)
     }
 
     fn required<T: DeserializeOwned>(&self, name: &str) -> Result<T, DirectoryError> {
-        let loaded = files::load(&self.path.join(name))?;
-        loaded.map(|loaded| loaded.value).ok_or_else(|| DirectoryError::Unused(self.path.clone()))
+        let loaded = files::load(&self.path.join(name)).map_err(|error| self.shown(error))?;
+        loaded.map(|loaded| loaded.value).ok_or_else(|| self.shown(DirectoryError::Unused(self.path.clone())))
     }
 
     pub(crate) fn identity(&self) -> Result<KeyAndCertificate, DirectoryError> {

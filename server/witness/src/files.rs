@@ -36,6 +36,9 @@ pub enum DirectoryError {
     /// No witness has run on this directory.
     #[error("no witness has run on {}; start bramble-witness first, or correct --data-dir", .0.display())]
     Unused(PathBuf),
+    /// The path no longer names the directory that the server has locked.
+    #[error("{} was moved, replaced or hidden by a mount while the witness was running. The directory that is there now was not changed; check that it is the right one, and start again", .0.display())]
+    PathChanged(PathBuf),
     /// A key, a certificate or a secret could not be generated.
     #[error("cannot generate a credential: {0}")]
     Credential(String),

@@ -99,7 +99,7 @@ impl Directory {
             }
             Err(denial) => Listed { id, cluster: 0, record: Err(denial) },
         };
-        let names = files::names_after(&self.path, RECORD)?;
+        let names = files::names_after(&self.path, RECORD).map_err(|error| self.shown(error))?;
         Ok(names.iter().filter_map(|id| u64::from_str_radix(id, 16).ok()).map(listed).collect())
     }
 

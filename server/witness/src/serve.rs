@@ -46,7 +46,7 @@ struct Server {
     report: fn(&str),
 }
 
-/// Serves requests until a write fails. `report` receives a line for each change of a record.
+/// Serves requests until a write fails or the path names another directory. `report` receives a line for each change of a record.
 pub async fn serve(directory: Directory, listener: TcpListener, report: fn(&str)) -> DirectoryError {
     let tls = match directory.identity().and_then(|identity| identity.server_config()) {
         Ok(config) => TlsAcceptor::from(Arc::new(config)),
@@ -137,7 +137,8 @@ impl Server {
 
         let before = self.directory.record(request.id);
         let begun = Instant::now();
-        let executed = self.directory.execute(request);
+        let executed = self.directory.check_path().and_then(|()| self.directory.execute(request));
+        let executed = executed.map_err(|error| self.directory.shown(error));
         self.has_failed.fetch_or(executed.is_err(), Ordering::SeqCst);
 
         // A repeated request is granted again without a write, and says nothing about the disk.

@@ -87,6 +87,19 @@ async fn a_promise_survives_a_restart() {
 }
 
 #[tokio::test]
+async fn a_witness_ends_when_its_path_names_another_directory() {
+    let witness = Running::new().await;
+    let elsewhere = tempfile::tempdir().expect("a directory");
+    fs::rename(witness.dir.path(), elsewhere.path().join("old")).expect("moved");
+    fs::create_dir(witness.dir.path()).expect("another directory");
+
+    assert!(witness.ask(PROMISE).await.is_err());
+    let ended = tokio::time::timeout(Duration::from_secs(60), witness.server).await.expect("it ends");
+    assert!(matches!(ended, Ok(DirectoryError::PathChanged(path)) if path == witness.dir.path()));
+    assert_eq!(fs::read_dir(witness.dir.path()).expect("a directory").count(), 0);
+}
+
+#[tokio::test]
 async fn a_token_admits_one_cluster_and_a_record_needs_its_secret() {
     let witness = Running::new().await;
     assert_eq!(witness.admit(2, witness.token, 10).await, Ok(true), "the same cluster retries");

@@ -2,6 +2,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::disk::held::HeldDir;
+
 /// The reason why a data directory could not be opened, and what the user can do about it.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
@@ -120,6 +122,21 @@ pub enum DataDirError {
     /// Another failure.
     #[error("cannot {call} {path}: {source}")]
     Io { call: &'static str, path: PathBuf, source: io::Error },
+}
+
+impl DataDirError {
+    /// Reverses [`HeldDir::resolve`] for the errors of [`failed`].
+    pub(super) fn shown(mut self, held: &HeldDir) -> DataDirError {
+        if let DataDirError::ReadOnly { path }
+        | DataDirError::Full { path }
+        | DataDirError::Permission { path }
+        | DataDirError::NotADirectory { path }
+        | DataDirError::Io { path, .. } = &mut self
+        {
+            *path = held.shown(path);
+        }
+        self
+    }
 }
 
 pub(crate) fn failed<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> DataDirError + 'a {

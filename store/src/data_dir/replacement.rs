@@ -23,6 +23,7 @@ use super::{
     is_ours, is_unclaimed, keep_private, make_directories, note, take_lock, write_format_and_ids,
     write_whole,
 };
+use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
 use crate::disk::{self, LockGuard};
 
@@ -80,6 +81,8 @@ impl Purpose {
 /// A replacement in progress. Dropping it leaves the directory as it was.
 pub struct Replacement {
     dir: PathBuf,
+    /// Filling takes long enough for a disk to be mounted at `dir`.
+    held: HeldDir,
     purpose: Purpose,
     has_created_dir: bool,
     has_marked_dir: bool,
@@ -162,6 +165,7 @@ impl Replacement {
 
         let replacement = Replacement {
             dir: dir.to_owned(),
+            held: HeldDir::open(dir).map_err(failed("open", dir))?,
             purpose,
             has_created_dir: false,
             has_marked_dir: false,
@@ -200,8 +204,24 @@ impl Replacement {
         built: &Path,
         former: Option<&PeerNote>,
     ) -> Result<Vec<PathBuf>, DataDirError> {
-        let dir = &self.dir;
-        remove(&self.scratch_dir())?;
+        self.held.check().map_err(|changed| DataDirError::Io {
+            call: "install the new store in",
+            path: self.dir.clone(),
+            source: io::Error::other(changed),
+        })?;
+
+        let built = self.held.resolve(built);
+        let kept = self.commit_held(&built, former).map_err(|error| error.shown(&self.held))?;
+        Ok(self.kept_earlier.drain(..).chain(kept.map(|kept| self.held.shown(&kept))).collect())
+    }
+
+    fn commit_held(
+        &mut self,
+        built: &Path,
+        former: Option<&PeerNote>,
+    ) -> Result<Option<PathBuf>, DataDirError> {
+        let dir = &self.held.resolve(&self.dir);
+        remove(&self.held.resolve(&self.scratch_dir()))?;
         if let Some(former) = former.filter(|former| **former != PeerNote::default()) {
             former.write(&RealDisk, built, peers::FORMER)?;
             if let Some(replaced) = former.incarnation.agreed().filter(|_| is_unclaimed(&RealDisk, built)) {
@@ -223,24 +243,27 @@ impl Replacement {
         self.has_marked_dir = false;
 
         let installed = built.parent().map_or(Ok(()), sync).and_then(|()| install(dir));
-        let kept = installed.map_err(|error| DataDirError::Io {
+        installed.map_err(|error| DataDirError::Io {
             call: "finish installing the new store in",
             path: dir.clone(),
-            source: io::Error::other(format!("{error}; the next start continues the installation")),
-        })?;
-        Ok(self.kept_earlier.drain(..).chain(kept).collect())
+            source: io::Error::other(format!(
+                "{}; the next start continues the installation",
+                error.shown(&self.held)
+            )),
+        })
     }
 }
 
 impl Drop for Replacement {
     /// The next replacement removes whatever cannot be removed here.
     fn drop(&mut self) {
-        let _ = remove(&self.store_dir());
+        let dir = self.held.resolve(&self.dir);
+        let _ = remove(&dir.join(STAGING));
         if self.has_marked_dir {
-            let _ = remove(&self.dir.join(IMPORT));
+            let _ = remove(&dir.join(IMPORT));
         }
         if self.has_created_dir {
-            let _ = remove(&self.dir.join("LOCK"));
+            let _ = remove(&dir.join("LOCK"));
             let _ = fs::remove_dir(&self.dir);
         }
     }

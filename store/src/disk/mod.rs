@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub mod aligned;
+pub mod held;
 pub mod partition;
 pub mod real;
 pub mod sim;
 
 pub use aligned::{ALIGN, AlignedBuf, AlignedSlice};
+use held::HeldDir;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,11 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// [`LockError::Held`] when another process holds the lock.
     fn lock(&self, path: &Path) -> Result<Box<dyn LockGuard>, LockError>;
+
+    /// Returns the directory to which this disk is tied, if any. A disk that wraps another one passes this call on.
+    fn held_dir(&self) -> Option<&HeldDir> {
+        None
+    }
 }
 
 /// An open file.

@@ -50,7 +50,7 @@ impl Embedded {
     /// leases that existed when the store was opened are reset to their full TTL.
     ///
     /// # Errors
-    /// `Fatal`; every later write fails too.
+    /// `Fatal`, also if the store's path no longer names its directory; every later write fails too.
     pub fn maintain(&self, now: Duration) -> Result<Maintained, EmbeddedError> {
         let shared = &self.shared;
         shared.commits.check()?;
@@ -135,6 +135,13 @@ impl Upkeep {
 
 impl Shared {
     fn keep_files(&self, upkeep: &mut Upkeep, now: Duration, done: &mut Maintained) -> Result<(), Fatal> {
+        // The next open would not find the writes from now on.
+        self.dir.held().check().map_err(|changed| Fatal::Io {
+            call: "check",
+            path: self.dir.path().to_owned(),
+            source: std::io::Error::other(changed),
+        })?;
+
         let scrubbed = self.core().writer.erase_compacted(SCRUB_ROWS)?;
         done.more |= scrubbed == Scrub::More;
         if upkeep.wasteful.is_empty() {

@@ -134,7 +134,7 @@ struct Shared {
     options: EmbeddedOptions,
     entry_bytes_max: u64,
     /// Declared last, so that the directory is unlocked after its files are closed.
-    _dir: DataDir,
+    dir: DataDir,
 }
 
 impl std::fmt::Debug for Embedded {
@@ -145,6 +145,8 @@ impl std::fmt::Debug for Embedded {
 
 impl Embedded {
     /// Opens the store in the directory `path`. Creates it if the directory is missing or empty.
+    ///
+    /// The store keeps to this directory, even if `path` later names another one. [`Embedded::maintain`] reports that.
     ///
     /// ```
     /// use bramble_store::{Embedded, EmbeddedOptions};
@@ -166,10 +168,11 @@ impl Embedded {
     pub fn open(path: impl AsRef<Path>, options: EmbeddedOptions) -> Result<Embedded, EmbeddedError> {
         use crate::engine::home::EngineHome;
         use crate::engine::rocks::RocksOptions;
-        let disk = Arc::new(crate::disk::real::RealDisk);
+        let held = crate::data_dir::hold(path.as_ref())?;
         let profile = options.profile;
-        Self::open_on(disk, path.as_ref(), options, |engine_path| {
-            EngineHome::rocks(engine_path, RocksOptions { profile, ..RocksOptions::default() }).open()
+        Self::open_on(Arc::new(held.clone()), path.as_ref(), options, |engine_path| {
+            EngineHome::rocks_in(held, engine_path, RocksOptions { profile, ..RocksOptions::default() })
+                .open()
         })
     }
 
@@ -207,7 +210,7 @@ impl Embedded {
             upkeep: Mutex::new(Upkeep::default()),
             reader,
             options,
-            _dir: dir,
+            dir,
         };
         Ok(Embedded { shared: Arc::new(shared) })
     }

@@ -16,6 +16,8 @@ use super::any::AnyEngine;
 use super::mem::Mem;
 #[cfg(feature = "rocks")]
 use super::rocks::{Rocks, RocksOptions, folders};
+#[cfg(feature = "rocks")]
+use crate::disk::held::HeldDir;
 use crate::error::Fatal;
 
 /// The location of a member's engine; see the module documentation.
@@ -28,10 +30,26 @@ pub struct EngineHome {
 enum Location {
     Mem(Mem),
     #[cfg(feature = "rocks")]
-    Folder {
-        engine: PathBuf,
-        options: RocksOptions,
-    },
+    Folder(OnDisk),
+}
+
+#[cfg(feature = "rocks")]
+#[derive(Clone, Debug)]
+pub(crate) struct OnDisk {
+    /// The directory that contains the engine's directories.
+    within: HeldDir,
+    engine: PathBuf,
+    options: RocksOptions,
+}
+
+#[cfg(feature = "rocks")]
+impl OnDisk {
+    /// Opens the database in the directory that `prepare` returns for the engine's original path.
+    fn open(&self, prepare: fn(&Path) -> Result<PathBuf, Fatal>) -> Result<Rocks, Fatal> {
+        let folder =
+            prepare(&self.within.resolve(&self.engine)).map_err(|fatal| self.within.shown_in(fatal))?;
+        Rocks::open_in(&self.within, &self.within.shown(&folder), self.options)
+    }
 }
 
 /// A new engine, complete and durable but closed, that will replace the one in use.
@@ -41,10 +59,7 @@ pub(crate) enum NewEngine<'a> {
         new: Mem,
     },
     #[cfg(feature = "rocks")]
-    Folder {
-        engine: &'a Path,
-        options: RocksOptions,
-    },
+    Folder(&'a OnDisk),
 }
 
 impl EngineHome {
@@ -58,7 +73,13 @@ impl EngineHome {
     /// sibling directory.
     #[cfg(feature = "rocks")]
     pub fn rocks(engine: &Path, options: RocksOptions) -> EngineHome {
-        EngineHome { location: Location::Folder { engine: engine.to_owned(), options } }
+        EngineHome::rocks_in(HeldDir::by_name(engine), engine, options)
+    }
+
+    /// Like [`EngineHome::rocks`], for a path inside `within`. All replacements stay in that directory.
+    #[cfg(feature = "rocks")]
+    pub fn rocks_in(within: HeldDir, engine: &Path, options: RocksOptions) -> EngineHome {
+        EngineHome { location: Location::Folder(OnDisk { within, engine: engine.to_owned(), options }) }
     }
 
     /// Opens the current engine, or creates one if there is none. Removes the files of all other engines.
@@ -69,9 +90,7 @@ impl EngineHome {
         match &self.location {
             Location::Mem(engine) => Ok(engine.clone().into()),
             #[cfg(feature = "rocks")]
-            Location::Folder { engine, options } => {
-                Ok(Rocks::open(&folders::clear_others(engine)?, *options)?.into())
-            }
+            Location::Folder(on_disk) => Ok(on_disk.open(folders::clear_others)?.into()),
         }
     }
 
@@ -88,11 +107,11 @@ impl EngineHome {
                 Ok((NewEngine::Mem { current, new }, filled))
             }
             #[cfg(feature = "rocks")]
-            Location::Folder { engine, options } => {
-                let new = Rocks::open(&folders::new_folder(engine)?, *options)?;
+            Location::Folder(on_disk) => {
+                let new = on_disk.open(folders::new_folder)?;
                 let filled = fill(new.clone().into()).inspect_err(|_| new.retire())?;
                 new.close();
-                Ok((NewEngine::Folder { engine, options: *options }, filled))
+                Ok((NewEngine::Folder(on_disk), filled))
             }
         }
     }
@@ -110,9 +129,7 @@ impl NewEngine<'_> {
                 Ok(current.clone().into())
             }
             #[cfg(feature = "rocks")]
-            NewEngine::Folder { engine, options } => {
-                Ok(Rocks::open(&folders::install(engine)?, options)?.into())
-            }
+            NewEngine::Folder(on_disk) => Ok(on_disk.open(folders::install)?.into()),
         }
     }
 }

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBRawIterator,
-    ErrorKind, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
+    ErrorKind, FlushOptions, LiveFile, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions,
+    properties,
 };
 use self_cell::self_cell;
 
@@ -27,10 +28,10 @@ use super::{
     Batch, Bounded, Change, Cursor, Engine, EngineSize, EngineWork, Family, InOrder, Memory, Part, Profile,
     Read, Readback, RecordRow, Span, read_records,
 };
-use crate::disk::real::make_private_dir;
+use crate::disk::held::HeldDir;
 use crate::error::Fatal;
 use block_caches::BlockCaches;
-use folders::Database;
+use database::{Database, Folder};
 pub use options::open_files_max;
 use options::{caches, database_options, family_options};
 pub use read_work::ReadWork;
@@ -39,6 +40,7 @@ use waste::Waste;
 
 mod block_caches;
 mod compaction_stats;
+mod database;
 mod erased_sample;
 pub mod files;
 pub(crate) mod folders;
@@ -88,25 +90,35 @@ pub struct Rocks {
 
 impl std::fmt::Debug for Rocks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Rocks({})", self.db.path().display())
+        write!(f, "Rocks({})", self.db.folder.own.path().display())
     }
 }
 
 impl Rocks {
     /// Opens the database in the directory `path`. Creates it if it does not exist.
     ///
-    /// The files are locked while the database is open. All databases of the process share RocksDB's pool of background
-    /// threads.
+    /// The files are locked while the database is open. It keeps to this directory, even if `path` later names another
+    /// one. All databases of the process share RocksDB's pool of background threads.
     ///
     /// # Errors
     /// `Fatal`: the files cannot be opened, are damaged or locked, or flushes would not be atomic.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Rocks, Fatal> {
+        Rocks::open_in(&HeldDir::by_name(path), path, options)
+    }
+
+    /// Like [`Rocks::open`], for a path inside `within`.
+    pub(super) fn open_in(within: &HeldDir, path: &Path, options: RocksOptions) -> Result<Rocks, Fatal> {
+        let folder = Folder::hold(within, path)?;
+        readback::clear(&folder.parent, path)?;
+        let own = folder.own.clone();
+        Rocks::open_held(folder, options).map_err(|fatal| own.shown_in(fatal))
+    }
+
+    fn open_held(folder: Folder, options: RocksOptions) -> Result<Rocks, Fatal> {
+        let path = &folder.own.resolve(folder.own.path());
         files::refuse_lost_list(path)?;
         manifest::check(path)?;
-        readback::clear(path)?;
 
-        // RocksDB creates its files world-readable, so the directory must deny access to other users.
-        make_private_dir(path).map_err(files::io("create directory", path))?;
         let memory = options.memory.unwrap_or(options.profile.memory());
         let (blocks, records) = caches(memory.block_cache_bytes);
         let families = [
@@ -121,11 +133,17 @@ impl Rocks {
 
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
         refuse_unless_atomic(path)?;
-        Ok(Rocks::of(db, blocks, records, options, step_bytes))
+        Ok(Rocks::of(Database { db, folder }, blocks, records, options, step_bytes))
     }
 
-    fn of(db: DB, blocks: BlockCaches, records: RecordCache, options: Options, step_bytes: usize) -> Rocks {
-        let db = Arc::new(db.into());
+    fn of(
+        db: Database,
+        blocks: BlockCaches,
+        records: RecordCache,
+        options: Options,
+        step_bytes: usize,
+    ) -> Rocks {
+        let db = Arc::new(db);
         let options = Arc::new(options);
         let records = Arc::new(records);
         let ingested_bytes = Arc::default();
@@ -142,7 +160,7 @@ impl Rocks {
 
     /// Retires the database: cancels background work and flushes, and removes the files when the last view is dropped.
     pub(super) fn retire(&self) {
-        self.db.retire();
+        self.db.folder.retire();
         self.abandon();
     }
 
@@ -153,6 +171,10 @@ impl Rocks {
 
     fn family(&self, family: Family) -> &ColumnFamily {
         handle(&self.db, family)
+    }
+
+    fn tables(&self) -> Result<Vec<LiveFile>, Fatal> {
+        self.db.live_files().map_err(|error| self.db.fatal(error))
     }
 
     fn sum(&self, property: &properties::PropName) -> u64 {
@@ -200,7 +222,7 @@ impl Engine for Rocks {
         self.note_erased(&batch);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(rows, &options).map_err(fatal)
+        self.db.write_opt(rows, &options).map_err(|error| self.db.fatal(error))
     }
 
     fn write_in_order<T, E: From<Fatal>>(
@@ -218,7 +240,9 @@ impl Engine for Rocks {
 
     fn flush(&self) -> Result<(), Fatal> {
         let both = [self.family(Family::Rev), self.family(Family::Idx)];
-        self.db.flush_cfs_opt(&[&both[0], &both[1]], &FlushOptions::default()).map_err(fatal)?;
+        self.db
+            .flush_cfs_opt(&[&both[0], &both[1]], &FlushOptions::default())
+            .map_err(|error| self.db.fatal(error))?;
         self.resize_caches();
         Ok(())
     }
@@ -243,7 +267,7 @@ impl Engine for Rocks {
     }
 
     fn parts(&self) -> Result<Vec<Part>, Fatal> {
-        let files = self.db.live_files().map_err(fatal)?;
+        let files = self.tables()?;
         Ok([Family::Rev, Family::Idx].into_iter().flat_map(|family| parts::of(family, &files)).collect())
     }
 
@@ -255,7 +279,7 @@ impl Engine for Rocks {
         let mut options = CompactOptions::default();
         // RocksDB's own compactions may run at the same time.
         options.set_exclusive_manual_compaction(false);
-        if parts::has_markers_in_last_level(part, &self.db.live_files().map_err(fatal)?) {
+        if parts::has_markers_in_last_level(part, &self.tables()?) {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
 
@@ -286,7 +310,7 @@ self_cell!(
 
 /// A RocksDB snapshot, with the column family handles and read options that each read needs.
 struct SnapshotReader<'a> {
-    db: &'a DB,
+    db: &'a Database,
     rev: &'a ColumnFamily,
     idx: &'a ColumnFamily,
     snapshot: Snapshot<'a>,
@@ -296,7 +320,7 @@ struct SnapshotReader<'a> {
 }
 
 impl<'a> SnapshotReader<'a> {
-    fn of(db: &'a DB) -> Self {
+    fn of(db: &'a Database) -> Self {
         let snapshot = db.snapshot();
         let [options, cached_options] = [ReadTier::All, ReadTier::BlockCache].map(|tier| {
             let mut options = ReadOptions::default();
@@ -345,8 +369,8 @@ impl Read for RocksView {
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         let reader = self.pinned.borrow_dependent();
-        let value =
-            reader.db.get_pinned_cf_opt(reader.family(family), key, reader.options()).map_err(fatal)?;
+        let value = reader.db.get_pinned_cf_opt(reader.family(family), key, reader.options());
+        let value = value.map_err(|error| reader.db.fatal(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -366,7 +390,9 @@ impl Read for RocksView {
             let together = places.iter().map(|at| &keys[*at]);
             let found = reader.db.batched_multi_get_cf_opt(family, together, true, reader.options());
             for (at, value) in places.iter().zip(found) {
-                values[*at] = value.map_err(fatal)?.map(|value| Bytes::copy_from_slice(&value));
+                values[*at] = value
+                    .map_err(|error| reader.db.fatal(error))?
+                    .map(|value| Bytes::copy_from_slice(&value));
             }
         }
         Ok(values)
@@ -383,7 +409,7 @@ impl Read for RocksView {
     fn cursor(&self, family: Family) -> RocksCursor<'_> {
         let reader = self.pinned.borrow_dependent();
         let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(family), cursor_options());
-        RocksCursor { rows }
+        RocksCursor { rows, db: reader.db }
     }
 
     fn cursor_in(&self, span: Span) -> Bounded<RocksCursor<'_>> {
@@ -392,7 +418,7 @@ impl Read for RocksView {
         options.set_iterate_lower_bound(span.start);
         options.set_iterate_upper_bound(span.end);
         let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(span.family), options);
-        Bounded::native(RocksCursor { rows })
+        Bounded::native(RocksCursor { rows, db: reader.db })
     }
 
     fn erased_rows(&self, span: Span) -> Result<u64, Fatal> {
@@ -410,13 +436,14 @@ impl Read for RocksView {
 /// A position in one family of a [`RocksView`].
 pub struct RocksCursor<'a> {
     rows: DBRawIterator<'a>,
+    db: &'a Database,
 }
 
 impl RocksCursor<'_> {
     /// Returns the error that ended a scan, if any. This check is needed because a RocksDB iterator becomes invalid
     /// both after the last row and on an error.
     fn checked(&self) -> Result<(), Fatal> {
-        if self.rows.valid() { Ok(()) } else { self.rows.status().map_err(fatal) }
+        if self.rows.valid() { Ok(()) } else { self.rows.status().map_err(|error| self.db.fatal(error)) }
     }
 }
 

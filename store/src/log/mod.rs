@@ -77,6 +77,9 @@ impl Log {
         if !disk.exists(dir).map_err(io_error("check for", dir))? {
             disk.create_dir(dir).map_err(io_error("create directory", dir))?;
         }
+        if let Some(held) = disk.held_dir() {
+            held.include(dir).map_err(io_error("open", dir))?;
+        }
 
         let parent = dir.parent().unwrap_or(dir);
         disk.sync_dir(parent).map_err(io_error("sync directory", parent))?;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bramble_store::data_dir::note::BOOT;
 use bramble_store::data_dir::start::START;
+use bramble_store::disk::held::HeldDir;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// Linux generates a new id at each boot. Containers see the id of their host.
@@ -48,7 +49,8 @@ fn fingerprint(dir: &Path) -> Option<(String, String)> {
 }
 
 /// Returns what happened since the last start. Call it before anything writes to the directory.
-pub(crate) fn since_last_start(dir: &Path) -> SinceLastStart {
+pub(crate) fn since_last_start(held: &HeldDir) -> SinceLastStart {
+    let dir = &held.resolve(held.path());
     let recorded = fs::read_to_string(dir.join(BOOT)).unwrap_or_default();
     let recorded_at = fs::metadata(dir.join(BOOT)).and_then(|note| note.modified()).ok();
     let is_short = recorded_at.and_then(|at| at.elapsed().ok()).is_some_and(|ago| ago < SHORT_STOP);
@@ -62,7 +64,8 @@ pub(crate) fn since_last_start(dir: &Path) -> SinceLastStart {
 }
 
 /// Writes the BOOT file. At the next startup, the member waits for peers if this file is missing or old.
-pub(crate) fn record(dir: &Path) {
+pub(crate) fn record(held: &HeldDir) {
+    let dir = &held.resolve(held.path());
     let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(dir.join(BOOT));
     if let Some((mut file, (boot, start))) = file.ok().zip(fingerprint(dir)) {
         let _ = writeln!(file, "{boot} {start}");
@@ -70,9 +73,9 @@ pub(crate) fn record(dir: &Path) {
 }
 
 /// Rewrites the BOOT file if it exists, so that the next startup can determine the downtime from the file's mtime.
-pub(crate) fn refresh(dir: &Path) {
-    if dir.join(BOOT).exists() {
-        record(dir);
+pub(crate) fn refresh(held: &HeldDir) {
+    if held.resolve(held.path()).join(BOOT).exists() {
+        record(held);
     }
 }
 
@@ -86,27 +89,28 @@ mod tests {
         let dir = temp.path().join("data");
         let copy = temp.path().join("copy");
         fs::create_dir(&dir).expect("a directory");
-        record(&dir);
-        assert_eq!(since_last_start(&dir), SinceLastStart::Reboot, "it was never started");
+        let held = HeldDir::open(&dir).expect("held");
+        record(&held);
+        assert_eq!(since_last_start(&held), SinceLastStart::Reboot, "it was never started");
 
         fs::write(dir.join(START), "1").expect("written");
-        record(&dir);
-        assert_eq!(since_last_start(&dir), SinceLastStart::Unchanged);
+        record(&held);
+        assert_eq!(since_last_start(&held), SinceLastStart::Unchanged);
         let note = fs::File::options().write(true).open(dir.join(BOOT)).expect("the note");
         let recorded_at = note.metadata().and_then(|note| note.modified()).expect("a time");
         note.set_modified(recorded_at - SHORT_STOP).expect("set");
-        assert_eq!(since_last_start(&dir), SinceLastStart::Reboot, "it was stopped for long");
+        assert_eq!(since_last_start(&held), SinceLastStart::Reboot, "it was stopped for long");
 
-        refresh(&dir);
-        assert_eq!(since_last_start(&dir), SinceLastStart::Unchanged);
+        refresh(&held);
+        assert_eq!(since_last_start(&held), SinceLastStart::Unchanged);
         fs::create_dir(&copy).expect("a directory");
         for name in [START, BOOT] {
             fs::copy(dir.join(name), copy.join(name)).expect("copied");
         }
 
-        assert_eq!(since_last_start(&copy), SinceLastStart::FilesReplaced);
+        assert_eq!(since_last_start(&HeldDir::by_name(&copy)), SinceLastStart::FilesReplaced);
         let boot = fs::read_to_string(dir.join(BOOT)).expect("a note");
         fs::write(dir.join(BOOT), boot.replacen(&boot[..8], "00000000", 1)).expect("written");
-        assert_eq!(since_last_start(&dir), SinceLastStart::Reboot);
+        assert_eq!(since_last_start(&held), SinceLastStart::Reboot);
     }
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
+use bramble_store::disk::held::HeldDir;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -114,6 +115,13 @@ impl Listeners {
     /// Sets the certificates for the TLS listeners, if any.
     pub(crate) fn with_identity(self, identity: Option<Identity>) -> Listeners {
         Listeners { identity: identity.map(Arc::new).or(self.identity), ..self }
+    }
+
+    /// See [`Identity::keep_in`].
+    pub(crate) fn keep_certificates_in(&self, dir: HeldDir) {
+        if let Some(identity) = &self.identity {
+            identity.keep_in(dir);
+        }
     }
 
     /// Binds the listeners, even if the addresses in `absent` are not assigned to this machine. The listeners have no

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bramble_machine::credentials::CertificateRecord;
+use bramble_store::disk::held::HeldDir;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +22,7 @@ const RECORDS: &str = "the list of client certificates";
 /// This member's copy of the certificate records.
 #[derive(Debug)]
 pub(crate) struct Registry {
+    dir: HeldDir,
     path: PathBuf,
     state: Mutex<RegistryState>,
     /// The version that was last saved to the file.
@@ -40,8 +42,8 @@ struct RegistryState {
 }
 
 impl Registry {
-    pub(super) fn open(path: PathBuf) -> Result<Registry, TlsError> {
-        let records = match std::fs::read(&path) {
+    pub(super) fn open(dir: HeldDir, path: PathBuf) -> Result<Registry, TlsError> {
+        let records = match std::fs::read(dir.resolve(&path)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|why| {
                 malformed(RECORDS, &path, format!("the file is damaged ({why}); copy it from another member"))
             })?,
@@ -50,7 +52,7 @@ impl Registry {
         };
 
         let registry =
-            Registry { path, state: Mutex::default(), saved: AtomicU64::new(0), saving: Mutex::new(()) };
+            Registry { dir, path, state: Mutex::default(), saved: AtomicU64::new(0), saving: Mutex::new(()) };
         registry.merge(records);
         registry.saved.store(registry.version(), Ordering::Relaxed);
         Ok(registry)
@@ -98,7 +100,7 @@ impl Registry {
         let version = self.version();
         let text = serde_json::to_string_pretty(&self.records())
             .map_err(|why| malformed(RECORDS, &self.path, why))?;
-        save(&self.path, &text)?;
+        save(&self.dir, &self.path, &text)?;
         self.saved.store(version, Ordering::Relaxed);
         Ok(())
     }
@@ -119,7 +121,7 @@ mod tests {
     #[test]
     fn a_revocation_survives_older_records_and_a_restart() {
         let dir = tempfile::tempdir().expect("a directory");
-        let open = || Registry::open(dir.path().join("records"));
+        let open = || Registry::open(HeldDir::by_name(dir.path()), dir.path().join("records"));
         let record = |serial, revoked| {
             let valid = CertificateRecord::new(serial, "a".into(), 9);
             if revoked { valid.into_revoked() } else { valid }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rocksdb::{ColumnFamilyDescriptor, DB};
 
+use super::database::{Database, Folder};
 use super::{
     BlockCaches, Family, IDX, MIB, REV, RecordCache, Rocks, database_options, family_options, fatal, manifest,
 };
@@ -80,8 +81,7 @@ pub struct Table {
 /// # Errors
 /// `Fatal`.
 pub fn history_tables(rocks: &Rocks) -> Result<Vec<Table>, Fatal> {
-    let tables =
-        rocks.db.live_files().map_err(fatal)?.into_iter().filter(|table| table.column_family_name == REV);
+    let tables = rocks.tables()?.into_iter().filter(|table| table.column_family_name == REV);
     let named = tables.filter_map(|table| {
         let name = table.name.trim_start_matches('/').to_owned();
         Some(Table { name, first: table.start_key?, last: table.end_key? })
@@ -119,7 +119,13 @@ impl Rocks {
         options.create_missing_column_families(false);
         options.set_use_direct_reads(direct);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(fatal)?;
-        Ok(Rocks::of(db, blocks, RecordCache::new(0), options, MIB))
+        Ok(Rocks::of(
+            Database { db, folder: Folder::by_name(path) },
+            blocks,
+            RecordCache::new(0),
+            options,
+            MIB,
+        ))
     }
 }
 

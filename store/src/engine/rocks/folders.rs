@@ -10,12 +10,7 @@
 //! longer current is removed when its last view is dropped, or otherwise at the next startup.
 use std::fs::{self, File};
 use std::io;
-use std::ops::Deref;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-
-use rocksdb::DB;
 
 use super::files::io as failed;
 use crate::disk::with_suffix;
@@ -92,71 +87,6 @@ pub(in crate::engine) fn install(engine: &Path) -> Result<PathBuf, Fatal> {
     fs::rename(&new, &installed).map_err(failed("rename", &new))?;
     sync(parent(engine))?;
     Ok(installed)
-}
-
-/// An open database and its directory.
-pub(super) struct Database {
-    // Declared first, so that it is closed before the directory is removed.
-    db: DB,
-    folder: Folder,
-}
-
-impl From<DB> for Database {
-    fn from(db: DB) -> Database {
-        let folder = Folder::of(db.path());
-        Database { db, folder }
-    }
-}
-
-impl Database {
-    /// Marks the directory for removal when the database is closed.
-    pub(super) fn retire(&self) {
-        self.folder.unwanted();
-    }
-}
-
-impl Deref for Database {
-    type Target = DB;
-
-    fn deref(&self) -> &DB {
-        &self.db
-    }
-}
-
-/// The directory of an open database.
-struct Folder {
-    path: PathBuf,
-    /// The device and inode numbers of the directory to remove. The path alone is not enough, because it may refer to
-    /// another directory by the time of the removal.
-    unwanted: OnceLock<(u64, u64)>,
-}
-
-impl Folder {
-    fn of(path: &Path) -> Folder {
-        Folder { path: path.to_owned(), unwanted: OnceLock::new() }
-    }
-
-    /// Marks the directory for removal on drop.
-    fn unwanted(&self) {
-        if let Some(id) = id(&self.path) {
-            // If the cell is already set, it holds the same value.
-            let _ = self.unwanted.set(id);
-        }
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        if self.unwanted.get().is_some_and(|unwanted| id(&self.path) == Some(*unwanted)) {
-            // If this fails, the directory is removed at the next startup.
-            let _ = fs::remove_dir_all(&self.path);
-        }
-    }
-}
-
-/// Returns the device and inode numbers, which identify a directory for as long as it exists.
-fn id(path: &Path) -> Option<(u64, u64)> {
-    fs::metadata(path).ok().map(|found| (found.dev(), found.ino()))
 }
 
 fn parent(engine: &Path) -> &Path {
@@ -258,22 +188,5 @@ mod tests {
             assert_eq!(text.as_deref(), left.contains(&current).then_some(current));
             assert_eq!(clear_others(&engine).expect("cleared"), engine);
         }
-    }
-
-    #[test]
-    fn a_folder_is_not_removed_for_another_that_has_its_name() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let engine = folders(dir.path(), &["engine", "engine-received-1"]);
-        let unwanted = Folder::of(&engine);
-        unwanted.unwanted();
-        restore_name(&engine).expect("it gets its name");
-        drop(unwanted);
-        assert_eq!(fs::read_to_string(engine.join("file")).expect("it is there"), "engine-received-1");
-
-        let unwanted = Folder::of(&engine);
-        drop(Folder::of(&engine));
-        unwanted.unwanted();
-        drop(unwanted);
-        assert_eq!(found(dir.path()), Vec::<String>::new());
     }
 }

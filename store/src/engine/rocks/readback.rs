@@ -12,6 +12,7 @@ use rocksdb::checkpoint::Checkpoint;
 
 use super::files::io;
 use super::{Family, Rocks, fatal, handle};
+use crate::disk::held::HeldDir;
 use crate::disk::real::make_private_dir;
 use crate::engine::Readback;
 use crate::error::Fatal;
@@ -29,6 +30,9 @@ pub(super) struct TableReadback {
 
 /// The checkpoint's directory. Its parent is removed on drop.
 struct Paths {
+    /// The directory that contains the engine's.
+    within: HeldDir,
+    /// Resolved in `within`.
     checkpoint: PathBuf,
     engine: PathBuf,
 }
@@ -36,7 +40,7 @@ struct Paths {
 impl Drop for Paths {
     fn drop(&mut self) {
         // If this fails, the directory is removed at the next startup or the next readback.
-        let _ = fs::remove_dir_all(beside(&self.engine));
+        let _ = clear(&self.within, &self.engine);
     }
 }
 
@@ -45,11 +49,11 @@ impl Paths {
     fn own(&self, fatal: Fatal) -> Fatal {
         let there = self.checkpoint.to_string_lossy();
         let here = self.engine.to_string_lossy();
-        match fatal {
+        self.within.shown_in(match fatal {
             Fatal::EngineDamaged(text) => Fatal::EngineDamaged(text.replace(&*there, &here)),
             Fatal::Engine(text) => Fatal::Engine(text.replace(&*there, &here)),
             other => other,
-        }
+        })
     }
 }
 
@@ -59,16 +63,18 @@ impl TableReadback {
     /// # Errors
     /// `Fatal`. The error does not imply that the tables are damaged: there may be no space for the checkpoint.
     pub(super) fn of(rocks: &Rocks) -> Result<TableReadback, Fatal> {
-        let engine = rocks.db.path().to_owned();
-        clear(&engine)?;
+        let within = rocks.db.folder.parent.clone();
+        let engine = rocks.db.folder.own.path().to_owned();
+        clear(&within, &engine)?;
         let around = beside(&engine);
         // RocksDB makes the checkpoint world-readable, so its parent directory must deny access to other users.
-        make_private_dir(&around).map_err(io("create directory", &around))?;
+        make_private_dir(&within.resolve(&around)).map_err(io("create directory", &around))?;
 
-        let paths = Paths { checkpoint: around.join("tables"), engine };
-        let maker = Checkpoint::new(&rocks.db).map_err(fatal)?;
+        let paths = Paths { checkpoint: within.resolve(&around.join("tables")), within, engine };
+        let failed = |error| paths.within.shown_in(rocks.db.fatal(error));
+        let maker = Checkpoint::new(&rocks.db.db).map_err(failed)?;
         // Do not flush: only rows that are already on the device need to be verified.
-        maker.create_checkpoint_with_log_size(&paths.checkpoint, u64::MAX).map_err(fatal)?;
+        maker.create_checkpoint_with_log_size(&paths.checkpoint, u64::MAX).map_err(failed)?;
         let checkpoint = open(&paths.checkpoint).map_err(|fatal| paths.own(fatal))?;
         Ok(TableReadback { checkpoint, paths, at: Some((Family::Rev, Vec::new())) })
     }
@@ -83,11 +89,12 @@ fn beside(engine: &Path) -> PathBuf {
 ///
 /// # Errors
 /// `Fatal::Io`.
-pub(super) fn clear(engine: &Path) -> Result<(), Fatal> {
+pub(super) fn clear(within: &HeldDir, engine: &Path) -> Result<(), Fatal> {
     let checkpoint = beside(engine);
     for path in [checkpoint.with_extension("scrub.tmp"), checkpoint] {
-        if path.exists() {
-            fs::remove_dir_all(&path).map_err(|source| Fatal::Io { call: "remove", path, source })?;
+        let resolved = within.resolve(&path);
+        if resolved.exists() {
+            fs::remove_dir_all(resolved).map_err(io("remove", &path))?;
         }
     }
     Ok(())

@@ -7,6 +7,7 @@ use std::thread::{self, Builder};
 
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
+use super::database::Database;
 use super::files::io;
 use super::options::last_level_options;
 use super::{Family, MIB, Rocks, fatal, name};
@@ -28,6 +29,7 @@ pub(crate) fn workers() -> usize {
 /// Writes the rows of one part into tables.
 pub(crate) struct TableWriter<'a> {
     writer: SstFileWriter<'a>,
+    db: &'a Database,
     /// The prefix of the tables' paths.
     names: PathBuf,
     written: Vec<PathBuf>,
@@ -43,14 +45,14 @@ impl InOrder for TableWriter<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fatal> {
         if !self.is_open {
             let table = self.names.with_extension(self.written.len().to_string());
-            self.writer.open(&table).map_err(fatal)?;
+            self.writer.open(&table).map_err(|error| self.db.fatal(error))?;
             self.written.push(table);
             self.is_open = true;
             self.bytes = 0;
             self.synced = 0;
         }
 
-        self.writer.put(key, value).map_err(fatal)?;
+        self.writer.put(key, value).map_err(|error| self.db.fatal(error))?;
         self.bytes += key.len() + value.len();
         match self.bytes {
             bytes if bytes >= TABLE_BYTES => self.end(),
@@ -66,11 +68,15 @@ impl TableWriter<'_> {
         self.synced = self.bytes;
         let Some(path) = self.written.last() else { return Ok(()) };
         let synced = File::open(path).and_then(|table| table.sync_data());
-        synced.map_err(|source| Fatal::Io { call: "sync", path: path.clone(), source })
+        synced.map_err(|source| Fatal::Io { call: "sync", path: self.db.folder.own.shown(path), source })
     }
 
     fn end(&mut self) -> Result<(), Fatal> {
-        if std::mem::take(&mut self.is_open) { self.writer.finish().map_err(fatal) } else { Ok(()) }
+        if std::mem::take(&mut self.is_open) {
+            self.writer.finish().map_err(|error| self.db.fatal(error))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -93,8 +99,16 @@ impl Rocks {
         let names = self.db.path().join(format!("sorted-{}-{number}", name(family)));
         let writer = SstFileWriter::create(&options);
         let written = Vec::new();
-        let mut rows =
-            TableWriter { writer, names, written, is_open: false, bytes: 0, synced: 0, sync_bytes };
+        let mut rows = TableWriter {
+            writer,
+            db: &self.db,
+            names,
+            written,
+            is_open: false,
+            bytes: 0,
+            synced: 0,
+            sync_bytes,
+        };
         let given = write(&mut rows)?;
         rows.end()?;
         Ok((given, rows.written))
@@ -160,7 +174,11 @@ impl Rocks {
     ///
     /// # Errors
     /// `Fatal`.
-    pub(crate) fn ingest(&self, Tables { family, paths }: Tables) -> Result<(), Fatal> {
+    pub(crate) fn ingest(&self, tables: Tables) -> Result<(), Fatal> {
+        self.move_or_copy(tables).map_err(|fatal| self.db.folder.own.shown_in(fatal))
+    }
+
+    fn move_or_copy(&self, Tables { family, paths }: Tables) -> Result<(), Fatal> {
         let Some(first) = paths.first() else { return Ok(()) };
         // RocksDB moves a table by hard-linking it, which fails on file systems without hard links (FAT, some network
         // shares).

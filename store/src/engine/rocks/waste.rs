@@ -20,7 +20,7 @@ use rocksdb::{LiveFile, Range, properties};
 
 use super::erased_sample::{Sample, estimated_bytes};
 use super::parts::PART_BYTES;
-use super::{MIB, Rocks, fatal, name};
+use super::{MIB, Rocks, name};
 use crate::engine::{Batch, Change, Family, Part, Span};
 use crate::error::Fatal;
 
@@ -67,7 +67,7 @@ impl Rocks {
 
     /// See [`Engine::wasteful_parts`](crate::engine::Engine::wasteful_parts).
     pub(super) fn find_waste(&self) -> Result<Vec<Part>, Fatal> {
-        let files = self.db.live_files().map_err(fatal)?;
+        let files = self.tables()?;
         let (rev, idx): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| file.column_family_name == name(Family::Rev));
         let mut parts = self.wasteful_history(&rev);
