@@ -223,7 +223,7 @@ pub struct Writer<E: Engine> {
     meta: StateMeta,
     buckets: CountBuckets,
     permissions: PermissionCache,
-    /// The published view. It includes all data in the engine except the most recently written count buckets.
+    /// The published view. It includes all data in the engine.
     latest: ReadView<E::View>,
     published: Arc<RwLock<ReadView<E::View>>>,
     /// Number of versions that were erased since the state was opened.
@@ -493,7 +493,10 @@ impl<E: Engine> Writer<E> {
         let mut rows = self.staged();
         if self.buckets.stage(&mut rows, self.meta.revision) {
             state_meta::stage_buckets_revision(&mut rows, self.meta.revision);
-            self.engine.now().write(rows.into_batch())?;
+            let engine = self.engine.now();
+            engine.write(rows.into_batch())?;
+            // On an idle member, the previous view would keep the erased buckets for ever.
+            self.publish(engine.view());
         }
         Ok(())
     }
@@ -527,9 +530,13 @@ impl<E: Engine> Writer<E> {
         self.meta = meta;
         let view = engine.view();
         self.buckets.rebalance(&view)?;
+        self.publish(view);
+        Ok(())
+    }
+
+    fn publish(&mut self, view: E::View) {
         self.latest = view_of(view, &self.meta, &self.buckets, &self.permissions);
         *self.published.write() = self.latest.clone();
-        Ok(())
     }
 }
 

@@ -47,9 +47,11 @@ pub(crate) mod folders;
 mod manifest;
 mod options;
 mod parts;
+mod pinned;
 mod read_work;
 mod readback;
 mod record_cache;
+mod table_counts;
 pub(crate) mod table_writer;
 mod waste;
 
@@ -133,7 +135,9 @@ impl Rocks {
 
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
         refuse_unless_atomic(path)?;
-        Ok(Rocks::of(Database { db, folder }, blocks, records, options, step_bytes))
+        let rocks = Rocks::of(Database { db, folder }, blocks, records, options, step_bytes);
+        rocks.note_flushed()?;
+        Ok(rocks)
     }
 
     fn of(
@@ -171,6 +175,16 @@ impl Rocks {
 
     fn family(&self, family: Family) -> &ColumnFamily {
         handle(&self.db, family)
+    }
+
+    /// Merges the files of a part down to the last level. `last_level` says what happens to those that are there.
+    fn compact(&self, part: &Part, last_level: BottommostLevelCompaction) {
+        let mut options = CompactOptions::default();
+        // RocksDB's own compactions may run at the same time.
+        options.set_exclusive_manual_compaction(false);
+        options.set_bottommost_level_compaction(last_level);
+        // RocksDB's C interface does not return the result. A failure surfaces at the next flush.
+        self.db.compact_range_cf_opt(self.family(part.family), Some(&part.first), Some(&part.last), &options);
     }
 
     fn tables(&self) -> Result<Vec<LiveFile>, Fatal> {
@@ -244,7 +258,7 @@ impl Engine for Rocks {
             .flush_cfs_opt(&[&both[0], &both[1]], &FlushOptions::default())
             .map_err(|error| self.db.fatal(error))?;
         self.resize_caches();
-        Ok(())
+        self.note_flushed()
     }
 
     fn size(&self) -> EngineSize {
@@ -276,18 +290,17 @@ impl Engine for Rocks {
     }
 
     fn defragment(&self, part: &Part) -> Result<(), Fatal> {
-        let mut options = CompactOptions::default();
-        // RocksDB's own compactions may run at the same time.
-        options.set_exclusive_manual_compaction(false);
-        if parts::has_markers_in_last_level(part, &self.tables()?) {
-            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        }
+        self.compact(part, BottommostLevelCompaction::Skip);
 
-        let family = self.family(part.family);
-        let first = &part.first;
-        let last = &part.last;
-        self.db.compact_range_cf_opt(family, Some(first), Some(last), &options);
-        // RocksDB's C interface does not return the result. A failure surfaces at the next flush.
+        // Files that were only moved, or were in the last level already, still have their erased rows.
+        for file in self.released_files(part.family, &self.counted_tables()?) {
+            if let Some(released) = pinned::part_of(part.family, file)
+                && released.first <= part.last
+                && released.last >= part.first
+            {
+                self.compact(&released, BottommostLevelCompaction::ForceOptimized);
+            }
+        }
         Ok(())
     }
 

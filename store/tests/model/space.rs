@@ -2,7 +2,7 @@
 use bramble_store::command::Action;
 use bramble_store::engine::Memory;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
-use bramble_store::store::{self, Scrub, Writer};
+use bramble_store::store::{self, Reader, Scrub, Writer};
 use bramble_store::types::*;
 
 use crate::model::entry;
@@ -11,24 +11,30 @@ use crate::model::random::Random;
 const MB: u64 = 1_000_000;
 
 struct World {
-    _folder: tempfile::TempDir,
     writer: Writer<Rocks>,
+    reader: Reader<Rocks>,
+    folder: tempfile::TempDir,
     random: Random,
     index: u64,
 }
 
 impl World {
     fn new() -> World {
-        let folder = tempfile::tempdir().expect("a folder");
+        World::open(tempfile::tempdir().expect("a folder"), 0)
+    }
+
+    fn open(folder: tempfile::TempDir, index: u64) -> World {
         let memory = Some(Memory { memtable_bytes: 8 << 20, block_cache_bytes: 8 << 20 });
         let rocks =
             Rocks::open(folder.path(), RocksOptions { memory, ..RocksOptions::default() }).expect("opens");
-        World {
-            _folder: folder,
-            writer: store::open(rocks).expect("opens").0,
-            random: Random::new(1),
-            index: 0,
-        }
+        let (writer, reader) = store::open(rocks).expect("opens");
+        World { writer, reader, folder, random: Random::new(1), index }
+    }
+
+    fn restart(self) -> World {
+        let World { writer, reader, folder, index, .. } = self;
+        drop((writer, reader));
+        World::open(folder, index)
     }
 
     fn apply(&mut self, action: Action) {
@@ -44,9 +50,17 @@ impl World {
 
     /// Compacts everything, and does the background work of a member.
     fn compact(&mut self) {
+        self.erase();
+        self.reclaim();
+    }
+
+    fn erase(&mut self) {
         self.apply(Action::Compact { revision: self.writer.revision() });
         while self.writer.erase_compacted(1_000).expect("erases") == Scrub::More {}
         self.put("/other".into(), 8);
+    }
+
+    fn reclaim(&self) {
         let flusher = self.writer.flusher();
         for part in flusher.wasteful_parts().expect("looks") {
             flusher.flush().expect("flushes");
@@ -56,6 +70,14 @@ impl World {
 
     fn flush(&self) {
         self.writer.flusher().flush().expect("flushes");
+    }
+
+    fn delete(&mut self, prefix: &'static str) {
+        self.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix(prefix), prev_kv: false }));
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.writer.flusher().size().total_bytes
     }
 
     fn written(&self) -> u64 {
@@ -117,11 +139,11 @@ fn the_space_of_erased_values_is_freed_without_further_writes() {
     }
 
     world.flush();
-    assert!(world.writer.flusher().size().total_bytes > 55 * MB);
-    world.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix("/large/"), prev_kv: false }));
+    assert!(world.file_bytes() > 55 * MB);
+    world.delete("/large/");
     world.compact();
 
-    let files = world.writer.flusher().size().total_bytes;
+    let files = world.file_bytes();
     let live = 40_000 * 212;
     assert!(files < 2 * live, "{files} bytes of files for {live} bytes of keys and values");
 }
@@ -136,9 +158,102 @@ fn the_space_of_values_of_the_largest_size_is_freed() {
     }
     world.settle((0..70).map(|at| format!("/small/{at}/0")));
 
-    world.apply(Action::Delete(DeleteRequest { range: KeyRange::prefix("/large/"), prev_kv: false }));
+    world.delete("/large/");
     world.compact();
 
-    let files = world.writer.flusher().size().total_bytes;
+    let files = world.file_bytes();
     assert!(files < MB, "{files} bytes of files remain of 98 MB of erased values");
+}
+
+/// Returns a store in which 60 MB were erased and rewritten while a view was open, beside `base_values` of 6 kB.
+fn after_a_backup(base_values: usize) -> World {
+    let mut world = World::new();
+    (0..base_values).for_each(|at| world.put(format!("/base/{at}"), 6_000));
+    (0..600).for_each(|at| world.put(format!("/old/{at}"), 100_000));
+    world.move_all_to_last_level();
+
+    let backup = world.reader.view();
+    world.delete("/old/");
+    world.compact();
+    world.move_all_to_last_level();
+    assert!(world.file_bytes() > 60 * MB, "the view keeps the rows");
+    assert_eq!(world.writer.flusher().wasteful_parts().expect("looks"), [], "a rewrite would free nothing");
+    drop(backup);
+    world
+}
+
+#[test]
+fn space_that_a_view_has_kept_is_freed_once_and_without_rewriting_the_rest() {
+    let world = after_a_backup(8_000);
+    let before = world.written();
+    world.reclaim();
+
+    let files = world.file_bytes();
+    assert!(files < 50 * MB, "{files} bytes of files for 48 MB of values");
+    let written = world.written() - before;
+    assert!(written < 16 * MB, "{written} bytes were written");
+    assert_eq!(world.writer.flusher().wasteful_parts().expect("looks"), []);
+}
+
+#[test]
+fn space_that_a_view_has_kept_is_freed_after_a_restart() {
+    let world = after_a_backup(0).restart();
+    world.reclaim();
+    assert!(world.file_bytes() < MB, "{} bytes of files", world.file_bytes());
+}
+
+#[test]
+fn a_later_view_does_not_keep_what_an_earlier_one_has_kept() {
+    let mut world = after_a_backup(0);
+    let _next_backup = world.reader.view();
+    world.put("/other".into(), 8);
+    world.compact();
+    assert!(world.file_bytes() < MB, "{} bytes of files", world.file_bytes());
+}
+
+/// Such a file overlaps no other, so RocksDB only moves it to the last level.
+#[test]
+fn rows_that_were_flushed_with_their_markers_are_freed() {
+    for free in [World::reclaim, World::move_all_to_last_level] {
+        let mut world = World::new();
+        (0..600).for_each(|at| world.put(format!("/old/{at}"), 10_000));
+        let backup = world.reader.view();
+        world.delete("/old/");
+        world.erase();
+        world.flush();
+        drop(backup);
+
+        assert!(world.file_bytes() > 6 * MB);
+        free(&world);
+        assert!(world.file_bytes() < MB, "{} bytes of files", world.file_bytes());
+    }
+}
+
+#[test]
+fn index_rows_that_a_view_has_kept_are_freed() {
+    let mut world = World::new();
+    for at in 0..40_000 {
+        let key = format!("/old/{at}/{:x}", world.random.next());
+        world.put(key, 8);
+    }
+    world.writer.prepare_flush().expect("prepares");
+    world.flush();
+
+    let backup = world.reader.view();
+    world.delete("/old/");
+    world.put("/other".into(), 8);
+    world.erase();
+    world.writer.prepare_flush().expect("prepares");
+    world.reclaim();
+    world.move_all_to_last_level();
+    let kept = world.file_bytes();
+    drop(backup);
+
+    world.reclaim();
+    assert!(world.file_bytes() < kept / 20, "{} of {kept} bytes remain", world.file_bytes());
+    assert_eq!(
+        world.writer.flusher().wasteful_parts().expect("looks"),
+        [],
+        "the index is rewritten only once"
+    );
 }

@@ -14,6 +14,9 @@ use super::{BlockCaches, MIB, RecordCache, fatal};
 use crate::engine::{Family, Memory, Profile};
 use crate::error::Fatal;
 
+/// The number of the last of RocksDB's seven levels. Both families fill it first.
+pub(super) const LAST_LEVEL: i32 = 6;
+
 /// Returns the block caches and the record cache, with a combined size of `bytes` bytes.
 pub(super) fn caches(bytes: usize) -> (BlockCaches, RecordCache) {
     (BlockCaches::new(bytes / 2), RecordCache::new(bytes / 2))
@@ -123,7 +126,7 @@ enum Filters {
 fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters) -> Result<Options, Fatal> {
     // Verify every new file by reading it back in full before it is used. Also start each insert's search at the
     // position of the previous insert into the same table, which is faster because batches are sorted. Never rewrite a
-    // file only to clear its sequence numbers.
+    // file only to clear its sequence numbers. That also ends RocksDB's rewrites after a view is closed: see `pinned`.
     let mut options = options_from(concat!(
         "bottommost_file_compaction_delay=1000000000;",
         "paranoid_file_checks=true;memtable_batch_lookup_optimization=true;",
@@ -196,6 +199,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // `table_counts` reads this format.
     table.set_format_version(5);
     table.set_block_size(match family {
         // Records compress better in larger blocks. `idx` uses smaller blocks, because its rows are read one at a time.

@@ -41,13 +41,3 @@ pub(super) fn of(family: Family, files: &[LiveFile]) -> Vec<Part> {
     }
     parts
 }
-
-/// Returns whether the last level contains deletion markers for erased rows in `part`. Such markers remain if a view
-/// pinned the rows during an earlier compaction and no newer file has triggered another merge.
-pub(super) fn has_markers_in_last_level(part: &Part, files: &[LiveFile]) -> bool {
-    let files = files.iter().filter(|file| file.column_family_name == name(part.family));
-    let last_level = files.clone().map(|file| file.level).max();
-    files.filter(|file| Some(file.level) == last_level && file.num_deletions > 0).any(|file| {
-        file.start_key.as_deref() <= Some(&part.last[..]) && file.end_key.as_deref() >= Some(&part.first[..])
-    })
-}

@@ -10,18 +10,23 @@
 //! | `idx` | a quarter of its rows are markers | 4 rows for each erased one |
 //! | `idx` | cursors have skipped 16 times as many rows as it has, and 1 % of them are markers | a row for 16 skipped ones |
 //!
+//! Rows that a view kept alive during a rewrite count again once it is gone: see [`super::pinned`].
+//!
 //! The sizes of erased rows are lost on restart. RocksDB's own compactions eventually free those rows.
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::statistics::Ticker;
 use rocksdb::{LiveFile, Range, properties};
 
 use super::erased_sample::{Sample, estimated_bytes};
 use super::parts::PART_BYTES;
+use super::pinned::{self, Markers};
+use super::table_counts::TableCounts;
 use super::{MIB, Rocks, name};
-use crate::engine::{Batch, Change, Family, Part, Span};
+use crate::engine::{Batch, Change, Family, Part, RecordRow, Span};
 use crate::error::Fatal;
 
 /// The minimum wasted space in `rev` that justifies a flush.
@@ -32,6 +37,8 @@ const MARKERS_MIN: u64 = 32_768;
 const SKIPPED_MARKERS_MIN: u64 = 512;
 /// Skipping this many rows takes about as much CPU time as a flush.
 const SKIPPED_MIN: u64 = 200_000;
+/// Limits the memory for sampling a whole flush.
+const SAMPLED_AT_ONCE: usize = 2_000;
 
 /// Statistics about the rows erased since the database was opened.
 #[derive(Debug, Default)]
@@ -44,10 +51,32 @@ pub(super) struct Waste {
     skipped_before: AtomicU64,
     /// A sample of the erased rows of `rev`.
     samples: Mutex<Vec<Sample>>,
+    unflushed: Mutex<Unflushed>,
+    rev_markers: Markers,
+    idx_markers: Markers,
+    pub(super) counts: TableCounts,
+}
+
+/// Rows of `rev` that were erased before they reached a file. A flush drops them, unless a view can still see them.
+/// So they are sampled only after it.
+#[derive(Debug, Default)]
+struct Unflushed {
+    /// The last row in a file. Rows are appended, so all later ones are in the memtables.
+    after: Vec<u8>,
+    erased: Vec<RecordRow>,
+}
+
+impl Waste {
+    pub(super) fn markers_of(&self, family: Family) -> &Markers {
+        match family {
+            Family::Rev => &self.rev_markers,
+            Family::Idx => &self.idx_markers,
+        }
+    }
 }
 
 impl Rocks {
-    /// Records the rows that a batch erases.
+    /// Records the rows that a batch erases. Call it right before the batch is written.
     pub(super) fn note_erased(&self, batch: &Batch) {
         let mut markers = 0;
         let mut history = Vec::new();
@@ -58,19 +87,60 @@ impl Rocks {
             }
         }
 
-        self.waste.markers.fetch_add(markers, Ordering::Relaxed);
+        // Each change gets a sequence number.
+        let sequence = || self.db.latest_sequence_number() + batch.changes.len() as u64;
+        if markers > 0 {
+            self.waste.markers.fetch_add(markers, Ordering::Relaxed);
+            self.waste.idx_markers.note_written(sequence());
+        }
         if !history.is_empty() {
-            let samples = self.sample_erased(&history);
+            self.waste.rev_markers.note_written(sequence());
+            self.note_erased_history(history);
+        }
+    }
+
+    fn note_erased_history(&self, rows: Vec<&Bytes>) {
+        let mut unflushed = self.waste.unflushed.lock();
+        let (in_files, in_memory): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| **row <= unflushed.after);
+        // Rows of another length are tombstones, which have no value.
+        unflushed.erased.extend(in_memory.into_iter().filter_map(|row| RecordRow::try_from(&row[..]).ok()));
+        drop(unflushed);
+
+        let samples = self.sample_erased(&in_files);
+        self.waste.samples.lock().extend(samples);
+    }
+
+    /// Samples the erased rows that have reached a file since the last call.
+    pub(super) fn note_flushed(&self) -> Result<(), Fatal> {
+        let files = self.tables()?.into_iter().filter(|file| file.column_family_name == name(Family::Rev));
+        let last_row = files.filter_map(|file| file.end_key).max().unwrap_or_default();
+
+        let mut unflushed = self.waste.unflushed.lock();
+        let (flushed, erased) = std::mem::take(&mut unflushed.erased)
+            .into_iter()
+            .partition::<Vec<_>, _>(|row| row[..] <= last_row[..]);
+        *unflushed = Unflushed { after: last_row, erased };
+        drop(unflushed);
+
+        for rows in flushed.chunks(SAMPLED_AT_ONCE) {
+            let rows: Vec<_> = rows.iter().map(|row| Bytes::copy_from_slice(row)).collect();
+            let samples = self.sample_erased(&rows.iter().collect::<Vec<_>>());
             self.waste.samples.lock().extend(samples);
         }
+        Ok(())
     }
 
     /// See [`Engine::wasteful_parts`](crate::engine::Engine::wasteful_parts).
     pub(super) fn find_waste(&self) -> Result<Vec<Part>, Fatal> {
-        let files = self.tables()?;
+        // RocksDB may have flushed by itself.
+        self.note_flushed()?;
         let (rev, idx): (Vec<_>, Vec<_>) =
-            files.into_iter().partition(|file| file.column_family_name == name(Family::Rev));
+            self.counted_tables()?.into_iter().partition(|file| file.column_family_name == name(Family::Rev));
+
         let mut parts = self.wasteful_history(&rev);
+        let released = self.released_files(Family::Rev, &rev);
+        parts.extend(released.into_iter().filter_map(|file| pinned::part_of(Family::Rev, file)));
         if self.is_index_wasteful(&idx) {
             let Span { family, start, end } = Span::whole(Family::Idx);
             parts.push(Part { family, first: start.into(), last: end.into() });
@@ -89,8 +159,10 @@ impl Rocks {
         let rows = files.iter().map(|file| file.num_entries).sum::<u64>()
             + in_memory(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE, properties::NUM_ENTRIES_IMM_MEM_TABLES);
 
-        // Deletion markers that an old view pinned during the last rewrite are not counted again.
-        let new = markers.load(Ordering::Relaxed).min(present);
+        // Deletion markers that an old view pinned during the last rewrite count again only when it is gone.
+        let released: u64 =
+            self.released_files(Family::Idx, files).iter().map(|file| file.num_deletions).sum();
+        let new = (markers.load(Ordering::Relaxed) + released).min(present);
         let skipped = self.options.get_ticker_count(Ticker::NumberIterSkip);
         let is_wasteful =
             is_index_wasteful(rows, new, skipped.saturating_sub(skipped_before.load(Ordering::Relaxed)));
