@@ -84,8 +84,12 @@ async fn all_days_of_a_year_have_the_same_requests() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let server = Running::start(Rival::Bramble, &programs(), dir.path()).await.expect("it serves");
     let mut year = Year::begin(server.connect().await.expect("a connection")).await.expect("the first days");
-    for _ in 0..2 {
-        year.day().await.expect("a day");
+    for has_backup in [false, true] {
+        if has_backup {
+            year.day_with_backup(server.connect().await.expect("a connection")).await.expect("a day");
+        } else {
+            year.day().await.expect("a day");
+        }
         let tally = year.take_tally();
         assert_eq!((tally.latencies_us.len(), tally.writes), (574, 548));
     }

@@ -53,6 +53,9 @@ struct CommandLine {
     /// Days per month; a day has about 570 requests
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     days: u32,
+    /// Days from one backup to the next; each backup lasts a day. 0 means no backups
+    #[arg(long, default_value_t = 7)]
+    backup_every: u32,
     /// Writes charts as SVG into this directory
     #[arg(long)]
     plots: Option<PathBuf>,
@@ -86,14 +89,23 @@ impl Contestant {
     }
 
     /// Plays a month. `before` and the second result are the totals of CPU time and bytes written.
-    async fn month(&mut self, days: u32, before: (f64, u64)) -> Result<(Month, (f64, u64)), Box<dyn Error>> {
+    async fn month(
+        &mut self,
+        days: u32,
+        backup_every: u32,
+        before: (f64, u64),
+    ) -> Result<(Month, (f64, u64)), Box<dyn Error>> {
         let mut memory_bytes = 0;
         let mut anonymous_bytes = 0;
         let mut file_backed_bytes = 0;
         let mut files = 0;
 
-        for _ in 0..days {
-            self.year.day().await?;
+        for day in 0..days {
+            if day.checked_rem(backup_every) == Some(0) {
+                self.year.day_with_backup(self.server.connect().await?).await?;
+            } else {
+                self.year.day().await?;
+            }
             let usage = self.server.process_usage()?;
             memory_bytes += usage.resident_bytes;
             anonymous_bytes += usage.anonymous_bytes;
@@ -146,7 +158,7 @@ async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
         for ((totals, contestant), (rival, months)) in contestants.iter_mut().zip(&mut years) {
             // Work that a server does between its turns counts towards its next month.
             let month;
-            (month, *totals) = contestant.month(line.days, *totals).await?;
+            (month, *totals) = contestant.month(line.days, line.backup_every, *totals).await?;
             eprintln!("month {number}, {}: {month:?}", rival.name());
             months.push(month);
         }

@@ -6,6 +6,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::lease_client::LeaseClient;
+use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use bramble_proto::etcdserverpb::request_op::Request;
 use bramble_proto::etcdserverpb::watch_client::WatchClient;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
@@ -15,7 +16,7 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Response, Status, Streaming};
 
 /// The page size of client-go's lists.
 const PAGE_KEYS: i64 = 500;
@@ -152,6 +153,25 @@ impl ApiServer {
             while answers.message().await.is_ok_and(|answer| answer.is_some_and(|answer| !answer.canceled)) {}
             Status::aborted(format!("the watch of {prefix} was closed"))
         });
+        Ok(())
+    }
+}
+
+/// A backup whose download has begun. Until it ends, the server keeps the state of that moment.
+pub(super) struct Backup(Streaming<pb::SnapshotResponse>);
+
+impl Backup {
+    /// `channel` must be a connection of its own, because a download that waits fills its flow-control window.
+    pub(super) async fn begin(channel: Channel) -> Result<Backup, Status> {
+        let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut pieces = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+        pieces.message().await?.ok_or_else(|| Status::data_loss("the backup is empty"))?;
+        Ok(Backup(pieces))
+    }
+
+    /// Downloads the rest.
+    pub(super) async fn finish(mut self) -> Result<(), Status> {
+        while self.0.message().await?.is_some() {}
         Ok(())
     }
 }

@@ -6,8 +6,8 @@ mod api_server;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use api_server::ApiServer;
 pub use api_server::RequestTally;
+use api_server::{ApiServer, Backup};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -108,6 +108,17 @@ impl Year {
         self.check().await?;
         let now = self.api.revision;
         self.api.compact(std::mem::replace(&mut self.compact_to, now)).await
+    }
+
+    /// Plays the next day during a slow backup, which is downloaded over `second`, another connection. The backup keeps
+    /// all that the day's compaction erases.
+    ///
+    /// # Errors
+    /// A request has failed, or an answer is wrong.
+    pub async fn day_with_backup(&mut self, second: Channel) -> Result<(), Status> {
+        let backup = Backup::begin(second).await?;
+        self.day().await?;
+        backup.finish().await
     }
 
     /// Returns the requests since the last call.
