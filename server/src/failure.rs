@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_machine::layout;
-use bramble_store::data_dir::note;
+use bramble_store::data_dir::{DataDirError, is_read_only, note};
 use bramble_store::disk::held::HeldDir;
 use bramble_store::error::Fatal;
 use tokio::sync::watch;
@@ -73,6 +73,11 @@ impl Failure {
         } else if fatal.is_damage() {
             self.record_damage(fatal);
             self.trip(&format_args!("{fatal}; {}", advice(&self.data_dir, self.log_partition.as_deref())))
+        } else if self.dir.is_some() && is_read_only(&self.data_dir) {
+            self.trip(&format_args!(
+                "{fatal}; {}",
+                DataDirError::ReadOnly { path: self.data_dir.to_path_buf() }
+            ))
         } else {
             self.trip(fatal)
         }

@@ -206,7 +206,18 @@ impl DataDir {
 /// See [`DataDirError`].
 pub fn hold(path: &Path) -> Result<HeldDir, DataDirError> {
     make_directories(&RealDisk, path)?;
+    if is_read_only(path) {
+        return Err(DataDirError::ReadOnly { path: path.to_owned() });
+    }
     HeldDir::open(path).map_err(failed("open", path))
+}
+
+/// Returns whether the file system refuses all writes to a directory. Writes nothing.
+pub fn is_read_only(path: &Path) -> bool {
+    // After an error, ext4 may refuse writes although it is still mounted read-write. Only opening a file shows that.
+    let opened = std::fs::OpenOptions::new().write(true).open(path.join("LOCK"));
+    opened.is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem)
+        || rustix::fs::access(path, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS)
 }
 
 /// Returns whether a directory holds a member's data. Returns false for an imported or restored directory that has
@@ -378,6 +389,7 @@ fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn LockGuard>, DataDir
     let lock = path.join("LOCK");
     disk.lock(&lock).map_err(|e| match e {
         LockError::Held { holder } => DataDirError::Locked { path: path.to_owned(), holder },
+        LockError::Io(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => failed("lock", path)(e),
         LockError::Io(e) => failed("lock", &lock)(e),
     })
 }

@@ -201,6 +201,14 @@ fn in_directory(
     }
 }
 
+/// Returns where the log partition of a data directory was last seen; `None` if it has none, or that is unknown.
+pub fn recorded_partition(disk: &dyn Disk, dir: &Path) -> Option<PathBuf> {
+    match recorded(disk, dir) {
+        Ok(Some(Recorded::Partition(_, device))) => Some(device),
+        _ => None,
+    }
+}
+
 fn recorded(disk: &dyn Disk, dir: &Path) -> Result<Option<Recorded>, PlaceError> {
     let damaged = |what: String| {
         let what = format!(

@@ -60,7 +60,7 @@ fn other_programs_files_are_left_alone() {
 }
 
 /// Returns the contents of every file below `dir`.
-pub fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in std::fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -125,7 +125,7 @@ impl<'a> Mount<'a> {
     }
 
     /// Shows the directory `from` at `at` instead.
-    pub fn bind(from: &Path, at: &'a Path) -> Option<Mount<'a>> {
+    fn bind(from: &Path, at: &'a Path) -> Option<Mount<'a>> {
         Mount::with(&["--bind", &from.to_string_lossy()], at)
     }
 
@@ -178,6 +178,74 @@ fn a_read_only_disk() {
     let Some(mount) = Mount::tmpfs(dir.path(), "size=200m") else { return };
     mount.read_only();
     ends_saying(&mut Setup::bramble().data_dir(&dir.path().join("data")).spawn(), &["ead-only"]);
+}
+
+/// Runs `bramblectl` in `dir`, and returns its exit code and all that it has printed.
+fn bramblectl(dir: &Path, line: &str) -> (Option<i32>, String) {
+    let output = Command::new(tools::bramblectl()).current_dir(dir).args(line.split(' ')).output();
+    let output = output.expect("bramblectl runs");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_a_read_only_card_is_saved() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [card, reader] = ["card", "reader"].map(|name| dir.path().join(name));
+    let succeeds = |line| {
+        let (code, told) = bramblectl(dir.path(), line);
+        assert_eq!(code, Some(0), "{line}: {told}");
+        told
+    };
+
+    // One key is in a table, and one only in the log.
+    let mut server = with_a_table(&card).await;
+    let last = pb::PutRequest { key: "last".into(), ..Default::default() };
+    Wire::connect(&server.url).await.kv().put(last).await.expect("a put");
+    std::fs::create_dir(&reader).expect("a directory");
+    let Some(mounted) = Mount::bind(&card, &reader) else { return };
+    assert!(mount(&["-o", "remount,bind,ro"], mounted.0), "a remount");
+    assert!(bramblectl(dir.path(), "check --data-dir reader").1.contains("in use"));
+    server.kill();
+    // As after a snapshot from the leader.
+    std::fs::rename(card.join("engine"), card.join("engine-received-1")).expect("renamed");
+
+    let copy = format!("cp -a {} NEW", reader.display());
+    ends_saying(&mut Setup::bramble().data_dir(&reader).spawn(), &["read-only", &copy]);
+    assert!(succeeds("check --data-dir reader").contains("no damage found"));
+    assert!(succeeds("log dump --data-dir reader").contains("Put\tlast"));
+    assert_eq!(succeeds("export reader").lines().count(), 2);
+    assert!(bramblectl(dir.path(), "doctor --time=0 --data-dir reader").1.contains("read-only"));
+
+    succeeds("export reader --format etcd --to saved.db");
+    succeeds("import saved.db --data-dir exported");
+    succeeds("import reader --data-dir imported");
+    succeeds("snapshot restore reader --data-dir restored");
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(&reader)
+            .arg(dir.path().join("copied"))
+            .status()
+            .expect("cp runs")
+            .success()
+    );
+    for name in ["exported", "imported", "restored", "copied"] {
+        let server = Setup::bramble().data_dir(&dir.path().join(name)).start();
+        assert_eq!(count(&Wire::connect(&server.url).await).await, 2, "{name}");
+    }
+
+    for (path, mut bytes) in contents(&card) {
+        if path.extension().is_some_and(|kind| kind == "sst") {
+            bytes[10] ^= 1;
+            std::fs::write(path, bytes).expect("written");
+        }
+    }
+    let (code, told) = bramblectl(dir.path(), "check --data-dir reader");
+    assert!(code == Some(3) && told.contains("reader/engine-received-1/"), "{told}");
+    assert!(told.contains("repair --data-dir COPY"), "{told}");
+    for refused in ["export reader", "repair --data-dir reader --accept-loss"] {
+        assert_eq!(bramblectl(dir.path(), refused).0, Some(1), "{refused}");
+    }
 }
 
 #[test]

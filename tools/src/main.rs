@@ -70,8 +70,8 @@ enum Command {
     Page(bramble_tools::page::PageArguments),
     /// Creates a data directory from a running or stopped etcd, k3s or MicroK8s, or from a snapshot of etcd or Bramble
     Import {
-        /// A snapshot (`etcdctl snapshot save`), the data directory of a stopped etcd, the database of k3s (state.db), or
-        /// the endpoint of a running etcd, k3s or MicroK8s (http://HOST:PORT, https://HOST:PORT, unix://PATH)
+        /// A snapshot (`etcdctl snapshot save`), the data directory of a stopped etcd or of Bramble on a read-only card,
+        /// the database of k3s (state.db), or the endpoint of a running etcd, k3s or MicroK8s (http://HOST:PORT, https://HOST:PORT, unix://PATH)
         source: PathBuf,
         /// The new data directory: must be missing or empty
         #[arg(long, env = "ETCD_DATA_DIR")]

@@ -30,10 +30,7 @@ pub enum DataDirError {
         known: u32,
     },
     /// The file system is read-only.
-    #[error(
-        "the data directory {path} is on a read-only file system: remount it read-write; an SD card that \
-         became read-only by itself is worn out and must be replaced"
-    )]
+    #[error("{path} is on a read-only file system: {}", read_only_advice(path))]
     ReadOnly {
         /// The path that could not be written.
         path: PathBuf,
@@ -122,6 +119,22 @@ pub enum DataDirError {
     /// Another failure.
     #[error("cannot {call} {path}: {source}")]
     Io { call: &'static str, path: PathBuf, source: io::Error },
+}
+
+/// Says how to save the store that `path` belongs to, if there is one.
+fn read_only_advice(path: &Path) -> String {
+    const REMOUNT: &str = "remount it read-write if it was mounted so on purpose. An SD card that became read-only by \
+        itself is worn out and must be replaced";
+
+    let Some(dir) = path.ancestors().take(3).find(|dir| dir.join("IDENTITY").exists()) else {
+        return REMOUNT.to_owned();
+    };
+    let dir = dir.display();
+    format!(
+        "{REMOUNT}. Save its data first: copy it to a working disk with `cp -a {dir} NEW`, and start the server with \
+         --data-dir NEW. `bramblectl check --data-dir {dir}` and `bramblectl export {dir} --format etcd --to FILE` read \
+         it without writing"
+    )
 }
 
 impl DataDirError {

@@ -13,6 +13,8 @@ use std::sync::Arc;
 pub mod aligned;
 pub mod held;
 pub mod partition;
+#[cfg(feature = "rocks")]
+pub(crate) mod read_only;
 pub mod real;
 pub mod sim;
 

@@ -200,7 +200,7 @@ fn is_not_supported(e: &io::Error) -> bool {
     e.raw_os_error() == Some(rustix::io::Errno::OPNOTSUPP.raw_os_error())
 }
 
-struct RealLock(fs::File);
+pub(super) struct RealLock(fs::File);
 
 impl RealLock {
     fn of(path: &Path) -> Result<RealLock, LockError> {
@@ -212,21 +212,31 @@ impl RealLock {
             .mode(0o600)
             .open(path)?;
 
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => {
-                let mut holder = String::new();
-                // The text is only informational. The lock is held even if the text cannot be read.
-                let _ = file.take(64).read_to_string(&mut holder);
-                return Err(LockError::Held { holder: holder.trim().to_owned() });
-            }
-            Err(fs::TryLockError::Error(e)) => return Err(LockError::Io(e)),
-        }
+        file.try_lock().map_err(|error| not_locked(&file, error))?;
 
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "pid {}", std::process::id())?;
         Ok(RealLock(file))
+    }
+
+    /// Keeps a server out, without writing to the file.
+    #[cfg(feature = "rocks")]
+    pub(super) fn shared(file: fs::File) -> Result<RealLock, LockError> {
+        file.try_lock_shared().map_err(|error| not_locked(&file, error))?;
+        Ok(RealLock(file))
+    }
+}
+
+fn not_locked(file: &fs::File, error: fs::TryLockError) -> LockError {
+    match error {
+        fs::TryLockError::WouldBlock => {
+            let mut holder = String::new();
+            // The text is only informational. The lock is held even if the text cannot be read.
+            let _ = file.take(64).read_to_string(&mut holder);
+            LockError::Held { holder: holder.trim().to_owned() }
+        }
+        fs::TryLockError::Error(error) => LockError::Io(error),
     }
 }
 

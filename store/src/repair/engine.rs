@@ -5,7 +5,6 @@ use super::rows::{self, Hole, Readable};
 use super::{Damage, Part, RepairError};
 use crate::codec::rows::parse_rev_row;
 use crate::data_dir::failed;
-use crate::data_dir::replacement::EXAMINATION;
 use crate::disk::{Disk, real::RealDisk};
 use crate::engine::Engine;
 use crate::engine::rocks::{Rocks, files};
@@ -40,21 +39,19 @@ impl EngineReport {
     }
 }
 
-/// Examines the engine through links to its files in a separate directory, so that the data directory is not modified.
-pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
-    let engine = dir.join("engine");
-    let stage = dir.join(EXAMINATION);
+/// Examines the engine through links to its files in the new directory `stage`, so that they are not modified.
+pub(super) fn look_at(engine: &Path, stage: &Path) -> Result<EngineReport, RepairError> {
     if !engine.exists() {
         return Ok(EngineReport::empty());
     }
 
-    RealDisk.create_dir(&stage).map_err(failed("create directory", &stage))?;
+    RealDisk.create_dir(stage).map_err(failed("create directory", stage))?;
     let staged = stage.join("engine");
-    files::stage(&engine, &staged)?;
+    files::stage_briefly(engine, &staged)?;
     let mut damages = Vec::new();
     let mut relisted = false;
     let told = |text: &str, names: &Path| {
-        engine_damage(&text.replace(&*names.to_string_lossy(), &engine.to_string_lossy()), &engine)
+        engine_damage(&text.replace(&*names.to_string_lossy(), &engine.to_string_lossy()), engine)
     };
 
     match Rocks::open_read_only(&staged) {
@@ -71,7 +68,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
     let mut dropped: Vec<Dropped> = Vec::new();
     let mut readable = loop {
         let again = stage.join(format!("engine-{}", dropped.len()));
-        let (rocks, list) = match open_broken(&engine, &again, &dropped) {
+        let (rocks, list) = match open_broken(engine, &again, &dropped) {
             Err(Fatal::EngineDamaged(text) | Fatal::Engine(text)) => {
                 damages.push(told(&text, &again));
                 break Readable::default();
@@ -82,7 +79,7 @@ pub(super) fn look_at(dir: &Path) -> Result<EngineReport, RepairError> {
         if let List::New { without } = list {
             relisted = true;
             let known = |name: &String| dropped.iter().any(|table| table.name == *name);
-            let left_out = without.iter().filter(|name| !known(name)).map(|name| left_out(&engine, name));
+            let left_out = without.iter().filter(|name| !known(name)).map(|name| left_out(engine, name));
             let left_out: Vec<Damage> = left_out.filter(|damage| !damages.contains(damage)).collect();
             damages.extend(left_out);
         }
@@ -145,7 +142,7 @@ pub(super) enum List {
 
 /// Opens the engine's files through links in `staged`. Rebuilds the manifest if necessary.
 pub(super) fn open_broken(engine: &Path, staged: &Path, without: &[Dropped]) -> Result<(Rocks, List), Fatal> {
-    files::stage(engine, staged)?;
+    files::stage_briefly(engine, staged)?;
     for table in without {
         let path = staged.join(&table.name);
         std::fs::remove_file(&path).map_err(|source| Fatal::Io { call: "remove", path, source })?;

@@ -2,11 +2,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::read_only::refuse_unfinished;
 use super::{RepairError, ids};
 use crate::data_dir::locked::LockedDir;
-use crate::data_dir::{DataDirError, DirectoryState};
 use crate::disk::Disk;
-use crate::disk::real::RealDisk;
+use crate::disk::read_only::ReadOnlyDisk;
 use crate::log::salvage::Salvage;
 use crate::log_place::LogPlace;
 
@@ -22,11 +22,9 @@ impl HeldLog {
     /// # Errors
     /// [`RepairError`].
     pub fn take(dir: &Path, partition: Option<&Path>) -> Result<HeldLog, RepairError> {
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk);
         let locked = LockedDir::take(&*disk, dir)?;
-        if matches!(DirectoryState::inspect(&*disk, dir), Ok(DirectoryState::Unfinished(_))) {
-            return Err(DataDirError::Unrepaired { path: dir.to_owned() }.into());
-        }
+        refuse_unfinished(dir)?;
         let place = LogPlace::look(disk, dir, ids(&locked, dir)?, partition)?;
         Ok(HeldLog { log: Salvage::read(&place.disk, &place.dir)?, _locked: locked })
     }

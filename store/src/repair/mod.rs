@@ -51,6 +51,7 @@ mod engine;
 mod force_new;
 mod former;
 mod log;
+mod read_only;
 mod rows;
 
 use engine::{Dropped, EngineReport, open_broken};
@@ -186,6 +187,8 @@ pub enum RepairError {
 /// A locked and examined data directory. Dropping it leaves the directory unchanged.
 pub struct Examination {
     dir: PathBuf,
+    /// The directory of the current engine.
+    engine: PathBuf,
     disk: Arc<dyn Disk>,
     locked: LockedDir,
     ids: Ids,
@@ -194,6 +197,7 @@ pub struct Examination {
     dropped: Vec<Dropped>,
     lost_keys: Vec<Bytes>,
     finished: Option<PathBuf>,
+    is_read_only: bool,
     /// The newest membership in the engine.
     membership: Option<Bytes>,
 }
@@ -229,14 +233,27 @@ impl Examination {
         let locked = locked.again(&*disk, dir)?;
         folders::restore_name(&dir.join("engine"))?;
 
+        let examination = Examination::of_locked(disk, locked, dir, partition, &dir.join(EXAMINATION))?;
+        Ok(Examination { finished, ..examination })
+    }
+
+    /// Writes only to the directory `stage`, which it creates and removes.
+    fn of_locked(
+        disk: Arc<dyn Disk>,
+        locked: LockedDir,
+        dir: &Path,
+        partition: Option<&Path>,
+        stage: &Path,
+    ) -> Result<Examination, RepairError> {
         let mut damages = labels(&locked, dir);
         let ids = ids(&locked, dir)?;
         let place = LogPlace::look(disk.clone(), dir, ids, partition)?;
         let log = Salvage::read(&place.disk, &place.dir)?;
         damages.extend(log.damage().map(|fatal| log_damage(fatal, dir)));
 
-        let engine = engine::look_at(dir);
-        remove(&dir.join(EXAMINATION))?;
+        let engine_dir = folders::current(&dir.join("engine"))?;
+        let engine = engine::look_at(&engine_dir, stage);
+        remove(stage)?;
         let engine = engine?;
         damages.extend(disagreement(&log, &engine, dir));
 
@@ -252,7 +269,20 @@ impl Examination {
         let lost_keys =
             if findings.source == RepairSource::Rows { engine.readable.lost_keys } else { Vec::new() };
         let dir = dir.to_owned();
-        Ok(Examination { dir, disk, locked, ids, log, findings, dropped, lost_keys, finished, membership })
+        Ok(Examination {
+            dir,
+            engine: engine_dir,
+            disk,
+            locked,
+            ids,
+            log,
+            findings,
+            dropped,
+            lost_keys,
+            finished: None,
+            is_read_only: false,
+            membership,
+        })
     }
 
     /// Returns the result of the examination.
@@ -280,6 +310,9 @@ impl Examination {
     }
 
     fn rebuild(self, recovery: Option<&Recovery>) -> Result<Repaired, RepairError> {
+        if self.is_read_only {
+            return Err(DataDirError::ReadOnly { path: self.dir }.into());
+        }
         let replacement = Replacement::begin_locked(&self.dir, Purpose::Repair)?;
         let stage = replacement.store_dir();
 
@@ -308,18 +341,18 @@ impl Examination {
 
     /// Builds the engine and the log in `stage`. Returns the last recovered revision and the revision to continue from.
     fn build(&self, stage: &Path, recovery: Option<&Recovery>) -> Result<(i64, i64), RepairError> {
-        let old = self.dir.join("engine");
+        let old = &self.engine;
         let new = stage.join("engine");
         let staged = stage.join("damaged-engine");
         let open = || Rocks::open(&new, RocksOptions::default());
         let engine = match self.findings.source {
             RepairSource::Engine if old.exists() => {
-                files::stage(&old, &new)?;
+                files::stage(old, &new)?;
                 open()?
             }
             RepairSource::Rows => {
                 let engine = open()?;
-                let (rows_left, _) = open_broken(&old, &staged, &self.dropped)?;
+                let (rows_left, _) = open_broken(old, &staged, &self.dropped)?;
                 rows::copy(&rows_left.view(), &engine)?;
                 drop(rows_left);
                 remove(&staged)?;

@@ -5,23 +5,24 @@ use std::path::{Path, PathBuf};
 
 use bramble_health::text::count;
 use bramble_machine::layout;
+use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
-use bramble_store::data_dir::{DirectoryState, member_folder};
+use bramble_store::data_dir::{DirectoryState, is_read_only, member_folder};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd::{Given, ImportOptions, Imported, build_from_file};
 use bramble_store::snapshot::etcd_wal::build_from_member;
-use bramble_store::snapshot::image::Totals;
+use bramble_store::snapshot::image::{Totals, build_from_image, open_image_as};
 use bramble_store::types::AlarmKind;
 use serde_json::{Value, json};
 
-use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::interruption::{Interruption, ReadMonitor, cancellable, length};
 use crate::cli::report::{self, Failure};
 use crate::client::Connection;
 use crate::client::download::{self, DownloadError};
 use crate::files::scratch_file::ScratchFile;
 use crate::files::unpack::FileKind;
 use crate::kine;
-use crate::repository::ImageOrigin;
+use crate::repository::{ImageOrigin, LocalImage};
 
 /// The default for `--bump-revision`. It far exceeds the number of revisions that a cluster writes between its last
 /// snapshot and a failure. Members detect a later restore by a revision jump of this size.
@@ -62,9 +63,33 @@ pub async fn run(
     }
 
     let replacement = Replacement::for_import(data_dir)?;
-    let imported = build(source, &replacement, options, connection, &mut interruption).await?;
+    let imported = if is_own_directory(source) {
+        build_from_own(source, &replacement, options, &mut interruption).await?
+    } else {
+        build(source, &replacement, options, connection, &mut interruption).await?
+    };
     replacement.commit(None)?;
     Ok(ImportReport::new(data_dir, imported, Vec::new()))
+}
+
+/// Builds the store of a replacement from a data directory of Bramble, as a restore from its backup would.
+async fn build_from_own(
+    source: &Path,
+    replacement: &Replacement,
+    options: Options,
+    interruption: &mut Interruption,
+) -> Result<Imported, Failure> {
+    let local = LocalImage::of(source, &replacement.scratch_dir());
+    let local = interruption.run(cancellable(|reading| local.read_data_dir(reading))).await?;
+
+    let into = replacement.store_dir();
+    let given = Given { raise: options.raise };
+    let work = (format!("importing {}", source.display()), length(local.path()));
+    let build = move |reading: &ReadMonitor| {
+        let image = open_image_as(local.path(), |file| reading.of(file))?;
+        Ok(build_from_image(&image, &local.source, &into, given, &PeerNote::default())?)
+    };
+    interruption.run_reading(work, build).await
 }
 
 /// Builds the store of a replacement from `source`.
@@ -149,13 +174,29 @@ fn endpoint(source: &Path) -> Option<String> {
     ["http", "https", "unix", "unixs"].contains(&&scheme[..]).then(|| format!("{scheme}://{rest}"))
 }
 
+fn is_own_directory(source: &Path) -> bool {
+    DirectoryState::inspect(&RealDisk, source).is_ok_and(|state| state.has_store())
+}
+
 /// Returns advice if `file` is already in a Bramble format and needs no import.
 fn no_import_needed(file: &Path, data_dir: &Path) -> Option<String> {
     let shown = file.display();
     if file.is_dir() {
-        let is_own = DirectoryState::inspect(&RealDisk, file).is_ok_and(|state| state.has_store());
-        return is_own.then(|| {
-            format!("{shown} is already a Bramble data directory: start the server with `bramble --data-dir {shown}`")
+        if !is_own_directory(file) {
+            return None;
+        }
+        if !is_read_only(file) {
+            return Some(format!(
+                "{shown} is already a Bramble data directory: start the server with `bramble --data-dir {shown}`"
+            ));
+        }
+
+        let dir = data_dir.display();
+        return layout::has_authority(file).then(|| {
+            format!(
+                "{shown} holds the certificates and settings of a cluster, which an import would lose: copy it with \
+                 `cp -aT {shown} {dir}`, and start the server on the copy"
+            )
         });
     }
 

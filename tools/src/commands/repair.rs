@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bramble_machine::layout;
+use bramble_store::data_dir::{DataDirError, is_read_only};
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -74,9 +75,24 @@ pub fn run_with_keys(
     log_partition: Option<&Path>,
     accept_loss: bool,
 ) -> Result<ReportWithKeys, RepairError> {
-    let examination = Examination::with_log_on(data_dir, log_partition)?;
+    let examination = examine(data_dir, log_partition)?;
     let lost_keys = examination.lost_keys().to_vec();
     Ok(ReportWithKeys { report: conclude(examination, data_dir, log_partition, accept_loss)?, lost_keys })
+}
+
+fn examine(data_dir: &Path, log_partition: Option<&Path>) -> Result<Examination, RepairError> {
+    if !is_read_only(data_dir) {
+        return Examination::with_log_on(data_dir, log_partition);
+    }
+
+    // On a board with one card, /tmp is read-only too.
+    let scratch = tempfile::tempdir().or_else(|_| tempfile::tempdir_in("/dev/shm"));
+    let scratch = scratch.map_err(|source| RepairError::Io {
+        call: "create a directory in",
+        path: std::env::temp_dir(),
+        source: std::io::Error::other(format!("{source}; set TMPDIR to a writable directory")),
+    })?;
+    Examination::without_writing(data_dir, log_partition, scratch.path())
 }
 
 fn conclude(
@@ -117,7 +133,7 @@ pub fn repair(
 ) -> Result<ReportWithKeys, RepairError> {
     let report = run_with_keys(data_dir, log_partition, accept_loss)?;
     let path = data_dir.join(bramble_store::data_dir::note::DAMAGE);
-    if matches!(report.report, RepairReport::Whole { .. }) && path.exists() {
+    if matches!(report.report, RepairReport::Whole { .. }) && path.exists() && !is_read_only(data_dir) {
         std::fs::remove_file(&path).map_err(|source| RepairError::Io { call: "remove", path, source })?;
     }
     Ok(report)
@@ -177,6 +193,9 @@ impl report::Report for RepairReport {
                     );
                 }
                 line(&mut out, &format!("{}: no damage found", data_dir.display()));
+                if is_read_only(data_dir) {
+                    line(&mut out, &DataDirError::ReadOnly { path: data_dir.clone() }.to_string());
+                }
             }
             RepairReport::Damaged { data_dir, log_partition, findings, cluster } => {
                 line(&mut out, &format!("{}: damaged", data_dir.display()));
@@ -252,6 +271,14 @@ fn names_of_others(cluster: &ClusterRecord) -> Vec<String> {
 /// if no other copy of the data exists.
 fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, cluster: Option<&ClusterRecord>) {
     let dir = data_dir.display();
+    let is_read_only = is_read_only(data_dir);
+    if is_read_only {
+        line(
+            out,
+            "The file system is read-only. An SD card that became so by itself is worn out: replace it.",
+        );
+    }
+
     let others = cluster.map(names_of_others).unwrap_or_default().join(", ");
     if let Some(cluster) = cluster.filter(|_| !others.is_empty()) {
         if cluster.has_voting_witness() {
@@ -273,7 +300,8 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
 
             let partition =
                 if log_partition.is_some() { " Also give it an empty log partition." } else { "" };
-            line(out, &format!("  1. Move {dir} away. Keep it until the member works again.{partition}"));
+            let away = if is_read_only { "Replace the card".to_owned() } else { format!("Move {dir} away") };
+            line(out, &format!("  1. {away}. Keep it until the member works again.{partition}"));
             line(
                 out,
                 if cluster.makes_certificates {
@@ -310,6 +338,15 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
         out,
         "If you have a backup that contains the data that would be lost, restore it instead. To repair the only copy,",
     );
+    if is_read_only {
+        line(out, "copy it to a working disk, and repair it there:");
+        line(out, &format!("  cp -a {dir} COPY"));
+        return line(
+            out,
+            &format!("  {}bramblectl repair --data-dir COPY{on} --accept-loss", layout::sudo(data_dir)),
+        );
+    }
+
     line(out, "back it up first:");
     line(out, &format!("  cp -a {dir} COPY"));
     if let Some(path) = log_partition {

@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use bramble_machine::credentials::ClusterCredentials;
+use bramble_machine::layout;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::log_place::recorded_partition;
+use bramble_store::repair::{Examination, RepairSource};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{Given, ImportError, check_snapshot, import};
@@ -112,6 +115,36 @@ impl LocalImage {
             let chosen = super::single_files::choose_in_archive(&self.source, unpacked)?;
             self.path = chosen.file.into_temp_path().keep()?;
         }
+        Ok(self)
+    }
+
+    /// Turns the data directory of a stopped member into an image, without writing to it.
+    pub(crate) fn read_data_dir(mut self, reading: &ReadMonitor) -> Result<LocalImage, Failure> {
+        let folder = self.folder()?;
+        let dir = &self.source;
+        let partition = recorded_partition(&RealDisk, dir);
+        let examination = Examination::without_writing(dir, partition.as_deref(), &folder)?;
+        if examination.findings().source != RepairSource::Untouched {
+            let on = partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
+            let check = layout::command("check", dir);
+            return Err(Failure::new(format!(
+                "{} is damaged: `{check}{on}` shows what can be saved, and how",
+                dir.display()
+            )));
+        }
+        reading.go_on()?;
+
+        let ids = examination.ids();
+        // A store that is restored from the image must not be served without TLS either.
+        let suffix = if layout::has_authority(dir) { layout::TLS_VERSION_SUFFIX } else { "" };
+        let version = format!("{}{suffix}", env!("CARGO_PKG_VERSION"));
+        let label = Label { made_at_s: 0, cluster: ids.cluster, member: ids.member, version };
+
+        let state = examination.state(&folder.join("engine"))?;
+        self.path = folder.join("image");
+        let mut out = BufWriter::new(File::create(&self.path)?);
+        ImageExport::of(state, label).write_to(&mut out)?;
+        out.flush()?;
         Ok(self)
     }
 

@@ -3,17 +3,20 @@
 //! ```text
 //!   URL ─► download ────────────────────────────────────────────┐
 //!   folder ─► newest file ─┬─► unpack ─► an image ──────────────┼─► an image file
-//!   file, pipe, `-` ───────┘          └► etcd's file ─► convert ┘
+//!   file, pipe, `-` ───────┘          └► etcd's file ─► convert ┤
+//!   data directory ─► replay its log ───────────────────────────┘
 //! ```
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bramble_machine::credentials::ClusterCredentials;
+use bramble_store::data_dir::DirectoryState;
+use bramble_store::disk::real::RealDisk;
 use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
-use super::single_files::{as_url, choose_in_folder};
+use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::{Backup, BackupList, Choice, IDENTITY_VARIABLE, Identities, LocalImage, Storage};
 use crate::cli::interruption::cancellable;
 use crate::cli::report::Failure;
@@ -22,7 +25,7 @@ use crate::cli::report::Failure;
 #[derive(Clone, Debug, Args)]
 pub struct ImageOrigin {
     /// The backup: an image or a snapshot of etcd, also compressed or archived; - for standard input; a folder of
-    /// backups; or their URL (s3://BUCKET/PATH and others; see `snapshot list`)
+    /// backups; or their URL (s3://BUCKET/PATH and others; see `snapshot list`). Or the data directory of a stopped server
     #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
     /// With a URL or folder: use the newest backup created at or before this time (UTC), such as 2026-12-20T14:00
@@ -79,6 +82,12 @@ impl ImageOrigin {
         Choice { at: self.at, revision: self.revision }
     }
 
+    /// A data directory that is also its own `--backup-dir` stands for those backups.
+    fn is_data_dir(&self) -> bool {
+        let is_store = DirectoryState::inspect(&RealDisk, &self.file).is_ok_and(|state| state.has_store());
+        is_store && !has_scheduled_backups(&self.file)
+    }
+
     /// Returns the backup as an image file. Temporary files go into `scratch`, or into the system's temporary
     /// directory if `scratch` is not writable. They need up to three times the size of the backup.
     ///
@@ -90,6 +99,17 @@ impl ImageOrigin {
 
     /// Like [`ImageOrigin::local`], but leaves a file of etcd in its format.
     pub(crate) async fn unpacked(&self, scratch: &Path) -> Result<LocalImage, Failure> {
+        if self.is_data_dir() {
+            if self.at.is_some() || self.revision.is_some() {
+                let dir = self.file.display();
+                return Err(Failure::new(format!(
+                    "{dir} is a data directory; --at and --revision apply only to backups"
+                )));
+            }
+            let local = LocalImage::of(&self.file, scratch);
+            return cancellable(|reading| local.read_data_dir(reading)).await;
+        }
+
         if let Some(url) = as_url(&self.file) {
             let mut local = LocalImage::of(&self.file, scratch);
             let folder = local.folder()?;

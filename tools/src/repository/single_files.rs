@@ -26,6 +26,12 @@ pub(crate) fn as_url(source: &Path) -> Option<String> {
     url::Url::from_file_path(source.canonicalize().ok()?).ok().map(String::from)
 }
 
+/// Returns whether a member has written backups into a folder.
+pub(super) fn has_scheduled_backups(folder: &Path) -> bool {
+    as_url(folder).is_some()
+        || paths_in(folder).is_ok_and(|paths| paths.iter().any(|path| from_name(path).is_some()))
+}
+
 fn paths_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     folder.read_dir()?.map(|entry| Ok(entry?.path())).collect()
 }

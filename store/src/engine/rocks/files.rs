@@ -3,6 +3,7 @@
 //! RocksDB never modifies a table file once it is written, so tables are hard-linked; the few other files are copied.
 //! Changes to the staged copy, such as RocksDB's own cleanup, do not affect the originals.
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use rocksdb::{ColumnFamilyDescriptor, DB};
@@ -20,6 +21,17 @@ use crate::error::Fatal;
 /// # Errors
 /// `Fatal::Io`.
 pub fn stage(from: &Path, to: &Path) -> Result<(), Fatal> {
+    stage_with(from, to, |old, new| fs::hard_link(old, new))
+}
+
+/// Like [`stage`], for a copy that does not outlive the original. Its tables take no space on another file system.
+pub(crate) fn stage_briefly(from: &Path, to: &Path) -> Result<(), Fatal> {
+    stage_with(from, to, |old, new| {
+        fs::hard_link(old, new).or_else(|_| symlink(std::path::absolute(old)?, new))
+    })
+}
+
+fn stage_with(from: &Path, to: &Path, link: fn(&Path, &Path) -> std::io::Result<()>) -> Result<(), Fatal> {
     RealDisk.create_dir(to).map_err(io("create directory", to))?;
     for entry in fs::read_dir(from).map_err(io("list", from))? {
         let entry = entry.map_err(io("list", from))?;
@@ -30,7 +42,7 @@ pub fn stage(from: &Path, to: &Path) -> Result<(), Fatal> {
         if name == "LOCK" || name.starts_with("LOG") || old.is_dir() {
             continue;
         }
-        if name.ends_with(".sst") && fs::hard_link(&old, &new).is_ok() {
+        if name.ends_with(".sst") && link(&old, &new).is_ok() {
             continue;
         }
 

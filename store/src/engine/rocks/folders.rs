@@ -25,7 +25,7 @@ const LEFT: [&str; 2] = [".scrub.tmp", ".scrub"];
 ///
 /// # Errors
 /// `Fatal::Io`.
-fn current(engine: &Path) -> Result<PathBuf, Fatal> {
+pub(crate) fn current(engine: &Path) -> Result<PathBuf, Fatal> {
     Ok(newest(engine)?.map_or_else(|| engine.to_owned(), |number| received(engine, number)))
 }
 

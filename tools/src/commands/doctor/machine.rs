@@ -12,7 +12,7 @@ use bramble_machine::startup::{Situation, StartVerdict, decide};
 use bramble_machine::throttling::Throttling;
 use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
-use bramble_store::data_dir::{DataDirError, DirectoryState, note};
+use bramble_store::data_dir::{DataDirError, DirectoryState, is_read_only, note};
 use bramble_store::disk::Disk;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::snapshot::etcd_wal::{AdoptError, MemberError, would_adopt};
@@ -57,9 +57,16 @@ pub(super) fn check(place: &Place) -> Vec<Fact> {
     let device = kernel.device(&folder);
     let mut facts = Facts::new(HERE, &mut all);
     let kind = card(&mut facts, place, &kernel, device.as_ref());
-    space(&mut facts, &folder);
+    let is_writable = !is_read_only(&folder);
+    if is_writable {
+        space(&mut facts, &folder);
+    } else {
+        let text = DataDirError::ReadOnly { path: place.data_dir.clone() }.to_string();
+        let (what, advice) = text.split_once(": ").unwrap_or((&text, "see `bramblectl check`"));
+        facts.bad("free space", what, advice);
+    }
 
-    if !place.time.is_zero() {
+    if is_writable && !place.time.is_zero() {
         writers(&mut facts, kind, device.as_ref(), place.time);
         flushes(
             &mut facts,

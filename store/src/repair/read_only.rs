@@ -1,0 +1,74 @@
+//! Reads a data directory without writing to it, so that the data of a card that has turned read-only can be saved.
+use std::path::Path;
+use std::sync::Arc;
+
+use super::{Examination, RepairError, RepairSource};
+use crate::data_dir::locked::LockedDir;
+use crate::data_dir::replacement::EXAMINATION;
+use crate::data_dir::{DataDirError, DirectoryState, Ids, is_read_only};
+use crate::disk::Disk;
+use crate::disk::read_only::ReadOnlyDisk;
+use crate::engine::rocks::{Rocks, RocksOptions, RocksView, files};
+use crate::store::{self, ReadView};
+
+impl Examination {
+    /// Like [`Examination::with_log_on`], but writes only to `scratch`, an empty directory that needs little space.
+    /// The result cannot be repaired or recovered.
+    ///
+    /// # Errors
+    /// As for [`Examination::of`], and if an interrupted repair or restore would have to be finished.
+    pub fn without_writing(
+        dir: &Path,
+        partition: Option<&Path>,
+        scratch: &Path,
+    ) -> Result<Examination, RepairError> {
+        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk);
+        let locked = LockedDir::take(&*disk, dir)?;
+        refuse_unfinished(dir)?;
+
+        let examination = Examination::of_locked(disk, locked, dir, partition, &scratch.join(EXAMINATION))?;
+        Ok(Examination { is_read_only: true, ..examination })
+    }
+
+    /// Returns the IDs of the directory.
+    pub fn ids(&self) -> Ids {
+        self.ids
+    }
+
+    /// Returns the state after all entries of the log, committed or not. `scratch` is a new directory, which receives
+    /// links to the tables and the result of the entries. It must outlive the view.
+    ///
+    /// # Errors
+    /// `Hopeless` if the log or the engine is damaged; `Fatal`.
+    pub fn state(&self, scratch: &Path) -> Result<ReadView<RocksView>, RepairError> {
+        if self.findings.source != RepairSource::Untouched {
+            return Err(RepairError::Hopeless { what: format!("{} is damaged", self.dir.display()) });
+        }
+        if self.engine.exists() {
+            files::stage_briefly(&self.engine, scratch)?;
+        }
+
+        let (mut writer, reader) = store::open(Rocks::open(scratch, RocksOptions::default())?)?;
+        if let Some(replay) = &self.findings.replay {
+            self.replay(&mut writer, replay)?;
+        }
+        Ok(reader.view())
+    }
+}
+
+/// Refuses a directory that is halfway between two stores.
+pub(super) fn refuse_unfinished(dir: &Path) -> Result<(), DataDirError> {
+    let path = dir.to_owned();
+    match DirectoryState::inspect(&ReadOnlyDisk, dir) {
+        Ok(DirectoryState::Unfinished(_)) if is_read_only(dir) => Err(DataDirError::Io {
+            call: "finish an interrupted repair or restore in",
+            source: std::io::Error::other(format!(
+                "the file system is read-only; copy the directory to a working disk with `cp -a {} NEW`, and use the copy",
+                dir.display()
+            )),
+            path,
+        }),
+        Ok(DirectoryState::Unfinished(_)) => Err(DataDirError::Unrepaired { path }),
+        _ => Ok(()),
+    }
+}
