@@ -223,7 +223,7 @@ fn device_warnings_follow_the_kernels_information() {
         ("sys/block/mmcblk0/queue/write_cache", "write back"),
         ("sys/block/mmcblk0/stat", "0 0 0 0 0 0 0"),
         ("sys/block/mmcblk0/mmcblk0p2/partition", "2"),
-        ("sys/block/mmcblk0/mmcblk0p2/start", "2048"),
+        ("sys/block/mmcblk0/mmcblk0p2/start", "2056"),
     ];
 
     files.into_iter().for_each(|(file, text)| show(root.path(), file, text));
@@ -245,7 +245,7 @@ fn device_warnings_follow_the_kernels_information() {
         "{both:?}"
     );
 
-    assert!(both[1].contains("mmcblk0p2 begins at byte 1048576"), "{both:?}");
+    assert!(both[1].contains("mmcblk0p2 begins at byte 1052672"), "{both:?}");
     show(root.path(), "sys/block/mmcblk0/mmcblk0p2/start", "8192");
     show(root.path(), "sys/block/mmcblk0/queue/write_cache", "write through");
     assert_eq!(warning(), Vec::<String>::new());

@@ -34,8 +34,9 @@ pub(crate) struct DeviceSettings {
 }
 
 impl DeviceSettings {
+    /// Omits what is unknown, because a check without a problem is presented as a confirmation.
     pub(crate) fn checks(&self) -> Vec<(warnings::Check, Option<String>)> {
-        warnings::checks(
+        warnings::conclusive_checks(
             self.kind,
             self.kernel.device(&self.dir).as_ref(),
             self.kernel.mount(&self.dir).as_ref(),
@@ -44,15 +45,15 @@ impl DeviceSettings {
 
     /// Reports the checks as metrics.
     pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
+        let device = self.kernel.device(&self.dir);
+        let checks = warnings::checks(self.kind, device.as_ref(), self.kernel.mount(&self.dir).as_ref());
         scrape.family(
             Kind::Gauge,
             "bramble_device_problem",
             "1 if flushes do not reach the device (barriers), the journal writes all data again (journal), \
              or the partition is not aligned (alignment); otherwise 0.",
             &["problem"],
-            self.checks()
-                .iter()
-                .map(|(check, problem)| ([check.word()], f64::from(u8::from(problem.is_some())))),
+            checks.iter().map(|(check, problem)| ([check.word()], f64::from(u8::from(problem.is_some())))),
         );
     }
 }

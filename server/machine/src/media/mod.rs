@@ -79,8 +79,7 @@ pub struct Settings {
     /// A received snapshot is written and synced in chunks of this many bytes. A concurrent log sync has to wait for
     /// one chunk. Each chunk also causes additional file system writes, which are expensive on an SD card.
     pub step_bytes: usize,
-    /// Partitions should start at a multiple of this size; otherwise writes near a boundary span two of the device's
-    /// pages or erase blocks.
+    /// Where a new partition should start. An existing one only needs to start at a multiple of `frame_align`.
     pub partition_align: u64,
     /// The heartbeat interval and election timeout, chosen to exceed the device's typical stalls.
     pub timing: Timing,

@@ -15,7 +15,7 @@ pub enum Check {
     Barriers,
     /// Whether data is written only once, rather than also to a journal or with new metadata.
     Journal,
-    /// Whether the partition is aligned to the device's erase blocks.
+    /// Whether the partition is aligned, so that no frame of the log straddles two of the device's pages.
     Alignment,
 }
 
@@ -53,6 +53,31 @@ pub fn checks(
     let partition = device.filter(|device| device.partition.is_some());
     let alignment = partition.map(|device| (Check::Alignment, misaligned(media, device)));
     of_mount.into_iter().flatten().chain(alignment).collect()
+}
+
+/// Like [`checks`], without those that pass only because nothing is known: see [`unknown_flushes`].
+pub fn conclusive_checks(
+    media: Media,
+    device: Option<&BlockDevice>,
+    mount: Option<&Mount>,
+) -> Vec<(Check, Option<String>)> {
+    let mut all = checks(media, device, mount);
+    if device.and_then(unknown_flushes).is_some() {
+        all.retain(|(check, problem)| *check != Check::Barriers || problem.is_some());
+    }
+    all
+}
+
+/// Says why it is unknown whether a flush makes data durable on this device; `None` if the kernel knows.
+pub fn unknown_flushes(device: &BlockDevice) -> Option<String> {
+    // Many USB bridges do not report the disk's cache. Linux then assumes that there is none.
+    let name = &device.name;
+    (device.usb && !device.cached).then(|| {
+        format!(
+            "unknown: the kernel sends no flushes to {name}, because its USB adapter reports no write cache. If the \
+             disk has one, a power cut can lose acknowledged writes"
+        )
+    })
 }
 
 /// Returns one line per problem: what is wrong, why, and what to do.
@@ -108,19 +133,20 @@ fn copy_on_write(mount: &Mount) -> Option<String> {
 
 fn misaligned(media: Media, device: &BlockDevice) -> Option<String> {
     let (partition, start) = device.partition.as_ref()?;
-    let unit = media.settings().partition_align;
-    if start.is_multiple_of(unit) {
+    // A page is a multiple of the frame size, so an aligned frame lies within one.
+    let frame = u64::from(media.settings().frame_align);
+    if start.is_multiple_of(frame) {
         return None;
     }
 
     let name = &device.name;
     let kind = media.word();
-    let kib = unit >> 10;
+    let frame_kib = frame >> 10;
+    let kib = media.settings().partition_align >> 10;
     Some(format!(
-        "partition {partition} begins at byte {start}, which is not a multiple of {kib} KiB: on this device \
-         ({kind}), Raft log frames then straddle erase blocks or pages, which causes up to 5× write amplification; \
-         recreate the partition at a multiple of {kib} KiB with `parted /dev/{name} unit KiB mkpart`, and restore a \
-         backup"
+        "partition {partition} begins at byte {start}, which is not a multiple of {frame_kib} KiB: on this device \
+         ({kind}), Raft log frames then straddle pages, which adds to the wear; save a backup, recreate the partition \
+         at a multiple of {kib} KiB with `parted /dev/{name} unit KiB mkpart`, and restore the backup"
     ))
 }
 
@@ -146,18 +172,27 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_is_measured_by_what_its_device_erases_at_once() {
-        for media in [Media::SdBasic, Media::SdA1, Media::Emmc] {
-            let said = warnings(media, Some(&on(1 << 20, false)), None);
-            assert_eq!(said.len(), 1, "{media:?}: {said:?}");
-            assert!(
-                said[0].contains("mmcblk0p2 begins at byte 1048576") && said[0].contains("4096 KiB"),
-                "{said:?}"
-            );
-            assert!(said[0].contains("parted /dev/mmcblk0"), "{said:?}");
+    fn a_partition_is_misaligned_only_if_frames_would_straddle_pages() {
+        const UBUNTU: u64 = 513 << 20;
+        for media in Media::ALL {
+            let said = |start| warnings(media, Some(&on(start, false)), None).concat();
+            assert_eq!([said(1 << 20), said(UBUNTU)], ["", ""], "{media:?}");
+            assert_eq!(said(UBUNTU + 4096).is_empty(), media != Media::SdBasic, "{media:?}");
+
+            let old_dos = said(63 * 512);
+            assert!(old_dos.contains("mmcblk0p2 begins at byte 32256"), "{old_dos}");
+            assert!(old_dos.contains("parted /dev/mmcblk0"), "{old_dos}");
         }
-        assert!(warnings(Media::Ssd, Some(&on(1 << 20, false)), None).is_empty());
-        assert_eq!(warnings(Media::Ssd, Some(&on(63 * 512, false)), None).len(), 1);
+    }
+
+    #[test]
+    fn flushes_are_not_confirmed_for_a_usb_disk_that_gets_none() {
+        for (usb, cached, is_known) in [(true, false, false), (true, true, true), (false, false, true)] {
+            let device = BlockDevice { usb, ..on(4 << 20, cached) };
+            let found = conclusive_checks(Media::Ssd, Some(&device), Some(&mounted("rw")));
+            assert_eq!(found.contains(&(Check::Barriers, None)), is_known, "{device:?}");
+            assert_eq!(unknown_flushes(&device).is_none(), is_known, "{device:?}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bramble_health::DeviceSetting;
 use bramble_machine::media::others::MINUTE_BYTES;
-use bramble_machine::media::warnings::checks;
+use bramble_machine::media::warnings::{conclusive_checks, unknown_flushes};
 use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, choose};
 use bramble_machine::startup::{Situation, StartVerdict, decide};
 use bramble_machine::throttling::Throttling;
@@ -111,9 +111,15 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
         ),
     }
 
-    for (check, problem) in checks(choice.kind, device, mount.as_ref()) {
+    for (check, problem) in conclusive_checks(choice.kind, device, mount.as_ref()) {
         let setting = DeviceSetting { name: check.word().to_owned(), problem };
         bramble_health::device_setting(HERE, &setting).into_iter().for_each(|found| facts.finding(found));
+    }
+
+    if let Some(why) = device.and_then(unknown_flushes) {
+        let advice =
+            "check with `hdparm -W` that the disk's write cache is off, or use an adapter that reports it";
+        facts.unknown("flushes", why, advice);
     }
 
     if let Some(mount) = &mount {
