@@ -12,7 +12,7 @@ use bramble_store::types::LeaseId;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::pausable_thread::PausableThread;
+use super::pausable_thread::{PausableThread, ResumeOnDrop};
 use super::pins::SkippingClock;
 use super::*;
 use crate::common::rng::Rng;
@@ -343,6 +343,7 @@ async fn a_backup_to_a_folder_that_hangs_fails_and_releases_its_view() {
     put_at(&node.client(), "k", "1").await;
 
     threads.pause();
+    let paused = ResumeOnDrop(threads);
     world.later();
     until(&node, "the backup has its view", |_| node.pinned_views() == 1).await;
     clock.skip_minutes(2);
@@ -351,7 +352,7 @@ async fn a_backup_to_a_folder_that_hangs_fails_and_releases_its_view() {
     assert_eq!(node.pinned_views(), 0);
     let revision = put_at(&node.client(), "k", "2").await;
 
-    threads.resume();
+    drop(paused);
     world.later();
     assert_eq!(ended(&node, "made", 2).await["last"]["revision"], revision);
     node.shutdown().await;

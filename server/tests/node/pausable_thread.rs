@@ -37,6 +37,15 @@ impl PausableThread {
     }
 }
 
+/// Resumes the thread when it is dropped. A node waits for its threads, so a test that fails would hang otherwise.
+pub struct ResumeOnDrop(pub PausableThread);
+
+impl Drop for ResumeOnDrop {
+    fn drop(&mut self) {
+        self.0.resume();
+    }
+}
+
 impl Threads for PausableThread {
     fn spawn(&self, name: &'static str, body: Body) -> io::Result<Box<dyn Thread>> {
         SystemThreads.spawn(name, body)

@@ -2,13 +2,14 @@
 use std::sync::Arc;
 
 use super::cluster::{machines, noise};
-use super::pausable_thread::PausableThread;
+use super::pausable_thread::{PausableThread, ResumeOnDrop};
 use super::*;
 
-/// Three members, the leader first, and the threads of the leader.
+/// Three members, the leader first.
 struct StalledCluster {
+    /// Dropped before the nodes.
+    paused: ResumeOnDrop,
     nodes: [Node; 3],
-    threads: PausableThread,
 }
 
 impl StalledCluster {
@@ -34,23 +35,16 @@ impl StalledCluster {
         let at = nodes.iter().position(|node| node.ids().member == leader).expect("one of them leads");
         nodes.swap(0, at);
         threads[at].pause();
-        StalledCluster { nodes, threads: threads[at].clone() }
+        StalledCluster { paused: ResumeOnDrop(threads[at].clone()), nodes }
     }
 
     async fn assert_recovers_without_writes(&self) {
-        self.threads.resume();
+        self.paused.0.resume();
         for node in &self.nodes {
             until_probe_says(node, "/health", r#""health":"true""#).await;
             assert_eq!(probe(node, "/readyz").await, "200 ok\n");
             node.client().alarms(&anyone()).await.expect("`endpoint health` succeeds");
         }
-    }
-}
-
-impl Drop for StalledCluster {
-    fn drop(&mut self) {
-        // A node waits for its threads.
-        self.threads.resume();
     }
 }
 
