@@ -29,10 +29,10 @@ pub struct HeldDir {
 /// A path no longer names the directory or file that was opened there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{path} was moved, replaced or hidden by a mount while it was in use. Whatever is at this path now was not \
-     changed; all writes went to the directory that was opened{}. Make sure that the path names the store that you want, and \
-     start again. If a disk was mounted late, add RequiresMountsFor= to the systemd unit",
-    moved_to.as_ref().map_or(String::new(), |path| format!(", which is now at {}", path.display()))
+    "{path} was moved, replaced or hidden by a mount while it was in use{}. Whatever is at this path now was not \
+     changed: all writes went to the original. Make sure that the path names the store that you want, and start again. \
+     If a disk was mounted late, add RequiresMountsFor= to the systemd unit",
+    moved_to.as_ref().map_or(String::new(), |path| format!("; the original is at {}", path.display()))
 )]
 pub struct PathChanged {
     path: PathBuf,
