@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::daemon::Signal;
 use bramble_tests::process::Setup;
 use bramble_tests::wire::Wire;
 
-use super::{agree, eventually, here, put, votes_again};
+use super::{agree, eventually, here, patient, put, status, votes_again};
 
 /// The default number of killed leaders; `BRAMBLE_LEADER_KILLS` sets another one.
 const KILLS: usize = 4;
@@ -145,4 +146,27 @@ async fn without_a_majority_nothing_is_acknowledged_and_reads_go_on() {
     cluster.restart(1);
     cluster.wait_all();
     eventually("writes come back with the majority", async || alone.kv().put(put("k", "3")).await.ok()).await;
+}
+
+/// As in a rolling restart: the member that has just stopped is as up to date as the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_leader_hands_over_to_a_member_that_still_runs() {
+    let mut cluster = Cluster::start(&patient(), 5);
+    let urls = cluster.all_endpoints();
+    let leader = cluster.leader().await;
+    agree(&urls).await;
+
+    // Of equally good voters, the one with the highest ID would be chosen.
+    let mut followers = BTreeMap::new();
+    for at in (0..5).filter(|at| *at != leader) {
+        followers.insert(status(&urls[at]).await.and_then(|it| it.header).expect("a status").member_id, at);
+    }
+    let (_, stopped) = followers.pop_last().expect("a follower");
+    let term = status(&urls[leader]).await.expect("a status").raft_term;
+
+    cluster.kill(stopped);
+    cluster.members[leader].stop(Signal::TERM);
+    assert!(!cluster.log(leader).contains("transfer failed"), "{}", cluster.log(leader));
+    let successor = cluster.leader().await;
+    assert_eq!(status(&urls[successor]).await.expect("a status").raft_term, term + 1);
 }

@@ -209,6 +209,11 @@ impl Consensus {
         let _ = self.core().trigger().transfer_leader(to).await;
     }
 
+    /// Sends a heartbeat to all members now, if this member is the leader.
+    pub(crate) async fn send_heartbeat(&self) {
+        let _ = self.core().trigger().heartbeat().await;
+    }
+
     /// Returns the index of the newest entry in this member's log, committed or not.
     pub fn last_index(&self) -> u64 {
         self.metrics().borrow_watched().last_log_index.unwrap_or(0)

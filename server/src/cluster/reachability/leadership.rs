@@ -9,6 +9,8 @@ use crate::replica::Replica;
 
 /// How long a successor may take to catch up. A refusal must arrive within the 5 s that etcdctl waits.
 const FIT_WITHIN: Duration = Duration::from_secs(3);
+/// How often a leader that resigns asks the voters whether they still run.
+const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
 /// unaffected, because the followers persist the writes and the leader buffers them in memory.
 const DISK_STALL_ELECTIONS: u32 = 5;
@@ -50,15 +52,36 @@ pub(crate) async fn resign(replica: &Replica, reason: &'static str) {
         return;
     }
 
-    let members = replica.raft.members();
-    let active = replica.raft.heard_of(2 * replica.timing.election.as_millis() as u64);
-    let candidates = members.peers.keys().filter(|id| members.is_voter(**id) && **id != replica.ids.member);
-    let successor = candidates.filter(|id| active.contains(id)).max_by_key(|id| replica.raft.progress(**id));
-    if let Some(successor) = successor
-        && let Err(error) = transfer(replica, *successor, reason).await
+    if let Some(successor) = choose_successor(replica).await
+        && let Err(error) = transfer(replica, successor, reason).await
     {
         tracing::warn!(%error, "the leadership transfer failed; the voters will elect a leader");
     }
+}
+
+/// Returns the most up-to-date voter that answers a new heartbeat. One that has just stopped, as in a rolling restart, is
+/// as up to date as any other, and a transfer to it would leave the cluster without a leader until the next election.
+async fn choose_successor(replica: &Replica) -> Option<u64> {
+    let raft = &replica.raft;
+    let begun = Instant::now();
+    let members = raft.members();
+    let best_heard_within = |time: Duration| {
+        let heard = raft.last_heard().into_iter().filter(|(_, ago)| ago.is_some_and(|ago| ago <= time));
+        heard.map(|(id, _)| id).filter(|id| members.is_voter(*id)).max_by_key(|id| raft.progress(*id))
+    };
+
+    let roll_call = async {
+        while let Some(best) = best_heard_within(replica.timing.election * 2) {
+            let answered = best_heard_within(begun.elapsed());
+            if answered.is_some_and(|answered| raft.progress(answered) >= raft.progress(best)) {
+                return;
+            }
+            raft.send_heartbeat().await;
+            tokio::time::sleep(ROLL_CALL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(replica.timing.election, roll_call).await;
+    best_heard_within(begun.elapsed())
 }
 
 /// Transfers leadership to a better-connected voter, so that more members can serve clients: see `connectivity`.
