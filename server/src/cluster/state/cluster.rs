@@ -10,7 +10,7 @@ use bramble_store::data_dir::start::Starts;
 use parking_lot::Mutex;
 
 use super::contacts::Contacts;
-use super::incoming_image::IncomingImage;
+use super::incoming_image::{ImageSpool, IncomingImage};
 use super::invitations::Invitations;
 use super::own_health::{Measuring, OwnHealth};
 use crate::cluster::origin::etcd_handover::EtcdHandover;
@@ -50,6 +50,7 @@ pub(crate) struct Cluster {
     pub(crate) contacts: Contacts,
     /// The partial file of an interrupted snapshot transfer. Locked while a snapshot is being received.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<IncomingImage>>>,
+    pub(crate) image_spool: ImageSpool,
     /// See [`Cluster::may_be_early_copy`].
     started_unrecorded: bool,
     /// Whether this member has logged that another cluster uses the same addresses.
@@ -91,6 +92,7 @@ impl Cluster {
             started_unrecorded: restored.is_none()
                 && replica.raft.last_index() > 0
                 && is_unrecorded_founder(&replica),
+            image_spool: ImageSpool::new(parts.environment.clone(), &config.data_dir),
             replica,
             leases: parts.leases,
             config,

@@ -1,56 +1,74 @@
 //! Spools an incoming Raft snapshot to a file until it is complete.
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bramble_store::disk::{ALIGN, AlignedBuf, File, Open};
+use bramble_store::disk::{ALIGN, AlignedBuf, Disk, File, Open};
+use tokio::sync::Mutex;
 
 use crate::environment::Environment;
 use crate::raft::{Pace, Stored};
-use crate::threads::{Threads, run_blocking};
+use crate::threads::run_blocking;
 
 /// The name of the file in the data directory.
 const FILE_NAME: &str = "incoming.image";
+
+/// The place of the file. Clones share it.
+#[derive(Clone)]
+pub(crate) struct ImageSpool {
+    environment: Environment,
+    path: PathBuf,
+    /// Held by the thread that uses the disk, even after its transfer has ended. Otherwise each new transfer would leave
+    /// one more thread behind on a disk that hangs.
+    turn: Arc<Mutex<()>>,
+}
 
 /// A partially received snapshot.
 pub(crate) struct IncomingImage {
     /// The snapshot's id, chosen at random by the sender.
     image: u64,
     file: Arc<dyn File>,
-    threads: Arc<dyn Threads>,
+    spool: ImageSpool,
     /// Buffered data that has not been written yet: the first `filled` bytes of the block.
     block: AlignedBuf,
     filled: usize,
     written: u64,
 }
 
-impl IncomingImage {
-    /// Creates the file in the data directory.
-    pub(crate) async fn begin(
-        environment: &Environment,
-        data_dir: &Path,
-        image: u64,
-        step_bytes: usize,
-    ) -> io::Result<IncomingImage> {
-        let disk = environment.disk.clone();
-        let path = data_dir.join(FILE_NAME);
-        let created = run_blocking(&*environment.threads, move || disk.open(&path, Open::CreateNew)).await;
-        let file = created.ok_or_else(|| io::Error::other("creating the snapshot file panicked"))??;
-        let threads = environment.threads.clone();
+impl ImageSpool {
+    pub(crate) fn new(environment: Environment, data_dir: &Path) -> ImageSpool {
+        ImageSpool { environment, path: data_dir.join(FILE_NAME), turn: Arc::default() }
+    }
+
+    /// Creates the file.
+    pub(crate) async fn begin(&self, image: u64, step_bytes: usize) -> io::Result<IncomingImage> {
+        let file = self.run(|disk, path| disk.open(path, Open::CreateNew)).await?;
         let block = AlignedBuf::zeroed(step_bytes);
-        Ok(IncomingImage { image, file, threads, block, filled: 0, written: 0 })
+        Ok(IncomingImage { image, file, spool: self.clone(), block, filled: 0, written: 0 })
     }
 
     /// Removes the file, if there is one.
-    pub(crate) async fn remove(environment: &Environment, data_dir: &Path) -> io::Result<()> {
-        let disk = environment.disk.clone();
-        let path = data_dir.join(FILE_NAME);
-        let removed = run_blocking(&*environment.threads, move || {
-            if disk.exists(&path)? { disk.unlink(&path) } else { Ok(()) }
-        });
-        removed.await.unwrap_or_else(|| Err(io::Error::other("removing the snapshot file panicked")))
+    pub(crate) async fn remove(&self) -> io::Result<()> {
+        self.run(|disk, path| if disk.exists(path)? { disk.unlink(path) } else { Ok(()) }).await
     }
 
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let turn = self.turn.clone().lock_owned().await;
+        let disk = self.environment.disk.clone();
+        let path = self.path.clone();
+
+        let done = run_blocking(&*self.environment.threads, move || {
+            let _turn = turn;
+            work(&*disk, &path)
+        });
+        done.await.ok_or_else(|| io::Error::other("the thread that writes the snapshot file panicked"))?
+    }
+}
+
+impl IncomingImage {
     /// Returns whether this is the snapshot with the id `image`.
     pub(crate) fn is(&self, image: u64) -> bool {
         self.image == image
@@ -82,12 +100,12 @@ impl IncomingImage {
         let filled = std::mem::take(&mut self.filled);
         let file = self.file.clone();
         let at = self.written;
-        let written = run_blocking(&*self.threads, move || {
+        let written = self.spool.run(move |_, _| {
             file.write_at(at, block.slice(0, filled.next_multiple_of(ALIGN)))?;
             file.sync()
         });
 
-        written.await.ok_or_else(|| io::Error::other("writing the snapshot file panicked"))??;
+        written.await?;
         self.written += filled as u64;
         Ok(())
     }

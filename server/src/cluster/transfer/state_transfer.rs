@@ -151,7 +151,7 @@ pub(crate) async fn discard_partial(cluster: &Cluster) {
 
 async fn discard(cluster: &Cluster, slot: &mut Option<IncomingImage>) {
     *slot = None;
-    if let Err(error) = IncomingImage::remove(&cluster.environment, &cluster.config.data_dir).await {
+    if let Err(error) = cluster.image_spool.remove().await {
         tracing::warn!(%error, "cannot remove the file of a snapshot");
     }
 }
@@ -201,11 +201,11 @@ async fn receive(
 }
 
 async fn begin_file(cluster: &Cluster, image: u64, announced_bytes: u64) -> io::Result<IncomingImage> {
-    IncomingImage::remove(&cluster.environment, &cluster.config.data_dir).await?;
+    cluster.image_spool.remove().await?;
     snapshot_space::check(cluster, announced_bytes, 0)?;
 
     let step_bytes = cluster.media.settings().step_bytes;
-    IncomingImage::begin(&cluster.environment, &cluster.config.data_dir, image, step_bytes).await
+    cluster.image_spool.begin(image, step_bytes).await
 }
 
 /// Limits the rate at which the snapshot is read, and aborts the read when the member stops.
