@@ -109,6 +109,12 @@ fn a_log_that_is_given_a_smaller_ring_is_not_full_by_that() {
     let usage = log.usage();
     assert_eq!((usage.used_bytes >> 20, usage.ring_bytes), (3, (3 << 20) + (1 << 20)), "{usage:?}");
 
+    assert_eq!(log.purge_needed_for(usage.used_bytes), None);
+    let oldest_segment = log.purge_needed_for(usage.used_bytes - 1).expect("one byte too many");
+    let all_full_segments = log.purge_needed_for(0).expect("too many bytes");
+    assert!((60..64).contains(&oldest_segment.index), "{oldest_segment:?}");
+    assert_eq!(all_full_segments.index, 159);
+
     // Old segments no longer count once the log does not need them.
     log.note_durable(LogId { term: 3, index: 160 });
     log.purge(LogId { term: 3, index: 160 });

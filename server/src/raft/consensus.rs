@@ -2,6 +2,7 @@
 //! in `forward`, incoming ones in `inbox`, and membership changes in `change`.
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use super::applied::AppliedState;
 use super::elections::{Election, Elections};
 use super::eligibility::Eligibility;
 use super::image::Images;
+use super::lagging::Lagging;
 use super::log_store::LogStore;
 use super::log_thread::{self, LogCounts, Notes, SharedLog};
 use super::machine::{Inbox, StateMachine};
@@ -131,6 +133,9 @@ pub struct Consensus {
     single: Arc<SingleMember>,
     pub(super) witness: Arc<WitnessState>,
     pub(super) log: Arc<SharedLog>,
+    /// The highest index up to which a purge was requested.
+    pub(super) purge_requested: AtomicU64,
+    pub(super) lagging: Arc<Lagging>,
     log_thread: Mutex<Option<Box<dyn Thread>>>,
     threads: Arc<dyn Threads>,
     tasks: Tasks,
@@ -189,6 +194,7 @@ impl Consensus {
         let metrics_cell = Arc::new(OnceLock::new());
         let role_cell = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());
+        let lagging = Lagging::new(shared.clone(), metrics_cell.clone(), start.election);
         let witness =
             WitnessState::new(WitnessClient::new(net.clone(), start.environment.clone(), start.data_dir));
 
@@ -196,6 +202,7 @@ impl Consensus {
             ids,
             net: net.clone(),
             images: start.images,
+            lagging: lagging.clone(),
             metrics: metrics_cell.clone(),
             role: role_cell.clone(),
             elections: elections.clone(),
@@ -236,6 +243,8 @@ impl Consensus {
             single,
             witness,
             log: shared,
+            purge_requested: AtomicU64::new(0),
+            lagging,
             log_thread: Mutex::new(Some(log_thread)),
             threads,
             tasks,

@@ -7,10 +7,13 @@
 //! ```
 //! openraft's own snapshot only records the last entry that is durable in the leader's engine. The image is created on
 //! demand, so it is newer than openraft's snapshot.
+//!
+//! An image keeps a view of the store open, and the engine cannot reclaim what that view sees. So an image is dropped
+//! when the log is purged beyond it, when its receiver never accepted it, and [`RETENTION`] after it was made, unless the
+//! receiver is still reading.
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,20 +21,26 @@ use crate::peer::proto as pb;
 use bramble_store::types::LogId;
 use bytes::{Buf, Bytes};
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt, TryStreamExt, future};
+use futures_util::{StreamExt, TryStreamExt, future};
 use openraft::errors::ReplicationClosed;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 
+use super::lagging::Lagging;
 use super::messages;
 use super::types::RaftVote;
 use crate::peer::greeting::DISK_FULL;
 use crate::peer::{Address, Answer, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question};
 
-/// How long a snapshot is kept open for an unfinished transfer. The engine cannot delete files that an open snapshot
-/// uses.
+/// How long a snapshot is kept open, so that an interrupted transfer can resume.
 const RETENTION: Duration = Duration::from_secs(1800);
+/// A transfer is interrupted if its receiver takes nothing for this long. A member whose disk hangs still answers pings.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often a transfer checks whether the log still has the entries that follow its snapshot.
+const PURGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A snapshot image prepared for one member. The engine snapshot is kept open, so a restarted transfer produces the
 /// same bytes.
@@ -52,10 +61,15 @@ pub struct Images {
     /// Estimates the size of the current state on disk.
     size: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The snapshot image for each member whose transfer is unfinished.
-    offers: Mutex<BTreeMap<u64, Arc<Offer>>>,
+    offers: Mutex<BTreeMap<u64, KeptOffer>>,
     /// For each member, the last matching log id that openraft will assume once the member has installed the latest
     /// snapshot image.
     sent: Mutex<BTreeMap<u64, LogId>>,
+}
+
+struct KeptOffer {
+    offer: Arc<Offer>,
+    _expiry: AbortOnDropHandle<()>,
 }
 
 impl Images {
@@ -81,26 +95,28 @@ impl Images {
         self.sent.lock().get(&member).copied()
     }
 
-    /// Returns the snapshot image of the member's unfinished transfer, or a new image. After the transfer, openraft
-    /// assumes that the member has all entries up to `min_last`, so the transfer of an older image must not be resumed.
-    fn offer(self: &Arc<Images>, member: u64, min_last: Option<LogId>) -> Arc<Offer> {
-        self.sent.lock().extend(min_last.map(|min_last| (member, min_last)));
+    /// Returns the snapshot image of the member's unfinished transfer. After the transfer, openraft assumes that the member
+    /// has all entries up to `min_last`, so an older image is dropped instead.
+    fn resumable(&self, member: u64, min_last: Option<LogId>) -> Option<Arc<Offer>> {
         let mut offers = self.offers.lock();
-        if let Some(offer) = offers.get(&member).filter(|offer| offer.last >= min_last) {
-            return offer.clone();
-        }
+        offers.retain(|id, kept| *id != member || kept.offer.last >= min_last);
+        offers.get(&member).map(|kept| kept.offer.clone())
+    }
 
-        let offer = Arc::new((self.make)());
-        offers.insert(member, offer.clone());
+    /// Keeps an image that the member has accepted, so that its transfer can resume.
+    fn keep(self: &Arc<Images>, member: u64, offer: &Arc<Offer>) {
         let images = Arc::downgrade(self);
-        let image = offer.image;
-        tokio::spawn(async move {
+        let expire = async move {
             sleep(RETENTION).await;
             if let Some(images) = images.upgrade() {
-                images.release(member, image);
+                images.release(member);
             }
+        };
+
+        self.offers.lock().entry(member).or_insert_with(|| KeptOffer {
+            offer: offer.clone(),
+            _expiry: AbortOnDropHandle::new(tokio::spawn(expire)),
         });
-        offer
     }
 
     /// Drops all prepared snapshot images, and closes their engine snapshots.
@@ -108,8 +124,8 @@ impl Images {
         self.offers.lock().clear();
     }
 
-    fn release(&self, member: u64, image: u64) {
-        self.offers.lock().retain(|id, offer| *id != member || offer.image != image);
+    fn release(&self, member: u64) {
+        self.offers.lock().remove(&member);
     }
 
     /// Returns the chunks of a snapshot image, starting at byte offset `skip`, followed by the end marker.
@@ -156,6 +172,7 @@ pub(super) struct ImageTarget<'a> {
     pub(super) net: &'a dyn PeerNet,
     pub(super) to: &'a Address,
     pub(super) greeting: Greeting,
+    pub(super) lagging: &'a Arc<Lagging>,
 }
 
 /// The reason why a snapshot image was not sent.
@@ -174,49 +191,97 @@ pub(super) async fn send(
     images: &Arc<Images>,
     cancel: impl Future<Output = ReplicationClosed>,
 ) -> Result<RaftVote, SendImageError> {
-    let ImageTarget { net, to, greeting } = target;
-    let offer = images.offer(to.id, min_last);
-    let image = offer.image;
+    let member = target.to.id;
+    let offer = match images.resumable(member, min_last) {
+        Some(offer) => offer,
+        None if target.lagging.admits_snapshot(member) => Arc::new((images.make)()),
+        // openraft asks again and again, each time with its newest snapshot.
+        None => return Err(interrupted("the member cannot keep up, so its next snapshot is delayed")),
+    };
+    if let Some(min_last) = min_last {
+        images.sent.lock().insert(member, min_last);
+    }
+
+    let last_index = min_last.map_or(0, |id| id.index);
+    let outdated = async {
+        while target.lagging.purged() <= last_index {
+            sleep(PURGE_CHECK_INTERVAL).await;
+        }
+    };
+
+    tokio::select! {
+        biased;
+        closed = cancel => Err(SendImageError::Closed(closed)),
+        sent = transfer(&target, vote, last_index, images, offer) => sent,
+        () = outdated => {
+            images.release(member);
+            Err(interrupted("the log no longer has the entries that follow the snapshot"))
+        }
+    }
+}
+
+async fn transfer(
+    target: &ImageTarget<'_>,
+    vote: &RaftVote,
+    last_index: u64,
+    images: &Arc<Images>,
+    offer: Arc<Offer>,
+) -> Result<RaftVote, SendImageError> {
+    let member = target.to.id;
+    let greeting = Some(target.greeting);
+
+    // The transport gets the parts through a channel. It keeps its stream while flow control blocks it, and must not keep
+    // the view open with it.
+    let (sender, receiver) = mpsc::channel(1);
     // Earlier versions ignore the bytes of the first part.
     let bytes = (images.size)().to_be_bytes().to_vec().into();
-    let first =
-        pb::ImagePart { vote: Some(messages::vote_to_proto(vote)), image, bytes, ..pb::ImagePart::default() };
-    let (offset_sender, offset_receiver) = oneshot::channel();
+    let vote = Some(messages::vote_to_proto(vote));
+    let first = pb::ImagePart { vote, image: offer.image, bytes, ..pb::ImagePart::default() };
+    let parts = stream::iter([first]).chain(ReceiverStream::new(receiver));
+    let questions = parts.map(move |part| Question { greeting, ask: Some(PeerRequest::Image(part)) });
 
-    let rest = {
-        let images = images.clone();
-        async move {
-            match offset_receiver.await {
-                Ok(skip) => images.parts(&offer, skip),
-                Err(_) => stream::empty().boxed(),
-            }
-        }
-    };
-
-    let parts = stream::iter([first]).chain(rest.flatten_stream());
-    let parts =
-        parts.map(move |part| Question { greeting: Some(greeting), ask: Some(PeerRequest::Image(part)) });
-    let transfer = async {
-        let mut answers = net.talk(to, parts.boxed()).await.map_err(SendImageError::Peer)?;
-        let accepted = image_response(answers.next().await);
-        if matches!(&accepted, Err(SendImageError::Peer(PeerError::Unreachable(why))) if why == DISK_FULL) {
-            // The next image may be smaller, and this one would keep deleted data on the leader's disk.
-            images.release(to.id, image);
-        }
-        let _ = offset_sender.send(accepted?.bytes);
-
-        let answer = answers.next().await;
-        if let Some(Ok(_)) = answer {
-            // Release the image regardless of the response, because a retry should use a newer image.
-            images.release(to.id, image);
-        }
-        messages::vote_from_proto(image_response(answer)?.vote).map_err(SendImageError::Malformed)
-    };
-
-    match future::select(pin!(transfer), pin!(cancel)).await {
-        future::Either::Left((sent, _)) => sent,
-        future::Either::Right((closed, _)) => Err(SendImageError::Closed(closed)),
+    // The receiver accepts the image, and says how much of it it has.
+    let mut answers = target.net.talk(target.to, questions.boxed()).await.map_err(SendImageError::Peer)?;
+    let accepted = image_response(timeout(STALL_TIMEOUT, answers.next()).await.unwrap_or(None));
+    if matches!(&accepted, Err(SendImageError::Peer(PeerError::Unreachable(why))) if why == DISK_FULL) {
+        // The next image may be smaller, and this one would keep deleted data on the leader's disk.
+        images.release(member);
     }
+    let offset = accepted?.bytes;
+    tracing::info!(
+        member = format!("{member:x}"),
+        offset,
+        "sending a snapshot to a member that is too far behind"
+    );
+    images.keep(member, &offer);
+
+    let mut parts = images.parts(&offer, offset);
+    drop(offer);
+    let feed = async move {
+        while let Some(part) = parts.next().await {
+            let cost = Duration::from_secs_f64(part.bytes.len() as f64 / images.bytes_per_s as f64);
+            if sender.send_timeout(part, STALL_TIMEOUT).await.is_err() {
+                break;
+            }
+            target.lagging.note_sent(member, last_index, cost);
+        }
+    };
+
+    // The last response comes after the installation, or earlier if the receiver fails.
+    let answer = tokio::select! {
+        biased;
+        answer = answers.next() => answer,
+        () = feed => answers.next().await,
+    };
+    if let Some(Ok(_)) = answer {
+        // Release the image regardless of the response, because a retry should use a newer image.
+        images.release(member);
+    }
+    messages::vote_from_proto(image_response(answer)?.vote).map_err(SendImageError::Malformed)
+}
+
+fn interrupted(why: &str) -> SendImageError {
+    SendImageError::Peer(PeerError::Unanswered(why.to_owned()))
 }
 
 fn image_response(answer: Option<Result<Answer, PeerError>>) -> Result<pb::ImageTaken, SendImageError> {
@@ -226,9 +291,7 @@ fn image_response(answer: Option<Result<Answer, PeerError>>) -> Result<pb::Image
             Err(SendImageError::Peer(PeerError::Unreachable(declined.text)))
         }
         Some(Err(error)) => Err(SendImageError::Peer(error)),
-        None => {
-            Err(SendImageError::Peer(PeerError::Unanswered("the snapshot transfer was interrupted".into())))
-        }
+        None => Err(interrupted("the snapshot transfer was interrupted")),
         Some(Ok(_)) => {
             Err(SendImageError::Malformed(messages::malformed("unexpected response type from the peer")))
         }

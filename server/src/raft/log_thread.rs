@@ -106,6 +106,8 @@ struct SharedLogState {
     counts: LogCounts,
     /// How long the last batch with a flush took. Other batches say nothing about the disk.
     write_time: Duration,
+    /// The entry up to which the log must be purged to have room; `None` if it has room.
+    purge_for_room: Option<LogId>,
 }
 
 /// The log state that is shared with other threads.
@@ -148,6 +150,7 @@ impl SharedLog {
             closing: false,
             counts,
             write_time: Duration::ZERO,
+            purge_for_room: purge_for_room(log),
         };
 
         let state = Mutex::new(state);
@@ -215,6 +218,11 @@ impl SharedLog {
     pub(super) fn write_time(&self, clock: &dyn Clock) -> Duration {
         let previous = self.state.lock().write_time;
         previous.max(self.wait_time(clock))
+    }
+
+    /// Returns the entry up to which the log must be purged to have room; `None` if it has room.
+    pub(super) fn purge_for_room(&self) -> Option<LogId> {
+        self.state.lock().purge_for_room
     }
 
     pub(super) fn counts(&self) -> LogCounts {
@@ -423,6 +431,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
         Ok(flushed) => {
             let mut state = shared.state.lock();
             state.counts.usage = log.usage();
+            state.purge_for_room = purge_for_room(log);
             state.counts.entries += entries;
             state.counts.flushes += u64::from(flushed.is_some());
             state.counts.bytes += flushed.map_or(0, |flushed| flushed.bytes);
@@ -436,6 +445,14 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
             Ok(flushed)
         }
     }
+}
+
+/// The log keeps entries for other members in its spare segments and in half of its ring. The other half is reserved for
+/// the entries that are written before the next engine flush. A full disk has no space for spare segments.
+fn purge_for_room(log: &Log) -> Option<LogId> {
+    let usage = log.usage();
+    let capacity_bytes = if usage.disk_full { usage.ring_bytes } else { usage.most_bytes };
+    log.purge_needed_for(capacity_bytes - usage.ring_bytes / 2)
 }
 
 fn flush(log: &mut Log, shared: &SharedLog) -> Result<Flushed, Fatal> {

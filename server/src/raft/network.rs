@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::peer::proto as pb;
 use bramble_store::data_dir::Ids;
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::async_runtime::WatchReceiver;
@@ -19,11 +19,13 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::elections::Elections;
 use super::heartbeats::Heartbeats;
 use super::hedged::hedged;
 use super::image::{self, ImageTarget, Images, SendImageError};
+use super::lagging::Lagging;
 use super::machine::SnapshotImage;
 use super::messages::{self, malformed};
 use super::read_ahead::read_ahead;
@@ -33,7 +35,9 @@ use super::standing::Metrics;
 use super::types::{self, RaftLogId, RaftNode, RaftVote, TypeConfig};
 use super::witness::{WitnessLink, WitnessState};
 use crate::peer::greeting::greeting;
-use crate::peer::{Address, Answer, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question};
+use crate::peer::{
+    Address, Answer, Answers, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question,
+};
 use bramble_store::members::Peer;
 
 /// Creates a [`PeerLink`] for each member.
@@ -41,6 +45,7 @@ pub(super) struct PeerLinks {
     pub(super) ids: Ids,
     pub(super) net: Arc<dyn PeerNet>,
     pub(super) images: Arc<Images>,
+    pub(super) lagging: Arc<Lagging>,
     /// openraft's metrics, available once openraft is running.
     pub(super) metrics: Arc<OnceLock<Metrics>>,
     pub(super) role: Arc<OnceLock<RoleWatch>>,
@@ -55,6 +60,7 @@ pub(super) struct PeerLinks {
 pub(super) struct PeerLink {
     net: Arc<dyn PeerNet>,
     images: Arc<Images>,
+    lagging: Arc<Lagging>,
     elections: Arc<Elections>,
     metrics: Arc<OnceLock<Metrics>>,
     role: Arc<OnceLock<RoleWatch>>,
@@ -92,6 +98,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
         PeerLink {
             net,
             images,
+            lagging: self.lagging.clone(),
             elections,
             role: self.role.clone(),
             metrics,
@@ -160,6 +167,20 @@ fn appended(answer: Result<Answer, PeerError>) -> Result<AppendResult<TypeConfig
     }
 }
 
+/// Ends the responses with an error once the member is left behind. openraft would resume a stream that merely ends.
+fn fail_when(
+    left_behind: CancellationToken,
+    answers: Answers,
+) -> impl Stream<Item = Result<Answer, PeerError>> {
+    let failure = stream::iter([left_behind.clone()])
+        .filter_map(|token| std::future::ready(token.is_cancelled().then(|| Err(log_needs_room()))));
+    answers.take_until(left_behind.cancelled_owned()).chain(failure)
+}
+
+fn log_needs_room() -> PeerError {
+    PeerError::Unanswered("the log needs the room of the entries that the member lacks".into())
+}
+
 fn unexpected() -> RPCError<TypeConfig> {
     network_error(&malformed("unexpected response type from the peer"))
 }
@@ -216,10 +237,12 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             input.map(move |append| remote.question(PeerRequest::Append(messages::append_to_proto(append))));
         let call = self.net.talk(&self.remote.address(), questions.boxed());
         let next_term = self.next_term();
+        let left_behind = self.lagging.stream_token(self.remote.id);
 
         async move {
-            let answers = call.await.map_err(|error| Unreachable::from_string(error.to_string()))?;
-            let answers = answers.map(move |answer| {
+            let opened = left_behind.run_until_cancelled(call).await.unwrap_or_else(|| Err(log_needs_room()));
+            let answers = opened.map_err(|error| Unreachable::from_string(error.to_string()))?;
+            let answers = fail_when(left_behind, answers).map(move |answer| {
                 let _keep_reading = &reader;
                 appended(answer)
             });
@@ -250,7 +273,6 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         Ok(response)
     }
 
-    /// This method needs no timeout, because the transport closes an unresponsive connection.
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
@@ -271,7 +293,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         let to = self.remote.address();
         let greeting = self.remote.greeting();
         let min_last = snapshot.meta.last_log_id.as_ref().map(types::log_id);
-        let target = ImageTarget { net: &*self.net, to: &to, greeting };
+        let target = ImageTarget { net: &*self.net, to: &to, greeting, lagging: &self.lagging };
         match image::send(target, &vote, min_last, &self.images, cancel).await {
             Ok(vote) => Ok(SnapshotResponse::new(vote)),
             Err(SendImageError::Closed(closed)) => Err(closed.into()),

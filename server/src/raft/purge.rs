@@ -1,26 +1,25 @@
-//! Decides which log entries can be purged, and which are retained for other members.
+//! Purges the entries that the engine has flushed.
 //!
 //! ```text
-//!   half of the ring is free ─► nothing
-//!   the log has room         ─► what the engine has flushed, and every other member has or gets with a snapshot
-//!   the log has no room      ─► what the engine has flushed: members that lag behind get a snapshot
+//!   a single member          ─► all of them, which speeds up the next start
+//!   half of the ring is free ─► none
+//!   otherwise                ─► those that `retention` does not keep for other members
 //! ```
-//! Sending a snapshot takes time. If the entries written during the transfer were purged, the member would need another
-//! snapshot, and this would repeat for as long as clients write. A single-member cluster purges all flushed entries
-//! immediately, which speeds up the next startup.
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bramble_store::log::Usage;
 use bramble_store::types::LogId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, RaftMetrics};
 use tokio::time::timeout;
 
 use super::consensus::Consensus;
+use super::lagging::replication;
 use super::log_thread::LogOp;
 use super::machine::StateMachine;
+use super::retention::{LogBounds, PurgePlan};
 use super::standing::Metrics;
-use super::types::{self, RaftLogId, TypeConfig};
+use super::types::{RaftLogId, TypeConfig};
 
 impl Consensus {
     /// Records that the engine has flushed everything up to `durable`, so that the log may purge it.
@@ -37,16 +36,47 @@ impl Consensus {
     pub fn trim(&self) {
         let Some(durable) = self.applied.durable() else { return };
         let purged = self.log.visible(|visible| visible.purged).map_or(0, |id| id.index);
-        let end = match (self.sole_leader(), self.log.counts().usage) {
-            (Some(_), _) => durable.index,
-            (None, usage) if usage.used_bytes * 2 < usage.ring_bytes => return,
-            (None, usage) if has_room(&usage) => durable.index.min(self.min_match_index(purged)),
-            (None, _) => durable.index,
-        };
+        let usage = self.log.counts().usage;
 
-        if end > purged {
-            drop(self.spawn(purge(self.core().clone(), self.metrics().clone(), end)));
+        let plan = if self.sole_leader().is_some() {
+            PurgePlan { end: durable.index, left_behind: Vec::new() }
+        } else if usage.used_bytes * 2 < usage.ring_bytes {
+            return;
+        } else {
+            self.plan_purge(purged, durable.index)
+        };
+        if plan.end <= purged && plan.left_behind.is_empty() {
+            return;
         }
+
+        // Request the purge first, because openraft would open the same stream again without it.
+        let requested = self.request_purge(plan.end);
+        let lagging = self.lagging.clone();
+        drop(self.spawn(async move {
+            requested.await;
+            plan.left_behind.into_iter().for_each(|member| lagging.end_stream(member));
+        }));
+    }
+
+    fn plan_purge(&self, purged: u64, durable: u64) -> PurgePlan {
+        // openraft purges all that was requested, or nothing.
+        let requested = self.purge_requested.load(Ordering::Relaxed);
+        let for_room =
+            self.log.purge_for_room().filter(|id| id.index > purged).map(|id| id.index.max(requested));
+
+        let mut replication = replication(&self.metrics().borrow_watched(), self.election);
+        if let Some(images) = self.images.upgrade() {
+            for follower in &mut replication.followers {
+                follower.expected =
+                    follower.matched.max(images.sent_to(follower.id).map_or(0, |id| id.index));
+            }
+        }
+        replication.plan_purge(LogBounds { purged, for_room, durable })
+    }
+
+    fn request_purge(&self, end: u64) -> impl Future<Output = ()> + use<> {
+        self.purge_requested.fetch_max(end, Ordering::Relaxed);
+        purge(self.core().clone(), self.metrics().clone(), end)
     }
 
     /// Purges everything that the engine has flushed, even if other members need it. Returns whether the purge
@@ -55,7 +85,7 @@ impl Consensus {
         let Some(end) = self.applied.durable().map(|durable| durable.index) else { return false };
         let mut metrics = self.metrics().clone();
         let purged_all = async {
-            purge(self.core().clone(), metrics.clone(), end).await;
+            self.request_purge(end).await;
             while index(metrics.borrow_and_update().purged.as_ref()) < end {
                 metrics.changed().await.ok()?;
             }
@@ -63,28 +93,6 @@ impl Consensus {
         };
         matches!(timeout(within, purged_all).await, Ok(Some(())))
     }
-
-    /// Returns the highest index that every other member has, or will have once its snapshot is installed. Members that
-    /// lack purged entries are ignored: they need a snapshot in any case.
-    fn min_match_index(&self, purged: u64) -> u64 {
-        let images = self.images.upgrade();
-        let metrics = self.metrics().borrow_watched();
-        let is_other = |id: u64| {
-            id != metrics.id && types::peer_in(metrics.membership_config.membership(), id).is_some()
-        };
-        let others = metrics.replication.iter().flatten().filter(|(id, _)| is_other(**id));
-        let matched = others.map(|(id, matching)| {
-            let sent = images.as_ref().and_then(|images| images.sent_to(*id));
-            index(matching.as_ref()).max(sent.map_or(0, |id| id.index))
-        });
-        matched.filter(|index| *index >= purged).min().unwrap_or(u64::MAX)
-    }
-}
-
-/// Returns whether the log has room to keep entries for other members. Half of the ring buffer is reserved for entries
-/// written before the next engine flush.
-fn has_room(usage: &Usage) -> bool {
-    !usage.disk_full && usage.used_bytes + usage.ring_bytes / 2 <= usage.most_bytes
 }
 
 fn index(id: Option<&RaftLogId>) -> u64 {

@@ -60,7 +60,7 @@ pub(super) fn has_quorum(metrics: &RaftMetrics<TypeConfig>, within: Duration) ->
     is_sole_voter(metrics) || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < within)
 }
 
-fn has_acknowledged(metrics: &RaftMetrics<TypeConfig>, member: u64, within: Duration) -> bool {
+pub(super) fn has_acknowledged(metrics: &RaftMetrics<TypeConfig>, member: u64, within: Duration) -> bool {
     let sent_at = metrics.heartbeat.as_ref().and_then(|members| *members.get(&member)?);
     sent_at.is_some_and(|at| at.elapsed() < within)
 }

@@ -448,6 +448,12 @@ impl Log {
     pub fn usage(&self) -> Usage {
         self.ring.usage(self.engine_durable)
     }
+
+    /// Returns the entry up to which the log must be purged so that [`Usage::used_bytes`] is at most `bytes_max`, or as
+    /// low as it can be. `None` if no purge is needed for that.
+    pub fn purge_needed_for(&self, bytes_max: u64) -> Option<LogId> {
+        self.ring.purge_needed_for(bytes_max)
+    }
 }
 
 /// Returns the state of the log, including the records that are only in memory.

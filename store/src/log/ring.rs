@@ -341,6 +341,18 @@ impl Ring {
         self.current().epoch
     }
 
+    /// Returns the entry up to which a purge must go so that at most `bytes_max` stay in use, or only the current segment.
+    pub(crate) fn purge_needed_for(&self, bytes_max: u64) -> Option<LogId> {
+        let mut kept_bytes = self.position;
+        for full in self.live.iter().rev().skip(1) {
+            kept_bytes += full.capacity;
+            if kept_bytes > bytes_max {
+                return full.end;
+            }
+        }
+        None
+    }
+
     /// Returns the space usage of the ring. `durable` is the last entry that the engine has flushed.
     pub(crate) fn usage(&self, durable: Option<LogId>) -> Usage {
         let LogOptions { frame_align, segment_bytes, ring_segments, spare_segments, .. } = self.options;

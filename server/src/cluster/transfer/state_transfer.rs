@@ -46,9 +46,7 @@ pub(crate) fn snapshot_source(
 ) -> Images {
     Images::new(bytes_per_s, move || {
         let view = reader.view();
-        let revision = view.revision();
         let last = view.applied();
-        tracing::info!(revision, "sending a snapshot to a member that is too far behind");
 
         let label = label.clone();
         let scans = scans.clone();
