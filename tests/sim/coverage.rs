@@ -20,6 +20,7 @@ pub fn required(kind: Kind) -> Vec<&'static str> {
         Kind::Long => without_witness,
         Kind::Witness => [WITH_WITNESS, &faults, WitnessFault::VARIANTS].concat(),
         Kind::Minutes | Kind::Hour => IN_STALLS.to_vec(),
+        Kind::Sick => WITH_SICK_MINORITY.to_vec(),
     }
 }
 
@@ -108,6 +109,8 @@ const IN_CLUSTERS: &[&str] = &[
     "a minority stayed hung",
     "a minority stayed slow",
     "a minority passed only small messages",
+    "a minority stayed behind a slow link",
+    "the log wrapped while a minority stayed faulty",
     "a majority served while other faults stayed",
 ];
 
@@ -125,6 +128,8 @@ const WITH_WITNESS: &[&str] = &[
     "witness refused a late promise or release",
     "second fault as a member returned",
     "one member served with the witness",
+    "a minority stayed hung",
+    "the log wrapped while a minority stayed faulty",
     "a member waited for the one that wrote alone",
     "a majority served while other faults stayed",
     "disk replaced by an empty one",
@@ -134,6 +139,16 @@ const WITH_WITNESS: &[&str] = &[
 
 /// The events that a cluster on cards that stall has to cover.
 const IN_STALLS: &[&str] = &["disk stalled"];
+
+/// The events that clusters with a sick minority have to cover.
+const WITH_SICK_MINORITY: &[&str] = &[
+    "a minority stayed hung",
+    "a minority stayed slow",
+    "a minority passed only small messages",
+    "a minority stayed behind a slow link",
+    "witness gave its promise",
+    "snapshot sent",
+];
 
 /// How often each event happened.
 #[derive(Clone, Default)]

@@ -26,6 +26,8 @@ use crate::seams::{SimCalendar, SimClock, SimEntropy};
 use crate::threads::SimThreads;
 
 const DATA: &str = "/data";
+/// The size of the largest log, with its spare segments.
+pub const LOG_BYTES_MAX: u64 = 1 << 20;
 
 /// What survives of a member between two runs.
 pub struct Machine {
@@ -79,6 +81,7 @@ impl Machine {
             keep_free_bytes: KEPT_FREE_BYTES,
             ..LogOptions::default()
         };
+        assert!(u64::from(log.ring_segments + log.spare_segments) * log.segment_bytes <= LOG_BYTES_MAX);
 
         let watch = rng.chance(50).then(|| HubOptions {
             stream_bytes_max: 1 << (10 + rng.below(6)),
@@ -86,8 +89,13 @@ impl Machine {
             step_rows_max: 1 + rng.below(8) as usize,
             ..HubOptions::default()
         });
-        let latency =
-            DiskLatency { rng: Rng::new(seed ^ 0xd15c), sync_ms: 0, slow_sync: Duration::ZERO, stall: None };
+        let latency = DiskLatency {
+            rng: Rng::new(seed ^ 0xd15c),
+            sync_ms: 0,
+            slow_sync: Duration::ZERO,
+            stall: None,
+            hangs: false,
+        };
         let disk = SimDisk::new(seed);
         let engine = Mem::new();
         let latency = Arc::new(Mutex::new(latency));

@@ -13,7 +13,7 @@
 //! For clusters: `BRAMBLE_SIM_CLUSTERS=1000` and `BRAMBLE_SIM_SEED=c42`. For clusters with about five times
 //! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. For clusters in which cards stall and nothing else goes wrong:
 //! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour. For two members
-//! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`.
+//! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`. For clusters with a sick minority: `BRAMBLE_SIM_SICK=160` and `s42`.
 mod check;
 mod clients;
 mod cluster;
@@ -69,9 +69,11 @@ pub enum Kind {
     Hour,
     /// Two members and a witness, with faults.
     Witness,
+    /// A cluster with a sick minority, while the log wraps around many times.
+    Sick,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42` or `w42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42` or `s42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -88,13 +90,14 @@ impl Kind {
             Kind::Minutes => "m",
             Kind::Hour => "h",
             Kind::Witness => "w",
+            Kind::Sick => "s",
         }
     }
 }
 
 impl WorldId {
     fn read(text: &str) -> Option<WorldId> {
-        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Minutes, Kind::Hour, Kind::Witness]
+        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Minutes, Kind::Hour, Kind::Witness, Kind::Sick]
             .into_iter()
             .find_map(|kind| {
                 let seed = text.strip_prefix(kind.letter())?.parse().ok()?;
@@ -130,7 +133,7 @@ fn main() {
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
-            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "HOURS"]
+            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "HOURS"]
                 .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
         ),
     }
@@ -153,6 +156,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         Kind::Member => runtime.block_on(world::live(seed, verbose)),
         Kind::Cluster => runtime.block_on(cluster::live(seed, None, verbose)),
         Kind::Witness => runtime.block_on(cluster::live_with_witness(seed, verbose)),
+        Kind::Sick => runtime.block_on(cluster::live_with_sick_minority(seed, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
         Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
         Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),

@@ -14,6 +14,9 @@ use bramble_store::engine::mem::Mem;
 use crate::invariants::Invariants;
 use crate::threads::pass;
 
+/// How often a call to a hung disk checks whether it may return.
+const HUNG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How long disk calls take.
 pub struct DiskLatency {
     pub rng: Rng,
@@ -23,6 +26,8 @@ pub struct DiskLatency {
     pub slow_sync: Duration,
     /// The next write or sync takes this long.
     pub stall: Option<Duration>,
+    /// No write or sync returns while this is set.
+    pub hangs: bool,
 }
 
 /// The disk during one run of a member.
@@ -39,6 +44,8 @@ pub struct Medium {
 impl Medium {
     /// Lets virtual time pass before a write or a sync, while other threads run.
     fn take_time(&self, sync: bool) {
+        self.wait_while_hung();
+
         let mut latency = self.latency.lock().expect("one thread runs at a time");
         let most = if sync { latency.sync_ms } else { latency.sync_ms / 4 };
         // Mostly short, sometimes not.
@@ -56,6 +63,17 @@ impl Medium {
             pass(stall);
         } else if most > 0 {
             pass(Duration::from_millis(time));
+        }
+    }
+
+    fn wait_while_hung(&self) {
+        while self.latency.lock().expect("one thread runs at a time").hangs {
+            let before = self.invariants.now();
+            pass(HUNG_CHECK_INTERVAL);
+            // No time can pass inside a task.
+            if self.invariants.now() == before {
+                return;
+            }
         }
     }
 

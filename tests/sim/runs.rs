@@ -10,13 +10,14 @@ use bramble_tests::rng::Rng;
 use crate::coverage;
 use crate::{Kind, TRACE, WORLD, WorldId};
 
-/// The default numbers of seeds: for one member, for clusters, for long worlds, for minutes with stalls, and with a
-/// witness.
+/// The default numbers of seeds: for one member, for clusters, for long worlds, for minutes with stalls, with a
+/// witness, and with a sick minority.
 const SEEDS: u64 = 10;
 const CLUSTERS: u64 = 40;
 const LONG: u64 = 2;
 const MINUTES: u64 = 10;
 const WITNESSED: u64 = 30;
+const SICK: u64 = 16;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
@@ -38,12 +39,13 @@ pub fn one(which: WorldId) {
     assert!(status.success(), "seed {which} fails");
 }
 
-/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, with a witness, and for hours. Runs
-/// all kinds but the last if none is named.
-pub fn many(asked: [Option<u64>; 6]) {
-    let [seeds, clusters, long, minutes, witnessed, hours] = match asked {
-        [None, None, None, None, None, None] => [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, 0],
-        asked => asked.map(Option::unwrap_or_default),
+/// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, with a witness, with a sick
+/// minority, and for hours. Runs all kinds but the last if none is named.
+pub fn many(asked: [Option<u64>; 7]) {
+    let [seeds, clusters, long, minutes, witnessed, sick, hours] = if asked.iter().all(Option::is_none) {
+        [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, 0]
+    } else {
+        asked.map(Option::unwrap_or_default)
     };
     let kinds = [
         (Kind::Member, seeds),
@@ -51,6 +53,7 @@ pub fn many(asked: [Option<u64>; 6]) {
         (Kind::Long, long),
         (Kind::Minutes, minutes),
         (Kind::Witness, witnessed),
+        (Kind::Sick, sick),
         (Kind::Hour, hours),
     ];
 

@@ -34,10 +34,9 @@ pub async fn heal(world: &mut World, mut clients: JoinSet<()>, watchers: usize) 
     let shared = world.shared.clone();
     probe::during(&shared, Duration::from_secs(1)).await;
     shared.invariants.note(format_args!("no more faults from here on"));
-    world.net.mend();
     let Conditions { delay_ms, distance_ms, .. } = world.plan.conditions;
     world.net.set_conditions(Conditions { delay_ms, distance_ms, ..Conditions::default() });
-    world.order_all(Order::Calm);
+    world.end_faults();
     if world.plan.witness {
         witnessed::end_faults(world);
     }

@@ -2,7 +2,8 @@
 //! clients, whatever the rest of the network does.
 //!
 //! After the faults, only the machines of one majority and the links between them are repaired. All other faults stay,
-//! and the rest of the network may get a firewall on top. The other machines may also fall sick, and stay so.
+//! and the rest of the network may get a firewall on top. The other machines may also fall sick, and stay so
+//! while the log wraps around.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,14 +14,14 @@ use bramble_store::types::{KeyRange, RangeRequest};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::heal::put;
 use super::probe;
+use super::sickness::{Sickness, Stalled, wrap_log};
 use super::supervisor::Order;
 use super::world::World;
 use crate::clients::ask;
-use crate::faults::Fault;
 use crate::record::{Op, Outcome};
 
 /// The time within which each member of the majority serves.
@@ -35,6 +36,8 @@ const SETTLES: Duration = Duration::from_secs(1);
 const STALL_MAX: Duration = Duration::from_secs(6);
 /// The time within which repaired machines run.
 const STARTS: Duration = Duration::from_secs(15);
+/// How often the log wraps around while the other faults stay.
+pub const WRAPS: u64 = 3;
 /// The first client number of the requests in this file.
 const PROBER: usize = 100;
 
@@ -53,50 +56,29 @@ pub async fn check(world: &mut World) {
         let within = SERVED + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
         // An earlier alarm may belong to a member that can no longer clear it.
         let needs_space = !shared.invariants.is_short() && !world.network.firewalls;
-        let sick_until = Instant::now() + sicken_others(world, &majority, within);
+        for who in (0..world.orders.len()).filter(|who| !majority.contains(who)) {
+            if let Some(sickness) = Sickness::draw(&mut world.network.rng) {
+                sickness.inflict(world, who);
+            }
+        }
 
         let served =
             join_all(majority.iter().map(|who| timeout(within, serves(world, *who, needs_space)))).await;
-        match majority.iter().zip(served).find(|(_, served)| served.is_err()) {
-            None => shared.invariants.hit("a majority served while other faults stayed"),
-            // A change of the membership that was in progress may have made them a minority.
-            Some(_) if !is_majority(world, &majority) => {}
-            Some((who, _)) => shared.invariants.violated(format_args!(
-                "member {who} does not serve {within:?} after the majority {majority:?} was repaired"
-            )),
-        }
-        tokio::time::sleep_until(sick_until).await;
-    }
-}
-
-/// Makes machines outside the majority half-dead for at least `time`. Returns how long a disk hangs.
-fn sicken_others(world: &mut World, majority: &BTreeSet<usize>, time: Duration) -> Duration {
-    let mut hangs_for = Duration::ZERO;
-    for who in (0..world.orders.len()).filter(|who| !majority.contains(who)) {
-        let sickness = match world.network.rng.below(6) {
-            0 => {
-                world.order(who, Order::Do(Fault::Full(32 << 20)));
-                "a minority stayed full"
-            }
-            1 => {
-                hangs_for = time;
-                world.order(who, Order::Do(Fault::Stall(time)));
-                "a minority stayed hung"
-            }
-            2 => {
-                world.order(who, Order::SlowDown);
-                "a minority stayed slow"
-            }
-            3 => {
-                world.net.narrow(who);
-                "a minority passed only small messages"
-            }
-            _ => continue,
+        let failure = match majority.iter().zip(served).find(|(_, served)| served.is_err()) {
+            Some((who, _)) => format!("member {who} does not serve"),
+            None => match wrap_log(world, &majority, WRAPS, within).await {
+                Ok(()) => return shared.invariants.hit("a majority served while other faults stayed"),
+                Err(Stalled { written_bytes }) => format!("writes stop after {written_bytes} bytes"),
+            },
         };
-        world.shared.invariants.note(format_args!("machine {who}: {sickness}"));
-        world.shared.invariants.hit(sickness);
+
+        // A change of the membership that was in progress may have made them a minority.
+        if is_majority(world, &majority) {
+            shared.invariants.violated(format_args!(
+                "{failure} for {within:?}, although the majority {majority:?} was repaired"
+            ));
+        }
     }
-    hangs_for
 }
 
 /// Ends the faults of these machines, and returns whether they all run.

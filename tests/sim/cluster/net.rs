@@ -14,6 +14,7 @@ use bramble_store::members::{Members, Witness};
 use bramble_witness::{Request, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
+use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::addresses::Addresses;
@@ -26,6 +27,8 @@ use crate::invariants::Invariants;
 
 /// The time over which the messages of a paused machine are released, in milliseconds.
 const RELEASE_SPREAD_MS: u64 = 30;
+/// A throttled link carries a message in slices of time.
+const SLICES_PER_S: u32 = 5;
 
 /// How the network treats messages.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,8 +82,8 @@ struct State {
     blocked: BTreeSet<(usize, usize)>,
     /// The machines between which no fault applies.
     repaired: BTreeSet<usize>,
-    /// The machines whose links pass only messages without entries, as with a wrong MTU.
-    narrow: BTreeSet<usize>,
+    /// The bytes per second that a machine's links pass of entries and snapshots. Other messages are not delayed.
+    bandwidths: BTreeMap<usize, u64>,
     addresses: Addresses,
 }
 
@@ -101,7 +104,7 @@ impl Net {
             flapping: None,
             blocked: BTreeSet::new(),
             repaired: BTreeSet::new(),
-            narrow: BTreeSet::new(),
+            bandwidths: BTreeMap::new(),
             addresses: Addresses::default(),
         };
 
@@ -151,24 +154,33 @@ impl Net {
         state.flapping = None;
         state.blocked = BTreeSet::new();
         state.addresses.mend();
-        state.narrow.clear();
+        state.bandwidths.clear();
     }
 
-    pub fn narrow(&self, machine: usize) {
-        self.state().narrow.insert(machine);
+    pub fn throttle(&self, machine: usize, bytes_per_s: u64) {
+        self.state().bandwidths.insert(machine, bytes_per_s);
     }
 
-    /// Returns the request once its link is wide enough for it.
+    /// Returns the request once its link has had the time to carry it.
     pub async fn squeeze(self: Arc<Self>, ends: [usize; 2], question: Question) -> Question {
-        let is_large = match &question.ask {
-            Some(PeerRequest::Append(append)) => !append.entries.is_empty(),
-            Some(PeerRequest::Image(_)) => true,
-            _ => false,
+        let mut unsent_bytes = match &question.ask {
+            Some(PeerRequest::Append(append)) if !append.entries.is_empty() => append.encoded_len() as u64,
+            Some(PeerRequest::Image(part)) => part.encoded_len() as u64,
+            _ => 0,
         };
-        while is_large && ends.iter().any(|end| self.state().narrow.contains(end)) {
-            sleep(Duration::from_millis(200)).await;
+
+        while unsent_bytes > 0
+            && let Some(bytes_per_s) = self.bandwidth(ends)
+        {
+            sleep(Duration::from_secs(1) / SLICES_PER_S).await;
+            unsent_bytes = unsent_bytes.saturating_sub(bytes_per_s / u64::from(SLICES_PER_S));
         }
         question
+    }
+
+    fn bandwidth(&self, ends: [usize; 2]) -> Option<u64> {
+        let state = self.state();
+        ends.iter().filter_map(|end| state.bandwidths.get(end).copied()).min()
     }
 
     /// Ends all faults between these machines, and no others.

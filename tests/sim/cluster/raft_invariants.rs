@@ -28,12 +28,18 @@ struct Seen {
     memberships: BTreeMap<u64, (u64, Members)>,
     /// The snapshots whose transfer began.
     images: BTreeSet<u64>,
+    /// The bytes of all snapshots that leaders have sent.
+    snapshot_bytes: usize,
 }
 
 impl RaftInvariants {
     /// Returns the number of terms that had a leader.
     pub fn terms(&self) -> usize {
         self.0.lock().expect("one thread runs at a time").leaders.len()
+    }
+
+    pub fn snapshot_bytes(&self) -> usize {
+        self.0.lock().expect("one thread runs at a time").snapshot_bytes
     }
 
     /// Returns the id of the last leader.
@@ -74,11 +80,16 @@ impl RaftInvariants {
         let looked = match &question.ask {
             Some(PeerRequest::Append(append)) => seen.look(invariants, append),
             Some(PeerRequest::Image(part)) if part.vote.is_some() => {
-                invariants.hit(if seen.images.insert(part.image) {
-                    "snapshot sent"
-                } else {
-                    "snapshot transfer resumed"
-                });
+                if !seen.images.insert(part.image) {
+                    invariants.hit("snapshot transfer resumed");
+                }
+                Ok(())
+            }
+            Some(PeerRequest::Image(part)) => {
+                seen.snapshot_bytes += part.bytes.len();
+                if part.end {
+                    invariants.hit("snapshot sent");
+                }
                 Ok(())
             }
             _ => Ok(()),

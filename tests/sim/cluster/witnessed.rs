@@ -10,6 +10,7 @@ use bramble_witness::{LogPosition, Secret, WitnessRecord, WitnessToken};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heal::put;
+use super::sickness::{Sickness, Stalled, wrap_log};
 use super::supervisor::Order;
 use super::witness::WITNESS;
 use super::world::World;
@@ -22,6 +23,8 @@ use crate::world::until;
 /// pre-vote, the vote, a read and the promise, and until a new leader stops waiting for its follower.
 const RESUMES: Duration = Duration::from_secs(5);
 const ROUND_TRIPS: u32 = 7;
+/// The same if the other member's disk hangs. It still sends or answers heartbeats, so that takes longer to notice.
+const RESUMES_BESIDE_HUNG: Duration = Duration::from_secs(10);
 /// The time within which a witness is added. It takes a dozen messages, and a lost one is not sent again.
 const ADDED: Duration = Duration::from_secs(300);
 /// The time within which the witness is idle after the last fault.
@@ -238,8 +241,8 @@ pub fn may_lose_disk(world: &World, who: usize) -> bool {
     world.orders.len() == 2 && can_continue(world, 1 - who)
 }
 
-/// Takes one of two members away for good, and checks that the other serves, if it has all writes. Returns false if the
-/// cluster does not have two members and a witness.
+/// Takes one of two members away for good, or lets its disk hang, and checks that the other serves, if it has all writes.
+/// Returns false if the cluster does not have two members and a witness.
 pub async fn check_liveness(world: &mut World) -> bool {
     let running: Vec<usize> = (0..world.orders.len()).filter(|who| !world.outside.contains(who)).collect();
     let ([a, b], Some(_)) = (&running[..], record(world)) else { return false };
@@ -247,17 +250,24 @@ pub async fn check_liveness(world: &mut World) -> bool {
 
     if liveness::calm(world, &BTreeSet::from([stays])).await && !world.suspect.contains(&stays) {
         set_power(world, true);
-        world.net.cut(isolated(world, goes), None);
+        // The network's own random numbers, so that the faults of the plan stay the same.
+        let hangs = world.network.rng.chance(30);
+        if hangs {
+            Sickness::HungDisk.inflict(world, goes);
+        } else {
+            world.net.cut(isolated(world, goes), None);
+        }
         world.net.repair(BTreeSet::from([stays, WITNESS]));
         world.shared.invariants.note(format_args!("m{goes} is gone; m{stays} and the witness are repaired"));
 
         let round_trip = Duration::from_millis(2 * world.plan.conditions.distance_ms);
         // The witness stores its vote and its promise.
         let flushes = Duration::from_millis(2 * world.net.witness.machine().sync_ms);
-        let within = RESUMES + round_trip * ROUND_TRIPS + flushes;
+        let resumes = if hangs { RESUMES_BESIDE_HUNG } else { RESUMES };
+        let within = resumes + round_trip * ROUND_TRIPS + flushes;
         let could = can_continue(world, stays);
         match timeout(within, liveness::serves(world, stays, false)).await {
-            Ok(()) => world.shared.invariants.hit("one member served with the witness"),
+            Ok(()) => keeps_serving(world, stays, within).await,
             // A request of the other member may have been on its way.
             Err(_) if could && can_continue(world, stays) => world
                 .shared
@@ -267,6 +277,16 @@ pub async fn check_liveness(world: &mut World) -> bool {
         }
     }
     true
+}
+
+async fn keeps_serving(world: &World, who: usize, within: Duration) {
+    let invariants = &world.shared.invariants;
+    match wrap_log(world, &BTreeSet::from([who]), liveness::WRAPS, within).await {
+        Ok(()) => invariants.hit("one member served with the witness"),
+        Err(Stalled { written_bytes }) if can_continue(world, who) => invariants
+            .violated(format_args!("member {who} and the witness stop writing after {written_bytes} bytes")),
+        Err(_) => {}
+    }
 }
 
 pub fn end_faults(world: &World) {

@@ -1,8 +1,8 @@
 //! One cluster, all by one seed: first faults, then a majority that has to serve while the other faults stay, then a
 //! phase without any in which everything has to work, then the check of the history.
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bramble_server::node::client::{Caller, Consistency, Member};
@@ -24,6 +24,7 @@ use crate::clients::Shared;
 use crate::faults::Fault;
 use crate::invariants::Invariants;
 use crate::machine::Machine;
+use crate::medium::DiskLatency;
 use crate::record::Recorder;
 use crate::world::{check_history, spawn_clients};
 
@@ -44,6 +45,8 @@ pub struct World {
     pub supervisors: JoinSet<Supervisor>,
     /// One channel to each machine's supervisor.
     pub orders: Vec<UnboundedSender<Order>>,
+    /// Each machine's disk. A supervisor takes no orders while it waits for a hung one.
+    disks: Vec<Arc<Mutex<DiskLatency>>>,
     /// The machines that a restore or recovery has left behind, and that were not added again.
     pub outside: BTreeSet<usize>,
     pub rng: Rng,
@@ -128,6 +131,7 @@ impl World {
             plan,
             supervisors,
             orders,
+            disks: Vec::new(),
             outside: BTreeSet::new(),
             rng,
             seed,
@@ -143,7 +147,7 @@ impl World {
     }
 
     /// Creates a machine and its supervisor.
-    fn add_machine(&mut self, number: usize, initial: Vec<usize>, joining: bool) {
+    pub fn add_machine(&mut self, number: usize, initial: Vec<usize>, joining: bool) {
         let setup = Setup { number, net: self.net.clone(), initial, joining, forced: false };
         let mut rng = Rng::new(self.seed.wrapping_mul(41).wrapping_add(number as u64));
         let mut machine = Machine::new(rng.number(), self.shared.invariants.clone(), Some(setup));
@@ -152,6 +156,7 @@ impl World {
             machine.clock_rate = (1000 - CLOCKS_OFF + rng.below(2 * CLOCKS_OFF + 1)) as u32;
         }
 
+        self.disks.push(machine.latency.clone());
         let (sender, orders) = unbounded_channel();
         let supervisor = Supervisor::new(machine, self.shared.clone(), orders, rng, self.plan.cuts);
         self.supervisors.spawn(supervisor.run());
@@ -166,6 +171,20 @@ impl World {
     /// Gives the same order to all supervisors.
     pub fn order_all(&self, order: Order) {
         (0..self.orders.len()).for_each(|who| self.order(who, order));
+    }
+
+    /// Lets no write to a machine's disk return until the faults end.
+    pub fn hang_disk(&self, who: usize) {
+        self.disks[who].lock().expect("one thread runs at a time").hangs = true;
+    }
+
+    /// Opens all links, and ends the faults of all machines.
+    pub fn end_faults(&self) {
+        self.net.mend();
+        for disk in &self.disks {
+            disk.lock().expect("one thread runs at a time").hangs = false;
+        }
+        self.order_all(Order::Calm);
     }
 
     async fn chaos(&mut self) {
