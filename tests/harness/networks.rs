@@ -95,6 +95,15 @@ impl Networks {
         self.in_switch(&["link", "set", &format!("port{at}"), "mtu", "1400"]);
     }
 
+    /// Limits the traffic to a member to a rate such as `2mbit`, or lifts the limit.
+    pub fn limit_rate(&self, at: usize, rate: Option<&str>) {
+        let words = match rate {
+            Some(rate) => format!("tc qdisc add dev port{at} root tbf rate {rate} burst 32k latency 100ms"),
+            None => format!("tc qdisc del dev port{at} root"),
+        };
+        ip(&["netns", "exec", &self.switch].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
+    }
+
     /// Drops every packet from `from` to `to` from now on.
     pub fn drop_packets(&self, from: usize, to: usize) {
         self.direct(from, to, NO_ADDRESS);

@@ -11,6 +11,7 @@ mod every_metric;
 mod failover;
 mod faults;
 mod invited;
+mod lagging;
 mod large_delete;
 mod listeners;
 mod mdns;

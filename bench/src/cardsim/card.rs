@@ -252,7 +252,8 @@ impl Card {
         self.medium.lock().set_grain(grain);
     }
 
-    /// Stalls the card for this long: it carries out writes and flushes, but answers only afterwards.
+    /// Stalls the card for this long: it carries out writes and flushes, but answers only afterwards. Replaces
+    /// an earlier stall.
     pub fn stall(&self, duration: Duration) -> Instant {
         let end = Instant::now() + duration;
         self.timing.stall_until(end);

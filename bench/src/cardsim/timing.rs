@@ -97,9 +97,13 @@ impl SharedTiming {
     /// Waits until the time that `ask` returns, and until the end of a stall.
     pub fn wait(&self, ask: impl FnOnce(&mut Timing) -> Instant) {
         let until = self.lock().as_mut().map(ask);
-        let stalled = *self.1.lock();
-        if let Some(until) = until.max(stalled) {
+        if let Some(until) = until {
             std::thread::sleep(until.saturating_duration_since(Instant::now()));
+        }
+
+        // A later stall replaces this one, and may end it early.
+        while let Some(left) = { *self.1.lock() }.and_then(|end| end.checked_duration_since(Instant::now())) {
+            std::thread::sleep(left.min(Duration::from_millis(100)));
         }
     }
 }
