@@ -95,6 +95,24 @@ async fn a_full_log_of_the_leader_fails_the_probes_of_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_store_stops_all_writes_resigns() {
+    let cluster = StalledCluster::start("background").await;
+    let [leader, follower, _] = &cluster.nodes;
+    let mut number = 0;
+    while leader.client().put(&anyone(), put("k", &noise(number))).await.is_ok() {
+        number += 1;
+    }
+
+    // Each refusal takes a request timeout.
+    let mut refusals = 0;
+    while follower.client().put(&anyone(), put("k", "v")).await.is_err() {
+        refusals += 1;
+        assert!(refusals < 8, "the cluster stays without writes");
+    }
+    assert_ne!(follower.client().status(&anyone()).await.expect("answered").body.leader, leader.ids().member);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_does_not_apply_fails_only_its_own_probes() {
     let cluster = StalledCluster::start("apply").await;
     let [leader, follower, _] = &cluster.nodes;

@@ -37,9 +37,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         led_for = if cluster.replica.leads() { led_for + 1 } else { 0 };
         if cluster.replica.leads() {
             update_sole_peer_urls(&cluster, &members).await;
-            if stall.calls_for_transfer(&cluster.replica, &members) {
-                tracing::warn!("the log disk is stalled; transferring leadership");
-                leadership::resign(&cluster.replica, "its log disk is stalled").await;
+            if let Some(reason) = stall.reason_to_resign(&cluster.replica, &members) {
+                tracing::warn!("transferring leadership, because {reason}");
+                leadership::resign(&cluster.replica, reason).await;
             }
             if members.voters.len() > 1 {
                 finish_joint_change(&cluster).await;

@@ -1,6 +1,7 @@
 //! Transfers leadership to another member, at an operator's request, before the leader stops, or when its disk stalls.
 use std::time::Duration;
 
+use bramble_health::StallCause;
 use bramble_store::members::Members;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -14,6 +15,8 @@ const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
 /// unaffected, because the followers persist the writes and the leader buffers them in memory.
 const DISK_STALL_ELECTIONS: u32 = 5;
+/// Number of election timeouts for which a leader's store may stop all writes, after the request timeout has passed.
+const STORE_STALL_ELECTIONS: u32 = 10;
 
 /// Tells a leader's stalled disk from a cluster whose disks are all slow. There, transfers would only restart the TTLs
 /// of all leases, again and again.
@@ -23,11 +26,12 @@ pub(crate) struct StallDetector {
     last_index: u64,
     /// When no other voter had flushed that far.
     all_lagged_at: Option<Instant>,
+    store_stalled_since: Option<Instant>,
 }
 
 impl StallDetector {
-    /// Returns whether the leader's disk has stalled while another voter has kept up. Call it regularly.
-    pub(crate) fn calls_for_transfer(&mut self, replica: &Replica, members: &Members) -> bool {
+    /// Returns why the leader must resign, if its storage has stalled while another voter has kept up. Call it regularly.
+    pub(crate) fn reason_to_resign(&mut self, replica: &Replica, members: &Members) -> Option<&'static str> {
         let raft = &replica.raft;
         let earlier_index = std::mem::replace(&mut self.last_index, raft.last_index());
         let mut others =
@@ -41,7 +45,26 @@ impl StallDetector {
             raft.witness_status().is_some_and(|witness| witness.is_voter) || raft.log_backlog_bytes() > 0;
         let limit = replica.timing.election * if clients_wait { 1 } else { DISK_STALL_ELECTIONS };
 
-        raft.log_wait() >= limit && self.all_lagged_at.is_none_or(|at| at.elapsed() >= limit)
+        let is_store_stalled = self.is_store_stalled(replica);
+        if self.all_lagged_at.is_some_and(|at| at.elapsed() < limit) {
+            None
+        } else if raft.log_wait() >= limit {
+            Some("its log disk is stalled")
+        } else {
+            is_store_stalled.then_some("its store is stalled")
+        }
+    }
+
+    /// A store that does not apply or flush entries keeps the log from being purged, although the log's disk works.
+    fn is_store_stalled(&mut self, replica: &Replica) -> bool {
+        let stops_cluster = replica.write_wait().stall.is_some_and(|stall| {
+            stall.stops_cluster && matches!(stall.cause, StallCause::Apply | StallCause::LogFull)
+        });
+        self.store_stalled_since =
+            stops_cluster.then(|| self.store_stalled_since.unwrap_or_else(Instant::now));
+
+        let limit = replica.timing.election * STORE_STALL_ELECTIONS;
+        self.store_stalled_since.take_if(|since| since.elapsed() >= limit).is_some()
     }
 }
 
