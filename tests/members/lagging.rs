@@ -92,5 +92,5 @@ async fn a_member_behind_a_slow_link_is_reported_and_waits_for_its_snapshots() {
 
     cluster.networks().limit_rate(2, None);
     catches_up(&urls, 2).await;
-    until_status_says(&urls[1], "3 of 3 voters");
+    until_status_says(&urls[1], "All is well");
 }

@@ -194,7 +194,11 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
 }
 
 fn lags(network: &Network<'_>) -> Vec<Finding> {
-    let is_copying = |member: &MemberFacts| member.seat == Seat::Joining || network.copy(member).is_some();
+    let is_copying = |member: &MemberFacts| {
+        member.seat == Seat::Joining
+            || network.copy(member).is_some()
+            || network.wasted_snapshots(member).is_some()
+    };
     let lagging = reports(network.facts).filter_map(|(member, report)| {
         let name = &member.name;
         let lag = network.lag(member)?;

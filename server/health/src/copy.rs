@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::facts::{MemberFacts, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
+use crate::observations::WastedSnapshots;
 use crate::text::size;
 
 /// The progress of a snapshot from the leader. It is displayed as the end of a sentence that begins with "it is".
@@ -62,7 +63,20 @@ impl fmt::Display for DataCopy {
 }
 
 pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
-    network.facts.members.iter().filter_map(|member| finding(network, member)).collect()
+    let members = network.facts.members.iter();
+    members.flat_map(|member| [outrun(network, member), finding(network, member)]).flatten().collect()
+}
+
+fn outrun(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
+    let WastedSnapshots { count, next_in_s } = network.wasted_snapshots(member)?;
+    let next = match next_in_s {
+        Some(seconds) => format!("The next one is sent within {seconds} s, or when writes slow down"),
+        None => "The leader is sending another".to_owned(),
+    };
+
+    let text = format!("{} cannot keep up: it has fallen behind again after {count} snapshots", member.name);
+    let advice = format!("Check the speed of its link to the leader, and of its disk. {next}.");
+    Some(Finding::new(Severity::Fault, "lag", text, advice).about(member.id))
 }
 
 fn finding(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use crate::facts::{Facts, Link, LinkFailure, MemberFacts};
 use crate::witness::WitnessViews;
-use crate::{DataCopy, Observations, WriteStall};
+use crate::{DataCopy, Observations, WastedSnapshots, WriteStall};
 
 /// An unreachable member still counts as running if it was heard from within this time.
 const HEARD_WITHIN_S: f64 = 5.0;
@@ -74,6 +74,11 @@ impl<'a> Network<'a> {
 
     pub(crate) fn copy(&self, member: &MemberFacts) -> Option<DataCopy> {
         self.observations.get(&member.id)?.copy
+    }
+
+    /// Returns the snapshots that the leader has sent in vain to a member that cannot keep up.
+    pub(crate) fn wasted_snapshots(&self, member: &MemberFacts) -> Option<WastedSnapshots> {
+        self.observations.get(&self.leader?.id)?.outrun.get(&member.id).copied()
     }
 
     /// Returns whether a stall or a copy keeps a member from serving. These have findings of their own.

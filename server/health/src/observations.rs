@@ -134,6 +134,19 @@ pub struct Observations {
     pub storage_stalled_ago_s: Option<u64>,
     /// Set while it copies the cluster's data from the leader.
     pub copy: Option<DataCopy>,
+    /// The members that cannot keep up with it as their leader, by ID.
+    pub outrun: BTreeMap<u64, WastedSnapshots>,
+}
+
+/// The snapshots after which a member has needed another before it had caught up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WastedSnapshots {
+    /// Their number.
+    pub count: u32,
+    /// The longest time until the next one; `None` unless it is delayed.
+    pub next_in_s: Option<u64>,
 }
 
 /// The newest backup at a destination, and its schedule.

@@ -486,3 +486,17 @@ fn a_copy_is_shown_in_place_of_its_consequences() {
         );
     }
 }
+
+#[test]
+fn a_member_that_cannot_keep_up_is_not_said_to_catch_up() {
+    let mut cluster = ClusterReport::from(healthy(3));
+    report(&mut cluster, 3).applied = 1;
+    let wasted = WastedSnapshots { count: 2, next_in_s: Some(45) };
+    cluster.observations.entry(2).or_default().outrun.insert(3, wasted);
+
+    let assessment = cluster.assess();
+    let lags: Vec<_> = assessment.findings.iter().filter(|found| found.check == "lag").collect();
+    let [found] = lags[..] else { panic!("{lags:?}") };
+    assert_eq!(found.text, "n3 cannot keep up: it has fallen behind again after 2 snapshots");
+    assert!(found.severity == Severity::Fault && found.advice.contains("within 45 s"), "{found:?}");
+}

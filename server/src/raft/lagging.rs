@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bramble_health::WastedSnapshots;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
 use parking_lot::Mutex;
@@ -37,14 +38,6 @@ struct CatchUp {
     is_needed: bool,
 }
 
-/// A member that has needed a new snapshot before it had caught up with the previous one.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WastedSnapshots {
-    pub(crate) count: u32,
-    /// The longest time until the next one; `None` unless it is delayed.
-    pub(crate) next_in: Option<Duration>,
-}
-
 /// What must stay the same for a member's past snapshots to count.
 #[derive(Clone, Copy, PartialEq)]
 struct Tenure {
@@ -58,8 +51,9 @@ impl Consensus {
         let mut wasted = BTreeMap::new();
         for (member, CatchUp { backoff, .. }) in &*self.lagging.catching_up.lock() {
             if backoff.cannot_keep_up() {
-                let next_in = backoff.delayed_until().map(|until| until - Instant::now());
-                wasted.insert(*member, WastedSnapshots { count: backoff.wasted(), next_in });
+                let snapshots: &mut WastedSnapshots = wasted.entry(*member).or_default();
+                snapshots.count = backoff.wasted();
+                snapshots.next_in_s = backoff.delayed_until().map(|until| (until - Instant::now()).as_secs());
             }
         }
         wasted

@@ -129,6 +129,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.write_stall = writes.stall;
     seen.storage_stalled_ago_s = writes.since_storage_stall.map(|ago| ago.as_secs());
     seen.copy = copy;
+    seen.outrun = replica.raft.wasted_snapshots();
 
     seen.incarnation = replica.raft.incarnation().agreed();
     seen.rotation = cluster.open_rotation();
