@@ -7,6 +7,7 @@ use bramble_store::types::LogId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
+use tokio::time::sleep;
 
 use super::consensus::Consensus;
 use super::hedged::hedged;
@@ -64,10 +65,23 @@ impl Consensus {
         let Some(peer) = self.peer(leader) else { return Ok(()) };
         let to = Address { id: leader, urls: peer.peer_urls, pin: None };
         let greeting = greeting(self.ids(), leader, peer.instance);
-        let (started, work) = ProposalForwarder::start(self.net().clone(), to, term, greeting, proposal);
+        let (started, work) =
+            ProposalForwarder::start(self.net().clone(), to, term, greeting, proposal, self.after_term(term));
         self.spawn(work);
         *forwarder = Some(started);
         Ok(())
+    }
+
+    /// Completes once a term is over, and its leader has had time to answer what it was sent.
+    fn after_term(&self, term: u64) -> impl Future<Output = ()> + use<> {
+        let metrics = self.metrics().clone();
+        let election = self.election;
+        async move {
+            while metrics.borrow_watched().current_term <= term {
+                sleep(election).await;
+            }
+            sleep(election).await;
+        }
     }
 
     async fn propose_unary(

@@ -70,21 +70,22 @@ pub(super) struct ProposalForwarder {
 }
 
 impl ProposalForwarder {
-    /// Starts forwarding to a leader, beginning with `first`. The returned future drives the stream until it ends, and
-    /// must be spawned.
+    /// Starts forwarding to a leader, beginning with `first`. The returned future drives the stream until it ends or
+    /// `deposed` completes, and must be spawned.
     pub(super) fn start(
         net: Arc<dyn PeerNet>,
         to: Address,
         term: u64,
         greeting: Greeting,
         first: Proposal,
+        deposed: impl Future<Output = ()> + Send,
     ) -> (ProposalForwarder, impl Future<Output = ()> + Send) {
         let (proposals, queue) = unbounded_channel();
         let _ = proposals.send(first);
         let unsupported = Arc::new(AtomicBool::new(false));
         let forwarder =
             ProposalForwarder { leader: to.id, term, proposals, unsupported: unsupported.clone() };
-        (forwarder, forward_all(net, to, greeting, queue, unsupported))
+        (forwarder, forward_all(net, to, greeting, queue, unsupported, deposed))
     }
 
     /// Returns whether this forwarder targets `leader` in `term`.
@@ -132,6 +133,7 @@ async fn forward_all(
     greeting: Greeting,
     proposals: UnboundedReceiver<Proposal>,
     unsupported: Arc<AtomicBool>,
+    deposed: impl Future<Output = ()>,
 ) {
     let in_flight = SentProposals(Arc::new(Mutex::new(Some(VecDeque::new()))));
     let registry = in_flight.clone();
@@ -139,10 +141,18 @@ async fn forward_all(
         let request = registry.register(proposals.recv().await?)?;
         Some((Question { greeting: Some(greeting), ask: Some(request) }, (proposals, registry)))
     });
-    let result = match net.talk(&to, questions.boxed()).await {
-        Ok(answers) => read_responses(answers, &in_flight, &unsupported).await,
-        Err(PeerError::Unreachable(_)) => Some(ConsensusError::NotLeader),
-        Err(PeerError::Unanswered(_)) => None,
+    let exchange = async {
+        match net.talk(&to, questions.boxed()).await {
+            Ok(answers) => read_responses(answers, &in_flight, &unsupported).await,
+            Err(PeerError::Unreachable(_)) => Some(ConsensusError::NotLeader),
+            Err(PeerError::Unanswered(_)) => None,
+        }
+    };
+    // A former leader whose disk hangs keeps the stream open, and its proposals would keep all others from being sent.
+    let result = tokio::select! {
+        biased;
+        result = exchange => result,
+        () = deposed => None,
     };
 
     let unanswered = in_flight.0.lock().take();
@@ -237,7 +247,8 @@ mod tests {
         drop((proposals, sender));
         let unsupported = Arc::new(AtomicBool::new(false));
         let net = Arc::new(Leader(handler));
-        forward_all(net, Address::default(), Greeting::default(), queue, unsupported.clone()).await;
+        let deposed = tokio::time::sleep(Duration::from_millis(100));
+        forward_all(net, Address::default(), Greeting::default(), queue, unsupported.clone(), deposed).await;
         (results.iter().collect(), !unsupported.load(Ordering::Relaxed))
     }
 
@@ -260,6 +271,14 @@ mod tests {
         };
         let expected = vec![(0, None), (1, Some(ConsensusError::Busy)), (2, Some(ConsensusError::NotLeader))];
         assert_eq!(forward_commands(3, handler).await, (expected, true));
+    }
+
+    #[tokio::test]
+    async fn a_former_leader_that_never_answers_holds_no_command() {
+        let hangs = |questions: Questions| -> StreamResult {
+            Ok(questions.filter_map(|_| std::future::ready(None)).chain(stream::pending()).boxed())
+        };
+        assert_eq!(forward_commands(2, hangs).await, (vec![(0, None), (1, None)], true));
     }
 
     #[tokio::test]
