@@ -37,6 +37,8 @@ const MARGIN: u64 = 20;
 /// Intervals between checks while the alarm is active and while it is inactive.
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of checks at the shorter interval after an attempt to raise the alarm.
+const PROMPT_CHECKS: u32 = 30;
 
 /// Free space, in addition to the reserve, that is required before writes are accepted again.
 const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
@@ -186,11 +188,11 @@ impl Quota {
         }
 
         let change = AlarmChange::OverQuota { member: replica.ids.member };
-        match replica.propose_own(Action::Alarm(change)).await {
-            Ok(_) => self.raised.notify_one(),
+        if let Err(error) = replica.propose_own(Action::Alarm(change)).await {
             // The next write will try to raise the alarm again.
-            Err(error) => tracing::warn!(%error, "failed to raise the NOSPACE alarm"),
+            tracing::warn!(%error, "failed to raise the NOSPACE alarm");
         }
+        self.raised.notify_one();
     }
 
     /// Returns whether writes may be accepted again.
@@ -221,7 +223,7 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
     let mut reclaim = Reclaim::new();
     loop {
         tokio::select! {
-            () = quota.raised.notified() => reclaim.erased = true,
+            () = quota.raised.notified() => reclaim.expect_alarm(),
             changed = erased.changed() => match changed {
                 Ok(()) => reclaim.erased = true,
                 Err(_) => return,
@@ -257,13 +259,21 @@ struct Reclaim {
     /// Whether there may be space to reclaim: no attempt has been made since the alarm was raised, or rows were erased
     /// after the last attempt.
     erased: bool,
+    /// The number of further checks that follow quickly, although the alarm is not active.
+    prompt_checks: u32,
 }
 
 impl Reclaim {
     /// Creates the initial state. Assumes that the alarm was active before the restart, so that the first check runs
     /// soon.
     fn new() -> Reclaim {
-        Reclaim { over: true, erased: true }
+        Reclaim { over: true, erased: true, prompt_checks: 0 }
+    }
+
+    /// Records an attempt to raise the alarm. One that has timed out may still be committed, when space is back.
+    fn expect_alarm(&mut self) {
+        self.erased = true;
+        self.prompt_checks = PROMPT_CHECKS;
     }
 
     /// Records whether a check found the alarm active. This task cannot rely on being notified, because the request
@@ -271,11 +281,12 @@ impl Reclaim {
     fn observe(&mut self, over: bool) {
         self.erased |= over && !self.over;
         self.over = over;
+        self.prompt_checks = self.prompt_checks.saturating_sub(1);
     }
 
     /// Returns the time until the next check.
     fn pause(&self) -> Duration {
-        if self.over { ALARM_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL }
+        if self.over || self.prompt_checks > 0 { ALARM_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL }
     }
 }
 
