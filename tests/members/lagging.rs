@@ -67,7 +67,7 @@ async fn a_hung_card_stops_no_writes_and_catches_up_afterwards() {
     catches_up(&urls, 2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_member_behind_a_slow_link_is_reported_and_waits_for_its_snapshots() {
     if !tools::require_namespaces() {
         return;
@@ -89,8 +89,9 @@ async fn a_member_behind_a_slow_link_is_reported_and_waits_for_its_snapshots() {
         wraps += 1;
     }
     until_status_says(&urls[1], "n3 cannot keep up");
+    assert!(!cluster.log(0).contains("cannot connect to each other"), "{}", cluster.log(0));
 
     cluster.networks().limit_rate(2, None);
     catches_up(&urls, 2).await;
-    until_status_says(&urls[1], "All is well");
+    until_status_says(&urls[1], "No problem found");
 }

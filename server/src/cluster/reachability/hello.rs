@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::leadership;
 use crate::cluster::call::PeerCallError;
@@ -138,7 +138,20 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         answer.map(|answer| answer.say)
     };
 
-    let response = match ask(PeerRequest::Hello(build_hello(cluster, to.id))).await? {
+    // On a slow link, a hello waits behind the leader's entries. Another leader would be no better connected, and would
+    // start over with snapshots. So a request on another connection counts too.
+    let past_the_entries = async {
+        sleep(contacts.unreachable_after / 4).await;
+        cluster.replica.raft.progress(to.id).filter(|(matched, length)| matched < length)?;
+        ask(PeerRequest::Understands(pb::Understands {})).await.ok()
+    };
+    let response = tokio::select! {
+        biased;
+        response = ask(PeerRequest::Hello(build_hello(cluster, to.id))) => response?,
+        Some(response) = past_the_entries => response,
+    };
+
+    let response = match response {
         // An earlier version of Bramble rejects a hello before it checks the recipient id. Retry with a request that
         // this earlier version supports, so that the id is checked.
         Some(PeerResponse::Declined(declined)) if declined.reason() == Reason::Unknown && to.id != 0 => {
