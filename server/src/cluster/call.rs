@@ -27,6 +27,8 @@ pub(crate) enum PeerCallError {
     UnexpectedResponse,
     #[error("runs a version of Bramble that cannot revoke certificates; upgrade that member")]
     RevocationUnsupported,
+    #[error("answered without TLS, which the other members use")]
+    Unauthenticated,
     #[error("has other CAs than this member")]
     OtherAuthorities,
     #[error("cannot get the new CAs until a leader confirms that it is a member")]
@@ -48,6 +50,15 @@ pub(crate) async fn request(
     net: &dyn PeerNet,
 ) -> Result<PeerResponse, PeerCallError> {
     let greeting = Greeting { format: SUPPORTED_VERSION, ..Greeting::default() };
-    let question = Question { greeting: Some(greeting), ask: Some(ask) };
+    send(to, Question { greeting: Some(greeting), ask: Some(ask) }, within, net).await
+}
+
+/// Like [`request`], for a request that has its greeting.
+pub(crate) async fn send(
+    to: &Address,
+    question: Question,
+    within: Duration,
+    net: &dyn PeerNet,
+) -> Result<PeerResponse, PeerCallError> {
     net.ask(to, question, within).await?.say.ok_or(PeerCallError::UnsupportedResponse)
 }

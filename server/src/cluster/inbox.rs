@@ -20,7 +20,10 @@ use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
 use crate::peer::details;
 use crate::peer::greeting::{DISK_FULL, check, decline, declined, unheard};
-use crate::peer::{Answer, Greeting, Inbox, PeerRequest, PeerResponse, Question, Questions};
+use crate::peer::{
+    Answer, Authenticated, Greeting, Inbox, JoinRequest, PeerRequest, PeerResponse, Question, Questions,
+    StrangerRequest,
+};
 use crate::raft::ConsensusError;
 
 /// Maximum number of forwarded proposals from one stream that are handled concurrently. Further proposals stay queued
@@ -31,12 +34,14 @@ const FORWARDED_IN_FLIGHT_MAX: usize = 4096;
 pub(crate) fn of(cluster: &Arc<Cluster>) -> Inbox {
     let for_requests = Arc::downgrade(cluster);
     let for_streams = Arc::downgrade(cluster);
-    Inbox::new(
+    let for_strangers = Arc::downgrade(cluster);
+    Inbox::of_member(
         move |question| {
             let cluster = for_requests.clone();
             async move { answer(&cluster, question).await }.boxed()
         },
         move |questions| handle_stream(for_streams.clone(), questions),
+        move |request| answer_stranger(for_strangers.clone(), request).boxed(),
     )
 }
 
@@ -44,7 +49,34 @@ fn shutting_down() -> Answer {
     decline(Reason::NotNow, "the member is shutting down")
 }
 
-async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
+async fn answer_stranger(cluster: Weak<Cluster>, request: StrangerRequest) -> Answer {
+    let Some(cluster) = cluster.upgrade().filter(|cluster| cluster.replica.alive().is_ok()) else {
+        return shutting_down();
+    };
+    match request {
+        StrangerRequest::Join(request) => answer_join(&cluster, request).await,
+        StrangerRequest::RefusedHandshake => Answer::default(),
+    }
+}
+
+async fn answer_join(cluster: &Cluster, request: JoinRequest) -> Answer {
+    // The token comes first, so that a machine without one learns nothing, and cannot fill the log.
+    let invited = match join_request::authenticate(cluster, request) {
+        Ok(invited) => invited,
+        Err(refusal) => return decline(Reason::NotNow, refusal.to_string()),
+    };
+    if let Err(declined) = check_state_version(cluster, 0, invited.format()) {
+        return unheard(declined);
+    }
+
+    match join_request::answer(cluster, invited).await {
+        Ok(response) => respond(response),
+        Err(refusal) => decline(Reason::NotNow, refusal.to_string()),
+    }
+}
+
+async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> Answer {
+    let (proof, question) = question.split();
     let Some(cluster) = cluster.upgrade().filter(|cluster| cluster.replica.alive().is_ok()) else {
         return shutting_down();
     };
@@ -79,7 +111,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             respond(rivals::answer(&cluster).await)
         }
         PeerRequest::Identify(theirs) => {
-            respond(PeerResponse::Identity(exchange::answer(&cluster, theirs).await))
+            respond(PeerResponse::Identity(exchange::answer(&cluster, proof.of(theirs)).await))
         }
         PeerRequest::EtcdLog(_) => decline(Reason::NotNow, "the member already belongs to a cluster"),
         PeerRequest::Understands(_) => respond(PeerResponse::Understands(versions::supported())),
@@ -93,10 +125,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Question) -> Answer {
             corruption_check::stop_as_corrupt(&cluster, differs.revision);
             respond(PeerResponse::Differs(pb::Ended {}))
         }
-        PeerRequest::Join(join) => match join_request::answer(&cluster, join).await {
-            Ok(response) => respond(response),
-            Err(refusal) => decline(Reason::NotNow, refusal.to_string()),
-        },
+        PeerRequest::Join(join) => answer_join(&cluster, JoinRequest::new(&greeting, join)).await,
         PeerRequest::ClientCertificates(theirs) => trust_exchange::answer(&cluster, theirs).await,
         PeerRequest::TryWitness(new) => {
             respond(PeerResponse::TriedWitness(witness::try_for_another(&cluster, &new).await))
@@ -119,7 +148,8 @@ fn respond(response: PeerResponse) -> Answer {
 /// Handles a request stream. A leader streams either log entries or a snapshot. Log entries receive one response per
 /// message; a snapshot receives one response at the start and one at the end. Followers stream their clients' proposals
 /// and lease renewals to the leader.
-fn handle_stream(cluster: Weak<Cluster>, questions: Questions) -> BoxStream<'static, Answer> {
+fn handle_stream(cluster: Weak<Cluster>, questions: Authenticated<Questions>) -> BoxStream<'static, Answer> {
+    let (_, questions) = questions.split();
     let once = |answer: Answer| stream::iter([answer]).boxed();
     let responses = async move {
         let mut questions = questions.peekable();
@@ -231,11 +261,11 @@ fn validate(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) -> Result
         || is_member && matches!(ask, PeerRequest::Change(_))
     {
         // The sender is joining or announcing a new instance, so it need not be in the membership yet.
-        return check_state_version(cluster, greeting);
+        return check_state_version(cluster, greeting.from, greeting.format);
     }
 
     if let PeerRequest::Ballot(_) = ask {
-        check_state_version(cluster, greeting)?;
+        check_state_version(cluster, greeting.from, greeting.format)?;
         // If the candidate addresses this member by its instance, the candidate has a newer membership, which takes
         // precedence over this check.
         if greeting.to_instance == 0 && !cluster.replica.raft.may_vote() {
@@ -331,10 +361,10 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
 }
 
 /// Checks that a joining member or a candidate supports the state version that the cluster writes.
-fn check_state_version(cluster: &Cluster, greeting: &Greeting) -> Result<(), pb::Declined> {
+fn check_state_version(cluster: &Cluster, member: u64, format: u32) -> Result<(), pb::Declined> {
     let raft = &cluster.replica.raft;
     let cluster_version = raft.members().version().max(raft.witness().map_or(0, |_| WITNESS_VERSION));
-    if greeting.format >= cluster_version {
+    if format >= cluster_version {
         return Ok(());
     }
 
@@ -342,7 +372,7 @@ fn check_state_version(cluster: &Cluster, greeting: &Greeting) -> Result<(), pb:
         "the cluster uses state version {cluster_version}, which the older Bramble on the requesting member does not \
          support; upgrade that member to the version that its peers run"
     );
-    tracing::warn!(member = format!("{:x}", greeting.from), "{text}");
+    tracing::warn!(member = format!("{member:x}"), "{text}");
     Err(declined(Reason::Unknown, text))
 }
 

@@ -7,16 +7,23 @@ use bramble_machine::startup::PeerDetails;
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::peer::details;
 use crate::peer::greeting::decline;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
-use crate::peer::{Answer, Greeting, Inbox, PeerRequest, PeerResponse, Question};
+use crate::peer::{
+    Answer, Authenticated, Greeting, Inbox, PeerRequest, PeerResponse, Question, StrangerRequest,
+};
 
-/// After this many failed TLS handshakes, this machine assumes that members of a cluster are trying to reach it.
-const FAILED_HANDSHAKES_MIN: u32 = 2;
+/// After this many refused TLS handshakes, this machine checks whether members of a cluster are trying to reach it.
+const REFUSED_HANDSHAKES_MIN: u32 = 2;
+/// They are if the refusals go on for this long, and never pause for longer. Members redial twice a second.
+const REFUSALS_LAST: Duration = Duration::from_secs(6);
+const REFUSALS_PAUSE_MAX: Duration = Duration::from_secs(3);
+
+const STILL_STARTING: &str = "the member is still starting";
 
 /// What this machine has learned from peer requests during startup.
 #[derive(Clone, Debug, Default)]
@@ -25,14 +32,18 @@ pub(crate) struct StartupEvidence {
     /// Earlier versions of Bramble cannot send the membership.
     pub(crate) is_known: bool,
     /// Number of connections that failed because one side did not trust the other's certificate.
-    pub(crate) failed_handshakes: u32,
+    refused_handshakes: u32,
     /// The view of the cluster received from one of its members.
-    pub(crate) identity: Option<pb::Identity>,
+    pub(crate) identity: Option<Authenticated<pb::Identity>>,
     /// Whether another founding member has reported that it holds restored data.
     pub(crate) has_data: bool,
 }
 
 impl StartupEvidence {
+    fn is_from_member(&self) -> bool {
+        self.is_known || self.identity.is_some()
+    }
+
     /// Returns instructions for the operator on how to rejoin a cluster whose members cannot send their membership.
     fn advice(&self) -> &'static str {
         if self.is_known {
@@ -41,7 +52,8 @@ impl StartupEvidence {
         } else {
             "this member waits for an invitation: members of a cluster are trying to reach this machine, which lost \
              the cluster's certificates and its data. Run `bramblectl member invite` on one of them. Start this \
-             machine once with the printed `join ADDRESS --token TOKEN` before its current flags"
+             machine once with the printed `join ADDRESS --token TOKEN` before its current flags. If there is no such \
+             cluster, the log names the addresses whose handshakes are refused: stop them, and restart this member"
         }
     }
 }
@@ -106,24 +118,37 @@ impl StartupInbox {
 
     /// Waits up to `within` for a peer to send its membership. If peers contact this machine during that time but send
     /// no membership, waits indefinitely until a membership arrives.
-    pub(crate) async fn wait_for_cluster(&self, within: Duration) -> Option<pb::Identity> {
+    pub(crate) async fn wait_for_cluster(&self, within: Duration) -> Option<Authenticated<pb::Identity>> {
         let mut heard = self.0.heard.subscribe();
-        let is_known = |heard: &StartupEvidence| {
-            heard.is_known || heard.identity.is_some() || heard.failed_handshakes >= FAILED_HANDSHAKES_MIN
+        let is_contacted = |heard: &StartupEvidence| {
+            heard.is_from_member() || heard.refused_handshakes >= REFUSED_HANDSHAKES_MIN
         };
-        let is_contacted = timeout(within, heard.wait_for(is_known)).await.is_ok_and(|heard| heard.is_ok());
+        timeout(within, heard.wait_for(is_contacted)).await.ok()?.ok()?;
+        if !self.is_sought().await {
+            return None;
+        }
+
         // A leader's heartbeats arrive before its identity request, so wait for that request before warning.
-        if is_contacted && self.wait_for_identity(within).await.is_none() {
+        if self.wait_for_identity(within).await.is_none() {
             let advice = self.heard().advice();
             tracing::warn!("{advice}");
             self.set_stalled(advice);
         }
+        heard.wait_for(|heard| heard.identity.is_some()).await.ok()?.identity.clone()
+    }
 
-        if is_contacted {
-            heard.wait_for(|heard| heard.identity.is_some()).await.ok()?.identity.clone()
-        } else {
-            None
+    /// Returns whether members are trying to reach this machine. If it has lost the cluster's CA, it cannot verify them.
+    /// But members keep trying, whereas a stranger's few attempts only delay the start.
+    async fn is_sought(&self) -> bool {
+        let mut heard = self.0.heard.subscribe();
+        let until = Instant::now() + REFUSALS_LAST;
+
+        while Instant::now() < until && !self.heard().is_from_member() {
+            if timeout(REFUSALS_PAUSE_MAX, heard.changed()).await.is_err() {
+                return false;
+            }
         }
+        true
     }
 
     /// Follows the reason for which the start waits. It is empty at first.
@@ -132,7 +157,7 @@ impl StartupInbox {
     }
 
     /// Waits for a peer to send its membership, but never longer than `within`.
-    pub(crate) async fn wait_for_identity(&self, within: Duration) -> Option<pb::Identity> {
+    pub(crate) async fn wait_for_identity(&self, within: Duration) -> Option<Authenticated<pb::Identity>> {
         let mut heard = self.0.heard.subscribe();
         let received = timeout(within, heard.wait_for(|heard| heard.identity.is_some())).await;
         received.ok()?.ok()?.identity.clone()
@@ -142,26 +167,43 @@ impl StartupInbox {
     pub(crate) fn inbox(&self) -> Inbox {
         let for_requests = self.clone();
         let for_streams = self.clone();
-        Inbox::new(
+        let for_strangers = self.clone();
+        Inbox::of_member(
             move |question| match for_requests.0.member.get() {
-                Some(member) => member.ask(question),
+                Some(member) => member.ask(question.split().1),
                 None => std::future::ready(for_requests.answer(question)).boxed(),
             },
-            move |mut questions| match for_streams.0.member.get() {
-                Some(member) => member.talk(questions),
-                None => {
-                    let startup = for_streams.clone();
-                    let answer = async move {
-                        let first = questions.next().await.unwrap_or_default();
-                        startup.answer(first)
-                    };
-                    stream::once(answer).boxed()
+            move |questions| {
+                let (proof, mut questions) = questions.split();
+                if let Some(member) = for_streams.0.member.get() {
+                    return member.talk(questions);
                 }
+                let startup = for_streams.clone();
+                let answer = async move {
+                    let first = questions.next().await.unwrap_or_default();
+                    startup.answer(proof.of(first))
+                };
+                stream::once(answer).boxed()
+            },
+            move |request| match for_strangers.0.member.get() {
+                Some(member) => (member.strangers)(request),
+                None => std::future::ready(for_strangers.answer_stranger(&request)).boxed(),
             },
         )
     }
 
-    fn answer(&self, question: Question) -> Answer {
+    /// The reason for a wait names directories and peers, so a stranger does not get it.
+    fn answer_stranger(&self, request: &StrangerRequest) -> Answer {
+        if let StrangerRequest::RefusedHandshake = request {
+            self.0
+                .heard
+                .send_modify(|heard| heard.refused_handshakes = heard.refused_handshakes.saturating_add(1));
+        }
+        decline(Reason::NotNow, STILL_STARTING)
+    }
+
+    fn answer(&self, question: Authenticated<Question>) -> Answer {
+        let (proof, question) = question.split();
         let addresses_an_instance = |greeting: &Greeting| greeting.from != 0 && greeting.to_instance != 0;
         if let (Some(PeerRequest::EtcdLog(_)), Some(own)) = (&question.ask, *self.0.etcd_log.borrow()) {
             return Answer { say: Some(PeerResponse::EtcdLog(own)) };
@@ -170,19 +212,15 @@ impl StartupInbox {
         if let Some(PeerRequest::Identify(theirs)) = question.ask {
             let answer = self.identify(&theirs);
             if theirs.at.is_some() {
-                self.0.heard.send_modify(|heard| heard.identity = Some(theirs));
+                self.0.heard.send_modify(|heard| heard.identity = Some(proof.of(theirs)));
             } else if theirs.has_data {
                 self.0.heard.send_modify(|heard| heard.has_data = true);
             }
             return answer;
         }
 
-        match &question.greeting {
-            Some(greeting) if addresses_an_instance(greeting) => {
-                self.0.heard.send_if_modified(|heard| !std::mem::replace(&mut heard.is_known, true));
-            }
-            None => self.0.heard.send_modify(|heard| heard.failed_handshakes += 1),
-            Some(_) => {}
+        if question.greeting.as_ref().is_some_and(addresses_an_instance) {
+            self.0.heard.send_if_modified(|heard| !std::mem::replace(&mut heard.is_known, true));
         }
         self.decline()
     }
@@ -206,8 +244,41 @@ impl StartupInbox {
 
     fn decline(&self) -> Answer {
         match self.0.stalled.borrow().as_str() {
-            "" => decline(Reason::NotNow, "the member is still starting"),
+            "" => decline(Reason::NotNow, STILL_STARTING),
             why => decline(Reason::NotNow, format!("the member waits: {why}")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Returns whether a machine without data creates a cluster after handshakes with these pauses, in milliseconds.
+    async fn founds_after(pauses_ms: Vec<u64>) -> bool {
+        let startup = StartupInbox::default();
+        let strangers = startup.inbox().strangers;
+        let refusals = tokio::spawn(async move {
+            for pause in pauses_ms {
+                sleep(Duration::from_millis(pause)).await;
+                strangers(StrangerRequest::RefusedHandshake).await;
+            }
+        });
+
+        let waited =
+            timeout(Duration::from_secs(3600), startup.wait_for_cluster(Duration::from_secs(1))).await;
+        refusals.abort();
+        waited.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_handshakes_that_go_on_make_a_blank_machine_wait() {
+        assert!(founds_after(Vec::new()).await);
+        assert!(founds_after(vec![1; 1000]).await, "a burst");
+        assert!(founds_after([0, 1, 10_000].repeat(100)).await, "a monitor");
+
+        assert!(!founds_after(vec![400; 30]).await, "members, even if they fall silent later");
     }
 }

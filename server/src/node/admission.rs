@@ -38,7 +38,7 @@ use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::Settings;
 use crate::media::Media;
-use crate::peer::proto as pb;
+use crate::peer::{Authenticated, proto as pb};
 use crate::threads::Threads;
 
 /// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
@@ -125,7 +125,7 @@ struct LoggedWait {
 struct Evidence {
     situation: Situation,
     /// The answers from which `situation.peers` were derived, in the same order.
-    sightings: Vec<Sighting>,
+    sightings: Vec<Authenticated<Sighting>>,
     /// The store that was inspected: see [`Admission::store_stamp`].
     store: StoreStamp,
     /// The machines to ask.
@@ -133,6 +133,12 @@ struct Evidence {
     cofounders: Vec<Vec<String>>,
     etcd: Option<EtcdCluster>,
     restored: Option<pb::Restored>,
+}
+
+#[derive(Default)]
+struct RollCall {
+    verified: Vec<Authenticated<Sighting>>,
+    unverified: Vec<PeerAnswer>,
 }
 
 impl Evidence {
@@ -346,23 +352,24 @@ impl Admission<'_> {
             .heard()
             .identity
             .filter(|_| evidence.restored.is_some())
-            .and_then(|heard| heard.members)
+            .and_then(|heard| heard.members.clone())
         {
             evidence.known.add_machines(theirs.members.into_iter().map(|row| row.peer_urls));
         }
 
         let config = &self.context.settings;
-        let (token, sightings, hears_witness) = tokio::join!(
+        let (token, answers, hears_witness) = tokio::join!(
             rejoin::check_token(config, situation, &*self.network.net),
             self.roll_call(evidence),
             self.hears_witness(situation)
         );
 
-        evidence.situation.peers = sightings.iter().map(|seen| evidence.interpret(seen)).collect();
+        evidence.situation.peers = answers.verified.iter().map(|seen| evidence.interpret(seen)).collect();
+        evidence.situation.unverified = answers.unverified;
         evidence.situation.hears_witness = hears_witness;
         let is_locked_out = token == TokenState::Unneeded && self.has_missed_rotation().await;
         evidence.situation.token = if is_locked_out { TokenState::Related } else { token };
-        evidence.sightings = sightings;
+        evidence.sightings = answers.verified;
     }
 
     /// Returns whether the inviting member has CAs that replace this member's.
@@ -380,22 +387,27 @@ impl Admission<'_> {
         }
     }
 
-    async fn roll_call(&self, evidence: &Evidence) -> Vec<Sighting> {
+    async fn roll_call(&self, evidence: &Evidence) -> RollCall {
         let situation = &evidence.situation;
-        let mut sightings = Vec::new();
+        let mut heard = RollCall::default();
         let mut answers = roll_call::ask(evidence.known.others.clone(), &*self.network.net);
 
         while let Some(seen) = answers.next().await {
             let peer = evidence.interpret(&seen);
-            sightings.push(seen);
+            let Ok(seen) = seen.authenticate(situation) else {
+                heard.unverified.push(peer);
+                continue;
+            };
+            heard.verified.push(seen);
 
             // The verdict is certain then, so do not wait for a machine that is down.
             if situation.state.has_run() && peer.phase == PeerPhase::Serving && situation.is_own(&peer) {
                 break;
             }
         }
-        sightings.sort_by(|one, other| one.urls.cmp(&other.urls));
-        sightings
+        heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));
+        heard.unverified.sort_by(|one, other| one.urls.cmp(&other.urls));
+        heard
     }
 
     /// Determines the IDs, which may take until other founders have started. Returns `None` if the verdict changes
@@ -459,7 +471,7 @@ impl Admission<'_> {
         sleep(pause + Duration::from_millis(self.context.entropy.next_u64() % 500)).await;
     }
 
-    async fn join(&mut self, peer: &Sighting) -> Result<(), StartError> {
+    async fn join(&mut self, peer: &Authenticated<Sighting>) -> Result<(), StartError> {
         let urls = peer.urls.join(",");
         match rejoin::enlist(&self.context.settings, peer, self.context.calendar.now_s(), &*self.network.net)
             .await

@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::{
     Address, Answer, Answers, Inbox, PeerError, PeerNet, PeerRequest, PeerResponse, Question, Questions,
-    WitnessCall,
+    StrangerRequest, WitnessCall,
 };
 use crate::metrics::{MeteredTransfer, PeerMeter, SnapshotMeter, TransferMeter};
 
@@ -60,12 +60,12 @@ fn counted(questions: Questions, find: impl Fn(&Question) -> IntCounter + Send +
 impl PeerNet for Metered {
     fn listen(&self, inbox: Inbox) {
         let unary = inbox.clone();
-        let streaming = inbox;
+        let streaming = inbox.clone();
         let meter = self.meter.clone();
         let stream_meter = self.meter.clone();
         let received = self.snapshots.received.clone();
 
-        self.net.listen(Inbox::new(
+        let mut metered = Inbox::new(
             move |question| {
                 let (from, _) = labels(&question);
                 meter.from(&from).inc_by(question.encoded_len() as u64);
@@ -87,7 +87,16 @@ impl PeerNet for Metered {
                 });
                 streaming.talk(questions).inspect(move |answer| for_answers.note_answer(answer)).boxed()
             },
-        ));
+        );
+
+        let meter = self.meter.clone();
+        metered.strangers = Arc::new(move |request| {
+            if let StrangerRequest::RefusedHandshake = request {
+                meter.received_failures.with_label_values(&["0"]).inc();
+            }
+            (inbox.strangers)(request)
+        });
+        self.net.listen(metered);
     }
 
     fn ask(

@@ -11,10 +11,12 @@ pub mod greeting;
 mod metered;
 mod routes;
 pub mod tls;
+mod trust;
 pub mod wire;
 
 pub(crate) use metered::Metered;
 pub(crate) use routes::Routes;
+pub(crate) use trust::{Authenticated, JoinRequest, StrangerRequest, Trust};
 
 use std::fmt;
 use std::sync::Arc;
@@ -90,20 +92,44 @@ pub type WitnessCall = BoxFuture<'static, Result<Reply, WitnessError>>;
 type UnaryHandler = dyn Fn(Question) -> BoxFuture<'static, Answer> + Send + Sync;
 type StreamHandler = dyn Fn(Questions) -> BoxStream<'static, Answer> + Send + Sync;
 
-/// Handles requests from other members. Cheap to clone.
+/// Handles the requests of machines that have no certificate.
+pub(crate) type StrangerInbox = Arc<dyn Fn(StrangerRequest) -> BoxFuture<'static, Answer> + Send + Sync>;
+
+/// Handles requests from other members. A network passes it nothing else. Cheap to clone.
 #[derive(Clone)]
 pub struct Inbox {
     ask: Arc<UnaryHandler>,
     talk: Arc<StreamHandler>,
+    pub(crate) strangers: StrangerInbox,
 }
 
 impl Inbox {
-    /// Creates an inbox that handles unary requests with `ask` and request streams with `talk`.
+    /// Creates an inbox that handles unary requests with `ask` and request streams with `talk`. Of a machine without a
+    /// certificate, `ask` gets only the request to join.
     pub fn new(
         ask: impl Fn(Question) -> BoxFuture<'static, Answer> + Send + Sync + 'static,
         talk: impl Fn(Questions) -> BoxStream<'static, Answer> + Send + Sync + 'static,
     ) -> Inbox {
-        Inbox { ask: Arc::new(ask), talk: Arc::new(talk) }
+        let ask = Arc::new(ask);
+        let for_joins = ask.clone();
+        let strangers = move |request| match request {
+            StrangerRequest::Join(join) => for_joins(join.into_question()),
+            StrangerRequest::RefusedHandshake => Box::pin(std::future::ready(Answer::default())),
+        };
+        Inbox { ask, talk: Arc::new(talk), strangers: Arc::new(strangers) }
+    }
+
+    /// Creates a member's inbox, whose handlers know from the type of a request who has sent it.
+    pub(crate) fn of_member(
+        ask: impl Fn(Authenticated<Question>) -> BoxFuture<'static, Answer> + Send + Sync + 'static,
+        talk: impl Fn(Authenticated<Questions>) -> BoxStream<'static, Answer> + Send + Sync + 'static,
+        strangers: impl Fn(StrangerRequest) -> BoxFuture<'static, Answer> + Send + Sync + 'static,
+    ) -> Inbox {
+        Inbox {
+            ask: Arc::new(move |question| ask(Authenticated(question))),
+            talk: Arc::new(move |questions| talk(Authenticated(questions))),
+            strangers: Arc::new(strangers),
+        }
     }
 
     /// Handles a unary request.

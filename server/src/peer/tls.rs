@@ -11,6 +11,7 @@ use std::time::Duration;
 use bramble_machine::credentials::AuthoritySet;
 use bramble_store::disk::held::HeldDir;
 use bramble_tls::{Authorities, Servers, Unfit};
+use ring::digest::{SHA256, digest};
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -81,8 +82,8 @@ impl ClientConfigError {
 pub(super) enum PeerCaller {
     /// A member. It may send any request.
     Member,
-    /// A machine without a certificate. It may only send the requests needed to join.
-    Anonymous,
+    /// A machine without a certificate. It may only present a token.
+    Stranger,
 }
 
 /// The certificates of a member.
@@ -204,6 +205,14 @@ impl PeerTls {
         std::fs::read(files.server.authority()?).ok()
     }
 
+    /// Returns the secret with which this machine shows that it is the one that has begun a join with this token. It
+    /// outlasts a restart. `None` if the key cannot be read.
+    pub(crate) fn claim(files: &PeerFiles, token: u128) -> Option<u64> {
+        let key = std::fs::read(&files.client.1).ok()?;
+        let hash = digest(&SHA256, &[&token.to_be_bytes(), &key[..]].concat());
+        hash.as_ref().first_chunk().copied().map(u64::from_be_bytes)
+    }
+
     /// Installs the CA that this member received when it was admitted to the cluster.
     ///
     /// # Errors
@@ -287,7 +296,7 @@ impl PeerTls {
         certificate: Option<&CertificateDer<'_>>,
     ) -> Result<PeerCaller, PeerRejection> {
         match (certificate, self.checks.missing_name(certificate)) {
-            (None, _) if self.files.server.authority().is_some() => Ok(PeerCaller::Anonymous),
+            (None, _) if self.files.server.authority().is_some() => Ok(PeerCaller::Stranger),
             (None, None) => Ok(PeerCaller::Member),
             (None, Some(flag)) => Err(PeerRejection::NoCertificate(flag)),
             (Some(_), Some(flag)) => Err(PeerRejection::ClientName(flag)),

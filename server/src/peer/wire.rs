@@ -37,6 +37,7 @@ mod dns;
 mod error;
 mod incoming;
 mod listener;
+mod services;
 mod socket;
 
 use connections::Destinations;

@@ -65,6 +65,17 @@ pub(super) fn cofounder_runs(rival: &PeerAnswer) -> String {
     )
 }
 
+pub(super) fn unverified(situation: &Situation) -> String {
+    let urls: Vec<_> = situation.unverified.iter().map(|peer| peer.urls.as_str()).collect();
+    format!(
+        "another cluster answers at {}, without TLS, so this member cannot verify it. To serve the data in {}, stop \
+         that cluster's members. To join it instead, run `{}`, and start this member with that cluster's settings",
+        urls.join(", "),
+        situation.dir.display(),
+        command("set-aside", &situation.dir)
+    )
+}
+
 pub(super) fn spent_flag(situation: &Situation) -> String {
     format!(
         "--force-new-cluster was already used at the last start. It acts again only if no other voter answers for {} \

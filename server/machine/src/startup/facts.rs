@@ -53,6 +53,8 @@ pub struct Situation {
     pub token: TokenState,
     /// The answers of the machines that are or were in a cluster with this one.
     pub peers: Vec<PeerAnswer>,
+    /// Answers that came without the TLS that this member's cluster uses. They can only make the member wait.
+    pub unverified: Vec<PeerAnswer>,
     /// `--if-blank`.
     pub if_blank: IfBlank,
     /// What the backup destinations hold, or why one does not answer; `None` if they were not asked.

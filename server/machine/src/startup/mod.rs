@@ -29,6 +29,21 @@ pub fn decide(situation: &Situation) -> StartVerdict {
 
 /// Like [`decide`], for the member that acts on the verdict.
 pub fn decision(situation: &Situation) -> Decision {
+    let decision = decide_by_verified(situation);
+    if decision.verdict != StartVerdict::Serve || situation.unverified.is_empty() {
+        return decision;
+    }
+
+    // Anyone may have sent the other answers. If they matter, the member waits while they last, and records nothing.
+    let mut if_true = situation.clone();
+    if_true.peers.append(&mut if_true.unverified);
+    match decide_by_verified(&if_true).verdict {
+        StartVerdict::Serve => decision,
+        _ => StartVerdict::Wait(advice::unverified(situation)).into(),
+    }
+}
+
+fn decide_by_verified(situation: &Situation) -> Decision {
     let Situation { dir, state, .. } = situation;
     let may_restore_again =
         *state == DirectoryState::Unfinished(Interrupted::Restore) && situation.if_blank == IfBlank::Restore;

@@ -188,3 +188,15 @@ fn a_member_can_join_the_cluster_that_has_removed_it_since_it_yielded() {
         assert_verdict(&situation, expected);
     }
 }
+
+#[test]
+fn an_unverified_rival_makes_a_member_wait_without_a_record() {
+    let mut situation = with_store(UNSTARTED);
+    situation.unverified = vec![peer(OLD, Serving)];
+    let Decision { verdict, record } = decision(&situation);
+    assert!(verdict.to_string().contains("without TLS"), "{verdict}");
+    assert_eq!(record, None);
+
+    situation.unverified = vec![peer(OLD, Waiting)];
+    assert_verdict(&situation, "Serve");
+}

@@ -32,7 +32,7 @@ use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::Config;
 use crate::peer::proto as pb;
-use crate::peer::{Address, PeerNet, PeerRequest, PeerResponse};
+use crate::peer::{Address, Authenticated, PeerNet, PeerRequest, PeerResponse, Trust};
 
 /// What a member does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ enum ElectionStep {
 /// A peer's reply during the election.
 enum ElectionReply {
     Log(pb::EtcdLog),
-    InCluster(pb::Identity),
+    InCluster(Authenticated<pb::Identity>),
     /// No usable reply, with the reason.
     Unavailable(String),
 }
@@ -83,6 +83,7 @@ pub(crate) async fn resolve_placement(
     };
     let voters = etcd.voters();
     let others = etcd.others();
+    let trust = Trust::of_cluster(others.iter().flatten().chain(&urls));
     let identity = startup.identity();
     let mut warn_at = Instant::now() + election;
 
@@ -99,7 +100,7 @@ pub(crate) async fn resolve_placement(
 
         startup.set_etcd_log(own);
         let replies =
-            join_all(others.iter().map(|urls| request_log(urls, own, &identity, net, election))).await;
+            join_all(others.iter().map(|urls| request_log(urls, own, &identity, trust, net, election))).await;
         let mut logs = Vec::new();
         let mut running = Vec::new();
         let mut missing = Vec::new();
@@ -263,6 +264,7 @@ async fn request_log(
     urls: &[String],
     own: pb::EtcdLog,
     identity: &pb::Identity,
+    trust: Trust,
     net: &dyn PeerNet,
     within: Duration,
 ) -> ElectionReply {
@@ -274,7 +276,10 @@ async fn request_log(
     }
 
     match call::request(&to, PeerRequest::Identify(identity.clone()), within, net).await {
-        Ok(PeerResponse::Identity(theirs)) if theirs.at.is_some() => ElectionReply::InCluster(theirs),
+        Ok(PeerResponse::Identity(theirs)) if theirs.at.is_some() => match trust.authenticate(urls, theirs) {
+            Ok(theirs) => ElectionReply::InCluster(theirs),
+            Err(_) => ElectionReply::Unavailable(call::PeerCallError::Unauthenticated.to_string()),
+        },
         Ok(_) => ElectionReply::Unavailable("it is starting, or has no etcd data".to_owned()),
         Err(error) => ElectionReply::Unavailable(error.to_string()),
     }
@@ -286,7 +291,7 @@ fn join_running_cluster(
     config: &mut Config,
     own: EtcdCluster,
     restored: Option<pb::Restored>,
-    theirs: &pb::Identity,
+    theirs: &Authenticated<pb::Identity>,
     peer_name: String,
 ) -> Result<Placement, JoinError> {
     let members = theirs.members.as_ref().filter(|members| members.cluster == own.cluster);

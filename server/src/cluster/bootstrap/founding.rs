@@ -24,7 +24,7 @@ use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::{Config, InitialMember};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
-use crate::peer::{PeerNet, PeerRequest, PeerResponse};
+use crate::peer::{Authenticated, PeerNet, PeerRequest, PeerResponse, Trust};
 
 /// Number of election timeouts that founding members without data wait for unresponsive peers.
 const PEER_WAIT_ELECTIONS: u32 = 5;
@@ -37,7 +37,7 @@ pub(crate) const WARN_INTERVAL: Duration = Duration::from_secs(10);
 enum FounderState {
     /// The peer does not belong to a cluster yet either. It may hold restored data with which to seed a cluster.
     Bootstrapping(Option<pb::Restored>),
-    InCluster(pb::Identity),
+    InCluster(Authenticated<pb::Identity>),
     /// The peer has data, but is still starting and cannot yet report a summary of the data or the cluster that it
     /// belongs to.
     Starting,
@@ -66,13 +66,14 @@ pub(crate) async fn resolve_placement(
     }
 
     let own = startup.identity();
+    let trust = Trust::of_flags(config);
     let started = Instant::now();
     let mut warned_at = Duration::ZERO;
 
     // This flag stays set across rounds, because a peer that reported data still has that data if it stops responding.
     let mut any_has_data = own.has_data;
     loop {
-        let requests = others.iter().map(|other| request_state(other, &own, net, election));
+        let requests = others.iter().map(|other| request_state(other, &own, trust, net, election));
         let replies: Vec<_> = others.iter().zip(join_all(requests).await).collect();
         let members = replies.iter().filter_map(|(other, reply)| match reply {
             FounderState::InCluster(theirs) => Some((theirs.clone(), other.peer_urls.join(","))),
@@ -167,11 +168,17 @@ fn compare_restored_data(
 async fn request_state(
     other: &InitialMember,
     own: &pb::Identity,
+    trust: Trust,
     net: &dyn PeerNet,
     within: Duration,
 ) -> FounderState {
     match call::request(&call::address(other), PeerRequest::Identify(own.clone()), within, net).await {
-        Ok(PeerResponse::Identity(theirs)) if theirs.at.is_some() => FounderState::InCluster(theirs),
+        Ok(PeerResponse::Identity(theirs)) if theirs.at.is_some() => {
+            match trust.authenticate(&other.peer_urls, theirs) {
+                Ok(theirs) => FounderState::InCluster(theirs),
+                Err(_) => FounderState::Unavailable(PeerCallError::Unauthenticated.to_string()),
+            }
+        }
         Ok(PeerResponse::Identity(theirs)) if theirs.has_data && theirs.restored.is_none() => {
             FounderState::Starting
         }
@@ -191,7 +198,7 @@ async fn request_state(
 /// Determines the ids of this machine when a peer already belongs to a cluster.
 fn join_or_found_with(
     config: &mut Config,
-    theirs: &pb::Identity,
+    theirs: &Authenticated<pb::Identity>,
     own: Option<pb::Restored>,
     who: &str,
 ) -> Result<Placement, JoinError> {
@@ -219,7 +226,7 @@ fn join_or_found_with(
 /// data.
 pub(crate) fn join_existing(
     config: &mut Config,
-    theirs: &pb::Identity,
+    theirs: &Authenticated<pb::Identity>,
     who: &str,
 ) -> Result<Placement, JoinError> {
     let members = theirs.members.clone().unwrap_or_default();

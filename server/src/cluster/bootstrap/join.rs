@@ -8,15 +8,17 @@ use tokio::time::{Instant, sleep};
 
 use super::join_error::JoinError;
 use super::{etcd_election, founding};
-use crate::cluster::call::{PeerCallError, address, request};
+use crate::cluster::call::{PeerCallError, address, request, send};
 use crate::cluster::identity::rules::{by_url, initial_members};
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
 use crate::cluster::origin::placement::{Placement, placement_from_flags};
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::{Config, InitialMember};
+use crate::peer::greeting::SUPPORTED_VERSION;
 use crate::peer::proto as pb;
-use crate::peer::{Address, PeerNet, PeerRequest, PeerResponse};
+use crate::peer::tls::PeerTls;
+use crate::peer::{Address, JoinRequest, PeerNet, PeerRequest, PeerResponse};
 
 /// How long a new machine keeps trying to reach the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -80,9 +82,18 @@ pub(crate) async fn redeem_invitation(
     let Some(invitation) = config.cluster.invitation.as_ref().filter(|_| new) else { return Ok(None) };
     let to =
         Address { urls: vec![invitation.address.clone()], pin: invitation.token.pin, ..Address::default() };
-    let secret = invitation.token.secret.to_be_bytes().to_vec().into();
-    let ask = PeerRequest::Join(pb::Join { secret, peer_urls: config.advertise_peer.clone() });
-    let reason = match request(&to, ask, JOIN_TIMEOUT, net).await {
+    let secret = invitation.token.secret;
+    let claim = config.cluster.tls.as_ref().and_then(|files| PeerTls::claim(files, secret));
+    let join = JoinRequest {
+        join: pb::Join {
+            secret: secret.to_be_bytes().to_vec().into(),
+            peer_urls: config.advertise_peer.clone(),
+        },
+        format: SUPPORTED_VERSION,
+        claim: claim.unwrap_or(0),
+    };
+
+    let reason = match send(&to, join.into_question(), JOIN_TIMEOUT, net).await {
         Ok(PeerResponse::Join(mut members)) => {
             let authority = std::mem::take(&mut members.authority);
             let initial = initial_members(config, members);
@@ -111,7 +122,7 @@ pub(crate) async fn redeem_invitation(
         // it.
         _ => match startup {
             Some(startup) => {
-                startup.wait_for_identity(REQUEST_TIMEOUT).await.and_then(|theirs| theirs.members)
+                startup.wait_for_identity(REQUEST_TIMEOUT).await.and_then(|theirs| theirs.members.clone())
             }
             None => None,
         },

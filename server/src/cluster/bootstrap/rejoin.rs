@@ -13,7 +13,9 @@ use crate::config::Config;
 use crate::peer::greeting::SUPPORTED_VERSION;
 use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::proto::changed::Outcome;
-use crate::peer::{Address, Greeting, PeerNet, PeerRequest, PeerResponse, Question, proto as pb};
+use crate::peer::{
+    Address, Authenticated, Greeting, PeerNet, PeerRequest, PeerResponse, Question, proto as pb,
+};
 
 const ADD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,7 +55,7 @@ pub(crate) async fn check_token(config: &Config, own: &Situation, net: &dyn Peer
 /// Adds this machine to a peer's cluster, unless it is listed there. Returns the content of its BELONGS file.
 pub(crate) async fn enlist(
     config: &Config,
-    peer: &Sighting,
+    peer: &Authenticated<Sighting>,
     now_s: u64,
     net: &dyn PeerNet,
 ) -> Result<String, PeerCallError> {

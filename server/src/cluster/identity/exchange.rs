@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::proto::declined::Reason;
-use crate::peer::{Address, PeerRequest, PeerResponse};
+use crate::peer::{Address, Authenticated, PeerRequest, PeerResponse};
 use crate::raft::Alone;
 use crate::replica::Rounds;
 use crate::replica::View;
@@ -99,7 +99,16 @@ fn lists_member(own: &pb::Identity, other: &Address) -> bool {
 }
 
 /// Sends this member's view of the cluster to a peer, and returns the peer's view.
-pub(super) async fn exchange(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
+pub(super) async fn exchange(
+    cluster: &Cluster,
+    other: &Address,
+    own: pb::Identity,
+) -> Option<Authenticated<pb::Identity>> {
+    let theirs = request_identity(cluster, other, own).await?;
+    cluster.trust().authenticate(&other.urls, theirs).ok()
+}
+
+async fn request_identity(cluster: &Cluster, other: &Address, own: pb::Identity) -> Option<pb::Identity> {
     // Allow time for the peer to confirm its membership with its leader first.
     let raft = &cluster.replica.raft;
     let within = cluster.contacts.plus_round_trips(cluster.replica.timing.election, 4);
@@ -165,7 +174,7 @@ async fn identity_within(cluster: &Cluster, patience: Duration) -> pb::Identity 
 }
 
 /// Validates this member's data against a peer's view, and returns this member's view.
-pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: pb::Identity) -> pb::Identity {
+pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: Authenticated<pb::Identity>) -> pb::Identity {
     // The check comes first: a removed member would wait in vain for its leader.
     check_against(cluster, &theirs, "another member").await;
     own_identity(cluster).await
@@ -180,7 +189,7 @@ pub(crate) async fn announce_removal(cluster: &Cluster, removed: Address) {
 }
 
 /// Compares this member's data with a peer's view, and acts on the verdict.
-async fn check_against(cluster: &Cluster, theirs: &pb::Identity, who: &str) -> Verdict {
+async fn check_against(cluster: &Cluster, theirs: &Authenticated<pb::Identity>, who: &str) -> Verdict {
     let replica = &cluster.replica;
     let config = &cluster.config;
     // Use the membership in the log: after startup, the applied state lags behind the log until there is a leader.

@@ -8,7 +8,7 @@ use bramble_store::disk::Disk;
 use super::rules::initial_members;
 use crate::cluster::origin::placement::member_lines;
 use crate::config::{Config, InitialMember};
-use crate::peer::proto as pb;
+use crate::peer::{Authenticated, proto as pb};
 
 /// Writes the BELONGS file, which marks this instance as stale and lists the members of the cluster.
 ///
@@ -18,7 +18,7 @@ pub(crate) fn mark_stale(
     disk: &dyn Disk,
     config: &Config,
     ids: Ids,
-    theirs: &pb::Identity,
+    theirs: &Authenticated<pb::Identity>,
 ) -> Result<(), DataDirError> {
     let members = initial_members(config, theirs.members.clone().unwrap_or_default());
     let body = format!("data {:016x}\n{}", ids.instance, member_lines(config, &members));
@@ -64,6 +64,7 @@ mod tests {
     use bramble_store::disk::sim::SimDisk;
 
     use super::*;
+    use crate::peer::Trust;
 
     #[test]
     fn the_member_list_survives_a_restart() {
@@ -85,6 +86,7 @@ mod tests {
             members: Some(pb::Members { members, ..pb::Members::default() }),
             ..pb::Identity::default()
         };
+        let theirs = Trust::of_cluster(&config.advertise_peer).authenticate(&[], theirs).expect("no TLS");
 
         mark_stale(&disk, &config, Ids { cluster: 1, member: 2, instance: 3 }, &theirs).expect("noted");
         apply_note(&disk, &mut config).expect("read");

@@ -115,6 +115,7 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
         }
         let situation = ask(&cluster, machines).await;
 
+        // The reason is shown to the operator, with a command to run. So it must come from a member.
         let waiting: Vec<_> = situation.peers.iter().filter_map(waiting_peer).collect();
         due = Instant::now() + if waiting.is_empty() { SEARCH_INTERVAL } else { Duration::ZERO };
         cluster.health.lock().observations.waiting = waiting;
@@ -125,12 +126,17 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
 async fn ask(cluster: &Cluster, mut machines: Vec<Vec<String>>) -> Situation {
     machines.sort();
     machines.dedup();
-    let sightings: Vec<_> = roll_call::ask(machines, &**cluster.replica.raft.net()).collect().await;
+    let mut sightings: Vec<_> = roll_call::ask(machines, &**cluster.replica.raft.net()).collect().await;
 
     let mut situation = situation(cluster);
     let instance = Some(cluster.replica.ids.instance);
-    situation.peers = sightings.iter().map(|seen| seen.seen_by(&situation.own_urls, instance)).collect();
-    situation.peers.sort_by(|one, other| one.urls.cmp(&other.urls));
+    sightings.sort_by(|one, other| one.urls.cmp(&other.urls));
+    for seen in sightings {
+        match seen.authenticate(&situation) {
+            Ok(seen) => situation.peers.push(seen.seen_by(&situation.own_urls, instance)),
+            Err(seen) => situation.unverified.push(seen.seen_by(&situation.own_urls, instance)),
+        }
+    }
     situation
 }
 
@@ -145,8 +151,8 @@ async fn judge_rivals(cluster: &Cluster, situation: &Situation) {
         peer.is_at(cluster.config.others().flat_map(|other| &other.peer_urls))
             && peer.details.as_ref().is_some_and(|theirs| shares_url(&theirs.configured, &situation.own_urls))
     };
-    let serving =
-        situation.peers.iter().filter(|peer| peer.phase == PeerPhase::Serving && !situation.is_own(peer));
+    let answers = situation.peers.iter().chain(&situation.unverified);
+    let serving = answers.filter(|peer| peer.phase == PeerPhase::Serving && !situation.is_own(peer));
     let rivals = serving.filter(|peer| situation.is_rival(peer) || is_configured_together(peer));
     let rivals: Vec<_> = rivals.map(|peer| peer.urls.clone()).collect();
 

@@ -11,7 +11,7 @@ use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use super::rules::by_url;
 use crate::cluster::call;
 use crate::config::Config;
-use crate::peer::{Address, PeerNet, PeerRequest, details, proto as pb};
+use crate::peer::{Address, Authenticated, PeerNet, PeerRequest, Trust, details, proto as pb};
 
 /// Covers a TLS handshake, and the read with which the other member confirms that it has a leader.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,6 +63,12 @@ pub(crate) fn starting(incarnation: Incarnation, voters: usize, phase: PeerPhase
 }
 
 impl Sighting {
+    /// Authenticates the answer for a member in this situation, or gives it back.
+    pub(crate) fn authenticate(self, own: &Situation) -> Result<Authenticated<Sighting>, Box<Sighting>> {
+        let trust = Trust::of_cluster(own.cluster.others.iter().flatten().chain(&own.own_urls));
+        trust.authenticate(&self.urls.clone(), self).map_err(Box::new)
+    }
+
     /// Interprets the answer for the machine with these peer URLs and this data directory.
     pub(crate) fn seen_by(&self, own_urls: &[String], own_instance: Option<u64>) -> PeerAnswer {
         let theirs = &self.identity;

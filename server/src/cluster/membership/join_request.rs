@@ -6,12 +6,13 @@ use tokio::time::{Instant, sleep};
 use super::changes;
 use crate::cluster::call;
 use crate::cluster::identity::exchange;
+use crate::cluster::identity::rules::by_url;
 use crate::cluster::state::Cluster;
-use crate::cluster::state::invitations::InvitationUse;
+use crate::cluster::state::invitations::{InvitationUse, Receipt};
 use crate::error::{Error, MembersError};
-use crate::peer::PeerResponse;
 use crate::peer::proto as pb;
 use crate::peer::tls::PeerTls;
+use crate::peer::{JoinRequest, PeerResponse};
 
 /// How long to retry adding the machine. Must be less than `join::JOIN_TIMEOUT`, after which the machine gives up.
 const ADD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,41 +33,72 @@ pub(crate) enum JoinRefusal {
     NoLeader,
 }
 
-/// Adds the machine that presents an invitation, and returns all members.
+/// A request whose token this member has issued.
+pub(crate) struct Invited {
+    request: JoinRequest,
+    secret: u128,
+    /// Whether the machine only asks whether the token is valid, and for which cluster.
+    is_check: bool,
+}
+
+impl Invited {
+    /// Returns the highest state version that the machine supports.
+    pub(crate) fn format(&self) -> u32 {
+        self.request.format
+    }
+}
+
+/// Checks the token of a request.
+///
+/// # Errors
+/// [`JoinRefusal::InvalidInvitation`].
+pub(crate) fn authenticate(cluster: &Cluster, request: JoinRequest) -> Result<Invited, JoinRefusal> {
+    let (secret, is_check) = match request.join.secret.split_first_chunk() {
+        Some((secret, [])) => (u128::from_be_bytes(*secret), false),
+        Some((secret, call::CHECK_ONLY)) => (u128::from_be_bytes(*secret), true),
+        _ => return Err(JoinRefusal::InvalidInvitation),
+    };
+
+    let now = cluster.environment.clock.now();
+    match cluster.invitations.state(secret, &request.join.peer_urls, now) {
+        Some(InvitationUse::Unused) => Ok(Invited { request, secret, is_check }),
+        Some(InvitationUse::Used) if !is_check => Ok(Invited { request, secret, is_check }),
+        _ => Err(JoinRefusal::InvalidInvitation),
+    }
+}
+
+/// Adds the invited machine, and returns all members.
 ///
 /// # Errors
 /// [`JoinRefusal`]: the machine was not added, or the membership cannot be read.
-pub(crate) async fn answer(cluster: &Cluster, join: pb::Join) -> Result<PeerResponse, JoinRefusal> {
-    if let Some((secret, call::CHECK_ONLY)) = join.secret.split_first_chunk() {
-        if !cluster.invitations.is_unused(
-            u128::from_be_bytes(*secret),
-            &join.peer_urls,
-            cluster.environment.clock.now(),
-        ) {
-            return Err(JoinRefusal::InvalidInvitation);
-        }
+pub(crate) async fn answer(cluster: &Cluster, invited: Invited) -> Result<PeerResponse, JoinRefusal> {
+    let Invited { request: JoinRequest { join, claim, .. }, secret, is_check } = invited;
+    if is_check {
         return Ok(PeerResponse::Identity(exchange::prompt_identity(cluster).await));
     }
 
-    let secret = <[u8; 16]>::try_from(&join.secret[..]).map_or(0, u128::from_be_bytes);
-    let Some(found) = cluster.invitations.redeem(secret, &join.peer_urls, cluster.environment.clock.now())
-    else {
-        return Err(JoinRefusal::InvalidInvitation);
-    };
-
+    let invitations = &cluster.invitations;
+    let found = invitations.reserve(secret, &join.peer_urls, cluster.environment.clock.now());
     // A member that lost its data, including its certificate, rejoins by invitation. Its URLs are already in the
     // membership.
-    if found == InvitationUse::Unused
+    if found.ok_or(JoinRefusal::InvalidInvitation)? == InvitationUse::Unused
         && let Err(error) = add_with_retry(cluster, join.peer_urls.clone()).await
         && error != Error::Members(MembersError::UrlsExist)
     {
-        cluster.invitations.release(secret, &join.peer_urls);
+        invitations.release(secret, &join.peer_urls);
         return Err(JoinRefusal::MemberAdd(error));
     }
 
-    let members = changes::linearizable_members(cluster).await;
-    let members = members.ok_or(JoinRefusal::NoLeader)?;
+    let members = changes::linearizable_members(cluster).await.ok_or(JoinRefusal::NoLeader)?;
+    let row = by_url(&join.peer_urls, &members).ok_or(JoinRefusal::InvalidInvitation)?;
     let authority = cluster.config.cluster.tls.as_ref().and_then(PeerTls::authority).unwrap_or_default();
+
+    // The keys go only to a machine that can show that it has begun the join.
+    let may_retry = claim != 0 || authority.is_empty();
+    let receipt = Receipt { claim, member: row.id, instance: row.instance, may_retry };
+    if !invitations.redeem(secret, &join.peer_urls, receipt) {
+        return Err(JoinRefusal::InvalidInvitation);
+    }
     Ok(PeerResponse::Join(pb::Members { authority: authority.into(), ..members }))
 }
 

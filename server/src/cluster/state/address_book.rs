@@ -16,9 +16,8 @@ use bramble_store::members::Members;
 use tokio::time::Instant;
 
 use super::connectivity::Connectivity;
-use crate::config::urls::is_encrypted;
-use crate::peer::Address;
 use crate::peer::proto as pb;
+use crate::peer::{Address, Trust};
 
 /// Maximum number of address hints. A new hint evicts the oldest.
 const HINTS_MAX: usize = 32;
@@ -155,11 +154,9 @@ impl AddressBook {
         recorded.chain(hints.map(|urls| Address { urls: urls.clone(), ..Address::default() })).collect()
     }
 
-    /// Adds a hint from the flags or from mDNS. Without TLS any host could impersonate a member, so a cluster whose
-    /// peer URLs all use TLS ignores non-TLS hints.
+    /// Adds a hint from the flags or from mDNS, unless any host could pose as a member there.
     pub(crate) fn hint(&mut self, urls: &[String], now: Instant) {
-        let has_tls = |urls: &[String]| urls.iter().all(|url| is_encrypted(url));
-        if has_tls(urls) || !self.members.peers.values().all(|peer| has_tls(&peer.peer_urls)) {
+        if Trust::of_cluster(self.members.peers.values().flat_map(|peer| &peer.peer_urls)).covers(urls) {
             self.insert_hint(urls, now);
         }
     }

@@ -18,9 +18,9 @@ use crate::config::{Settings, urls};
 use crate::environment::Environment;
 use crate::lease::Leases;
 use crate::media::Media;
-use crate::peer::Routes;
 use crate::peer::proto as pb;
 use crate::peer::tls::PeerTls;
+use crate::peer::{Routes, Trust};
 use crate::replica::Replica;
 use crate::tls::pki::Pki;
 
@@ -115,6 +115,15 @@ impl Cluster {
             out_of_service: Default::default(),
             measuring: Measuring::default(),
         }
+    }
+
+    /// Returns whose answers this member believes.
+    pub(crate) fn trust(&self) -> Trust {
+        let members = self.replica.raft.members();
+        if members.peers.is_empty() {
+            return Trust::of_flags(&self.config);
+        }
+        Trust::of_cluster(members.peers.values().flat_map(|peer| &peer.peer_urls))
     }
 
     /// Returns the advertised client URLs. If the member issues its own server certificate, the client URLs are updated

@@ -6,11 +6,8 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_proto::peerpb::declined::Reason;
 use bramble_proto::peerpb::peer_server::{Peer, PeerServer};
-use futures_util::StreamExt;
 use futures_util::future::Either;
-use futures_util::stream::BoxStream;
 use http::{HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
@@ -23,18 +20,14 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
-use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
 use super::incoming::{IncomingConnection, IncomingConnections};
+use super::services::{MemberService, StrangerService};
 use super::socket::{self, PeerStream, WatchedSocket};
 use super::{HANDSHAKE_TIMEOUT, PING_TIMEOUT, WINDOW_BYTES, WireSettings};
-use crate::peer::greeting::decline;
-use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::tls::PeerCaller;
-use crate::peer::tls::PeerTls;
-use crate::peer::{Answer, Inbox, PeerRequest, Question};
-use crate::tls::MissedRotation;
+use crate::peer::{Inbox, StrangerRequest};
 use crate::version;
 
 /// Pause after `accept` fails, for example because the file table is full.
@@ -44,7 +37,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PENDING_RESETS_MAX: usize = 256;
 /// Maximum size of an HTTP/1.1 request, in bytes.
 const PROBE_BYTES_MAX: usize = 16 << 10;
-const NO_CERTIFICATE: &str = "the sender presented no certificate of this cluster";
+/// hyper's default.
+const MEMBER_STREAMS_MAX: u32 = 200;
+/// A request to join has a token and a few URLs.
+const STRANGER_LIMITS: ConnectionLimits =
+    ConnectionLimits { message_bytes: 16 << 10, window_bytes: 64 << 10, streams: 4 };
+
+/// What the other end of one connection may make this member buffer.
+struct ConnectionLimits {
+    message_bytes: usize,
+    window_bytes: u32,
+    streams: u32,
+}
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -143,18 +147,19 @@ impl PeerListener {
         connection: Arc<IncomingConnection>,
     ) -> Result<(), BoxError> {
         let Some(tls) = self.settings.tls.as_ref().filter(|_| self.is_tls) else {
-            return self.serve(socket, PeerCaller::Member, None, connection).await;
+            // Members that require TLS never connect without it.
+            let requires_tls = self.settings.tls.as_ref().is_some_and(|tls| tls.is_required);
+            let caller = if requires_tls { PeerCaller::Stranger } else { PeerCaller::Member };
+            return self.serve_as(caller, socket, None, connection).await;
         };
         let rotated = tls.until_rotated();
         let acceptor = TlsAcceptor::from(tls.server.config());
         let stream = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await? {
             Ok(stream) => stream,
             Err(error) => {
-                // One side does not trust the other's certificate. Report this to the inbox with an empty request: see
-                // `cluster::startup_inbox`.
                 if error.kind() == io::ErrorKind::InvalidData {
                     tls.log_refusal(remote, &bramble_tls::explain_refusal(&error));
-                    self.inbox.ask(Question::default()).await;
+                    (self.inbox.strangers)(StrangerRequest::RefusedHandshake).await;
                 }
                 return Err(error.into());
             }
@@ -164,28 +169,51 @@ impl PeerListener {
         let caller =
             tls.caller(certificate.as_ref()).inspect_err(|reason| tls.log_refusal(remote, reason))?;
         let Some(certificate) = certificate else {
-            return self.serve(stream, caller, None, connection).await;
+            return self.serve_as(caller, stream, None, connection).await;
         };
         connection.set_member();
         tokio::select! {
-            served = self.serve(stream, caller, Some(certificate.clone()), connection) => served,
+            served = self.serve_as(caller, stream, Some(certificate.clone()), connection) => served,
             reason = rotated => Err(reason.into()),
             reason = tls.until_revoked(&certificate, remote) => Err(reason.into()),
+        }
+    }
+
+    async fn serve_as(
+        &self,
+        caller: PeerCaller,
+        stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
+        certificate: Option<CertificateDer<'static>>,
+        connection: Arc<IncomingConnection>,
+    ) -> Result<(), BoxError> {
+        match caller {
+            PeerCaller::Member => {
+                let tls = self.settings.tls.clone();
+                let service = MemberService { inbox: self.inbox.clone(), tls, certificate, connection };
+                let limits = ConnectionLimits {
+                    message_bytes: self.settings.message_bytes_max,
+                    window_bytes: WINDOW_BYTES,
+                    streams: MEMBER_STREAMS_MAX,
+                };
+                self.serve(stream, service, limits).await
+            }
+            PeerCaller::Stranger => {
+                let service =
+                    StrangerService { inbox: self.inbox.strangers.clone(), _connection: connection };
+                self.serve(stream, service, STRANGER_LIMITS).await
+            }
         }
     }
 
     async fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
-        caller: PeerCaller,
-        certificate: Option<CertificateDer<'static>>,
-        connection: Arc<IncomingConnection>,
+        service: impl Peer,
+        limits: ConnectionLimits,
     ) -> Result<(), BoxError> {
-        let tls = self.settings.tls.clone();
-        let service =
-            PeerServer::new(PeerService { inbox: self.inbox.clone(), caller, tls, certificate, connection })
-                .max_decoding_message_size(self.settings.message_bytes_max)
-                .max_encoding_message_size(usize::MAX);
+        let service = PeerServer::new(service)
+            .max_decoding_message_size(limits.message_bytes)
+            .max_encoding_message_size(usize::MAX);
         let socket = WatchedSocket::new(stream, self.settings.timing, Arc::default());
         let service = TowerToHyperService::new(service);
         let service = service_fn(move |request: http::Request<Incoming>| match probe(&request) {
@@ -207,8 +235,9 @@ impl PeerListener {
             .keep_alive_interval(self.settings.timing.idle_ping())
             .keep_alive_timeout(PING_TIMEOUT)
             .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .initial_stream_window_size(WINDOW_BYTES / 2);
+            .max_concurrent_streams(limits.streams)
+            .initial_connection_window_size(limits.window_bytes)
+            .initial_stream_window_size(limits.window_bytes / 2);
         builder.serve_connection(TokioIo::new(socket), service).await
     }
 }
@@ -225,67 +254,4 @@ fn probe(request: &http::Request<Incoming>) -> Option<http::Response<Body>> {
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     Some(response)
-}
-
-/// Exposes the inbox through the generated gRPC server.
-struct PeerService {
-    inbox: Inbox,
-    caller: PeerCaller,
-    tls: Option<PeerTls>,
-    certificate: Option<CertificateDer<'static>>,
-    connection: Arc<IncomingConnection>,
-}
-
-impl PeerService {
-    /// A removed member has a certificate from the old CA, and must not get the new keys with it.
-    fn would_leak_keys(&self, question: &Question) -> bool {
-        let leads_to_keys = match &question.ask {
-            Some(PeerRequest::ClientCertificates(request)) => request.wants_authority,
-            Some(PeerRequest::Change(request)) => {
-                matches!(request.change, Some(MemberChange::Add(_) | MemberChange::Readdress(_)))
-            }
-            _ => false,
-        };
-        let presented = self.tls.as_ref().zip(self.certificate.as_ref());
-        leads_to_keys && presented.is_some_and(|(tls, certificate)| tls.has_old_authority(certificate))
-    }
-}
-
-#[tonic::async_trait]
-impl Peer for PeerService {
-    async fn ask(&self, question: Request<Question>) -> Result<Response<Answer>, Status> {
-        let question = question.into_inner();
-        let allows_anonymous = matches!(
-            question.ask,
-            Some(PeerRequest::Join(_) | PeerRequest::Directory(_) | PeerRequest::Identify(_))
-        );
-
-        match self.caller {
-            PeerCaller::Member if self.would_leak_keys(&question) => {
-                return Ok(Response::new(decline(Reason::NotNow, MissedRotation.to_string())));
-            }
-            PeerCaller::Member => self.connection.set_member(),
-            PeerCaller::Anonymous if allows_anonymous => {}
-            PeerCaller::Anonymous => {
-                return Ok(Response::new(decline(Reason::Unknown, NO_CERTIFICATE)));
-            }
-        }
-        Ok(Response::new(self.inbox.ask(question).await))
-    }
-
-    type TalkStream = BoxStream<'static, Result<Answer, Status>>;
-
-    async fn talk(
-        &self,
-        questions: Request<Streaming<Question>>,
-    ) -> Result<Response<Self::TalkStream>, Status> {
-        if self.caller == PeerCaller::Anonymous {
-            return Err(Status::permission_denied(NO_CERTIFICATE));
-        }
-        self.connection.set_member();
-        // A broken stream is treated as completed. The sender will open a new stream.
-        let questions = questions.into_inner().take_while(|question| std::future::ready(question.is_ok()));
-        let questions = questions.filter_map(|question| std::future::ready(question.ok()));
-        Ok(Response::new(self.inbox.talk(questions.boxed()).map(Ok).boxed()))
-    }
 }

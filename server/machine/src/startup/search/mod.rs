@@ -4,6 +4,7 @@
 //! each atomic. Tokens and earlier versions are left to the table tests. `BRAMBLE_REPLACEMENTS` raises the bound.
 mod scenes;
 mod steps;
+mod stranger;
 mod view;
 mod weakening;
 mod world;
@@ -202,6 +203,9 @@ fn check_runs(start: Boards, replacements: usize, rules: SearchRules) -> Checked
     seen.iter()
         .filter(|world| stopped(world) == world.machines())
         .try_for_each(|world| check_way_out(*world))?;
+    if !rules.links_fail {
+        stranger::check(&seen, rules.weakening.filter(|it| *it == Weakening::StrangersAreBelieved))?;
+    }
     Ok(seen.len())
 }
 

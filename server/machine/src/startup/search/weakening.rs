@@ -25,11 +25,12 @@ pub(super) enum Weakening {
     FlagAlwaysActs,
     FlagActsOnAnySilence,
     SetAsideIsUnconditional,
+    StrangersAreBelieved,
 }
 
 use Weakening::*;
 
-pub(super) const WEAKENINGS: [Weakening; 18] = [
+pub(super) const WEAKENINGS: [Weakening; 19] = [
     EveryStoreIsARival,
     ClaimsAreNotInherited,
     NewStoresDisplaceOthers,
@@ -48,6 +49,7 @@ pub(super) const WEAKENINGS: [Weakening; 18] = [
     FlagAlwaysActs,
     FlagActsOnAnySilence,
     SetAsideIsUnconditional,
+    StrangersAreBelieved,
 ];
 
 impl Weakening {
@@ -55,6 +57,7 @@ impl Weakening {
         match self {
             NewStoresDisplaceOthers => own.former.others.clear(),
             SilenceReleases if own.serving_rival().is_none() => own.yielded = None,
+            StrangersAreBelieved => own.peers.append(&mut own.unverified),
             FlagAlwaysActs => own.was_forced = false,
             FlagActsOnAnySilence if own.awaits_voters() => own.silent_for = Duration::MAX,
             _ => {}
