@@ -24,4 +24,4 @@ pub use commands::{
     backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, page,
     recover, repair, set_aside, snapshot, status, wear, witness,
 };
-pub use files::{atomic_file, cluster_record, fixtures, owner, scratch_file};
+pub use files::{account, atomic_file, cluster_record, fixtures, owner, scratch_file};

@@ -4,16 +4,16 @@
 #[macro_use]
 extern crate bramble_tools;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bramble_machine::pasted::without_secrets;
+use bramble_tools::account::{Acting, act_for_data_dir};
 use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
-use bramble_tools::owner::Owner;
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, done};
 use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
@@ -289,7 +289,10 @@ async fn run_bramble(
     output: Output,
     format: Format,
 ) -> ExitCode {
-    let owner = written_dir(&command).and_then(Owner::of);
+    let _acting = match act_for(&command) {
+        Ok(acting) => acting,
+        Err(failure) => return finish(Err(failure), output, format),
+    };
     let result = match command {
         Command::Status => return status::run(connection, output).await,
         Command::Doctor(doctor) => doctor.run(connection, has_endpoints).await,
@@ -326,19 +329,22 @@ async fn run_bramble(
         Command::Keep { data_dir } => set_aside::keep(&data_dir),
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. } => Ok(None),
     };
-    let given_back = owner.map_or(Ok(()), |owner| owner.take_back());
-    finish(result.and_then(|report| given_back.map(|()| report).map_err(Failure::new)), output, format)
+    finish(result, output, format)
 }
 
-/// Returns the data directory that a command writes to.
-fn written_dir(command: &Command) -> Option<&Path> {
+/// Acts as the owner of the data directory that a command works in.
+fn act_for(command: &Command) -> Result<Acting, Failure> {
     match command {
-        Command::Import { data_dir, .. }
-        | Command::Repair { data_dir, .. }
-        | Command::SetAside { data_dir, .. } => Some(data_dir),
-        Command::Snapshot(verb) => verb.data_dir(),
-        Command::Recover(recover) => Some(recover.data_dir()),
-        _ => None,
+        Command::Import { data_dir, .. } | Command::SetAside { data_dir, .. } | Command::Keep { data_dir } => {
+            act_for_data_dir(data_dir, None)
+        }
+        Command::Check { data_dir, log_partition } | Command::Repair { data_dir, log_partition, .. } => {
+            act_for_data_dir(data_dir, log_partition.as_deref())
+        }
+        Command::Recover(recover) => act_for_data_dir(recover.data_dir(), recover.log_partition()),
+        Command::Log(verb) => act_for_data_dir(verb.data_dir(), verb.log_partition()),
+        Command::Snapshot(verb) => verb.data_dir().map_or(Ok(Acting::default()), |dir| act_for_data_dir(dir, None)),
+        _ => Ok(Acting::default()),
     }
 }
 

@@ -57,15 +57,30 @@ pub fn has_settings(data_dir: &Path) -> bool {
     data_dir.join(SETTINGS).exists()
 }
 
-/// Returns the data directories in the working directory that have a default name (`NAME.bramble`) and saved settings.
+/// Returns the data directories in the working directory that have a default name (`NAME.bramble`) and saved settings,
+/// and that [`may_be_found`].
 pub fn in_working_directory() -> Vec<PathBuf> {
     let names =
         fs::read_dir(".").into_iter().flatten().flatten().map(|entry| PathBuf::from(entry.file_name()));
     let mut found: Vec<_> = names
         .filter(|dir| dir.extension().is_some_and(|end| end == "bramble") && has_settings(dir))
+        .filter(|dir| may_be_found(dir))
         .collect();
     found.sort();
     found
+}
+
+/// Returns whether a directory in the working directory may be used although nobody has named it. Anyone can leave one in
+/// `/tmp`, with settings and certificates of their choice, so root takes only the operator's.
+pub fn may_be_found(dir: &Path) -> bool {
+    let entries = [dir.symlink_metadata(), dir.metadata()];
+    !rustix::process::geteuid().is_root() || entries.iter().flatten().all(|entry| is_operator(entry.uid()))
+}
+
+/// Returns whether a user is root, or the one who has started this process, also through `sudo`.
+pub fn is_operator(user: u32) -> bool {
+    let is_sudo_user = || std::env::var("SUDO_UID").is_ok_and(|id| id.parse() == Ok(user));
+    user == 0 || user == rustix::process::getuid().as_raw() || is_sudo_user()
 }
 
 /// The user and group that a process runs as.

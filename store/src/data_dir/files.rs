@@ -1,5 +1,5 @@
 //! Moves, copies and removes whole directory trees, which the `Disk` interface does not cover.
-use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -46,18 +46,6 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
         fs::copy(from, to).map_err(failed("copy", from))?;
     }
     sync(to)
-}
-
-/// Gives a tree to the owner of `dir`, because root may work on the directory of a service. If that fails, the server
-/// later reports the file that it cannot open.
-pub(super) fn give_to_owner_of(dir: &Path, path: &Path) {
-    let (Ok(owner), Ok(found)) = (fs::metadata(dir), fs::symlink_metadata(path)) else { return };
-    if found.uid() != owner.uid() {
-        let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
-    }
-    if found.is_dir() {
-        names(path).unwrap_or_default().iter().for_each(|name| give_to_owner_of(dir, &path.join(name)));
-    }
 }
 
 /// Returns the first of `STEM-1`, `STEM-2`, … that does not exist.

@@ -146,7 +146,6 @@ impl Replacement {
         let has_created_dir = !exists(dir)?;
         make_directories(&RealDisk, dir)?;
         let lock = take_lock(&RealDisk, dir)?;
-        files::give_to_owner_of(dir, &dir.join("LOCK"));
 
         let mut replacement = Replacement::begin_locked(dir, purpose)?;
         replacement.has_created_dir = has_created_dir;
@@ -174,7 +173,6 @@ impl Replacement {
         };
         remove(&replacement.store_dir())?;
         make_directories(&RealDisk, &replacement.scratch_dir())?;
-        files::give_to_owner_of(dir, &replacement.store_dir());
         Ok(replacement)
     }
 
@@ -235,7 +233,6 @@ impl Replacement {
             // Without its settings and certificates, the old store would be served without TLS if it was put back.
             files::copy(&dir.join(CERTIFICATES), &old.join(CERTIFICATES))?;
         }
-        files::give_to_owner_of(dir, built);
         sync(built)?;
 
         fs::rename(built, dir.join(COMMITTED)).map_err(failed("rename", built))?;

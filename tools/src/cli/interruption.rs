@@ -16,6 +16,7 @@ use tokio::task::JoinError;
 
 use super::progress::Progress;
 use super::report::Failure;
+use crate::files::rights::with_own_rights;
 
 /// The exit code after an interruption, the same as etcdctl's.
 pub(crate) const INTERRUPTED: u8 = 5;
@@ -76,7 +77,7 @@ impl Interruption {
         let reading = ReadMonitor::default();
         let seen = reading.clone();
         let mut progress = Progress::with_length(what, bytes);
-        let mut work = tokio::task::spawn_blocking(move || work(&reading));
+        let mut work = tokio::task::spawn_blocking(with_own_rights(move || work(&reading)));
 
         loop {
             tokio::select! {
@@ -111,7 +112,7 @@ pub(crate) async fn cancellable<T: Send + 'static>(
 
     let reading = ReadMonitor::default();
     let _guard = EndOnDrop(reading.clone());
-    result_of(tokio::task::spawn_blocking(move || work(&reading)).await)
+    result_of(tokio::task::spawn_blocking(with_own_rights(move || work(&reading))).await)
 }
 
 /// Returns the result of a task, or propagates its panic.

@@ -149,6 +149,8 @@ impl Dialer {
     async fn socket(&self) -> Result<Box<dyn Socket>, Cause> {
         match &self.address {
             MemberAddress::Unix(path) => {
+                // An import may be acting as the owner of its new directory.
+                let _root = crate::files::account::as_root().map_err(|error| Cause::of_socket(&error))?;
                 Ok(Box::new(UnixStream::connect(path).await.map_err(|error| Cause::of_socket(&error))?))
             }
             MemberAddress::Tcp(uri) => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bramble_machine::layout;
 
 use crate::client::Connection;
+use crate::files::account::read_found;
 
 /// The socket that `bramblectl migrate` configures for the service.
 const SOCKET: &str = "/run/bramble/bramble.sock";
@@ -75,8 +76,8 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
 /// Returns where a member on this machine may have its data.
 pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
     let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let usual = ["default.bramble".into(), layout::SERVICE_DIR.into()];
-    named.into_iter().chain(layout::in_working_directory()).chain(usual)
+    let default = Some(PathBuf::from("default.bramble")).filter(|dir| layout::may_be_found(dir));
+    named.into_iter().chain(layout::in_working_directory()).chain(default).chain([layout::SERVICE_DIR.into()])
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,
@@ -109,7 +110,10 @@ fn choose(
 }
 
 fn in_directory(dir: PathBuf) -> Option<LocalMember> {
-    match fs::read_to_string(dir.join(layout::ENDPOINT)) {
+    // The connection reads these files later, with the rights of root.
+    let is_denied = |name| read_found(&dir.join(name)).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    match read_found(&dir.join(layout::ENDPOINT)) {
+        Ok(_) if [layout::CA, layout::ADMIN].into_iter().any(is_denied) => Some(LocalMember::ClosedDirectory(dir)),
         Ok(endpoint) => Some(LocalMember::Secure { is_running: is_running(&dir), dir, endpoint }),
         // `exists` returns false if the working directory itself is inaccessible.
         Err(error) => (error.kind() == ErrorKind::PermissionDenied && dir.exists())
@@ -120,7 +124,7 @@ fn in_directory(dir: PathBuf) -> Option<LocalMember> {
 /// Returns whether the member is running. Does not try to acquire the data directory lock, because that could prevent
 /// the member from starting.
 fn is_running(dir: &Path) -> bool {
-    let holder = fs::read_to_string(dir.join("LOCK")).unwrap_or_default();
+    let holder = read_found(&dir.join("LOCK")).unwrap_or_default();
     let pid = holder.trim().strip_prefix("pid ").and_then(|pid| pid.parse::<u32>().ok());
     pid.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
 }

@@ -19,6 +19,7 @@ use crate::cli::interruption::{Interruption, ReadMonitor, cancellable, length};
 use crate::cli::report::{self, Failure};
 use crate::client::Connection;
 use crate::client::download::{self, DownloadError};
+use crate::files::account;
 use crate::files::scratch_file::ScratchFile;
 use crate::files::unpack::FileKind;
 use crate::kine;
@@ -58,16 +59,21 @@ pub async fn run(
     connection: &Connection,
 ) -> Result<ImportReport, Failure> {
     let mut interruption = Interruption::catch(format!("nothing was imported into {}", data_dir.display()))?;
+    let input = account::read_input(source)?;
     if let Some(advice) = no_import_needed(source, data_dir) {
         return Err(Failure::new(advice));
     }
+    drop(input);
 
     let replacement = Replacement::for_import(data_dir)?;
+    let input = account::read_input(source)?;
     let imported = if is_own_directory(source) {
         build_from_own(source, &replacement, options, &mut interruption).await?
     } else {
         build(source, &replacement, options, connection, &mut interruption).await?
     };
+    drop(input);
+
     replacement.commit(None)?;
     Ok(ImportReport::new(data_dir, imported, Vec::new()))
 }

@@ -3,7 +3,7 @@
 //! It reads, prints and frees one frame at a time, so memory does not grow with the log.
 use std::fmt::Write as _;
 use std::io::{self, BufWriter, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bramble_store::codec;
 use bramble_store::command::{Action, Entry, Payload};
@@ -52,6 +52,18 @@ struct KeyWrite {
 }
 
 impl LogVerb {
+    /// Returns the data directory that the command works on.
+    pub fn data_dir(&self) -> &Path {
+        let LogVerb::Dump(dump) = self;
+        &dump.data_dir
+    }
+
+    /// Returns the partition that holds the log.
+    pub fn log_partition(&self) -> Option<&Path> {
+        let LogVerb::Dump(dump) = self;
+        dump.log_partition.as_deref()
+    }
+
     /// Runs the command, which prints its own output.
     ///
     /// # Errors

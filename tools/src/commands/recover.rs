@@ -56,6 +56,11 @@ impl Recover {
         &self.data_dir
     }
 
+    /// Returns the partition that holds the log.
+    pub fn log_partition(&self) -> Option<&Path> {
+        self.log_partition.as_deref()
+    }
+
     /// Shows the member's state and, with `--single`, converts it to a single-member cluster.
     ///
     /// # Errors

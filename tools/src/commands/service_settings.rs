@@ -34,6 +34,13 @@ pub fn adopt(matches: &ArgMatches) {
         && let Some(service) = ServiceBackups::find(values("data_dir").chain(local_member::data_dirs()))
         && urls.iter().all(|url| service.covers(url))
     {
+        if let Some(secret) = service.exposed_secret().filter(|_| wants_default) {
+            eprintln!(
+                "Error: {secret} would go to a destination that the member's own account has set: name the URL in the \
+                 command, or unset the variable"
+            );
+            std::process::exit(1);
+        }
         run_with(&service, names == ["snapshot", "save"] && values("encrypt_to").next().is_none());
     }
 }

@@ -1,5 +1,7 @@
 //! A [`PartFile`] whose errors name the file and give advice.
+use std::fs::Permissions;
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use bramble_machine::part_file::{PartFile, directory_of};
@@ -38,6 +40,16 @@ impl AtomicFile {
     /// Returns the path of the temporary file, so that it can be read back.
     pub fn part(&self) -> &Path {
         self.part.path()
+    }
+
+    /// Gives the file the owner and mode of the one that it will replace, or else `mode`.
+    pub(crate) fn keep_owner_and_mode(&self, mode: u32) -> Result<(), AtomicFileError> {
+        let file = self.part.file();
+        let old = self.path.metadata().ok();
+        let mode = old.as_ref().map_or(mode, MetadataExt::mode);
+
+        let owned = old.map_or(Ok(()), |old| fchown(file, Some(old.uid()), Some(old.gid())));
+        owned.and_then(|()| file.set_permissions(Permissions::from_mode(mode))).map_err(|source| self.failed(source))
     }
 
     /// Turns a failed write into an error that names the file.

@@ -1,8 +1,11 @@
 //! Local files: atomic and temporary files, archives, and the contents of a stopped member's data directory.
+pub mod account;
 pub mod atomic_file;
 pub mod cluster_record;
+pub(crate) mod control;
 pub mod fixtures;
 pub(crate) mod former_witness;
 pub mod owner;
+pub(crate) mod rights;
 pub mod scratch_file;
 pub(crate) mod unpack;

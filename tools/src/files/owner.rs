@@ -1,5 +1,5 @@
-//! Preserves the ownership of a data directory. The service runs as its own user, and could not open files that `sudo
-//! bramblectl` created as root.
+//! A released name, for programs that write into a service's directory as root. `bramblectl` does not: it acts as the
+//! directory's owner, with [`account`](crate::account).
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};

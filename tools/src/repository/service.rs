@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::backup_url::BackupUrl;
 use crate::cli::report::Failure;
+use crate::files::{account, control};
 
 const DEFAULTS: &str = "/etc/default/bramble";
 const URL: &str = "ETCD_BACKUP_TO";
@@ -45,6 +46,19 @@ const CREDENTIALS: [&[&str]; 10] = [
 /// These choose the server. The service's keys are not for one that the user has chosen.
 const AWS_ENDPOINTS: &[&str] = &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_ENDPOINT"];
 
+/// These may name a file.
+const FILES: [&str; 6] = [
+    "BRAMBLE_BACKUP_IDENTITY",
+    "BRAMBLE_BACKUP_CACERT",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "AWS_CA_BUNDLE",
+    KEYS,
+    CONFIG_FILE,
+];
+/// A server learns these, or a token that is made from them.
+const SENT_SECRETS: [&str; 4] =
+    ["BRAMBLE_BACKUP_PASSWORD", "AZURE_STORAGE_SAS_TOKEN", "GOOGLE_APPLICATION_CREDENTIALS", "AWS_SESSION_TOKEN"];
+
 /// Flags appear under the names of their variables.
 type Variables = BTreeMap<String, String>;
 
@@ -56,11 +70,14 @@ pub(crate) struct LastCheck {
     pub(crate) error: Option<String>,
 }
 
+#[derive(Default)]
 pub(crate) struct ServiceBackups {
     data_dir: PathBuf,
     /// Where the settings are from.
     pub(crate) source: String,
     variables: Variables,
+    /// Whether no other account can have chosen the URL.
+    is_url_of_operator: bool,
 }
 
 impl ServiceBackups {
@@ -72,21 +89,41 @@ impl ServiceBackups {
     fn read(data_dir: PathBuf) -> ServiceBackups {
         let saved = data_dir.join(layout::SETTINGS);
         let mut source = saved.display().to_string();
+        let is_service = data_dir == Path::new(layout::SERVICE_DIR);
+        let defaults = if is_service { fs::read_to_string(DEFAULTS).unwrap_or_default() } else { String::new() };
+        let defaults = of_defaults(&defaults);
+
         let mut given = Variables::new();
         if let Some(running) = of_process(&data_dir) {
             source = "the running member".to_owned();
             given = running;
-        } else if data_dir == Path::new(layout::SERVICE_DIR) {
+        } else if is_service {
             source = "the service".to_owned();
-            given = of_defaults(&fs::read_to_string(DEFAULTS).unwrap_or_default());
+            given = defaults.clone();
         }
+
+        // What root has not written itself may name only files that the member can read.
+        let is_allowed = |name: &String, value: &mut String| {
+            !FILES.contains(&name.as_str())
+                || defaults.get(name) == Some(&*value)
+                || !Path::new(value).exists()
+                || account::is_open_to_owner(&data_dir, Path::new(value))
+        };
+        given.retain(is_allowed);
 
         let mut variables = of_mapping(&read_yaml(&saved)["flags"]);
         variables
             .extend(given.get(CONFIG_FILE).iter().flat_map(|file| of_mapping(&read_yaml(file.as_ref()))));
         variables.extend(given);
-        variables.retain(|_, value| !value.is_empty());
-        ServiceBackups { data_dir, source, variables }
+        variables.retain(|name, value| !value.is_empty() && is_allowed(name, value));
+
+        let is_url_of_operator = variables.get(URL) == defaults.get(URL) || control::is_of_operator(&data_dir);
+        ServiceBackups { data_dir, source, variables, is_url_of_operator }
+    }
+
+    /// Returns the user's own secret that the member's account would get by choosing the destination.
+    pub(crate) fn exposed_secret(&self) -> Option<&'static str> {
+        SENT_SECRETS.into_iter().find(|name| !self.is_url_of_operator && is_set(name))
     }
 
     pub(crate) fn destination(&self) -> Option<&String> {
@@ -125,8 +162,8 @@ impl ServiceBackups {
             return None;
         }
 
-        let results = fs::read(self.data_dir.join(layout::BACKUP_CHECKS)).ok()?;
-        let results: Value = serde_json::from_slice(&results).ok()?;
+        let results = account::read_found(&self.data_dir.join(layout::BACKUP_CHECKS)).ok()?;
+        let results: Value = serde_json::from_str(&results).ok()?;
         let result = &results[if is_url { "url" } else { "folder" }];
         Some(LastCheck {
             at_s: result["at_s"].as_u64()?,
@@ -183,7 +220,7 @@ fn variable_of(flag: &str) -> String {
 
 /// JSON is YAML too.
 fn read_yaml(path: &Path) -> Value {
-    fs::read_to_string(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
+    account::read_found(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
 }
 
 fn of_mapping(flags: &Value) -> Variables {
@@ -263,7 +300,7 @@ mod tests {
     #[test]
     fn own_keys_go_to_the_server_of_the_service_and_its_keys_to_no_other() {
         let variables = of_defaults("AWS_ACCESS_KEY_ID=a\nAWS_ENDPOINT_URL=http://nas\n");
-        let service = ServiceBackups { data_dir: PathBuf::new(), source: String::new(), variables };
+        let service = ServiceBackups { variables, ..ServiceBackups::default() };
         let adopted = |own: &str| {
             Vec::from_iter(service.credentials_unless(|name| name == own).into_iter().map(|(name, _)| name))
         };
@@ -278,7 +315,7 @@ mod tests {
         let file = "#ETCD_BACKUP_TO=s3://old\r\n BRAMBLE_BACKUP_PASSPHRASE = it's # long \r\n\
                     BRAMBLE_OPTIONS=\"init --backup-to s3://bucket/shop/?region=eu\"\n";
         let service =
-            ServiceBackups { data_dir: PathBuf::new(), source: String::new(), variables: of_defaults(file) };
+            ServiceBackups { variables: of_defaults(file), ..ServiceBackups::default() };
         assert_eq!(service.variables["BRAMBLE_BACKUP_PASSPHRASE"], "it's # long");
 
         for (url, is_covered) in [

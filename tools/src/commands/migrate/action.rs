@@ -15,7 +15,7 @@ use super::{journal, k3s};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::commands::{import, snapshot};
-use crate::files::owner::Owner;
+use crate::files::account::act_for_data_dir;
 use crate::kine;
 
 /// The files of k3s's SQLite database.
@@ -325,12 +325,12 @@ async fn import(from: &OldStore, dir: &Path, found: &mut Findings) -> Result<(),
         // Another k3s server may have joined the cluster since the migration was planned.
         k3s::refuse_several(etcd_members(&etcd.join(k3s::ETCD_DATABASE))?)?;
     }
-    let owner = Owner::of(dir);
+    let _acting = act_for_data_dir(dir, None)?;
     let options = import::Options { raise: import::RAISE, skip_hash_check: false };
     let imported = import::run(from.location(), dir, options, &Connection::default()).await?.imported;
     found.imported_revision = Some(imported.revision);
     found.keys_with_log = (imported.replayed > 0).then_some(imported.keys);
-    owner.map_or(Ok(()), |owner| owner.take_back().map_err(Failure::new))
+    Ok(())
 }
 
 async fn compare_keys(old: &OldStore, found: &Findings, supervisor: &Supervisor) -> Result<usize, Failure> {

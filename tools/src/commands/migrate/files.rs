@@ -1,7 +1,7 @@
 //! Durable file operations. Each function is safe to repeat after a crash.
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bramble_store::disk::with_suffix;
@@ -116,11 +116,7 @@ pub(super) fn move_back(aside: &Path, dir: &Path) -> Result<(), Failure> {
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     path.parent().map_or(Ok(()), |parent| create_dir(parent, 0o755))?;
     let mut file = AtomicFile::create(path)?;
-    let old = fs::metadata(path).ok();
-    let (user, group) = old.as_ref().map(|old| (old.uid(), old.gid())).unzip();
-    let mode = Permissions::from_mode(old.map_or(mode, |old| old.mode()));
-    chown(file.part(), user, group).map_err(failed("write", path))?;
-    fs::set_permissions(file.part(), mode).map_err(failed("write", path))?;
+    file.keep_owner_and_mode(mode)?;
     file.write_all(text.as_bytes()).map_err(failed("write", path))?;
     Ok(file.finish()?)
 }
@@ -220,7 +216,7 @@ mod tests {
         fs::write(&path, "by hand").expect("written");
         edit.revert().expect("written");
         assert_eq!(fs::read_to_string(&path).expect("there"), "old");
-        assert_eq!(fs::metadata(&path).expect("there").mode() & 0o777, 0o640);
+        assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o640);
         assert_eq!(fs::read_to_string(dir.path().join("default.edited")).expect("there"), "by hand");
     }
 }

@@ -30,7 +30,7 @@ use crate::client::session::Session;
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::{self, RAISE};
-use crate::files::former_witness;
+use crate::files::{account, former_witness};
 use crate::repository::LocalImage;
 use crate::repository::{ImageOrigin, InheritedHistory};
 
@@ -170,6 +170,7 @@ impl Restore {
         let mut interruption = Interruption::catch(format!("{} is unchanged", data_dir.display()))?;
         let replacement = Replacement::for_restore(into)?;
 
+        let input = account::read_input(from)?;
         let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir())).await?;
         let credentials = local.credentials.clone();
         let prepare_trust =
@@ -184,7 +185,7 @@ impl Restore {
                 import::build(local.path(), &replacement, options, connection, &mut interruption).await;
             let imported = imported.map_err(|failure| local.blame(failure))?;
             announce(&local, local.modified_s(), imported.file_revision, imported.keys);
-            drop(local);
+            drop((local, input));
             match prepare_trust()? {
                 RestoredTrust::None => {}
                 trust => eprint!("{}", trust.text()),
@@ -207,6 +208,7 @@ impl Restore {
             Ok(build_from_image(&image, &local.source, &store_dir, given, &replaced)?)
         };
         let made = interruption.run_reading(work, build).await?;
+        drop(input);
 
         // With --keep-revisions, the result is a copy of the cluster and does not supersede any backups.
         if !self.keep_revisions {

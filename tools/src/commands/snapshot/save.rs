@@ -21,8 +21,7 @@ use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
-use crate::files::owner::Owner;
-use crate::repository::{service, url};
+use crate::repository::url;
 
 /// Arguments of `snapshot save`.
 #[derive(Debug, Args)]
@@ -67,14 +66,7 @@ struct Download {
 impl Save {
     pub(super) async fn run(&self, connection: &Connection) -> CommandResult {
         if let Some(url) = url(&self.file) {
-            // The service must be able to read what root adds to its directory.
-            let owner = url
-                .strip_prefix("file://")
-                .zip(service::account())
-                .and_then(|(dir, _)| Owner::of(Path::new(dir)));
-            let saved = self.remote.run(url, connection).await;
-            owner.map_or(Ok(()), |owner| owner.take_back()).map_err(Failure::new)?;
-            return saved;
+            return self.remote.run(url, connection).await;
         }
         self.remote.reject_for_file()?;
         let format = self.format.or(stands_in_for_etcd().then_some(SaveFormat::Etcd));

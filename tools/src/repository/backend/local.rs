@@ -1,7 +1,7 @@
 //! `file://`: a local directory, which may be on a removable disk or a network file system.
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::location::StorageUrl;
 use super::{Backend, BackendError, Entry, found};
+use crate::files::account::act_for_backup;
 
 /// The minimum expected disk throughput, in bytes per second; slower I/O counts as a stall. This limit is needed
 /// because a flush reports no progress.
@@ -25,16 +26,21 @@ impl LocalFolder {
         LocalFolder { root: Path::new("/").join(url.prefix.trim_end_matches('/')), stall: url.stall }
     }
 
-    /// Runs I/O of `bytes` bytes on a detached thread. With `spawn_blocking`, a thread that hangs on a dead mount would
-    /// block the runtime's shutdown.
+    /// Runs I/O of `bytes` bytes on the file `path`, on a detached thread. With `spawn_blocking`, a thread that hangs on a
+    /// dead mount would block the runtime's shutdown.
     async fn run<T: Send + 'static>(
         &self,
+        path: &str,
         bytes: u64,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackendError> {
         let root = self.root.clone();
+        let path = root.join(path);
         let (sender, result) = tokio::sync::oneshot::channel();
-        let thread = move || drop(sender.send(work(&root).map_err(|error| explain(&root, &error))));
+        let thread = move || {
+            let done = act_for_backup(&path).and_then(|_acting| work(&path));
+            drop(sender.send(done.map_err(|error| explain(&root, &error))));
+        };
         std::thread::Builder::new()
             .spawn(thread)
             .map_err(|error| BackendError::transient(format!("cannot start a thread: {error}")))?;
@@ -56,35 +62,30 @@ impl Backend for LocalFolder {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
-        let path = self.root.join(path);
-        self.run(bytes.len() as u64, move |root| write(root, &path, &bytes)).await
+        let root = self.root.clone();
+        self.run(path, bytes.len() as u64, move |path| write(&root, path, &bytes)).await
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), BackendError> {
         let from = self.root.join(from);
-        let to = self.root.join(to);
-        self.run(0, move |_| fs::rename(from, &to).and_then(|()| sync_name(&to))).await
+        self.run(to, 0, move |to| fs::rename(from, to).and_then(|()| sync_name(to))).await
     }
 
     async fn get(&self, path: &str) -> Result<Bytes, BackendError> {
         let bytes = self.length(path).await?;
-        let path = self.root.join(path);
-        self.run(bytes, move |_| fs::read(path).map(Bytes::from)).await
+        self.run(path, bytes, |path| fs::read(path).map(Bytes::from)).await
     }
 
     async fn length(&self, path: &str) -> Result<u64, BackendError> {
-        let path = self.root.join(path);
-        self.run(0, move |_| Ok(fs::metadata(path)?.len())).await
+        self.run(path, 0, |path| Ok(fs::metadata(path)?.len())).await
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Entry>, BackendError> {
-        let folder = self.root.join(folder);
-        Ok(found(self.run(0, move |_| entries(&folder)).await)?.unwrap_or_default())
+        Ok(found(self.run(folder, 0, entries).await)?.unwrap_or_default())
     }
 
     async fn remove(&self, path: &str) -> Result<(), BackendError> {
-        let path = self.root.join(path);
-        found(self.run(0, move |_| fs::remove_file(path)).await).map(drop)
+        found(self.run(path, 0, |path| fs::remove_file(path)).await).map(drop)
     }
 }
 
@@ -93,7 +94,6 @@ fn write(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     // Remove any existing file first, because overwriting it would preserve its old permissions.
     let _ = fs::remove_file(path);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    inherit_owner(path);
     file.write_all(bytes).and_then(|()| sync(&file)).inspect_err(|_| drop(fs::remove_file(path)))
 }
 
@@ -108,21 +108,11 @@ fn create_folders(root: &Path, folder: &Path) -> io::Result<()> {
     }
 
     match DirBuilder::new().mode(0o700).create(folder) {
-        Ok(()) => inherit_owner(folder),
+        Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
     }
     sync_name(folder)
-}
-
-/// When running as root, gives `path` the same owner as its parent directory, so that a service can still read its
-/// backups after a save with `sudo`. Errors are ignored, because FAT has no file ownership.
-fn inherit_owner(path: &Path) {
-    if rustix::process::geteuid().is_root()
-        && let Some(Ok(folder)) = path.parent().map(fs::metadata)
-    {
-        let _ = lchown(path, Some(folder.uid()), Some(folder.gid()));
-    }
 }
 
 /// Flushes the directory that contains `path`.

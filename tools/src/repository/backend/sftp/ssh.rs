@@ -1,12 +1,15 @@
 //! Runs the `ssh` process that carries SFTP, and interprets its error messages.
 use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
+use bramble_machine::layout::Account;
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::{Receiver, Sender};
 
+use crate::files::account;
 use crate::repository::backend::BackendError;
 
 /// Options that override the user's configuration: never prompt, reject unknown hosts, and open nothing but this
@@ -61,6 +64,9 @@ impl Drop for SshGroup {
 impl SshLogin {
     pub fn start(&self) -> Result<(SshGroup, SshPipes), BackendError> {
         let failed = |error: io::Error| BackendError::permanent(format!("cannot start ssh: {error}"));
+        // A restore may be acting as the owner of its directory.
+        let _root = account::as_root().map_err(failed)?;
+
         let mut guard = Command::new("/bin/sh");
         guard.args(["-c", "read -r line; kill -s KILL 0"]).process_group(0);
         guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -77,7 +83,7 @@ impl SshLogin {
         if let Some(account) = crate::repository::service::account()
             && std::path::Path::new(bramble_machine::layout::SERVICE_DIR).join(".ssh").exists()
         {
-            ssh.uid(account.user).gid(account.group);
+            run_as(account, &mut ssh);
         }
 
         // The `ssh` process that connects to a jump host does not inherit BatchMode.
@@ -159,6 +165,24 @@ impl SshLogin {
         };
         BackendError::permanent(text)
     }
+}
+
+/// The account's `.ssh/config` can run any command. That gets nothing of root's: no variable, directory or terminal.
+#[allow(unsafe_code)]
+fn run_as(account: Account, ssh: &mut Command) {
+    ssh.uid(account.user).gid(account.group).current_dir("/");
+    ssh.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+
+    // `setsid` would also leave the process group.
+    let leave_terminal = || {
+        if let Ok(terminal) = rustix::fs::open(c"/dev/tty", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()) {
+            // SAFETY: the descriptor is open, and this request takes no argument.
+            unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCNOTTY) };
+        }
+        Ok(())
+    };
+    // SAFETY: the closure only makes system calls, and allocates nothing.
+    unsafe { ssh.pre_exec(leave_terminal) };
 }
 
 fn piped(stream: Option<impl Into<OwnedFd>>) -> OwnedFd {

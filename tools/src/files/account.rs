@@ -1,0 +1,144 @@
+//! Root trusts nothing that another account can write. It does not check such a directory for traps: it acts as that
+//! account there, and so can do nothing that the account could not do itself. New files then have the right owner, too.
+//!
+//! Only the inputs that the operator has named are read with root's rights. Without root, nothing here has any effect.
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::CapabilitySet;
+
+use super::control::{self, FileOwner};
+pub use super::rights::Acting;
+use super::rights::Rights;
+use crate::cli::report::Failure;
+
+/// Stands in for root's group, which can read files that the account cannot.
+const NO_GROUP: u32 = 65_534;
+
+/// Whether this process has been seen to run as root. It may be acting as another account now.
+static IS_ROOT: AtomicBool = AtomicBool::new(false);
+
+/// Acts as the owner of a data directory. `partition` is the device with its log.
+///
+/// # Errors
+/// The system refuses to change the user.
+pub fn act_for_data_dir(dir: &Path, partition: Option<&Path>) -> Result<Acting, Failure> {
+    let Some(mut rights) = control::of_data_dir(dir).and_then(rights_of) else { return Ok(Acting::default()) };
+    let failed = |error| Failure::new(format!("cannot act as the owner of {}: {error}", dir.display()));
+
+    // A service usually gets its partition through a group.
+    if let Some(path) = partition.filter(|path| !can_open(&rights, path))
+        && let Ok(device) = path.metadata()
+        && device.file_type().is_block_device()
+        && device.gid() != 0
+    {
+        rights.groups.push(Gid::from_raw(device.gid()));
+    }
+
+    // The owner may be unable to read its own directory, as with a container's volume, or after a start as root. Without
+    // a link, nothing there leads anywhere else.
+    let is_unreadable = !can_open(&rights, dir) || control::tree_has(dir, |entry| entry.uid() == 0);
+    if is_unreadable && control::foreign_link(dir).is_none() && !control::tree_has(dir, fs::Metadata::is_symlink) {
+        rights.capabilities = right_to_read().map_err(failed)?;
+    }
+    rights.assume().map_err(failed)
+}
+
+/// Acts as the owner of the directory that holds a file of a backup, or that will.
+pub(crate) fn act_for_backup(path: &Path) -> io::Result<Acting> {
+    let root = as_root()?;
+    let rights = match control::foreign_link(path) {
+        Some(linker) => rights_of(linker),
+        None => match control::of_enclosing_dir(path).and_then(rights_of) {
+            Some(rights) => Some(Rights { capabilities: right_to_read()?, ..rights }),
+            None => None,
+        },
+    };
+
+    let Some(rights) = rights else { return Ok(root) };
+    drop(root);
+    rights.assume()
+}
+
+/// Acts as the account that has a symbolic link on one of these paths, if there is one.
+pub(crate) fn act_for_links(paths: &[&Path]) -> io::Result<Acting> {
+    let linker = paths.iter().find_map(|path| control::foreign_link(path));
+    linker.and_then(rights_of).map_or(Ok(Acting::default()), |rights| rights.assume())
+}
+
+/// Reads a file that was found by searching.
+pub(crate) fn read_found(path: &Path) -> io::Result<String> {
+    let _linker = act_for_links(&[path])?;
+    fs::read_to_string(path)
+}
+
+/// Returns whether the owner of a data directory can open a file that its settings name.
+pub(crate) fn is_open_to_owner(dir: &Path, file: &Path) -> bool {
+    control::of_data_dir(dir).and_then(rights_of).is_none_or(|rights| can_open(&rights, file))
+}
+
+/// While acting as another account, reads an input with root's rights, unless that account's links lead into it.
+pub(crate) fn read_input(path: &Path) -> io::Result<Acting> {
+    if !IS_ROOT.load(Ordering::Relaxed) || geteuid().is_root() {
+        return Ok(Acting::default());
+    }
+
+    let own = Rights::of_this_thread()?;
+    let user = own.user.as_raw();
+    let reading = Rights { capabilities: right_to_read()?, ..own }.assume()?;
+
+    let is_redirected = control::link_owners(path).iter().any(|owner| owner.user == user)
+        || control::tree_has(path, |entry| entry.is_symlink() && entry.uid() == user);
+    Ok(if is_redirected && !bramble_machine::layout::is_operator(user) { Acting::default() } else { reading })
+}
+
+/// While acting as another account, is root again, for a step that uses nothing of that account's.
+pub(crate) fn as_root() -> io::Result<Acting> {
+    if !IS_ROOT.load(Ordering::Relaxed) || geteuid().is_root() {
+        return Ok(Acting::default());
+    }
+    Rights::of_root()?.assume()
+}
+
+/// Returns `None` unless this thread is root and can become that account. In a container it may have no such rights, and
+/// then has none to misuse either.
+fn rights_of(owner: FileOwner) -> Option<Rights> {
+    let needed = CapabilitySet::SETUID | CapabilitySet::SETGID;
+    let own = Rights::of_this_thread().ok()?;
+    if !own.user.is_root() || !own.capabilities.contains(needed) || !is_mapped(owner.user) {
+        return None;
+    }
+
+    IS_ROOT.store(true, Ordering::Relaxed);
+    let group = if owner.group == 0 { NO_GROUP } else { owner.group };
+    Some(Rights {
+        user: Uid::from_raw(owner.user),
+        group: Gid::from_raw(group),
+        groups: Vec::new(),
+        capabilities: CapabilitySet::empty(),
+    })
+}
+
+/// Returns whether a user exists in this user namespace.
+fn is_mapped(user: u32) -> bool {
+    let Ok(map) = fs::read_to_string("/proc/self/uid_map") else { return true };
+    map.lines().any(|line| {
+        let numbers: Vec<u64> = line.split_whitespace().filter_map(|number| number.parse().ok()).collect();
+        matches!(numbers[..], [first, _, count] if (first..first + count).contains(&user.into()))
+    })
+}
+
+/// Containers usually lack the capability that only reads.
+fn right_to_read() -> io::Result<CapabilitySet> {
+    let permitted = Rights::of_root()?.capabilities;
+    let only_reads = permitted & CapabilitySet::DAC_READ_SEARCH;
+    Ok(if only_reads.is_empty() { permitted & CapabilitySet::DAC_OVERRIDE } else { only_reads })
+}
+
+fn can_open(rights: &Rights, path: &Path) -> bool {
+    rights.assume().is_ok_and(|_acting| File::open(path).is_ok())
+}
