@@ -14,9 +14,8 @@ const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the repair advice for a damaged data directory, whose log may be on a separate partition.
 pub(crate) fn advice(data_dir: &Path, log_partition: Option<&Path>) -> String {
-    let repair = layout::command("repair", data_dir);
-    let on = log_partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
-    format!("`{repair}{on}` shows what can be salvaged and what must be restored from a backup")
+    let repair = layout::command_with_log("repair", data_dir, log_partition);
+    format!("`{repair}` shows what can be salvaged and what must be restored from a backup")
 }
 
 /// The reason why a node stopped unexpectedly.

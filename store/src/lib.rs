@@ -59,6 +59,8 @@ pub mod repair;
 #[doc(hidden)]
 pub mod seams;
 #[doc(hidden)]
+pub mod shell;
+#[doc(hidden)]
 pub mod snapshot;
 mod state;
 mod state_hash;

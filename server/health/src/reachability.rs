@@ -181,6 +181,8 @@ fn moved(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
     let urls = links.find(|link| !link.answers_at.is_empty())?.answers_at.join(",");
     let text =
         format!("{} answers at {urls}, but the membership lists {}", member.name, member.peer_urls.join(","));
+    // A shell would expand the brackets of an IPv6 address. A URL has no quotes.
+    let urls = if urls.contains('[') { format!("'{urls}'") } else { urls };
     let advice = format!(
         "The membership is normally updated within seconds of an address change. Otherwise run `bramblectl member \
          update {:x} --peer-urls={urls}`.",

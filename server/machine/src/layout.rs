@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_store::data_dir::{is_unclaimed, note};
 use bramble_store::disk::real::RealDisk;
+use bramble_store::shell;
 
 /// The data directory of the service.
 pub const SERVICE_DIR: &str = "/var/lib/bramble";
@@ -117,14 +118,16 @@ pub fn sudo(data_dir: &Path) -> &'static str {
 
 /// Returns the command line of `bramblectl` that runs `words` on a data directory.
 pub fn command(words: &str, data_dir: &Path) -> String {
-    format!("{}bramblectl {words} --data-dir {}", sudo(data_dir), quoted(&data_dir.to_string_lossy()))
+    format!("{}bramblectl {words} {}", sudo(data_dir), shell::command("--data-dir {}", &[&data_dir]))
+}
+
+/// Like [`command`], for a member whose log may be on a partition.
+pub fn command_with_log(words: &str, data_dir: &Path, partition: Option<&Path>) -> String {
+    let flag = partition.map(|path| shell::command(" --log-partition {}", &[&path]));
+    command(words, data_dir) + &flag.unwrap_or_default()
 }
 
 /// Quotes a word for a shell, if necessary.
 pub fn quoted(word: &str) -> String {
-    if word.chars().all(|letter| letter.is_alphanumeric() || "/._-:@=+,%".contains(letter)) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    shell::command("{}", &[&word])
 }

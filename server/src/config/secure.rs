@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use bramble_machine::{addresses, layout};
 use bramble_store::data_dir::start::START;
 use bramble_store::data_dir::{DirectoryState, note};
+use bramble_store::shell;
 use serde::{Deserialize, Serialize};
 
 use super::earlier_data;
@@ -70,10 +71,10 @@ pub(super) fn complete(
             return Ok(());
         }
         return Err(ConfigError::Contradiction(format!(
-            "{} is missing, so this member of a cluster from `bramble init` would start without TLS: run `bramble init \
-             --data-dir {}` with its original flags, which keeps its data and certificates",
+            "{} is missing, so this member of a cluster from `bramble init` would start without TLS: run `{}` \
+             with its original flags, which keeps its data and certificates",
             dir.join(layout::SETTINGS).display(),
-            dir.display()
+            shell::command("bramble init --data-dir {}", &[&dir])
         )));
     }
     check_data(&dir, command, is_secure, &mut sources.notices)?;
@@ -212,6 +213,8 @@ fn check_data(
     let had_peers = [note::JOINED, START].iter().any(|name| dir.join(name).exists());
 
     let set_aside = bramble_machine::startup::set_aside(dir);
+    let import = shell::command("bramblectl import {} --data-dir NEW", &[&dir]);
+    let restore = shell::command("bramblectl snapshot restore FILE --data-dir {}", &[&dir]);
     let dir = dir.display();
     let refused = |why: String| Err(ConfigError::Contradiction(why));
     match command {
@@ -222,14 +225,13 @@ fn check_data(
             "cannot join: {dir} contains the data of another cluster. To keep that data in a subdirectory and join, \
              run `{set_aside}` and then this command again"
         )),
-        Subcommand::Init if !has_settings && is_etcds => refused(format!(
-            "{dir} contains etcd's data: run `bramblectl import {dir} --data-dir NEW`, then `bramble init \
-             --data-dir NEW`"
-        )),
+        Subcommand::Init if !has_settings && is_etcds => {
+            refused(format!("{dir} contains etcd's data: run `{import}`, then `bramble init --data-dir NEW`"))
+        }
         Subcommand::Init if !has_settings && has_data && had_peers => refused(format!(
             "{dir} belongs to a cluster that was not created with `bramble init`: start the member with its \
              previous flags. To move its data into a new cluster, run `bramblectl snapshot save FILE`, stop all \
-             members, and run `bramblectl snapshot restore FILE --data-dir {dir}` before `bramble init`"
+             members, and run `{restore}` before `bramble init`"
         )),
         Subcommand::Init if !has_settings && has_data => {
             notices.push(Notice::Info(format!(

@@ -51,6 +51,7 @@ use crate::cluster::membership::reconcile;
 use crate::cluster::reachability::{health, leadership};
 use crate::config::Config;
 use crate::media::Choice;
+use bramble_store::shell;
 use budget::{Kind, Usage};
 use parts::Parts;
 
@@ -200,7 +201,8 @@ impl Node {
         }
         let invited = self.client().invite_machines(machines, ttl)?;
         let address = invited.peer_urls.first().map_or("", |url| crate::config::short_address(url));
-        Ok(Some(format!("{address} --token {}", self.client().token_text(&invited))))
+        let token = self.client().token_text(&invited);
+        Ok(Some(shell::command("{} --token {}", &[&address, &token])))
     }
 
     /// Returns a handle for keys, watches and locks. With authentication, continue with [`Handle::as_user`].

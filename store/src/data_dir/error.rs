@@ -3,6 +3,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::disk::held::HeldDir;
+use crate::shell;
 
 /// The reason why a data directory could not be opened, and what the user can do about it.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +54,8 @@ pub enum DataDirError {
     /// The directory holds etcd's data.
     #[error(
         "{path} contains etcd's data (member/): the server imports it at startup if member/ has snap/db and \
-         wal/; otherwise run `bramblectl import {path} --data-dir <another>`, or move member/ away"
+         wal/; otherwise run `{}`, or move member/ away",
+        shell::command("bramblectl import {} --data-dir <another>", &[path])
     )]
     Etcd { path: PathBuf },
     /// The directory does not contain a store, or an unrelated file uses a name that the store needs.
@@ -109,8 +111,8 @@ pub enum DataDirError {
     Unimported { path: PathBuf },
     /// A repair was interrupted.
     #[error(
-        "a repair of {path} was interrupted: run `bramblectl repair --data-dir {path}` to finish it; no \
-         data was lost"
+        "a repair of {path} was interrupted: run `{}` to finish it; no data was lost",
+        shell::command("bramblectl repair --data-dir {}", &[path])
     )]
     Unrepaired { path: PathBuf },
     /// A file in the directory is missing or unreadable.
@@ -129,11 +131,12 @@ fn read_only_advice(path: &Path) -> String {
     let Some(dir) = path.ancestors().take(3).find(|dir| dir.join("IDENTITY").exists()) else {
         return REMOUNT.to_owned();
     };
-    let dir = dir.display();
+    let copy = shell::command("cp -a {} NEW", &[&dir]);
+    let check = shell::command("bramblectl check --data-dir {}", &[&dir]);
+    let export = shell::command("bramblectl export {} --format etcd --to FILE", &[&dir]);
     format!(
-        "{REMOUNT}. Save its data first: copy it to a working disk with `cp -a {dir} NEW`, and start the server with \
-         --data-dir NEW. `bramblectl check --data-dir {dir}` and `bramblectl export {dir} --format etcd --to FILE` read \
-         it without writing"
+        "{REMOUNT}. Save its data first: copy it to a working disk with `{copy}`, and start the server with --data-dir \
+         NEW. `{check}` and `{export}` read it without writing"
     )
 }
 

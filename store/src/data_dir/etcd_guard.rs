@@ -17,6 +17,7 @@ use super::member_folder::{etcd_database, is_placeholder, write_readme};
 use super::peers::{FORMER, PeerNote};
 use super::{DataDirError, DirectoryState, aside, failed, make_directories, note, write_whole};
 use crate::disk::real::RealDisk;
+use crate::shell;
 
 pub(super) const PROXY: &str = "proxy";
 pub(super) const MEMBER: &str = "MEMBER";
@@ -36,7 +37,8 @@ pub enum PlaceholderError {
     /// It was removed, or replaced by a copy.
     #[error(
         "{0}/member was removed or replaced, but Bramble's data is next to it and has not changed. To start without that \
-         data, as etcd would, run `bramblectl set-aside --data-dir {0}`. To continue with it, remove {0}/MEMBER"
+         data, as etcd would, run `{set_aside}`. To continue with it, remove {0}/MEMBER",
+        set_aside = shell::command("bramblectl set-aside --data-dir {}", &[.0])
     )]
     Changed(PathBuf),
     /// It is the only part of the directory that is on a volume.

@@ -3,6 +3,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::DataDirError;
+use crate::shell;
 
 /// The reason why a log cannot be opened, with a message that says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -13,8 +14,8 @@ pub enum PlaceError {
     DataDir(#[from] DataDirError),
     /// The log is on a partition, and no partition was given.
     #[error(
-        "the log of {dir} is on a dedicated partition (last seen as {device}, id {id:016x}): start with \
-         --log-partition {device}"
+        "the log of {dir} is on a dedicated partition (last seen as {device}, id {id:016x}): start with {}",
+        shell::command("--log-partition {}", &[device])
     )]
     Elsewhere {
         dir: PathBuf,

@@ -10,6 +10,7 @@ use crate::codec::STATE_VERSION;
 use crate::command::Payload;
 use crate::data_dir::peers::PeerNote;
 use crate::members::{self, Members, Peer, Witness};
+use crate::shell;
 use crate::types::LogId;
 
 /// What a recovery leaves unchanged.
@@ -79,9 +80,8 @@ impl Examination {
     pub fn recover(mut self, options: RecoveryOptions) -> Result<Repaired, RepairError> {
         let dir = self.dir.display().to_string();
         if !self.findings.damages.is_empty() {
-            return Err(unfit(format!(
-                "its data is damaged; `bramblectl repair --data-dir {dir}` shows what a repair would lose"
-            )));
+            let repair = shell::command("bramblectl repair --data-dir {}", &[&self.dir]);
+            return Err(unfit(format!("its data is damaged; `{repair}` shows what a repair would lose")));
         }
 
         let mut members = self.members()?;

@@ -9,6 +9,7 @@ use crate::data_dir::{DataDirError, DirectoryState, Ids, is_read_only};
 use crate::disk::Disk;
 use crate::disk::read_only::ReadOnlyDisk;
 use crate::engine::rocks::{Rocks, RocksOptions, RocksView, files};
+use crate::shell;
 use crate::store::{self, ReadView};
 
 impl Examination {
@@ -63,8 +64,8 @@ pub(super) fn refuse_unfinished(dir: &Path) -> Result<(), DataDirError> {
         Ok(DirectoryState::Unfinished(_)) if is_read_only(dir) => Err(DataDirError::Io {
             call: "finish an interrupted repair or restore in",
             source: std::io::Error::other(format!(
-                "the file system is read-only; copy the directory to a working disk with `cp -a {} NEW`, and use the copy",
-                dir.display()
+                "the file system is read-only; copy the directory to a working disk with `{}`, and use the copy",
+                shell::command("cp -a {} NEW", &[&dir])
             )),
             path,
         }),

@@ -9,6 +9,7 @@ use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
 use bramble_store::data_dir::{DirectoryState, is_read_only, member_folder};
 use bramble_store::disk::real::RealDisk;
+use bramble_store::shell;
 use bramble_store::snapshot::etcd::{Given, ImportOptions, Imported, build_from_file};
 use bramble_store::snapshot::etcd_wal::build_from_member;
 use bramble_store::snapshot::image::{Totals, build_from_image, open_image_as};
@@ -192,24 +193,24 @@ fn no_import_needed(file: &Path, data_dir: &Path) -> Option<String> {
             return None;
         }
         if !is_read_only(file) {
+            let start = shell::command("bramble --data-dir {}", &[&file]);
             return Some(format!(
-                "{shown} is already a Bramble data directory: start the server with `bramble --data-dir {shown}`"
+                "{shown} is already a Bramble data directory: start the server with `{start}`"
             ));
         }
 
-        let dir = data_dir.display();
+        let copy = shell::command("cp -aT {} {}", &[&file, &data_dir]);
         return layout::has_authority(file).then(|| {
             format!(
                 "{shown} holds the certificates and settings of a cluster, which an import would lose: copy it with \
-                 `cp -aT {shown} {dir}`, and start the server on the copy"
+                 `{copy}`, and start the server on the copy"
             )
         });
     }
 
-    (FileKind::of(file) == FileKind::Image).then(|| {
-        let dir = data_dir.display();
-        format!("{shown} is a Bramble image: restore it with `bramblectl snapshot restore {shown} --data-dir {dir}`")
-    })
+    let restore = shell::command("bramblectl snapshot restore {} --data-dir {}", &[&file, &data_dir]);
+    (FileKind::of(file) == FileKind::Image)
+        .then(|| format!("{shown} is a Bramble image: restore it with `{restore}`"))
 }
 
 pub(crate) fn contents_line(store: &Imported) -> String {
@@ -313,7 +314,7 @@ pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
     let start = if data_dir == Path::new(layout::SERVICE_DIR) && layout::service_account().is_some() {
         "sudo systemctl start bramble".to_owned()
     } else {
-        format!("{}bramble --data-dir {}", layout::sudo(data_dir), data_dir.display())
+        layout::sudo(data_dir).to_owned() + &shell::command("bramble --data-dir {}", &[&data_dir])
     };
     old.iter().map(moved).chain([format!("Start the server: {start}")]).collect()
 }

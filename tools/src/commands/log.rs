@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bramble_store::codec;
 use bramble_store::command::{Action, Entry, Payload};
 use bramble_store::repair::HeldLog;
+use bramble_store::shell;
 use bramble_store::types::{KeyRange, Op, PutRequest, RangeEnd, TxnRequest};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -99,9 +100,8 @@ impl Dump {
         match log.damage() {
             None => Ok(None),
             Some(damage) => Err(Failure::new(format!(
-                "{damage}; only the readable entries were listed. To see what a repair would recover, run: \
-                 bramblectl repair --data-dir {}",
-                self.data_dir.display()
+                "{damage}; only the readable entries were listed. To see what a repair would recover, run: {}",
+                shell::command("bramblectl repair --data-dir {}", &[&self.data_dir])
             ))),
         }
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use bramble_machine::layout;
 use bramble_store::members::Peer;
 use bramble_store::repair::{Examination, RecoveryOptions};
+use bramble_store::shell;
 use bramble_store::types::LogId;
 use clap::Args;
 use serde_json::{Value, json};
@@ -120,8 +121,6 @@ fn confirm(name: &str, dir: &Path) -> Result<(), Failure> {
 impl RecoveryReport {
     /// Writes the instructions to show when nothing was changed.
     fn before(&self, out: &mut String) {
-        let on = self.log_partition.as_ref();
-        let on = on.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
         let others: Vec<String> = self.cluster.others().map(|(name, _)| name).collect();
         if others.is_empty() {
             line(out, "This is the only member of its cluster, so no recovery is needed: start it.");
@@ -141,7 +140,8 @@ impl RecoveryReport {
             "If quorum is lost permanently, run this command on each surviving member. Choose the one with the highest",
         );
         line(out, "term and, among equal terms, the highest entry. Recover only that member:");
-        line(out, &format!("  {}{on} --single", layout::command("recover", &self.data_dir)));
+        let recover = layout::command_with_log("recover", &self.data_dir, self.log_partition.as_deref());
+        line(out, &format!("  {recover} --single"));
     }
 
     /// Writes the instructions to show after conversion to a single-member cluster.
@@ -176,17 +176,12 @@ impl RecoveryReport {
         let own = self.cluster.members.peers.get(&self.cluster.own);
         let own = own.map_or_else(String::new, |own| initial(&self.cluster.name(), own));
         for (name, peer) in self.cluster.others() {
-            line(
-                out,
-                &format!("  here   bramblectl member add {name} --peer-urls={}", peer.peer_urls.join(",")),
-            );
-            line(
-                out,
-                &format!(
-                    "  there  bramble --name={name} --initial-cluster={own},{} --initial-cluster-state=existing …",
-                    initial(&name, peer)
-                ),
-            );
+            let urls = peer.peer_urls.join(",");
+            line(out, &shell::command("  here   bramblectl member add {} --peer-urls={}", &[&name, &urls]));
+
+            let members = format!("{own},{}", initial(&name, peer));
+            let start = shell::command("bramble --name={} --initial-cluster={}", &[&name, &members]);
+            line(out, &format!("  there  {start} --initial-cluster-state=existing …"));
         }
     }
 }

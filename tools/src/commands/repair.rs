@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use bramble_machine::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only};
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
+use bramble_store::shell;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -333,26 +334,25 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
         );
     }
 
-    let on = log_partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
+    let copy = shell::command("  cp -a {} COPY", &[&data_dir]);
     line(
         out,
         "If you have a backup that contains the data that would be lost, restore it instead. To repair the only copy,",
     );
     if is_read_only {
         line(out, "copy it to a working disk, and repair it there:");
-        line(out, &format!("  cp -a {dir} COPY"));
-        return line(
-            out,
-            &format!("  {}bramblectl repair --data-dir COPY{on} --accept-loss", layout::sudo(data_dir)),
-        );
+        line(out, &copy);
+        let repair = layout::command_with_log("repair", Path::new("COPY"), log_partition);
+        let sudo = if repair.starts_with("sudo") { "" } else { layout::sudo(data_dir) };
+        return line(out, &format!("  {sudo}{repair} --accept-loss"));
     }
 
     line(out, "back it up first:");
-    line(out, &format!("  cp -a {dir} COPY"));
+    line(out, &copy);
     if let Some(path) = log_partition {
-        line(out, &format!("  cp {} COPY/log-partition", path.display()));
+        line(out, &shell::command("  cp {} COPY/log-partition", &[&path]));
     }
-    line(out, &format!("  {}{on} --accept-loss", layout::command("repair", data_dir)));
+    line(out, &format!("  {} --accept-loss", layout::command_with_log("repair", data_dir, log_partition)));
 }
 
 /// Returns what to do after a repair.
@@ -363,9 +363,9 @@ fn next_step(data_dir: &Path, cluster: Option<&ClusterRecord>) -> String {
     } else {
         format!(
             "Do not start the server while other members ({}) are running: its data may differ from theirs. If they \
-             are permanently lost, make it a single-member cluster:\n  bramblectl recover --data-dir {} --single",
+             are permanently lost, make it a single-member cluster:\n  {}",
             others.join(", "),
-            data_dir.display()
+            shell::command("bramblectl recover --data-dir {} --single", &[&data_dir])
         )
     }
 }

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
+use bramble_store::shell;
+
 /// A data directory that belongs to a user other than root.
 pub struct Owner {
     dir: PathBuf,
@@ -30,11 +32,8 @@ impl Owner {
         let given = self.dir.canonicalize().and_then(|dir| self.take(&dir));
         given.map_err(|error| {
             let Owner { dir, user, group } = self;
-            let dir = dir.display();
-            format!(
-                "the new files belong to root, so the server cannot open them ({error}): run `chown -R \
-                 {user}:{group} {dir}`"
-            )
+            let chown = shell::command("chown -R {} {}", &[&format!("{user}:{group}"), dir]);
+            format!("the new files belong to root, so the server cannot open them ({error}): run `{chown}`")
         })
     }
 

@@ -125,10 +125,9 @@ impl LocalImage {
         let partition = recorded_partition(&RealDisk, dir);
         let examination = Examination::without_writing(dir, partition.as_deref(), &folder)?;
         if examination.findings().source != RepairSource::Untouched {
-            let on = partition.map_or(String::new(), |path| format!(" --log-partition {}", path.display()));
-            let check = layout::command("check", dir);
+            let check = layout::command_with_log("check", dir, partition.as_deref());
             return Err(Failure::new(format!(
-                "{} is damaged: `{check}{on}` shows what can be saved, and how",
+                "{} is damaged: `{check}` shows what can be saved, and how",
                 dir.display()
             )));
         }

@@ -4,6 +4,7 @@
 //! but Bramble syncs everything that it relies on. The option is therefore harmless, although it has no benefit.
 use super::mounts::Mount;
 use super::{BlockDevice, Media};
+use bramble_store::shell;
 
 const OVERLAY_IN_MEMORY: &str = "the data directory is on an overlay that keeps all changes in RAM: a reboot loses the \
     data; save a snapshot, and restore it on a writable partition, or after turning the overlay off in raspi-config";
@@ -94,9 +95,10 @@ fn without_barriers(mount: &Mount, device: Option<&BlockDevice>) -> Option<Strin
     let Mount { point, file_system, .. } = mount;
     mount.without_barriers().map(|option| {
         let on = mount_option(option, "barrier=1");
+        let remount = shell::command("mount -o remount,{} {}", &[&on, point]);
         format!(
             "{point} ({file_system}) is mounted with {option}: flushes do not reach the device, and a power cut can \
-             lose acknowledged writes; run `mount -o remount,{on} {point}`, and change it in /etc/fstab"
+             lose acknowledged writes; run `{remount}`, and change it in /etc/fstab"
         )
     })
 }

@@ -8,6 +8,7 @@ use bramble_server::config::{Config, ListenAddr, SecureSetup};
 use bramble_server::media::Choice;
 use bramble_server::node::Node;
 use bramble_server::version;
+use bramble_store::shell;
 
 /// How many machines can join with the token from `bramble init`, and how long the token is valid.
 const FIRST_MACHINES: usize = 8;
@@ -16,7 +17,7 @@ const FIRST_TTL: Duration = Duration::from_secs(3600);
 /// Returns the banner for a member started without `init` or `join`.
 pub fn text(config: &Config, addrs: &[SocketAddr], media: Choice) -> String {
     let endpoint = endpoint(config, addrs);
-    let ctl = format!("etcdctl --endpoints={endpoint}{}", tls_flags(config));
+    let ctl = shell::command("etcdctl --endpoints={}", &[&endpoint]) + &tls_flags(config);
     let log = config.log_partition.as_ref();
     let log = log.map_or(String::new(), |path| format!(", log: {}", path.display()));
     format!(
@@ -42,7 +43,7 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
     let sudo = if setup.runs_as_service || is_service { "sudo " } else { layout::sudo(&config.data_dir) };
     let dir = &config.data_dir;
     let is_found = dir == Path::new(layout::SERVICE_DIR) || layout::in_working_directory().contains(dir);
-    let variable = if is_found { String::new() } else { format!("ETCD_DATA_DIR={} ", dir.display()) };
+    let variable = if is_found { String::new() } else { shell::command("ETCD_DATA_DIR={} ", &[dir]) };
     let ctl = format!("{sudo}{variable}bramblectl");
     let client = if layout::has_authority(dir) {
         format!("For a client, from another terminal:\n    {ctl} cert issue kube-apiserver --role data\n\n  ")
@@ -101,9 +102,9 @@ fn tls_flags(config: &Config) -> String {
     let encrypted = config.listen_client.first().is_some_and(|url| url.tls);
     match &config.client_tls {
         Some(tls) if encrypted => {
-            let ca = tls.trusted_ca_file.as_ref().map_or("CA.crt".into(), |path| path.display().to_string());
+            let ca = tls.trusted_ca_file.as_deref().unwrap_or(Path::new("CA.crt"));
             let own = if tls.client_auth { " --cert=CLIENT.crt --key=CLIENT.key" } else { "" };
-            format!(" --cacert={ca}{own}")
+            shell::command(" --cacert={}", &[&ca]) + own
         }
         _ => String::new(),
     }

@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 
 use bramble_store::data_dir::DataDirError;
+use bramble_store::shell;
 
 /// Why a machine cannot join a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,8 @@ pub enum JoinError {
     },
     /// The cluster does not know this member.
     #[error(
-        "the cluster has no member at {urls}; add it first with `etcdctl member add {name} --peer-urls={urls}`"
+        "the cluster has no member at {urls}; add it first with `{}`",
+        shell::command("etcdctl member add {} --peer-urls={}", &[name, urls])
     )]
     Unknown {
         /// This member's name.
@@ -46,8 +48,8 @@ pub enum JoinError {
     /// this machine.
     #[error(
         "{who} belongs to a cluster that has no member at {urls}; this machine has no data and will not bootstrap a \
-         second cluster. To join, run `bramblectl member add {name} --peer-urls={urls}` on that cluster, then start \
-         this member again"
+         second cluster. To join, run `{}` on that cluster, then start this member again",
+        shell::command("bramblectl member add {} --peer-urls={}", &[name, urls])
     )]
     Stranger {
         /// The member that reported the conflict.
@@ -84,10 +86,11 @@ pub enum JoinError {
     /// The data belongs to one member of a multi-member etcd cluster, and this machine does not serve that member's
     /// peer URLs.
     #[error(
-        "{} holds the data of one of several etcd members, and its peers expect it at {urls}: start it with \
-         --initial-advertise-peer-urls={urls} and --listen-peer-urls. To continue as a single member from this \
-         data, which may lack the newest writes, start once with --force-new-cluster",
-        dir.display()
+        "{} holds the data of one of several etcd members, and its peers expect it at {urls}: start it with {} and \
+         --listen-peer-urls. To continue as a single member from this data, which may lack the newest writes, start \
+         once with --force-new-cluster",
+        dir.display(),
+        shell::command("--initial-advertise-peer-urls={}", &[urls])
     )]
     EtcdPeerUrls {
         /// The data directory.

@@ -12,6 +12,7 @@ use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::disk::Disk;
 use bramble_store::members::{Incarnation, Members};
+use bramble_store::shell;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -244,19 +245,21 @@ pub(crate) fn stop_as_clone(cluster: &Cluster, who: &str) {
 /// Returns the operator message for a verdict; `None` if nothing is wrong.
 fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
     let dir = config.data_dir.components().as_path().display();
-    let name = &config.name;
     let urls = config.advertise_peer.join(",");
+    let add = shell::command("bramblectl member add {} --peer-urls={}", &[&config.name, &urls]);
+    let recover =
+        shell::command("bramblectl recover --data-dir {}", &[&config.data_dir.components().as_path()]);
     let set_aside = bramble_machine::startup::set_aside(&config.data_dir);
     let add_again = format!(
-        "Its data remains in {dir}. To add it again, run `bramblectl member add {name} --peer-urls={urls}` on a \
-         member, then start this member, which moves its old data to a subdirectory"
+        "Its data remains in {dir}. To add it again, run `{add}` on a member, then start this member, which \
+         moves its old data to a subdirectory"
     );
 
     Some(match verdict {
         Verdict::Same | Verdict::Unregistered => return None,
         Verdict::Removed => format!(
             "this member was removed from the cluster, according to {who}. {add_again}. If the other members are \
-             permanently lost, run `bramblectl recover --data-dir {dir}` to continue from this data"
+             permanently lost, run `{recover}` to continue from this data"
         ),
         Verdict::Excluded => {
             format!(

@@ -28,6 +28,7 @@ use crate::data_dir::{
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File};
 use crate::repair::former_cluster;
+use crate::shell;
 use crate::snapshot::bbolt::Bbolt;
 use crate::snapshot::build_store::build_and_write;
 use crate::snapshot::etcd::{Given, ImportError, Imported};
@@ -91,8 +92,8 @@ pub enum AdoptError {
     /// etcd has marked its own data as corrupt.
     #[error(
         "etcd has raised the CORRUPT alarm for the data in {path}/member: restore a snapshot, or start this \
-         member with an empty data directory; `bramblectl import {path} --data-dir <another>` imports the \
-         data despite the alarm"
+         member with an empty data directory; `{}` imports the data despite the alarm",
+        shell::command("bramblectl import {} --data-dir <another>", &[path])
     )]
     Corrupt { path: PathBuf },
     /// The members of etcd's cluster cannot be read.

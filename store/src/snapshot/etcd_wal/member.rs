@@ -12,6 +12,7 @@ use crate::data_dir::DataDirError;
 use crate::data_dir::replacement::Replacement;
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File, Open};
+use crate::shell;
 use crate::snapshot::Source;
 use crate::snapshot::bbolt::Bbolt;
 use crate::snapshot::build_store::build_and_write;
@@ -36,7 +37,8 @@ pub enum MemberError {
     #[error(
         "there is no etcd WAL in {path}: if etcd was started with --wal-dir, pass the same flag to the \
          server, or link that directory to member/wal. Without the WAL, the most recent writes may be \
-         missing; to import the database alone, run `bramblectl import {path}/../snap/db --skip-hash-check`"
+         missing; to import the database alone, run `{}`",
+        shell::command("bramblectl import {}/../snap/db --skip-hash-check", &[path])
     )]
     NoLog {
         /// The directory in which it should be.

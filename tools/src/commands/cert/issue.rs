@@ -196,7 +196,7 @@ impl IssueReport {
         let [ca, cert, key] =
             [&self.files.ca, &self.files.cert, &self.files.key].map(|path| quoted(&path.to_string_lossy()));
         let endpoints = self.endpoints.join(",");
-        let tools = format!("--endpoints={endpoints} --cacert={ca} --cert={cert} --key={key}");
+        let tools = format!("--endpoints={} --cacert={ca} --cert={cert} --key={key}", quoted(&endpoints));
         if role(&self.issued) == CertificateRole::Metrics {
             return format!(
                 "Prometheus:
@@ -211,6 +211,7 @@ For a client on another machine, copy the three files there."
 
         let servers =
             self.local_endpoint.as_ref().map_or(endpoints.clone(), |local| format!("{local},{endpoints}"));
+        let servers = quoted(&servers);
         let omit =
             self.local_endpoint.as_ref().map(|local| format!(", and omit {local}")).unwrap_or_default();
         format!(

@@ -15,6 +15,7 @@ use bramble_machine::{clock, memory};
 use bramble_store::data_dir::{DataDirError, DirectoryState, is_read_only, note};
 use bramble_store::disk::Disk;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::shell;
 use bramble_store::snapshot::etcd_wal::{AdoptError, MemberError, would_adopt};
 use bramble_store::snapshot::image::open_image;
 
@@ -343,13 +344,13 @@ fn store(facts: &mut Facts<'_>, dir: &Path) {
     };
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
     if let Some(foreign) = entries.find(is_foreign) {
+        let chown = shell::command("chown -R --reference={} {}", &[&dir, &dir]);
         let dir = dir.display();
         let name = foreign.file_name();
         facts.look(
             "owner",
             format!("{} in {dir} belongs to another user", name.to_string_lossy()),
-            format!("the server was probably run as another user, such as root: stop the member, then run `chown -R \
-                 --reference={dir} {dir}`"),
+            format!("the server was probably run as another user, such as root: stop the member, then run `{chown}`"),
         );
     }
 }

@@ -8,6 +8,7 @@ use bramble_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     StatusRequest,
 };
+use bramble_store::shell;
 use serde_json::json;
 
 use super::arguments::text;
@@ -131,7 +132,8 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
 
     // The new machine is most likely set up like this one.
     let sudo = if layout::has_settings(layout::SERVICE_DIR.as_ref()) { "sudo " } else { "" };
-    let lines = peer_urls.iter().map(|url| format!("  {sudo}bramble join {url} --token {token}\n"));
+    let join = |url| shell::command("bramble join {} --token {}", &[url, &token]);
+    let lines = peer_urls.iter().map(|url| format!("  {sudo}{}\n", join(url)));
     println!("{}", lines.collect::<Vec<_>>().join("\nor, to reach this member at another address:\n\n"));
     println!(
         "The new member copies the data, then becomes a voter. Use the same command for later restarts."

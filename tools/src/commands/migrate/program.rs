@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bramble_machine::layout::quoted;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -50,7 +51,7 @@ impl Invocation {
     }
 
     pub(super) fn shown(&self) -> String {
-        self.words.join(" ")
+        self.words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
     }
 }
 

@@ -12,6 +12,7 @@ use bramble_store::data_dir::replacement::Replacement;
 use bramble_store::data_dir::{DirectoryState, member_folder};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::repair::former_cluster;
+use bramble_store::shell;
 use bramble_store::snapshot::etcd::{Given, Imported};
 use bramble_store::snapshot::image::open_image;
 use bramble_store::snapshot::image::{Restored, build_from_image, open_image_as};
@@ -315,11 +316,8 @@ fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
 
     lines.extend(import::next_steps(dir, old));
     if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
-        lines.push(format!(
-            "Or start a cluster with TLS: {}bramble init --data-dir {}",
-            layout::sudo(dir),
-            dir.display()
-        ));
+        let init = shell::command("bramble init --data-dir {}", &[&dir]);
+        lines.push(format!("Or start a cluster with TLS: {}{init}", layout::sudo(dir)));
     }
     lines.join("\n") + "\n"
 }

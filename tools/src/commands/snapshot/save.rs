@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_proto::bramblepb::ImageRequest;
 use bramble_proto::etcdserverpb::SnapshotRequest;
+use bramble_store::shell;
 use bramble_store::snapshot::etcd::check_snapshot;
 use bramble_store::snapshot::image::{ImageError, Totals, open_image_as};
 use clap::{Args, ValueEnum};
@@ -197,15 +198,15 @@ impl Report for Saved {
         let bytes = human(self.download.bytes);
         match &self.image {
             Some((revision, totals)) => format!(
-                "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: \
-                 bramblectl snapshot restore {path} --data-dir DIR\n",
+                "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: {}\n",
                 self.endpoint,
                 format_totals(totals),
+                shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&self.path]),
             ),
             None => format!(
-                "{path}: saved from {} in etcd's format, and verified\n  {bytes}\nRestore it: bramblectl \
-                 import {path} --data-dir DIR\n",
-                self.endpoint
+                "{path}: saved from {} in etcd's format, and verified\n  {bytes}\nRestore it: {}\n",
+                self.endpoint,
+                shell::command("bramblectl import {} --data-dir DIR", &[&self.path])
             ),
         }
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
+use bramble_store::shell;
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{EtcdStatus, ImportError, check_snapshot};
 use bramble_store::snapshot::image::open_image;
@@ -110,9 +111,10 @@ impl Report for EtcdSnapshotStatus {
             ("etcd database without a SHA-256; only its structure was checked", " --skip-hash-check")
         };
 
+        let restore = shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&self.path]);
         format!(
             "{path}: {what}\n  revision {revision}, {keys} keys\n  {bytes}, hash {hash:x}\n\
-             Restore it: bramblectl snapshot restore {path} --data-dir DIR{flag}\n"
+             Restore it: {restore}{flag}\n"
         )
     }
 

@@ -1,6 +1,7 @@
 //! `snapshot restore --live --namespace`: reads the namespace in the image and in the cluster, and carries out the plan.
 use std::collections::{BTreeMap, BTreeSet};
 
+use bramble_store::shell;
 use bramble_store::types::{KeyRange, LeaseId};
 use bytes::Bytes;
 
@@ -131,7 +132,8 @@ fn check_namespace(
         (Some(false), _) | (None, Some(ObjectAction::Create)) => return Ok(()),
         (Some(true), _) => format!(
             "is still terminating in the cluster, which would delete the restored objects; wait until it is gone \
-             (`kubectl describe namespace {name}` shows what blocks it)"
+             (`{}` shows what blocks it)",
+            shell::command("kubectl describe namespace {}", &[&name])
         ),
         (None, Some(ObjectAction::Skip(SkipReason::Terminating))) => format!(
             "was already terminating in this backup, so objects may be missing; use an older backup, or run `kubectl \

@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use bramble_machine::layout::Account;
+use bramble_machine::layout::{Account, quoted};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::{Receiver, Sender};
@@ -112,11 +112,8 @@ impl SshLogin {
     /// Explains why `ssh` exited, based on its error output.
     pub fn explain(&self, printed: &str) -> BackendError {
         let SshLogin { user, host, port, .. } = self;
-        let target = format!(
-            "{}{}{host}",
-            port.map(|port| format!("-p {port} ")).unwrap_or_default(),
-            user.as_ref().map(|user| format!("{user}@")).unwrap_or_default()
-        );
+        let login = user.as_ref().map_or(host.clone(), |user| format!("{user}@{host}"));
+        let target = port.map(|port| format!("-p {port} ")).unwrap_or_default() + &quoted(&login);
         let lines =
             || printed.lines().map(|line| line.trim().trim_end_matches('.')).filter(|line| !line.is_empty());
         let line = |words: &[&str]| lines().find(|line| words.iter().any(|word| line.contains(word)));
@@ -124,8 +121,9 @@ impl SshLogin {
 
         let text = if line(&["IDENTIFICATION HAS CHANGED", "has changed and you"]).is_some() {
             let name =
-                port.filter(|&port| port != 22).map_or(host.clone(), |port| format!("'[{host}]:{port}'"));
-            let forget = line(&["ssh-keygen "]).map_or(format!("ssh-keygen -R {name}"), str::to_owned);
+                port.filter(|&port| port != 22).map_or(host.clone(), |port| format!("[{host}]:{port}"));
+            let forget =
+                line(&["ssh-keygen "]).map_or(format!("ssh-keygen -R {}", quoted(&name)), str::to_owned);
             format!(
                 "the host key of {host} has changed; if you expect that, run `{forget}`, then `ssh {target}` {as_user}"
             )
