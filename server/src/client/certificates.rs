@@ -2,7 +2,7 @@
 
 use super::base::Client;
 use crate::cluster::membership::certificates;
-pub(crate) use crate::cluster::membership::certificates::{Issued, SharedRecords};
+pub(crate) use crate::cluster::membership::certificates::{Issued, Revocations, SharedRecords};
 use crate::cluster::membership::changes;
 use crate::cluster::membership::rotation::{self, RotationReport};
 pub(crate) use crate::cluster::membership::trust_exchange::Unconfirmed;
@@ -41,8 +41,11 @@ impl Client {
         certificates::issue(&self.services.cluster, order).await
     }
 
-    pub(crate) async fn list_certificates(&self) -> Result<SharedRecords, CertificateError> {
-        certificates::list(&self.services.cluster).await
+    pub(crate) async fn list_certificates(
+        &self,
+        revocations: Revocations,
+    ) -> Result<SharedRecords, CertificateError> {
+        certificates::list(&self.services.cluster, revocations).await
     }
 
     pub(crate) async fn revoke_certificates(

@@ -34,7 +34,7 @@ pub(crate) use crate::watch::Piece;
 pub use crate::watch::{WatchRequests, WatchResponses, WatchStream};
 pub use base::Client;
 pub use by_key::Put;
-pub(crate) use certificates::{Issued, SharedRecords, Unconfirmed};
+pub(crate) use certificates::{Issued, Revocations, SharedRecords, Unconfirmed};
 pub use elections::LeaderKey;
 pub use handle::{Handle, KeyList};
 pub use lease_guard::LeaseGuard;

@@ -100,7 +100,7 @@ pub(super) fn export_observations(cluster: &Cluster, scrape: &mut Scrape) {
         );
     }
 
-    let expiries = cluster.pki.as_ref().map(|pki| pki.registry.expiries()).unwrap_or_default();
+    let expiries = cluster.pki.as_ref().map(|pki| pki.expiries()).unwrap_or_default();
     scrape.family(
         Kind::Gauge,
         "bramble_issued_certificate_expiry_timestamp_seconds",

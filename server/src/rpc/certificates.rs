@@ -2,11 +2,11 @@
 use std::time::Duration;
 
 use bramble_machine::credentials::{CertificateRecord, CertificateRole};
-use bramble_proto::bramblepb as pb;
+use bramble_proto::{ONLY_REVOCATIONS_KEY, bramblepb as pb};
 use tonic::{Code, Request, Response, Status};
 
 use super::open;
-use crate::client::{Client, Issued, SharedRecords, Unconfirmed};
+use crate::client::{Client, Issued, Revocations, SharedRecords, Unconfirmed};
 use crate::replica::answers::Caller;
 use crate::tls::pki::{CertificateError, CertificateOrder};
 
@@ -74,8 +74,12 @@ impl pb::certificates_server::Certificates for CertificatesService {
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
+        let is_for_renewal = request.metadata().contains_key(ONLY_REVOCATIONS_KEY);
+        let revocations = if is_for_renewal { Revocations::Recorded } else { Revocations::Effective };
         open(request)?;
-        let SharedRecords { records, unconfirmed } = self.client.list_certificates().await.map_err(status)?;
+
+        let SharedRecords { records, unconfirmed } =
+            self.client.list_certificates(revocations).await.map_err(status)?;
         let certificates = records.into_iter().map(issued).collect();
         Ok(Response::new(pb::ListResponse { certificates, unconfirmed: members(unconfirmed) }))
     }

@@ -1,15 +1,13 @@
 //! Creates the cluster's two CAs and their successors. A CA is handled as PEM text: its key, then its certificate.
-use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_machine::credentials::{AuthoritySet, CertificateRole, RotationStage, Serial, first_certificate};
-use bramble_tls::{Authorities, Clients, Revoked};
+use bramble_tls::Authorities;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
 };
 use rustls::pki_types::UnixTime;
-use rustls::server::danger::ClientCertVerifier;
 
 use super::files::TlsError;
 
@@ -88,12 +86,9 @@ pub(crate) fn successor(old: &AuthoritySet, now_s: u64) -> Result<AuthoritySet, 
 /// Returns whether the first CA in `authority` has itself signed the first certificate in `file` (PEM or DER). The
 /// issuer's name would prove nothing: whoever has an old CA's key can create an intermediate CA of any name.
 pub(crate) fn has_signed(authority: &str, file: &[u8]) -> bool {
-    let verify = || {
-        let trusted = Authorities::of_pem(first_certificate(authority).as_bytes()).ok()?;
-        let verifier = Clients::new(trusted, Revoked::default(), Arc::new(bramble_tls::provider())).ok()?;
-        verifier.verify_client_cert(bramble_tls::certificates(file).ok()?.first()?, &[], members_now()).ok()
-    };
-    verify().is_some()
+    let Ok(trusted) = Authorities::of_pem(first_certificate(authority).as_bytes()) else { return false };
+    let chain = bramble_tls::certificates(file).unwrap_or_default();
+    chain.first().is_some_and(|certificate| trusted.has_signed(certificate, members_now()))
 }
 
 /// Returns the generation that the first certificate in `file` (PEM or DER) claims.

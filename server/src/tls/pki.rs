@@ -3,7 +3,7 @@
 //!
 //! The client CA is separate from the peer CA (`generated`). Members check only the issuer of a peer certificate, so
 //! any certificate signed by the peer CA would grant peer access.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
@@ -248,10 +248,6 @@ impl Pki {
             self.update(layout::ADMIN, &key_pair(&params, &set.client).map_err(made)?)?;
         }
 
-        if set.stage == RotationStage::Finished {
-            let withdrawn = self.registry.records().into_iter().filter(|record| is_older(record, set));
-            self.registry.merge(withdrawn.map(CertificateRecord::into_revoked).collect());
-        }
         if self.registry.is_saved() { Ok(()) } else { self.registry.save() }
     }
 
@@ -282,10 +278,31 @@ impl Pki {
         self.sessions.lock().with_old_authority().collect()
     }
 
+    /// Returns the records, in which the certificates of a withdrawn CA count as revoked. That is not recorded, because
+    /// they may still be renewed.
+    pub(crate) fn effective_records(&self) -> Vec<CertificateRecord> {
+        let set = self.authorities();
+        let oldest_trusted = set.generation.saturating_sub(u16::from(!set.old_client.is_empty()));
+
+        let mut records = self.registry.records();
+        for record in &mut records {
+            record.revoked |= Serial::from(record.serial).generation() < oldest_trusted;
+        }
+        records
+    }
+
+    /// Returns when the last valid certificate of each name expires, in Unix time.
+    pub(crate) fn expiries(&self) -> BTreeMap<String, u64> {
+        let mut valid = self.effective_records();
+        valid.retain(|record| !record.revoked);
+        valid.sort_by_key(|record| record.expires_s);
+        valid.into_iter().map(|record| (record.name, record.expires_s)).collect()
+    }
+
     /// Describes the clients whose only valid certificates are from the old CA.
     pub(crate) fn not_renewed(&self) -> BTreeSet<String> {
         let set = self.authorities();
-        let mut valid = self.registry.records();
+        let mut valid = self.effective_records();
         valid.retain(|record| !record.revoked && record.expires_s > now().as_secs());
 
         let renewed: BTreeSet<_> =

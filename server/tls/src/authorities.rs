@@ -2,12 +2,14 @@
 use std::sync::{Arc, OnceLock};
 
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::{Decode, Encode, Reader, SliceReader, Tag, Tagged};
 
 use crate::chain::Parsed;
 use crate::pem;
+use crate::verifiers::Clients;
 
 /// The certificates of trusted authorities.
 #[derive(Clone, Debug)]
@@ -59,6 +61,12 @@ impl Authorities {
     /// Returns the authorities in the form that rustls uses.
     pub fn anchors(&self) -> &Arc<RootCertStore> {
         &self.anchors
+    }
+
+    /// Returns whether one of these authorities has itself signed a client certificate that is valid at `time`.
+    pub fn has_signed(self, certificate: &CertificateDer<'_>, time: UnixTime) -> bool {
+        let verifier = Clients::new(self, Revoked::default(), Arc::new(crate::provider()));
+        verifier.is_ok_and(|verifier| verifier.verify_client_cert(certificate, &[], time).is_ok())
     }
 
     fn new(anchors: RootCertStore, certificates: &[CertificateDer<'_>]) -> Authorities {

@@ -80,11 +80,26 @@ pub(crate) async fn issue(
     })
 }
 
+/// Which certificates a list shows as revoked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Revocations {
+    Recorded,
+    /// Also those whose CA was withdrawn.
+    Effective,
+}
+
 /// Returns the certificate records collected from all members that respond.
-pub(crate) async fn list(cluster: &Cluster) -> Result<SharedRecords, CertificateError> {
+pub(crate) async fn list(
+    cluster: &Cluster,
+    revocations: Revocations,
+) -> Result<SharedRecords, CertificateError> {
     let pki = pki(cluster)?;
     let unconfirmed = trust_exchange::with_all(cluster).await.unconfirmed;
-    Ok(SharedRecords { records: pki.registry.records(), unconfirmed })
+    let records = match revocations {
+        Revocations::Recorded => pki.registry.records(),
+        Revocations::Effective => pki.effective_records(),
+    };
+    Ok(SharedRecords { records, unconfirmed })
 }
 
 /// Revokes the certificate with this serial number, or all certificates with this name.
@@ -93,7 +108,7 @@ pub(crate) async fn revoke(
     serial_or_name: &str,
 ) -> Result<SharedRecords, CertificateError> {
     // Another member may have just issued a certificate with this name.
-    let mut records = list(cluster).await?.records;
+    let mut records = list(cluster, Revocations::Recorded).await?.records;
     let serial = u64::from_str_radix(serial_or_name, 16).ok();
     records.retain(|record| Some(record.serial) == serial || record.name == serial_or_name);
     if records.is_empty() {

@@ -140,7 +140,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.unclean_starts = own.unclean_starts.within(EVENTS_WINDOW);
     seen.address_changes = own.address_changes.within(EVENTS_WINDOW);
     seen.undervoltages = own.undervoltages.as_ref().map(|sags| sags.within(UNDERVOLTAGE_WINDOW));
-    seen.issued_until_s = cluster.pki.iter().flat_map(|pki| pki.registry.expiries()).collect();
+    seen.issued_until_s = cluster.pki.iter().flat_map(|pki| pki.expiries()).collect();
 
     if let Some(wire) = &own.wire {
         let peers = replica.raft.members().peers.into_iter();

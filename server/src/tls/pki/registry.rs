@@ -62,14 +62,6 @@ impl Registry {
         self.state.lock().records.values().cloned().collect()
     }
 
-    /// Returns when the last unrevoked certificate of each name expires, in Unix time.
-    pub(crate) fn expiries(&self) -> BTreeMap<String, u64> {
-        let mut valid = self.records();
-        valid.retain(|record| !record.revoked);
-        valid.sort_by_key(|record| record.expires_s);
-        valid.into_iter().map(|record| (record.name, record.expires_s)).collect()
-    }
-
     /// Returns a number that increases whenever the records change.
     pub(crate) fn version(&self) -> u64 {
         self.state.lock().version

@@ -1,8 +1,6 @@
 //! `cert issue` and `cert renew`: write the three files of a client. Its key never leaves this machine.
 use std::fs;
-use std::fs::Permissions;
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,8 +14,11 @@ use serde_json::{Value, json};
 use super::call::call;
 use super::lifetime;
 use super::list::{certificate_json, date, role};
+use super::renewal::{OldCertificate, Stated};
 use crate::cli::report::{Failure, Report};
+use crate::client::Connection;
 use crate::client::session::Session;
+use crate::files::account::{self, Acting};
 use crate::files::atomic_file::AtomicFile;
 
 /// Arguments of `cert issue`.
@@ -46,7 +47,8 @@ pub struct RenewArguments {
     /// The directory that `cert issue` wrote to [default: .]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Changes the role: metrics, data or admin
+    /// Changes the role: metrics, data or admin. Required if the certificate cannot be verified, and another account
+    /// can write it
     #[arg(long)]
     role: Option<CertificateRole>,
     /// How long the new certificate is valid, such as 90d; default: as long as the old one
@@ -63,6 +65,10 @@ struct ClientFiles {
 impl ClientFiles {
     fn in_folder(dir: &Path) -> ClientFiles {
         ClientFiles { ca: dir.join("ca.crt"), cert: dir.join("client.crt"), key: dir.join("client.key") }
+    }
+
+    fn act_for_links(&self) -> Result<Acting, Failure> {
+        Ok(account::act_for_links(&[&self.ca, &self.cert, &self.key])?)
     }
 }
 
@@ -81,6 +87,7 @@ impl IssueArguments {
     }
 
     async fn write(&self, session: &Session, replaced: Option<Serial>) -> Result<IssueReport, Failure> {
+        let _linker = ClientFiles::in_folder(&self.dir).act_for_links()?;
         let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
         let unwritable = |error| {
             format!("cannot write {}: {error}; choose another directory with --dir", self.dir.display())
@@ -151,42 +158,41 @@ impl IssueArguments {
 }
 
 impl RenewArguments {
-    pub(super) async fn run(mut self, session: &Session) -> Result<IssueReport, Failure> {
+    pub(super) async fn run(
+        mut self,
+        session: &Session,
+        connection: &Connection,
+    ) -> Result<IssueReport, Failure> {
         let dir =
             self.dir.or_else(|| self.target.take_if(|target| target.is_dir())).unwrap_or_else(|| ".".into());
-        let path = ClientFiles::in_folder(&dir).cert;
+        let files = ClientFiles::in_folder(&dir);
         let refused = |why: String| {
             Failure::new(format!(
                 "cannot renew {}: {why}; check --dir, or use `bramblectl cert issue`",
-                path.display()
+                files.cert.display()
             ))
         };
 
-        let file = fs::read(&path).map_err(|error| refused(error.to_string()))?;
-        let certificate = &bramble_tls::certificates(&file).map_err(refused)?[0];
-        let subject = bramble_tls::common_name(certificate)
-            .zip(bramble_tls::short_serial(certificate).map(Serial::from));
-        let (name, serial) = subject.ok_or_else(|| refused("Bramble did not issue it".to_owned()))?;
-        if self.target.is_some_and(|expected| expected != Path::new(&name)) {
-            return Err(refused(format!("it has the name {name:?}")));
+        let linker = files.act_for_links()?;
+        let old = OldCertificate::read(&files.cert, &files.key).map_err(refused)?;
+        if self.target.as_ref().is_some_and(|expected| expected != Path::new(&old.name)) {
+            return Err(refused(format!("it has the name {:?}", old.name)));
         }
+        let ttl = self.ttl.map_or_else(|| lifetime::of(&files.cert, &old.der), |ttl| Ok(Some(ttl)));
+        drop(linker);
 
-        let role = self.role.unwrap_or(serial.role());
-        let ttl = if self.ttl.is_some() { self.ttl } else { lifetime::of(&path, certificate)? };
-        IssueArguments { name, role, dir, ttl }.write(session, Some(serial)).await
+        let evidence = old.evidence(session, connection).await?;
+        let stated = Stated { role: self.role, has_name: self.target.is_some() };
+        let role = evidence.role(stated).map_err(|refusal| refusal.explain(&old, &dir))?;
+        IssueArguments { name: old.name, role, dir, ttl: ttl? }.write(session, Some(old.serial)).await
     }
 }
 
 /// Writes a file under a temporary name. It gets the owner and mode of the file that it will replace, or else `mode`.
 fn prepare(path: &Path, text: &str, mode: u32) -> Result<AtomicFile, Failure> {
     let mut file = AtomicFile::create(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?;
-    let mut fill = || {
-        let old = fs::metadata(path).ok();
-        chown(file.part(), old.as_ref().map(|old| old.uid()), old.as_ref().map(|old| old.gid()))?;
-        fs::set_permissions(file.part(), old.map_or(Permissions::from_mode(mode), |old| old.permissions()))?;
-        file.write_all(text.as_bytes())
-    };
-    fill().map_err(|error| file.failed(error))?;
+    file.keep_owner_and_mode(mode)?;
+    file.write_all(text.as_bytes()).map_err(|error| file.failed(error))?;
     file.sync()?;
     Ok(file)
 }

@@ -11,6 +11,7 @@ mod issue;
 mod lifetime;
 mod list;
 mod released;
+mod renewal;
 mod rotate;
 
 use call::call;
@@ -56,7 +57,7 @@ impl CertCommand {
         let mut service = session.certificates();
         match self {
             CertCommand::Issue(arguments) => done(arguments.run(&session).await?),
-            CertCommand::Renew(arguments) => done(arguments.run(&session).await?),
+            CertCommand::Renew(arguments) => done(arguments.run(&session, &connection).await?),
             CertCommand::RotateCa { finish } => done(rotate::run(&session, finish).await?),
             CertCommand::List => {
                 let answer = call(&session, service.list(session.request(ListRequest {}))).await?;
