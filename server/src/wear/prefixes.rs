@@ -52,12 +52,22 @@ impl Prefixes {
         let old = |name: &[u8]| before.0.get(name).copied().unwrap_or(unknown);
         let rows = self.0.iter().map(|(name, count)| (name, count.saturating_sub(old(name))));
         let rows = rows.filter(|(_, count)| *count > 0);
-        let mut rows: Vec<_> =
-            rows.map(|(name, count)| (String::from_utf8_lossy(name).into_owned(), count)).collect();
+        let mut rows: Vec<_> = rows.map(|(name, count)| (shown(name), count)).collect();
         rows.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         rows.truncate(max);
         rows
     }
+}
+
+/// Returns a prefix as text, with `\xNN` for a byte that is not UTF-8. Different prefixes give different texts, because
+/// Prometheus rejects a series that appears twice.
+pub(super) fn shown(prefix: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in prefix.utf8_chunks() {
+        text += &chunk.valid().replace("\\x", "\\x5cx");
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    text
 }
 
 /// Returns the key up to its third slash, as in `/registry/pods/`, or up to its last slash if it has fewer than three.
@@ -87,6 +97,12 @@ mod tests {
         }
         let long = format!("/{}/x/", "a".repeat(500));
         assert_eq!(prefix_of(long.as_bytes()), b"/");
+    }
+
+    #[test]
+    fn different_prefixes_are_shown_differently() {
+        let prefixes: [&[u8]; 5] = [b"/\xff/", b"/\xfe/", br"/\xff/", br"/\x5cxff/", "/ä\\n/".as_bytes()];
+        assert_eq!(prefixes.map(shown), [r"/\xff/", r"/\xfe/", r"/\x5cxff/", r"/\x5cx5cxff/", "/ä\\n/"]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Report {
         let windows = WINDOWS.map(|(length, _)| days.last(length).without_preallocation());
         let endurance = Endurance::of(medium.endurance_bytes, medium.media, device);
         let life = endurance.as_ref().and_then(|endurance| Life::project(endurance, &windows[2]));
-        let name = |(prefix, bytes): (&[u8], u64)| (String::from_utf8_lossy(prefix).into_owned(), bytes);
+        let name = |(prefix, bytes): (&[u8], u64)| (super::prefixes::shown(prefix), bytes);
         Report {
             day: days.today().unwrap_or_default(),
             windows,
