@@ -4,6 +4,9 @@
 const SECRET_PREFIXES: [&str; 3] = ["b1.", "w1.", "age-secret-key-"];
 /// The number of letters and digits in the secret part of a token. Parts of host names are shorter.
 const SECRET_CHARS_MIN: usize = 24;
+/// The options of a backup URL.
+const PLAIN_OPTIONS: [&str; 4] = ["endpoint", "region", "cacert", "history"];
+const HIDDEN: &str = "(secret)";
 
 /// Returns whether editors, terminals or chat programs add this character to a token.
 pub fn is_padding(letter: char) -> bool {
@@ -25,12 +28,78 @@ pub fn without_secrets(message: &str) -> String {
     message
         .split(is_separator)
         .filter(is_secret)
-        .fold(message.to_owned(), |text, secret| text.replace(secret, "(secret)"))
+        .fold(message.to_owned(), |text, secret| text.replace(secret, HIDDEN))
+}
+
+/// Returns a command line without tokens, passwords, and the credentials that people put into URLs.
+pub fn command_line_without_secrets(words: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut shown: Vec<String> = Vec::new();
+    let mut is_password = false;
+
+    for word in words {
+        let (flag, value) =
+            word.split_once('=').map_or((&word[..], None), |(flag, value)| (flag, Some(value)));
+        let names_password = flag.starts_with('-') && flag.ends_with("password");
+        shown.push(match value {
+            _ if is_password => HIDDEN.to_owned(),
+            Some(_) if names_password => format!("{flag}={HIDDEN}"),
+            _ => url_without_secrets(&without_secrets(&word)),
+        });
+        is_password = names_password && value.is_none();
+    }
+    shown
+}
+
+/// Hides the password in a URL, and the values of all options that are not known to be harmless.
+fn url_without_secrets(word: &str) -> String {
+    let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+    let (place, options) =
+        rest.split_once('?').map_or((rest, None), |(place, options)| (place, Some(options)));
+
+    // A secret key may contain a slash that nobody has encoded.
+    let login = place.rsplit_once('@').and_then(|(login, host)| Some((login.split_once(':')?.0, host)));
+    let place = login.map_or(place.to_owned(), |(user, host)| format!("{user}:{HIDDEN}@{host}"));
+
+    let shown = |option: &str| match option.split_once('=') {
+        Some((name, value)) if PLAIN_OPTIONS.contains(&name) && !value.contains(['@', '%', '?', '#']) => {
+            option.to_owned()
+        }
+        Some((name, _)) => format!("{name}={HIDDEN}"),
+        None => HIDDEN.to_owned(),
+    };
+    let options =
+        options.map(|options| format!("?{}", options.split('&').map(shown).collect::<Vec<_>>().join("&")));
+    format!("{scheme}://{place}{}", options.unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_line_keeps_all_but_its_secrets() {
+        let shown = |line: &str| command_line_without_secrets(line.split(' ').map(str::to_owned)).join(" ");
+        for (line, expected) in [
+            (
+                "--backup-to=s3://b/p?region=eu&secret_key=x&y",
+                "--backup-to=s3://b/p?region=eu&secret_key=(secret)&(secret)",
+            ),
+            ("--backup-to s3://b?endpoint=https://u:x@nas", "--backup-to s3://b?endpoint=(secret)"),
+            ("s3://b?endpoint=https%3A%2F%2Fu%3Ax%40nas", "s3://b?endpoint=(secret)"),
+            ("azblob://c?endpoint=https://a?sig=x&se=1", "azblob://c?endpoint=(secret)&se=(secret)"),
+            ("s3://key:x/y@b/p", "s3://key:(secret)@b/p"),
+            (
+                "--discovery-password x --discovery-password=x",
+                "--discovery-password (secret) --discovery-password=(secret)",
+            ),
+        ] {
+            assert_eq!(shown(line), expected);
+        }
+
+        let plain =
+            "--initial-cluster=a=http://a:1,b=http://b:2 sftp://me@nas:22/p s3://b?endpoint=http://nas:9000";
+        assert_eq!(shown(plain), plain);
+    }
 
     #[test]
     fn secrets_are_hidden_and_host_names_are_not() {

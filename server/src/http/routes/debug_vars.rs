@@ -1,7 +1,7 @@
 //! `/debug/vars`: the process state in Go's expvar format, for monitoring tools.
 //!
 //! ```text
-//! cmdline                 the command line
+//! cmdline                 the command line, without its secrets
 //! file_descriptor_limit   the soft limit
 //! memstats                those of Go's values that exist here, in bytes
 //! raft.status             term, indexes, leader
@@ -9,7 +9,7 @@
 use axum::Router;
 use axum::response::Response;
 use axum::routing::any;
-use bramble_machine::pasted::without_secrets;
+use bramble_machine::pasted::command_line_without_secrets;
 use http::{HeaderValue, Method, header};
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
@@ -32,8 +32,8 @@ pub(super) fn routes(client: Client) -> Router {
 }
 
 async fn vars(client: &Client) -> Response {
-    let cmdline: Vec<String> =
-        std::env::args_os().map(|word| without_secrets(&word.to_string_lossy())).collect();
+    let cmdline =
+        command_line_without_secrets(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let vars = [
         ("cmdline", json!(cmdline)),
