@@ -1,4 +1,5 @@
 //! Clusters as their users see them: processes that are started, killed, added, removed and wiped.
+mod access;
 mod addresses;
 mod alone;
 mod board_dies;

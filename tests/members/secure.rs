@@ -251,6 +251,35 @@ fn root_sets_up_the_service_and_other_users_are_told_to_use_sudo() {
 }
 
 #[test]
+fn the_services_settings_get_nothing_of_roots() {
+    let Some(cluster) = Cluster::machines(1) else { return };
+    let home = cluster.home(0);
+    for (path, text) in [
+        ("etc/passwd", "root:x:0:0::/root:/bin/sh\nbramble:x:1234:1234::/var/lib/bramble:/bin/false\n"),
+        ("lib/bramble/fixtures/settings.json", r#"{"flags": {"backup-to": "sftp://127.0.0.1/backups"}}"#),
+        ("lib/bramble/.ssh/config", "ProxyCommand sh -c 'env >/var/lib/bramble/seen'\n"),
+        // Anyone can leave this in a shared working directory.
+        ("a.bramble/fixtures/settings.json", r#"{"flags": {"backup-to": "file:///planted"}}"#),
+    ] {
+        fs::create_dir_all(home.join(path).parent().expect("a folder")).expect("created");
+        fs::write(home.join(path), text).expect("written");
+    }
+    cluster.run(0, "chown".as_ref(), "-R 1234:1234 lib/bramble a.bramble").expect("this is root");
+
+    let list = |variable: &str| {
+        let mut command = cluster.command(0, &tools::bramblectl(), "snapshot list");
+        let output = command.env(variable, "of root").output().expect("it runs");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let printed = list("BRAMBLE_BACKUP_PASSWORD");
+    assert!(printed.contains("name the URL in the command"), "{printed}");
+
+    let printed = list("BRAMBLE_BACKUP_PASSPHRASE");
+    let seen = fs::read_to_string(home.join("lib/bramble/seen")).expect(&printed);
+    assert!(seen.contains("PATH=") && !seen.contains("of root"), "{seen}");
+}
+
+#[test]
 fn root_finds_a_service_that_was_installed_from_source() {
     let Some(mut cluster) = Cluster::machines(1) else { return };
     let etc = cluster.home(0).join("etc");

@@ -1,6 +1,6 @@
 //! The later days of a cluster from `bramble init`: roles, renewals, rotations of the CAs, and their backups.
 use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{MetadataExt, chown, lchown, symlink};
 use std::path::Path;
 use std::time::Duration;
 
@@ -102,6 +102,57 @@ fn roles_limit_rpcs_and_routes() {
     for path in ["/", "/status.json", "/metrics", "/health", "/livez/serializable_read"] {
         fetch("metrics", path).expect(path);
     }
+}
+
+#[test]
+fn a_used_token_gives_no_keys_to_a_machine_with_the_same_peer_url() {
+    let Some(mut cluster) = Cluster::machines(3) else { return };
+    cluster.found("init");
+    let join = cluster.invitation(0);
+    cluster.start_typed(1, &join);
+    cluster.serves(&[1]);
+
+    cluster.start_typed(2, &format!("{join} --initial-advertise-peer-urls=https://10.77.0.2:2380"));
+    until("the refusal", || cluster.log(2).contains("this invitation was used"));
+    let authority = |at: usize| fs::read(cluster.dir(at).join("fixtures/cluster/authority.pem")).ok();
+    assert!(authority(0) == authority(1) && authority(0) != authority(2));
+}
+
+#[test]
+fn only_a_clients_own_unrevoked_certificate_is_renewed() {
+    let Some(cluster) = Cluster::secure(1) else { return };
+    let home = cluster.home(0);
+    for (name, role) in [("app", "data"), ("old", "data"), ("boss", "admin")] {
+        cluster.ctl(0, &format!("cert issue {name} --role {role} --dir {name}")).expect("issued");
+    }
+
+    cluster.ctl(0, "cert revoke old").expect("revoked");
+    for flags in ["", "--role data"] {
+        assert_refused(cluster.ctl(0, &format!("cert renew old {flags}")), "it is revoked");
+    }
+
+    // The client's account can write its directory, and read the other certificates.
+    chown(home.join("app"), Some(1234), None).expect("this is root");
+    assert!(cluster.ctl(0, "cert renew app").expect("renewed").contains("Its role is data"));
+    let own = fs::read(home.join("app/client.crt")).expect("a certificate");
+    fs::copy(home.join("boss/client.crt"), home.join("app/client.crt")).expect("copied");
+    assert_refused(cluster.ctl(0, "cert renew app"), "cannot verify it");
+
+    fs::write(home.join("app/client.crt"), own).expect("written");
+    for words in ["cert rotate-ca", "cert rotate-ca --finish"] {
+        cluster.ctl(0, words).expect(words);
+    }
+    assert_refused(cluster.ctl(0, "cert renew old"), "it is revoked");
+    assert_refused(cluster.ctl(0, "cert renew app"), "cert renew app --dir app --role ROLE");
+    cluster.ctl(0, "cert renew app --dir app --role data").expect("renewed");
+    ctl_as(&cluster, "app", 0, "get k").expect("trusted again");
+
+    fs::write(home.join("of-root"), "unchanged").expect("written");
+    fs::remove_file(home.join("app/ca.crt")).expect("removed");
+    symlink("../of-root", home.join("app/ca.crt")).expect("a link");
+    lchown(home.join("app/ca.crt"), Some(1234), None).expect("this is root");
+    assert_refused(cluster.ctl(0, "cert renew app --dir app --role data"), "cannot write");
+    assert_eq!(fs::read_to_string(home.join("of-root")).expect("a file"), "unchanged");
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod log;
 mod manual;
 mod recover;
 mod repair;
+mod root;
 #[path = "../../../tests/harness/skip.rs"]
 mod skip;
 mod snapshot;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::manual::{in_the_manual, run, session};
 
-fn save(store: &Embedded, file: &str, made_at_s: u64) {
+pub fn save(store: &Embedded, file: &str, made_at_s: u64) {
     let label = Label {
         made_at_s,
         cluster: 0xcdf8_1819_4e3a_8c32,
