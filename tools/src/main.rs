@@ -335,15 +335,17 @@ async fn run_bramble(
 /// Acts as the owner of the data directory that a command works in.
 fn act_for(command: &Command) -> Result<Acting, Failure> {
     match command {
-        Command::Import { data_dir, .. } | Command::SetAside { data_dir, .. } | Command::Keep { data_dir } => {
-            act_for_data_dir(data_dir, None)
-        }
+        Command::Import { data_dir, .. }
+        | Command::SetAside { data_dir, .. }
+        | Command::Keep { data_dir } => act_for_data_dir(data_dir, None),
         Command::Check { data_dir, log_partition } | Command::Repair { data_dir, log_partition, .. } => {
             act_for_data_dir(data_dir, log_partition.as_deref())
         }
         Command::Recover(recover) => act_for_data_dir(recover.data_dir(), recover.log_partition()),
         Command::Log(verb) => act_for_data_dir(verb.data_dir(), verb.log_partition()),
-        Command::Snapshot(verb) => verb.data_dir().map_or(Ok(Acting::default()), |dir| act_for_data_dir(dir, None)),
+        Command::Snapshot(verb) => {
+            verb.data_dir().map_or(Ok(Acting::default()), |dir| act_for_data_dir(dir, None))
+        }
         _ => Ok(Acting::default()),
     }
 }

@@ -111,9 +111,12 @@ fn choose(
 
 fn in_directory(dir: PathBuf) -> Option<LocalMember> {
     // The connection reads these files later, with the rights of root.
-    let is_denied = |name| read_found(&dir.join(name)).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let is_denied =
+        |name| read_found(&dir.join(name)).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     match read_found(&dir.join(layout::ENDPOINT)) {
-        Ok(_) if [layout::CA, layout::ADMIN].into_iter().any(is_denied) => Some(LocalMember::ClosedDirectory(dir)),
+        Ok(_) if [layout::CA, layout::ADMIN].into_iter().any(is_denied) => {
+            Some(LocalMember::ClosedDirectory(dir))
+        }
         Ok(endpoint) => Some(LocalMember::Secure { is_running: is_running(&dir), dir, endpoint }),
         // `exists` returns false if the working directory itself is inaccessible.
         Err(error) => (error.kind() == ErrorKind::PermissionDenied && dir.exists())

@@ -27,7 +27,9 @@ static IS_ROOT: AtomicBool = AtomicBool::new(false);
 /// # Errors
 /// The system refuses to change the user.
 pub fn act_for_data_dir(dir: &Path, partition: Option<&Path>) -> Result<Acting, Failure> {
-    let Some(mut rights) = control::of_data_dir(dir).and_then(rights_of) else { return Ok(Acting::default()) };
+    let Some(mut rights) = control::of_data_dir(dir).and_then(rights_of) else {
+        return Ok(Acting::default());
+    };
     let failed = |error| Failure::new(format!("cannot act as the owner of {}: {error}", dir.display()));
 
     // A service usually gets its partition through a group.
@@ -42,7 +44,10 @@ pub fn act_for_data_dir(dir: &Path, partition: Option<&Path>) -> Result<Acting, 
     // The owner may be unable to read its own directory, as with a container's volume, or after a start as root. Without
     // a link, nothing there leads anywhere else.
     let is_unreadable = !can_open(&rights, dir) || control::tree_has(dir, |entry| entry.uid() == 0);
-    if is_unreadable && control::foreign_link(dir).is_none() && !control::tree_has(dir, fs::Metadata::is_symlink) {
+    if is_unreadable
+        && control::foreign_link(dir).is_none()
+        && !control::tree_has(dir, fs::Metadata::is_symlink)
+    {
         rights.capabilities = right_to_read().map_err(failed)?;
     }
     rights.assume().map_err(failed)

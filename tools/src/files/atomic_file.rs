@@ -49,7 +49,9 @@ impl AtomicFile {
         let mode = old.as_ref().map_or(mode, MetadataExt::mode);
 
         let owned = old.map_or(Ok(()), |old| fchown(file, Some(old.uid()), Some(old.gid())));
-        owned.and_then(|()| file.set_permissions(Permissions::from_mode(mode))).map_err(|source| self.failed(source))
+        owned
+            .and_then(|()| file.set_permissions(Permissions::from_mode(mode)))
+            .map_err(|source| self.failed(source))
     }
 
     /// Turns a failed write into an error that names the file.

@@ -56,8 +56,12 @@ const FILES: [&str; 6] = [
     CONFIG_FILE,
 ];
 /// A server learns these, or a token that is made from them.
-const SENT_SECRETS: [&str; 4] =
-    ["BRAMBLE_BACKUP_PASSWORD", "AZURE_STORAGE_SAS_TOKEN", "GOOGLE_APPLICATION_CREDENTIALS", "AWS_SESSION_TOKEN"];
+const SENT_SECRETS: [&str; 4] = [
+    "BRAMBLE_BACKUP_PASSWORD",
+    "AZURE_STORAGE_SAS_TOKEN",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "AWS_SESSION_TOKEN",
+];
 
 /// Flags appear under the names of their variables.
 type Variables = BTreeMap<String, String>;
@@ -90,7 +94,8 @@ impl ServiceBackups {
         let saved = data_dir.join(layout::SETTINGS);
         let mut source = saved.display().to_string();
         let is_service = data_dir == Path::new(layout::SERVICE_DIR);
-        let defaults = if is_service { fs::read_to_string(DEFAULTS).unwrap_or_default() } else { String::new() };
+        let defaults =
+            if is_service { fs::read_to_string(DEFAULTS).unwrap_or_default() } else { String::new() };
         let defaults = of_defaults(&defaults);
 
         let mut given = Variables::new();
@@ -117,7 +122,8 @@ impl ServiceBackups {
         variables.extend(given);
         variables.retain(|name, value| !value.is_empty() && is_allowed(name, value));
 
-        let is_url_of_operator = variables.get(URL) == defaults.get(URL) || control::is_of_operator(&data_dir);
+        let is_url_of_operator =
+            variables.get(URL) == defaults.get(URL) || control::is_of_operator(&data_dir);
         ServiceBackups { data_dir, source, variables, is_url_of_operator }
     }
 
@@ -314,8 +320,7 @@ mod tests {
     fn the_settings_apply_only_to_their_destination() {
         let file = "#ETCD_BACKUP_TO=s3://old\r\n BRAMBLE_BACKUP_PASSPHRASE = it's # long \r\n\
                     BRAMBLE_OPTIONS=\"init --backup-to s3://bucket/shop/?region=eu\"\n";
-        let service =
-            ServiceBackups { variables: of_defaults(file), ..ServiceBackups::default() };
+        let service = ServiceBackups { variables: of_defaults(file), ..ServiceBackups::default() };
         assert_eq!(service.variables["BRAMBLE_BACKUP_PASSPHRASE"], "it's # long");
 
         for (url, is_covered) in [
