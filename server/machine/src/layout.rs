@@ -58,14 +58,12 @@ pub fn has_settings(data_dir: &Path) -> bool {
     data_dir.join(SETTINGS).exists()
 }
 
-/// Returns the data directories in the working directory that have a default name (`NAME.bramble`) and saved settings,
-/// and that [`may_be_found`].
+/// Returns the data directories in the working directory that have a default name (`NAME.bramble`) and saved settings.
 pub fn in_working_directory() -> Vec<PathBuf> {
     let names =
         fs::read_dir(".").into_iter().flatten().flatten().map(|entry| PathBuf::from(entry.file_name()));
     let mut found: Vec<_> = names
         .filter(|dir| dir.extension().is_some_and(|end| end == "bramble") && has_settings(dir))
-        .filter(|dir| may_be_found(dir))
         .collect();
     found.sort();
     found

@@ -166,7 +166,11 @@ fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<Path
             Ok(service.into())
         }
         [] => Ok(usual),
-        [only] => Ok(only.clone()),
+        [only] if layout::may_be_found(only) => Ok(only.clone()),
+        [only] => Err(ConfigError::Contradiction(format!(
+            "{only:?} belongs to another account, so root uses it only with {}",
+            shell::command("--data-dir {}", &[only])
+        ))),
         [one, other, ..] => Err(ConfigError::Contradiction(format!(
             "both {} and {} are member data directories; choose one with --data-dir",
             one.display(),

@@ -16,7 +16,7 @@ use tokio::task::JoinError;
 
 use super::progress::Progress;
 use super::report::Failure;
-use crate::files::rights::with_own_rights;
+use super::rights::with_own_rights;
 
 /// The exit code after an interruption, the same as etcdctl's.
 pub(crate) const INTERRUPTED: u8 = 5;

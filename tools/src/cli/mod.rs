@@ -13,3 +13,4 @@ pub(crate) mod password;
 pub mod program_name;
 pub mod progress;
 pub mod report;
+pub(crate) mod rights;

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_machine::layout;
+use bramble_store::shell;
 
 use crate::client::Connection;
 use crate::files::account::read_found;
 
 /// The socket that `bramblectl migrate` configures for the service.
 const SOCKET: &str = "/run/bramble/bramble.sock";
+const DEFAULT_DIR: &str = "default.bramble";
 const DEFAULT_PORT: u16 = 2379;
 /// The timeout for probing which protocol the default endpoint speaks.
 const PROBE_WITHIN: Duration = Duration::from_secs(1);
@@ -76,8 +78,17 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
 /// Returns where a member on this machine may have its data.
 pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
     let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let default = Some(PathBuf::from("default.bramble")).filter(|dir| layout::may_be_found(dir));
-    named.into_iter().chain(layout::in_working_directory()).chain(default).chain([layout::SERVICE_DIR.into()])
+    let mut here = layout::in_working_directory();
+    if !here.iter().any(|dir| dir == Path::new(DEFAULT_DIR)) {
+        here.push(DEFAULT_DIR.into());
+    }
+
+    let (own, foreign): (Vec<_>, Vec<_>) = here.into_iter().partition(|dir| layout::may_be_found(dir));
+    if let Some(dir) = foreign.iter().find(|dir| named.is_none() && layout::has_settings(dir)) {
+        let variable = shell::command("ETCD_DATA_DIR={}", &[dir]);
+        eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}");
+    }
+    named.into_iter().chain(own).chain([layout::SERVICE_DIR.into()])
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,

@@ -12,9 +12,9 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::CapabilitySet;
 
 use super::control::{self, FileOwner};
-pub use super::rights::Acting;
-use super::rights::Rights;
 use crate::cli::report::Failure;
+pub use crate::cli::rights::Acting;
+use crate::cli::rights::Rights;
 
 /// Stands in for root's group, which can read files that the account cannot.
 const NO_GROUP: u32 = 65_534;

@@ -6,6 +6,5 @@ pub(crate) mod control;
 pub mod fixtures;
 pub(crate) mod former_witness;
 pub mod owner;
-pub(crate) mod rights;
 pub mod scratch_file;
 pub(crate) mod unpack;

@@ -13,10 +13,10 @@ use rustix::thread::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rights {
-    pub(super) user: Uid,
-    pub(super) group: Gid,
-    pub(super) groups: Vec<Gid>,
-    pub(super) capabilities: CapabilitySet,
+    pub(crate) user: Uid,
+    pub(crate) group: Gid,
+    pub(crate) groups: Vec<Gid>,
+    pub(crate) capabilities: CapabilitySet,
 }
 
 /// Gives the thread its former rights back when it is dropped. A task that holds it must stay on its thread.
@@ -35,7 +35,7 @@ impl Rights {
     }
 
     /// Returns all that root may do in this process.
-    pub(super) fn of_root() -> io::Result<Rights> {
+    pub(crate) fn of_root() -> io::Result<Rights> {
         let capabilities = capabilities(None)?.permitted;
         Ok(Rights { user: Uid::ROOT, group: Gid::ROOT, groups: Vec::new(), capabilities })
     }
@@ -76,10 +76,10 @@ impl Drop for Acting {
 
 /// Makes `work` run with this thread's present rights. A thread of a pool has those of whoever started it.
 pub(crate) fn with_own_rights<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
-    let rights = Rights::of_this_thread();
+    // A process that may not even ask for its rights has never changed them.
+    let rights = Rights::of_this_thread().ok();
     move || {
-        let assumed = rights.and_then(|rights| rights.assume());
-        let _acting = assumed.expect("a thread can take the rights of another in its process");
+        let _acting = rights.map(|rights| rights.assume().expect("another thread of this process has them"));
         work()
     }
 }
