@@ -4,22 +4,9 @@ use bramble_proto::etcdserverpb::auth_server::Auth;
 use bramble_store::types::KeyRange;
 use tonic::{Request, Response, Status};
 
-use super::{convert, open, status};
-use crate::client::{Answer, Client, NewPassword};
+use super::{Api, convert, open, status};
+use crate::client::{Answer, NewPassword};
 use crate::error::Error;
-
-/// The Auth service.
-#[derive(Clone)]
-pub struct AuthService {
-    client: Client,
-}
-
-impl AuthService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        AuthService { client }
-    }
-}
 
 /// Converts a result to a gRPC response or an error status.
 fn respond<T, R>(
@@ -31,7 +18,7 @@ fn respond<T, R>(
 }
 
 #[tonic::async_trait]
-impl Auth for AuthService {
+impl Auth for Api {
     async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,

@@ -7,24 +7,10 @@ use bramble_proto::bramblepb::backup_server::Backup;
 use futures_util::{Stream, stream};
 use tonic::{Request, Response, Status};
 
-use super::{open, status};
-use crate::client::Client;
-
-/// The Backup service.
-#[derive(Clone)]
-pub struct BackupService {
-    client: Client,
-}
-
-impl BackupService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        BackupService { client }
-    }
-}
+use super::{Api, open, status};
 
 #[tonic::async_trait]
-impl Backup for BackupService {
+impl Backup for Api {
     type ImageStream = Pin<Box<dyn Stream<Item = Result<pb::ImageResponse, Status>> + Send>>;
 
     async fn image(&self, request: Request<pb::ImageRequest>) -> Result<Response<Self::ImageStream>, Status> {

@@ -5,18 +5,12 @@ use bramble_machine::credentials::{CertificateRecord, CertificateRole};
 use bramble_proto::{ONLY_REVOCATIONS_KEY, bramblepb as pb};
 use tonic::{Code, Request, Response, Status};
 
-use super::open;
+use super::{Api, open};
 use crate::client::{Client, Issued, Revocations, SharedRecords, Unconfirmed};
 use crate::replica::answers::Caller;
 use crate::tls::pki::{CertificateError, CertificateOrder};
 
-/// The Certificates service.
-#[derive(Clone)]
-pub(super) struct CertificatesService {
-    pub(super) client: Client,
-}
-
-impl CertificatesService {
+impl Api {
     async fn issue_as(
         &self,
         caller: &Caller,
@@ -38,7 +32,7 @@ impl CertificatesService {
 }
 
 #[tonic::async_trait]
-impl pb::trust_server::Trust for CertificatesService {
+impl pb::trust_server::Trust for Api {
     async fn issue_with_role(
         &self,
         request: Request<pb::IssueWithRoleRequest>,
@@ -66,7 +60,7 @@ impl pb::trust_server::Trust for CertificatesService {
 }
 
 #[tonic::async_trait]
-impl pb::certificates_server::Certificates for CertificatesService {
+impl pb::certificates_server::Certificates for Api {
     async fn issue(&self, request: Request<pb::IssueRequest>) -> Result<Response<pb::IssueResponse>, Status> {
         let (caller, request) = open(request)?;
         let issued = self.issue_as(&caller, &request, CertificateRole::Admin).await?;

@@ -5,21 +5,10 @@ use bramble_proto::etcdserverpb::cluster_server::Cluster;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::{convert, open, status};
-use crate::client::{Answer, Client, Member};
+use super::{Api, convert, open, status};
+use crate::client::{Answer, Member};
 
-/// The Cluster service.
-#[derive(Clone)]
-pub struct ClusterService {
-    client: Client,
-}
-
-impl ClusterService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        ClusterService { client }
-    }
-
+impl Api {
     /// Names the cause, which etcd's error for invalid URLs cannot.
     fn require_tls(&self, peer_urls: &[String]) -> Result<(), Status> {
         if self.client.refuses_as_plaintext(peer_urls) {
@@ -32,7 +21,7 @@ impl ClusterService {
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterService {
+impl Cluster for Api {
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,

@@ -2,16 +2,12 @@
 use bramble_proto::bramblepb as pb;
 use tonic::{Request, Response, Status};
 
-use super::status;
-use crate::client::Client;
-
-/// The Diagnosis service. The front end has already authenticated the caller as a user.
-pub(super) struct DiagnosisService(pub(super) Client);
+use super::{Api, status};
 
 #[tonic::async_trait]
-impl pb::diagnosis_server::Diagnosis for DiagnosisService {
+impl pb::diagnosis_server::Diagnosis for Api {
     async fn facts(&self, _: Request<pb::FactsRequest>) -> Result<Response<pb::FactsResponse>, Status> {
-        let facts = self.0.facts().await.map_err(status::of)?;
+        let facts = self.client.facts().await.map_err(status::of)?;
         let json = serde_json::to_vec(&facts).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(pb::FactsResponse { json: json.into() }))
     }

@@ -8,28 +8,14 @@ use bramble_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status};
 
-use super::status;
-use crate::client::Client;
-
-/// The Health service.
-#[derive(Clone)]
-pub struct HealthService {
-    client: Client,
-}
-
-impl HealthService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        HealthService { client }
-    }
-}
+use super::{Api, status};
 
 fn answer(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
 #[tonic::async_trait]
-impl Health for HealthService {
+impl Health for Api {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,

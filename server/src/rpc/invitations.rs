@@ -4,25 +4,12 @@ use std::time::Duration;
 use bramble_proto::bramblepb as pb;
 use tonic::{Request, Response, Status};
 
+use super::Api;
 use super::certificates::require_administrator;
 use super::{open, status};
-use crate::client::Client;
-
-/// The Invitations service.
-#[derive(Clone)]
-pub struct InvitationsService {
-    client: Client,
-}
-
-impl InvitationsService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        InvitationsService { client }
-    }
-}
 
 #[tonic::async_trait]
-impl pb::invitations_server::Invitations for InvitationsService {
+impl pb::invitations_server::Invitations for Api {
     async fn invite(
         &self,
         request: Request<pb::InviteRequest>,

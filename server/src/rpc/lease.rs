@@ -8,26 +8,13 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{convert, leaderless, next_of, open, require_leader, status};
+use super::{Api, convert, leaderless, next_of, open, require_leader, status};
 use crate::client::{Caller, Client};
 use crate::error::Error;
 use crate::lease::{RENEWAL_BATCH_MAX, RENEWAL_BATCHES_MAX};
 
-/// The Lease service.
-#[derive(Clone)]
-pub struct LeaseService {
-    client: Client,
-}
-
-impl LeaseService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        LeaseService { client }
-    }
-}
-
 #[tonic::async_trait]
-impl Lease for LeaseService {
+impl Lease for Api {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,

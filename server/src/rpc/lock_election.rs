@@ -13,37 +13,11 @@ use bramble_store::types::LeaseId;
 use futures_util::{Stream, stream};
 use tonic::{Code, Request, Response, Status};
 
-use super::{convert, leaderless, open, require_leader, status};
-use crate::client::{Client, ContestError, LeaderKey};
-
-/// The Lock service.
-#[derive(Clone)]
-pub struct Locks {
-    client: Client,
-}
-
-/// The Election service.
-#[derive(Clone)]
-pub struct Elections {
-    client: Client,
-}
-
-impl Locks {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        Locks { client }
-    }
-}
-
-impl Elections {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        Elections { client }
-    }
-}
+use super::{Api, convert, leaderless, open, require_leader, status};
+use crate::client::{ContestError, LeaderKey};
 
 #[tonic::async_trait]
-impl Lock for Locks {
+impl Lock for Api {
     async fn lock(
         &self,
         request: Request<lock::LockRequest>,
@@ -67,7 +41,7 @@ impl Lock for Locks {
 }
 
 #[tonic::async_trait]
-impl Election for Elections {
+impl Election for Api {
     async fn campaign(
         &self,
         request: Request<election::CampaignRequest>,

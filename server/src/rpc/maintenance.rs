@@ -9,23 +9,12 @@ use bramble_store::command::AlarmChange;
 use futures_util::{Stream, stream};
 use tonic::{Request, Response, Status};
 
-use super::{convert, leaderless, open, status};
-use crate::client::{Alarm, Answer, Caller, Client};
+use super::{Api, convert, leaderless, open, status};
+use crate::client::{Alarm, Answer, Caller};
 use crate::error::{Error, Refusal};
 use crate::version;
 
-/// The Maintenance service.
-#[derive(Clone)]
-pub struct MaintenanceService {
-    client: Client,
-}
-
-impl MaintenanceService {
-    /// Serves `client`.
-    pub fn new(client: Client) -> Self {
-        MaintenanceService { client }
-    }
-
+impl Api {
     /// Lists all alarms, or those of one kind.
     async fn alarms(&self, caller: &Caller, wanted: i32) -> Result<Answer<Vec<Alarm>>, Status> {
         let mut answer = self.client.alarms(caller).await.map_err(status::of)?;
@@ -55,7 +44,7 @@ impl MaintenanceService {
 }
 
 #[tonic::async_trait]
-impl Maintenance for MaintenanceService {
+impl Maintenance for Api {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         let (caller, request) = open(request)?;
         let member = request.member_id;

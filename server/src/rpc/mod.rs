@@ -103,25 +103,30 @@ macro_rules! server {
     };
 }
 
-/// Returns a router for all services except KV and Watch.
+/// Implements all services except KV and Watch. The front end has authorized the caller. One type serves them all, because
+/// the compiler proves for each type anew that its futures are `Send`, which takes seconds each time.
+#[derive(Clone)]
+struct Api {
+    client: Client,
+}
+
+/// Returns a router for the services of [`Api`].
 fn others(client: &Client) -> Router {
+    let api = Api { client: client.clone() };
     let services = Routes::default()
-        .add_service(server!(LeaseServer, lease::LeaseService::new(client.clone())))
-        .add_service(server!(ClusterServer, cluster::ClusterService::new(client.clone())))
-        .add_service(server!(MaintenanceServer, maintenance::MaintenanceService::new(client.clone())))
-        .add_service(server!(DiagnosisServer, diagnosis::DiagnosisService(client.clone())))
-        .add_service(server!(BackupServer, backup::BackupService::new(client.clone())))
-        .add_service(server!(InvitationsServer, invitations::InvitationsService::new(client.clone())))
-        .add_service(server!(
-            CertificatesServer,
-            certificates::CertificatesService { client: client.clone() }
-        ))
-        .add_service(server!(TrustServer, certificates::CertificatesService { client: client.clone() }))
-        .add_service(server!(WitnessServer, witness::WitnessService(client.clone())))
-        .add_service(server!(AuthServer, auth::AuthService::new(client.clone())))
-        .add_service(server!(LockServer, lock_election::Locks::new(client.clone())))
-        .add_service(server!(ElectionServer, lock_election::Elections::new(client.clone())))
-        .add_service(server!(HealthServer, health::HealthService::new(client.clone())));
+        .add_service(server!(LeaseServer, api.clone()))
+        .add_service(server!(ClusterServer, api.clone()))
+        .add_service(server!(MaintenanceServer, api.clone()))
+        .add_service(server!(DiagnosisServer, api.clone()))
+        .add_service(server!(BackupServer, api.clone()))
+        .add_service(server!(InvitationsServer, api.clone()))
+        .add_service(server!(CertificatesServer, api.clone()))
+        .add_service(server!(TrustServer, api.clone()))
+        .add_service(server!(WitnessServer, api.clone()))
+        .add_service(server!(AuthServer, api.clone()))
+        .add_service(server!(LockServer, api.clone()))
+        .add_service(server!(ElectionServer, api.clone()))
+        .add_service(server!(HealthServer, api));
     services.prepare().into_axum_router()
 }
 

@@ -2,23 +2,20 @@
 use bramble_proto::bramblepb as pb;
 use tonic::{Request, Response, Status};
 
+use super::Api;
 use super::certificates::require_administrator;
 use super::{open, status};
-use crate::client::{Client, WitnessChange, WitnessChangeError};
-
-/// The Witness service.
-#[derive(Clone)]
-pub(super) struct WitnessService(pub(super) Client);
+use crate::client::{WitnessChange, WitnessChangeError};
 
 #[tonic::async_trait]
-impl pb::witness_server::Witness for WitnessService {
+impl pb::witness_server::Witness for Api {
     async fn add(
         &self,
         request: Request<pb::AddWitnessRequest>,
     ) -> Result<Response<pb::WitnessResponse>, Status> {
         let (caller, request) = open(request)?;
-        require_administrator(&self.0, &caller)?;
-        response(self.0.add_witness(&caller, &request.address, &request.token).await)
+        require_administrator(&self.client, &caller)?;
+        response(self.client.add_witness(&caller, &request.address, &request.token).await)
     }
 
     async fn remove(
@@ -26,8 +23,8 @@ impl pb::witness_server::Witness for WitnessService {
         request: Request<pb::RemoveWitnessRequest>,
     ) -> Result<Response<pb::WitnessResponse>, Status> {
         let (caller, _) = open(request)?;
-        require_administrator(&self.0, &caller)?;
-        response(self.0.remove_witness(&caller).await)
+        require_administrator(&self.client, &caller)?;
+        response(self.client.remove_witness(&caller).await)
     }
 }
 
