@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::membership::reconcile::is_joining;
 use super::reachability::health::own_observations;
 use super::state::Cluster;
+use super::state::own_health::COPYING;
 use crate::replica::Rounds;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ fn other_reason(cluster: &Cluster, copying_since: Option<Instant>) -> Option<&'s
         // It may know no leader only because it cannot record the new term.
         Some("a write to its disk hangs. Use another member, and check the kernel log for I/O errors")
     } else if leader.is_some() && copying_since.is_some_and(|since| since.elapsed() >= LONG) {
-        Some("it is copying the cluster's data. Use another member until it has caught up")
+        Some(COPYING)
     } else {
         None
     }

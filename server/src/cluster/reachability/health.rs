@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::cluster::call::PeerCallError;
 use crate::cluster::state::Cluster;
-use crate::cluster::state::own_health::SnapshotStep;
+use crate::cluster::state::own_health::{COPYING, SnapshotStep};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{PeerRequest, PeerResponse};
@@ -98,12 +98,16 @@ pub(crate) fn own_copy(cluster: &Cluster) -> Option<DataCopy> {
     let replica = &cluster.replica;
     let step = cluster.health.lock().snapshot_step.clone();
     let is_arriving = |at: Instant| at.elapsed() < RESUMED_WITHIN || cluster.incoming.try_lock().is_err();
+    // The listeners refuse clients until the next check after the installation.
+    let is_still_out_of_service = *cluster.out_of_service.borrow() == COPYING;
 
     match step {
         Some(SnapshotStep::Received { bytes, announced_bytes, at }) if is_arriving(at) => {
             Some(DataCopy::new(CopyStage::Receiving, bytes, announced_bytes))
         }
-        Some(SnapshotStep::Installing { bytes, reader }) if reader.strong_count() > 0 => {
+        Some(SnapshotStep::Installing { bytes, reader })
+            if reader.strong_count() > 0 || is_still_out_of_service =>
+        {
             Some(DataCopy::new(CopyStage::Installing, bytes, bytes))
         }
         _ if replica.raft.members().peers.is_empty() && hears_a_leader(cluster) => {

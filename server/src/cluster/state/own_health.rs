@@ -63,6 +63,10 @@ pub(crate) struct DeclinedSnapshot {
     pub(crate) at: Instant,
 }
 
+/// Why a member is out of service during a long copy.
+pub(crate) const COPYING: &str =
+    "it is copying the cluster's data. Use another member until it has caught up";
+
 /// How far a snapshot from the leader has come.
 #[derive(Clone)]
 pub(crate) enum SnapshotStep {
