@@ -215,6 +215,7 @@ pub(crate) fn history() -> Option<History> {
 }
 
 /// Returns the service's account, if root has adopted its settings.
+#[cfg(feature = "remote")]
 pub(crate) fn account() -> Option<layout::Account> {
     let is_adopted = std::env::var_os(ADOPTED).is_some_and(|dir| dir == layout::SERVICE_DIR);
     if is_adopted && rustix::process::geteuid().is_root() { layout::service_account() } else { None }
