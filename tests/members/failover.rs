@@ -166,7 +166,9 @@ async fn a_stopping_leader_hands_over_to_a_member_that_still_runs() {
 
     cluster.kill(stopped);
     cluster.members[leader].stop(Signal::TERM);
-    assert!(!cluster.log(leader).contains("transfer failed"), "{}", cluster.log(leader));
+    let log = cluster.log(leader);
+    assert!(!log.contains("transfer failed") && !log.contains("shutdown timed out"), "{log}");
+
     let successor = cluster.leader().await;
     assert_eq!(status(&urls[successor]).await.expect("a status").raft_term, term + 1);
 }
