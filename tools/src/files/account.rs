@@ -41,12 +41,16 @@ pub fn act_for_data_dir(dir: &Path, partition: Option<&Path>) -> Result<Acting, 
         rights.groups.push(Gid::from_raw(device.gid()));
     }
 
-    // The owner may be unable to read its own directory, as with a container's volume, or after a start as root. Without
-    // a link, nothing there leads anywhere else.
-    let is_unreadable = !can_open(&rights, dir) || control::tree_has(dir, |entry| entry.uid() == 0);
-    if is_unreadable
+    // The owner may be unable to reach its own directory, as with a container's volume. Without a link, nothing there leads
+    // anywhere else. A file of the store that it could read but not write would pass for damaged.
+    let user = rights.user.as_raw();
+    let is_link = |entry: &fs::Metadata| {
+        entry.is_symlink() || entry.is_file() && entry.nlink() > 1 && entry.uid() != user
+    };
+    if !can_open(&rights, dir)
         && control::foreign_link(dir).is_none()
-        && !control::tree_has(dir, fs::Metadata::is_symlink)
+        && !control::tree_has(dir, is_link)
+        && !control::store_has(dir, |file| file.uid() != user)
     {
         rights.capabilities = right_to_read().map_err(failed)?;
     }

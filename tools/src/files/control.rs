@@ -62,19 +62,31 @@ pub(super) fn of_data_dir(dir: &Path) -> Option<FileOwner> {
         return Some(linker);
     }
 
+    // A server that runs as root may have its store in anyone's directory, such as a container's volume. The owner could
+    // not open all of that store.
+    let is_planted = |entry: &Metadata| entry.is_symlink() && entry.uid() != 0;
+    if store_has(dir, |file| file.uid() == 0) && !tree_has(dir, is_planted) {
+        return None;
+    }
+    if found?.mode() & WRITABLE_BY_OTHERS == 0 {
+        return owner;
+    }
+
     // Links and subdirectories redirect what is done in the directory. Plain files do not.
     let entries = fs::read_dir(dir).ok()?.flatten().filter_map(|entry| entry.metadata().ok());
     let planter = entries.filter(|entry| !entry.is_file()).find_map(|entry| FileOwner::of(&entry));
+    let store_owner = dir.join("IDENTITY").symlink_metadata().ok().and_then(|file| FileOwner::of(&file));
+    store_owner.or(owner).or(planter)
+}
 
-    if owner.is_some() {
-        // A server that runs as root may have its store in anyone's directory, such as a container's volume.
-        let is_of_root = dir.join("IDENTITY").symlink_metadata().is_ok_and(|file| file.uid() == 0);
-        if is_of_root && planter.is_none() { None } else { owner }
-    } else if found?.mode() & WRITABLE_BY_OTHERS != 0 {
-        planter
-    } else {
-        None
-    }
+/// Returns whether the log or the engine of a data directory has a file for which `is_wanted` holds.
+pub(super) fn store_has(dir: &Path, is_wanted: impl Fn(&Metadata) -> bool + Copy) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| {
+        let name = entry.file_name();
+        let is_of_store = name == "log" || name.as_encoded_bytes().starts_with(b"engine");
+        is_of_store && entry.file_type().is_ok_and(|kind| kind.is_dir()) && tree_has(&entry.path(), is_wanted)
+    })
 }
 
 /// Returns the owner of the nearest directory above `path`. `None` if that is root.
@@ -150,8 +162,13 @@ mod tests {
             (&[], None),
             (&[("d/ 700", 0)], None),
             (&[("d/ 700", SERVICE)], Some(SERVICE)),
-            (&[("d/ 700", SERVICE), ("d/IDENTITY", 0), ("d/README", SERVICE)], None),
-            (&[("d/ 700", SERVICE), ("d/IDENTITY", 0), ("d/LOCK>x", SERVICE)], Some(SERVICE)),
+            (&[("d/ 700", SERVICE), ("d/backup.image", 0)], Some(SERVICE)),
+            (&[("d/ 700", SERVICE), ("d/log/ 700", SERVICE), ("d/log/1.seg", 0)], None),
+            (
+                &[("d/ 700", SERVICE), ("d/log/ 700", 0), ("d/log/1.seg", 0), ("d/LOCK>x", SERVICE)],
+                Some(SERVICE),
+            ),
+            (&[("d/ 777", OTHER), ("d/IDENTITY", SERVICE)], Some(SERVICE)),
             (&[("d/ 755", 0), ("d/photos/ 700", OTHER)], None),
             (&[("d/ 770", 0), ("d/LOCK>x", SERVICE)], Some(SERVICE)),
             (&[("real/ 700", SERVICE), ("d>real", 0)], Some(SERVICE)),

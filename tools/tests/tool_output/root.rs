@@ -107,6 +107,22 @@ fn commands_read_roots_inputs_and_leave_the_services_files() {
 }
 
 #[test]
+fn a_store_that_root_has_served_is_not_taken_for_damaged() {
+    let Some(machine) = Machine::new() else { return };
+    drop(Embedded::open(machine.path("data"), EmbeddedOptions::default()).expect("a store"));
+    for path in tree(&machine.path("data")) {
+        chown(path, Some(SERVICE), Some(SERVICE)).expect("this is root");
+    }
+
+    // Root has begun to prepare another segment of the log.
+    let segments = tree(&machine.path("data/log")).len();
+    fs::write(machine.path(&format!("data/log/{segments:08}.seg")), [0; 4096]).expect("written");
+
+    let output = machine.run("check --data-dir DATA");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("no damage found"), "{output:?}");
+}
+
+#[test]
 fn a_link_of_the_service_leads_to_no_file_of_roots() {
     for link in
         ["LOCK", "FORMAT.new", "ASIDE.new", "PEERS.new", "fixtures/note", "replacement.new", "repair.new"]
