@@ -1,5 +1,6 @@
 //! Binds the listen addresses, accepts connections and serves them.
 mod browser_help;
+mod client_socket;
 mod dispatch;
 pub mod listen;
 mod serve;

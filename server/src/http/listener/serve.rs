@@ -26,9 +26,8 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use rustix::net::RecvFlags;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +35,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use super::browser_help;
+use super::client_socket::{AcceptedSocket, BoxedStream};
 use super::dispatch::{App, HttpConnection};
 use super::service_state::ServiceState;
 use super::socket::Socket;
@@ -185,13 +185,13 @@ async fn accept_one(
         stream.set_nodelay(true)?;
         // Emulators lack this option.
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-        let served = serve_socket(server.clone(), stream.into_std()?, TcpStream::from_std, counted, context);
-        workers.spawn(&server.connections, served);
+        let socket = AcceptedSocket::Tcp(stream.into_std()?);
+        workers.spawn(&server.connections, serve_socket(server.clone(), socket, counted, context));
     } else if let Some(listener) = unix {
         let (stream, _) = listener.accept().await?;
         let Some(counted) = context.admit(None) else { return Ok(()) };
-        let served = serve_socket(server.clone(), stream.into_std()?, UnixStream::from_std, counted, context);
-        workers.spawn(&server.connections, served);
+        let socket = AcceptedSocket::Unix(stream.into_std()?);
+        workers.spawn(&server.connections, serve_socket(server.clone(), socket, counted, context));
     } else {
         std::future::pending::<()>().await;
     }
@@ -208,17 +208,14 @@ fn is_about_one_connection(error: &io::Error) -> bool {
     )
 }
 
-/// Serves a connection on the current worker. `open` registers the socket with the worker's runtime.
-async fn serve_socket<T, S>(
+/// Serves a connection on the current worker.
+async fn serve_socket(
     server: Arc<Server>,
-    socket: T,
-    open: fn(T) -> io::Result<S>,
+    socket: AcceptedSocket,
     counted: Admitted,
     mut context: ConnectionContext,
-) where
-    S: ClientSocket,
-{
-    let stream = match open(socket) {
+) {
+    let stream = match socket.register() {
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "connection lost"),
     };
@@ -229,7 +226,7 @@ async fn serve_socket<T, S>(
         let peeked = tokio::select! {
             () = evicted.cancelled() => return,
             () = server.stop.cancelled() => return,
-            peeked = tokio::time::timeout(FIRST_BYTES, stream.peek_into(&mut first)) => peeked,
+            peeked = tokio::time::timeout(FIRST_BYTES, stream.peek(&mut first)) => peeked,
         };
         if peeked.is_err() {
             counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?}"));
@@ -242,40 +239,26 @@ async fn serve_socket<T, S>(
             context.identity = None;
             context.app.encrypted = false;
         } else if browser_help::is_wanted(&first) {
-            return evicted.run_until_cancelled(refuse(stream, browser_help::RESPONSE)).await.unwrap_or(());
+            return evicted
+                .run_until_cancelled(refuse(stream.boxed(), browser_help::RESPONSE))
+                .await
+                .unwrap_or(());
         }
     }
 
     tokio::select! {
         () = evicted.cancelled() => {}
-        () = shake_hands(server, stream, counted, context) => {}
-    }
-}
-
-/// A connected socket.
-trait ClientSocket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
-    /// Waits for data, and copies it without consuming it from the socket.
-    fn peek_into(&self, bytes: &mut [u8]) -> impl Future<Output = io::Result<usize>> + Send;
-}
-
-impl ClientSocket for TcpStream {
-    async fn peek_into(&self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.peek(bytes).await
-    }
-}
-
-impl ClientSocket for UnixStream {
-    async fn peek_into(&self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.async_io(Interest::READABLE, || Ok(rustix::net::recv(self, &mut *bytes, RecvFlags::PEEK)?.0))
-            .await
+        () = shake_hands(server, stream.boxed(), counted, context) => {}
     }
 }
 
 /// Performs the TLS handshake if the listener uses TLS, then serves the connection.
-async fn shake_hands<S>(server: Arc<Server>, stream: S, counted: Admitted, context: ConnectionContext)
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+async fn shake_hands(
+    server: Arc<Server>,
+    stream: BoxedStream,
+    counted: Admitted,
+    context: ConnectionContext,
+) {
     let ConnectionContext { app, identity, .. } = context;
     let Some(identity) = identity else {
         return serve_http(server, stream, counted, app, None, None).await;
@@ -315,7 +298,7 @@ where
     tokio::select! {
         biased;
         () = revoked.cancelled() => debug!("closing a connection whose certificate was revoked"),
-        () = serve_http(server, stream, counted, app, peer, session) => {}
+        () = serve_http(server, Box::new(stream), counted, app, peer, session) => {}
     }
 }
 
@@ -356,16 +339,14 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let _ = tokio::time::timeout(LINGER, drained).await;
 }
 
-async fn serve_http<S>(
+async fn serve_http(
     server: Arc<Server>,
-    stream: S,
+    stream: BoxedStream,
     Admitted { connection, silent, is_overflow }: Admitted,
     app: App,
     peer: Option<PeerName>,
     session: Option<Arc<ClientSession>>,
-) where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+) {
     let share = connection.share().clone();
     let end = server.state.connection_end();
     let open = OpenConnection::new(connection, end.clone(), session, server.connections.token());
@@ -441,10 +422,7 @@ where
 
 /// Serves a connection that exceeds the listener's limit. HTTP/2 is disabled, so a gRPC client sees a connection
 /// failure, sends no request, and tries another member.
-async fn serve_probe<S>(stream: S, http: Arc<HttpConnection>, silent: SilentConnection)
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+async fn serve_probe(stream: BoxedStream, http: Arc<HttpConnection>, silent: SilentConnection) {
     let silent = Mutex::new(Some(silent));
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         drop(silent.lock().take());

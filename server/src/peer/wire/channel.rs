@@ -1,6 +1,5 @@
 //! One outgoing connection: the TLS and HTTP/2 handshakes on a connected socket, and the gRPC client on top.
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -12,7 +11,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
@@ -59,7 +57,7 @@ impl PeerChannel {
             if settings.tls.as_ref().is_some_and(|tls| tls.is_required) {
                 return Err(DialError::Plaintext);
             }
-            return PeerChannel::start(socket, std::future::pending(), end, settings).await;
+            return PeerChannel::start(socket, std::future::pending().boxed(), end, settings).await;
         }
 
         let checked = settings.tls.clone().map(|tls| (tls.until_rotated(), tls));
@@ -85,12 +83,12 @@ impl PeerChannel {
                 reason = tls.until_revoked(&certificate, remote) => reason,
             }
         };
-        PeerChannel::start(stream, revoked, end, settings).await
+        PeerChannel::start(Box::new(stream), revoked.boxed(), end, settings).await
     }
 
     async fn start(
-        stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
-        revoked: impl Future<Output = PeerRejection> + Send + 'static,
+        stream: Box<dyn PeerStream>,
+        revoked: BoxFuture<'static, PeerRejection>,
         ChannelEnd { uri, remote, .. }: ChannelEnd<'_>,
         settings: &WireSettings,
     ) -> Result<PeerChannel, DialError> {

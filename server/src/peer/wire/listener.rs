@@ -1,8 +1,8 @@
 //! Accepts peer connections and passes their requests to the inbox. Also serves `GET /version`, which operators and
 //! probes use to check that the port is reachable.
+use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
+use tower::util::BoxCloneService;
 use tracing::{debug, warn};
 
 use super::incoming::{IncomingConnection, IncomingConnections};
@@ -50,6 +50,17 @@ struct ConnectionLimits {
     streams: u32,
 }
 
+impl ConnectionLimits {
+    fn grpc(&self, service: impl Peer) -> GrpcService {
+        let server = PeerServer::new(service)
+            .max_decoding_message_size(self.message_bytes)
+            .max_encoding_message_size(usize::MAX);
+        BoxCloneService::new(server)
+    }
+}
+
+/// One type for the services of members and strangers, so that hyper is compiled only once.
+type GrpcService = BoxCloneService<http::Request<Incoming>, http::Response<Body>, Infallible>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state that a listener needs to accept connections.
@@ -169,11 +180,11 @@ impl PeerListener {
         let caller =
             tls.caller(certificate.as_ref()).inspect_err(|reason| tls.log_refusal(remote, reason))?;
         let Some(certificate) = certificate else {
-            return self.serve_as(caller, stream, None, connection).await;
+            return self.serve_as(caller, Box::new(stream), None, connection).await;
         };
         connection.set_member();
         tokio::select! {
-            served = self.serve_as(caller, stream, Some(certificate.clone()), connection) => served,
+            served = self.serve_as(caller, Box::new(stream), Some(certificate.clone()), connection) => served,
             reason = rotated => Err(reason.into()),
             reason = tls.until_revoked(&certificate, remote) => Err(reason.into()),
         }
@@ -182,7 +193,7 @@ impl PeerListener {
     async fn serve_as(
         &self,
         caller: PeerCaller,
-        stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
+        stream: Box<dyn PeerStream>,
         certificate: Option<CertificateDer<'static>>,
         connection: Arc<IncomingConnection>,
     ) -> Result<(), BoxError> {
@@ -195,25 +206,22 @@ impl PeerListener {
                     window_bytes: WINDOW_BYTES,
                     streams: MEMBER_STREAMS_MAX,
                 };
-                self.serve(stream, service, limits).await
+                self.serve(stream, limits.grpc(service), limits).await
             }
             PeerCaller::Stranger => {
                 let service =
                     StrangerService { inbox: self.inbox.strangers.clone(), _connection: connection };
-                self.serve(stream, service, STRANGER_LIMITS).await
+                self.serve(stream, STRANGER_LIMITS.grpc(service), STRANGER_LIMITS).await
             }
         }
     }
 
     async fn serve(
         &self,
-        stream: impl AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static,
-        service: impl Peer,
+        stream: Box<dyn PeerStream>,
+        service: GrpcService,
         limits: ConnectionLimits,
     ) -> Result<(), BoxError> {
-        let service = PeerServer::new(service)
-            .max_decoding_message_size(limits.message_bytes)
-            .max_encoding_message_size(usize::MAX);
         let socket = WatchedSocket::new(stream, self.settings.timing, Arc::default());
         let service = TowerToHyperService::new(service);
         let service = service_fn(move |request: http::Request<Incoming>| match probe(&request) {

@@ -28,7 +28,7 @@ const CLOSED: &str = "connection closed by peer";
 /// The first bytes of a TLS alert. No HTTP/2 connection begins with them.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
-/// A connected socket: TCP or unix.
+/// A connected socket, TCP or unix, with or without TLS.
 pub(super) trait PeerStream: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send> PeerStream for S {}
