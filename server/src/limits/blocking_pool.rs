@@ -3,6 +3,7 @@
 //! A pool has about one thread per CPU, running at a lower priority than all other threads. Queued jobs use no CPU, so
 //! small requests stay fast no matter how many large requests are waiting. A running job never waits for a second
 //! thread, so the pool cannot deadlock.
+use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -25,6 +26,8 @@ const NUMBER_MIN: usize = 2;
 const SHORT_JOBS_QUEUED: usize = 1024;
 /// The receive timeout of an idle thread.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+type AnyResult = Box<dyn Any + Send>;
 
 /// A pool of threads. Clones share it; its threads exit when the last clone is dropped.
 #[derive(Clone)]
@@ -181,6 +184,12 @@ impl BlockingThread {
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotNow> {
+        let result = self.run(Box::new(move || Box::new(work()))).await?;
+        Ok(*result.downcast().expect("the result is that of `work`"))
+    }
+
+    /// Is not generic, so that it is compiled once instead of for each caller.
+    async fn run(self, work: Box<dyn FnOnce() -> AnyResult + Send>) -> Result<AnyResult, NotNow> {
         let (answer, answered) = oneshot::channel();
         let pool = self.pool.clone();
         let number = self.number;

@@ -98,7 +98,7 @@ impl WireSettings {
     /// Spawns a task on the network's runtime. The task outlives its caller and is cancelled when the network is
     /// dropped.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(task));
+        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(task.boxed()));
     }
 }
 

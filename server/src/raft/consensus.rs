@@ -11,6 +11,7 @@ use bramble_store::log::{Log, Recovered};
 use bramble_store::seams::{Clock, Entropy};
 use bramble_store::types::LogId;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
@@ -566,7 +567,8 @@ impl Consensus {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        self.tasks.handle().spawn(task)
+        // tokio's task code is compiled again for each type of future.
+        self.tasks.handle().spawn(task.boxed())
     }
 
     /// Stops openraft, seals the log and waits until the log thread has exited.
