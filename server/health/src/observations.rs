@@ -73,6 +73,18 @@ pub struct FullReport {
     pub observations: Option<Observations>,
 }
 
+impl FullReport {
+    /// Returns the report as members exchange it.
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// Reads the report of a member of any version. Returns `None` if `json` is not a report.
+    pub fn from_json(json: &[u8]) -> Option<FullReport> {
+        serde_json::from_slice(json).ok()
+    }
+}
+
 impl From<MemberReport> for FullReport {
     fn from(report: MemberReport) -> FullReport {
         FullReport { report, observations: None }

@@ -190,7 +190,7 @@ pub(crate) async fn answer(cluster: &Cluster) -> pb::Report {
 
     let mut full = FullReport::from(own_report(cluster));
     full.observations = Some(own_observations(cluster));
-    pb::Report { json: serde_json::to_vec(&full).unwrap_or_default().into() }
+    pb::Report { json: full.to_json().into() }
 }
 
 /// Returns the part of the report that earlier versions request.
@@ -240,7 +240,7 @@ pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullRep
     };
 
     match answer {
-        PeerResponse::Report(report) => Ok(serde_json::from_slice(&report.json).unwrap_or_default()),
+        PeerResponse::Report(report) => Ok(FullReport::from_json(&report.json).unwrap_or_default()),
         PeerResponse::Condition(condition) => Ok(report_of(condition).into()),
         PeerResponse::Declined(declined)
             if matches!(declined.reason(), Reason::OtherCluster | Reason::OtherMember) =>
