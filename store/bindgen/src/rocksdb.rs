@@ -15,27 +15,34 @@ use std::{env, thread};
 
 /// The most sources in one group. Larger groups share more headers; smaller ones use more processors and less memory.
 const GROUP_SOURCES: usize = 28;
+/// Without full optimization, the compiler needs less memory for each source.
+const RARE_GROUP_SOURCES: usize = 46;
 /// The optimization level, as in RocksDB's own release builds. It does not depend on cargo's profile, so all builds share
 /// one archive.
 const OPT_LEVEL: u32 = 2;
-/// The optimization level of [`RARE`]. Not 0: the linker keeps any one copy of an inline function, also for the others.
+/// The optimization level of all sources but [`FREQUENT`]. Not 0: the linker keeps any one copy of an inline function,
+/// also for the others.
 const RARE_OPT_LEVEL: &str = "g";
-/// The prefixes of the sources that do no work for each key. Bramble runs them once for a start, a flush or a compaction,
-/// or never.
+/// The prefixes of the sources that do work for each key or block. Bramble runs the others once for a start, a flush or a
+/// compaction, or never, or they only pass a call on.
 #[rustfmt::skip]
-const RARE: [&str; 52] = [
-    "cache/clock_cache", "cache/compressed_secondary", "cache/secondary", "cache/tiered",
-    "db/blob/", "db/compaction/compaction_picker", "db/compaction/compaction_service", "db/db_filesnapshot",
-    "db/db_impl/compacted", "db/db_impl/db_impl_compaction_flush", "db/db_impl/db_impl_debug",
-    "db/db_impl/db_impl_experimental", "db/db_impl/db_impl_files", "db/db_impl/db_impl_follower",
-    "db/db_impl/db_impl_open", "db/db_impl/db_impl_readonly", "db/db_impl/db_impl_secondary", "db/db_info_dumper",
-    "db/error_handler", "db/event_helpers", "db/experimental", "db/external_sst", "db/flush_job", "db/forward_iterator",
-    "db/import_column", "db/internal_stats", "db/log_", "db/repair", "db/transaction_log", "db/version_builder",
-    "db/version_edit", "db/wal_", "db/wide/",
-    "env/env_chroot", "env/env_encryption", "env/fs_on_demand", "env/fs_remap", "env/mock_env",
-    "logging/", "memtable/hash_", "memtable/vectorrep", "options/",
-    "table/adaptive/", "table/cuckoo/", "table/external_table", "table/plain/", "table/sst_file_dumper",
-    "table/sst_file_reader", "test_util/", "tools/", "trace_replay/", "utilities/",
+const FREQUENT: &[&str] = &[
+    "cache/cache_key", "cache/lru_cache", "cache/sharded_cache",
+    "db/arena_wrapped_db_iter", "db/compaction/compaction_iterator", "db/compaction/compaction_outputs",
+    "db/db_impl/db_impl.cc", "db/db_impl/db_impl_write", "db/db_iter", "db/dbformat", "db/file_indexer", "db/memtable",
+    "db/output_validator", "db/range_", "db/table_cache", "db/version_set", "db/write_batch.cc", "db/write_thread",
+    "file/file_prefetch_buffer", "file/random_access_file_reader", "file/writable_file_writer",
+    "memory/arena", "memory/concurrent_arena", "memtable/skiplistrep",
+    "monitoring/instrumented_mutex", "monitoring/perf_", "port/port_posix",
+    "table/block_based/binary_search", "table/block_based/block.cc", "table/block_based/block_based_table_builder",
+    "table/block_based/block_based_table_iterator", "table/block_based/block_based_table_reader",
+    "table/block_based/block_builder", "table/block_based/block_cache", "table/block_based/block_prefetcher",
+    "table/block_based/data_block_", "table/block_based/filter_", "table/block_based/flush_block_policy",
+    "table/block_based/full_filter_block", "table/block_based/index_reader_common", "table/block_based/reader_common",
+    "table/block_fetcher", "table/compaction_merging_iterator", "table/format", "table/get_context",
+    "table/merging_iterator",
+    "util/cleanable", "util/coding", "util/comparator", "util/compression.cc", "util/crc32c", "util/dynamic_bloom",
+    "util/hash", "util/random", "util/slice", "util/status", "util/thread_local", "util/xxhash",
 ];
 /// The features of librocksdb-sys that are supported here, as cargo names them for a build script.
 const FEATURES: [&str; 5] = ["BINDGEN_RUNTIME", "BINDGEN_STATIC", "LZ4", "LZ4_SYS", "STATIC"];
@@ -149,7 +156,7 @@ fn name(version: &str, build: &cc::Build) -> Result<String, String> {
     let compiler = build.try_get_compiler().map_err(|why| why.to_string())?;
     let said = compiler.to_command().arg("--version").output().map_err(|why| why.to_string())?;
     let mut hash = DefaultHasher::new();
-    (GROUP_SOURCES, RARE_OPT_LEVEL, &RARE[..], said.stdout, compiler.path()).hash(&mut hash);
+    (GROUP_SOURCES, RARE_GROUP_SOURCES, RARE_OPT_LEVEL, FREQUENT, said.stdout, compiler.path()).hash(&mut hash);
     // Include paths differ between users' cargo directories and do not affect the contents.
     let mut is_include = false;
     for word in compiler.args() {
@@ -196,10 +203,11 @@ fn compile(version: &str, mut build: cc::Build, out: &Path) -> Result<(), String
     let is_gcc = build.get_compiler().is_like_gnu();
     rare.opt_level_str(if is_gcc { RARE_OPT_LEVEL } else { "1" });
 
-    let (rare_sources, frequent_sources): (Vec<_>, Vec<_>) =
-        sources.iter().partition(|source| RARE.iter().any(|prefix| source.starts_with(prefix)));
-    let mut groups = write_groups(&folder, "frequent", &frequent_sources, &build).map_err(failed)?;
-    groups.extend(write_groups(&folder, "rare", &rare_sources, &rare).map_err(failed)?);
+    let (frequent_sources, rare_sources): (Vec<_>, Vec<_>) =
+        sources.iter().partition(|source| FREQUENT.iter().any(|prefix| source.starts_with(prefix)));
+    let mut groups =
+        write_groups(&folder, "frequent", &frequent_sources, GROUP_SOURCES, &build).map_err(failed)?;
+    groups.extend(write_groups(&folder, "rare", &rare_sources, RARE_GROUP_SOURCES, &rare).map_err(failed)?);
 
     let begun = Instant::now();
     say(&format!("compiling RocksDB (librocksdb-sys {version}), once for this account: some minutes"));
@@ -236,8 +244,14 @@ impl Group {
 }
 
 /// Writes files that include the sources between them.
-fn write_groups(folder: &Path, name: &str, sources: &[&str], build: &cc::Build) -> io::Result<Vec<Group>> {
-    let groups = sources.len().div_ceil(GROUP_SOURCES);
+fn write_groups(
+    folder: &Path,
+    name: &str,
+    sources: &[&str],
+    group_size: usize,
+    build: &cc::Build,
+) -> io::Result<Vec<Group>> {
+    let groups = sources.len().div_ceil(group_size);
     let write = |(number, group): (usize, &[&str])| {
         let text: String = group.iter().map(|source| format!("#include \"rocksdb/{source}\"\n")).collect();
         let file = folder.join(format!("{name}_{number}.cc"));
