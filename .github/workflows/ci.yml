@@ -37,31 +37,27 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
-      - uses: mamba-org/setup-micromamba@v2
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
+      # The source tree is cached with the target directory, because cargo compares modification times.
       - uses: actions/cache@v4
         with:
-          path: |
+          path: &compiled |
             /var/cache/bramble/rocksdb-*
             /var/cache/bramble/tools
+            /var/cache/bramble/tree
+            /var/cache/bramble/target/*/.fingerprint
+            /var/cache/bramble/target/*/build
+            /var/cache/bramble/target/*/deps
+            /usr/local/cargo/registry
             ~/.cache/go-build
-          key: gate-${{ hashFiles('.ci/**', 'store/bindgen/**', 'tests/**/go.mod') }}
+          key: gate-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/**', 'store/bindgen/**', 'tests/**/go.mod') }}
           restore-keys: gate-
       - run: .ci/run
 
-  release:
-    if: github.event_name == 'schedule' || startsWith(github.ref, 'refs/tags/')
-    runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    container: *debian
-    steps:
-      - *checkout
-      - *trust
-      - *go
-      - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/release
-
+  # Profile-guided optimization takes hours.
   packages:
-    if: github.event_name != 'schedule'
+    if: startsWith(github.ref, 'refs/tags/')
     needs: gate
     runs-on: ubuntu-24.04
     timeout-minutes: 240
@@ -71,10 +67,60 @@ jobs:
       - *trust
       - *go
       - run: .ci/package --output packages
+      - run: bench/pi/make --built --output packages
       - uses: actions/upload-artifact@v4
         with:
           name: packages
           path: packages
+
+  # For a tag, the parts test the packages that will be published.
+  release:
+    if: >-
+      !cancelled() && needs.gate.result == 'success' &&
+      (github.event_name == 'schedule' || needs.packages.result == 'success')
+    needs: [gate, packages]
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - clients
+          - traffic
+          - backups
+          - kubernetes
+          - operations
+          - upgrades
+          - library
+          - planted
+          - speed
+          - service
+          - distributions
+          - kubeadm
+          - packages
+          - debian11
+          - boards
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: *debian
+    env:
+      BRAMBLE_CACHE: /var/cache/bramble
+    steps:
+      - *checkout
+      - *trust
+      - *go
+      - *micromamba
+      - uses: actions/cache/restore@v4
+        with:
+          path: *compiled
+          key: gate-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/**', 'store/bindgen/**', 'tests/**/go.mod') }}
+          restore-keys: gate-
+      - if: needs.packages.result == 'success'
+        uses: actions/download-artifact@v4
+        with:
+          name: packages
+          path: /var/tmp/packages
+      - if: needs.packages.result == 'success' && matrix.part != 'service'
+        run: echo BRAMBLE_PACKAGES=/var/tmp/packages >>"$GITHUB_ENV"
+      - run: .ci/release ${{ matrix.part }}
 
   publish:
     if: startsWith(github.ref, 'refs/tags/')

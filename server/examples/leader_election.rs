@@ -2,7 +2,7 @@
 //! leader_election`.
 //!
 //! The program spawns three copies of itself. Each child embeds a member, campaigns in an election and watches one
-//! configuration key; use [`member`] as a template. The parent changes the configuration, kills the leader, and checks
+//! configuration key; use `member` as a template. The parent changes the configuration, kills the leader, and checks
 //! that another process takes over and that changes are still delivered.
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

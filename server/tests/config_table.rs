@@ -39,7 +39,7 @@ fn the_manual_has_this_very_table() {
     } else {
         assert!(
             table == help::markdown(),
-            "run UPDATE_README=1 cargo test --release -p bramble-server --test program config_table"
+            "run UPDATE_README=1 cargo test --workspace --test program config_table"
         );
     }
 }

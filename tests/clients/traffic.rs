@@ -80,10 +80,6 @@ fn three_pis_with_tls_and_auth_serve_honest_traffic() {
 
 #[test]
 fn every_deployment_serves_honest_traffic() {
-    if !tools::require_release_check() {
-        return;
-    }
-
     for number in 0..16 {
         let [pi, tls, auth, has_peers] = [1, 2, 4, 8].map(|bit| number & bit != 0);
         assert_served(
@@ -95,7 +91,6 @@ fn every_deployment_serves_honest_traffic() {
 }
 
 /// The generator asks for no more than etcd's leader gives, and finds the faults that it was written for.
-/// `.ci/run` selects this test by name.
 #[test]
 fn etcd_serves_the_same_traffic_and_version_0_1_0_does_not() {
     if !times::require_idle_machine() {

@@ -80,7 +80,7 @@ fn has_libclang() -> bool {
 
 #[test]
 fn a_program_that_uses_bindgen_runs_the_store_with_one_dependency_line() {
-    if !tools::require_release_check() || !has_libclang() {
+    if !has_libclang() {
         return;
     }
     let lines = block(STORE_PAGE, "toml");
@@ -93,7 +93,7 @@ fn a_program_that_uses_bindgen_runs_the_store_with_one_dependency_line() {
 
 #[test]
 fn a_program_that_embeds_a_member_compiles_without_a_patch() {
-    if !tools::require_release_check() || !has_libclang() {
+    if !has_libclang() {
         return;
     }
     let lines = block(SERVER_PAGE, "toml");
@@ -103,9 +103,6 @@ fn a_program_that_embeds_a_member_compiles_without_a_patch() {
 
 #[test]
 fn a_program_with_the_released_patch_lines_runs_without_libclang() {
-    if !tools::require_release_check() {
-        return;
-    }
     if tools::git().is_none() || !tools::workspace().join(".git").exists() {
         return tools::skip("the source tree is not a git repository", "use `git clone`");
     }

@@ -16,7 +16,7 @@ pub fn in_the_manual(name: &str, sample: &str) {
     } else {
         assert!(
             there == sample,
-            "run UPDATE_README=1 cargo test --release --workspace --test tool_output --test clients manual\n{sample}"
+            "run UPDATE_README=1 cargo test --profile long --workspace --test tool_output --test clients manual\n{sample}"
         );
     }
 }

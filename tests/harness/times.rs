@@ -16,7 +16,7 @@ pub fn are_judged() -> bool {
 pub fn require_idle_machine() -> bool {
     let is_idle = are_judged();
     if !is_idle {
-        skip("BRAMBLE_TIMES is not set", ".ci/release, or set BRAMBLE_TIMES=1 on an idle machine");
+        skip("BRAMBLE_TIMES is not set", ".ci/release speed, or set BRAMBLE_TIMES=1 on an idle machine");
     }
     is_idle
 }

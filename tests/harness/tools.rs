@@ -35,8 +35,8 @@ pub fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are a folder of the workspace")
 }
 
-/// Returns the server under test: `BRAMBLE_BIN`, or this workspace's release build, which is brought up to
-/// date first.
+/// Returns the server under test: `BRAMBLE_BIN`, or this workspace's in the profile of the running test, which is brought
+/// up to date first.
 pub fn bramble() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| std::env::var_os("BRAMBLE_BIN").map_or_else(build, PathBuf::from)).clone()
@@ -52,8 +52,7 @@ pub fn bramblectl() -> PathBuf {
 /// nothing twice.
 fn build() -> PathBuf {
     let mut cargo = Command::new(cargo());
-    let profile = if profile_folder().ends_with("debug") { "--profile=dev" } else { "--release" };
-    cargo.args(["build", profile, "--quiet", "--workspace"]);
+    cargo.args(["build", "--profile", &profile(), "--quiet", "--workspace"]);
     cargo.args([
         "--bin",
         "bramble",
@@ -68,6 +67,16 @@ fn build() -> PathBuf {
     let status = outside_of_tests(&mut cargo).current_dir(workspace()).status().expect("cargo runs");
     assert!(status.success(), "the server under test does not build");
     profile_folder().join("bramble")
+}
+
+/// Returns the server as `cargo run --release` builds it, whatever the profile of the running test is.
+pub fn bramble_as_shipped() -> PathBuf {
+    let mut cargo = Command::new(cargo());
+    cargo.args(["build", "--release", "--quiet", "--bin", "bramble"]);
+
+    let status = outside_of_tests(&mut cargo).current_dir(workspace()).status().expect("cargo runs");
+    assert!(status.success(), "the server does not build");
+    profile_folder().with_file_name("release").join("bramble")
 }
 
 /// Returns the cargo that runs the tests.
@@ -91,14 +100,11 @@ pub fn profile_folder() -> PathBuf {
     test.parent().and_then(Path::parent).expect("tests lie in <target>/<profile>/deps").to_owned()
 }
 
-/// Returns whether `.ci/release` runs the tests, and skips the test if not. For tests that compile other copies of
-/// Bramble or are too slow for the gate.
-pub fn require_release_check() -> bool {
-    let is_release_check = std::env::var("BRAMBLE_RELEASE").is_ok_and(|value| value == "1");
-    if !is_release_check {
-        skip("BRAMBLE_RELEASE is not set", ".ci/release, or set BRAMBLE_RELEASE=1");
-    }
-    is_release_check
+/// Returns cargo's name for the running test's profile.
+pub fn profile() -> String {
+    let folder = profile_folder();
+    let name = folder.file_name().expect("the folder has a name").to_string_lossy();
+    if name == "debug" { "dev".to_owned() } else { name.into_owned() }
 }
 
 /// An earlier release of Bramble. `.ci/older` builds its programs; the gate has only the last one.
@@ -135,9 +141,6 @@ impl Release {
     }
 
     fn program(self, name: &str) -> Option<PathBuf> {
-        if self != Release::LAST && !require_release_check() {
-            return None;
-        }
         let path = cache().join(format!("tools/release-{}/{name}", self.commit));
         existing(path, &format!("bash .ci/older {} (needs a clone with the full git history)", self.commit))
     }
@@ -158,9 +161,9 @@ pub fn patroni_newest() -> Option<PathBuf> {
     cached("patroni-4.0.6/run")?.parent().map(Path::to_owned)
 }
 
-/// Returns the directory with the programs of a kubeadm node, in the release check.
+/// Returns the directory with the programs of a kubeadm node.
 pub fn kubernetes_programs() -> Option<PathBuf> {
-    require_release_check().then(|| cached("kubernetes-1.34.3/bin/runc"))??.parent().map(Path::to_owned)
+    cached("kubernetes-1.34.3/bin/runc")?.parent().map(Path::to_owned)
 }
 
 /// Returns etcd 3.5.16, which leaves promoted members marked as learners in its database.
@@ -281,14 +284,11 @@ pub fn python() -> Option<PathBuf> {
 
 /// Returns the test program that uses the crate `etcd-client` (`tests/clients/rust`).
 pub fn rust_client() -> Option<PathBuf> {
-    if require_release_check() { cached("rustclient") } else { None }
+    cached("rustclient")
 }
 
 /// Returns Java and the folder of the test program that uses jetcd (`tests/clients/java`).
 pub fn java_client() -> Option<(PathBuf, PathBuf)> {
-    if !require_release_check() {
-        return None;
-    }
     let folder = cached("javaclient")?;
     Some((installed("java", "default-jdk-headless")?, folder))
 }
@@ -300,7 +300,7 @@ pub fn kubernetes() -> Option<PathBuf> {
 
 /// Returns the program with Kubernetes' control plane (`tests/kubernetes/plane`).
 pub fn control_plane() -> Option<PathBuf> {
-    if require_release_check() { cached("control-plane") } else { None }
+    cached("control-plane")
 }
 
 /// Returns the folder of a small Debian with systemd: version 13, or the one that `BRAMBLE_DEBIAN` names.
@@ -389,7 +389,8 @@ fn installed(program: &str, package: &str) -> Option<PathBuf> {
 
 fn cached(name: &str) -> Option<PathBuf> {
     let path = cache().join("tools").join(name);
-    existing(path, "bash .ci/tools (needs Go)")
+    let program = name.split('/').next().unwrap_or(name);
+    existing(path, &format!("bash .ci/tools {program}"))
 }
 
 fn cache() -> PathBuf {

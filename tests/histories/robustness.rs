@@ -37,32 +37,21 @@ fn three_members_pass_while_leaders_are_paused_and_killed() {
 
 #[test]
 fn every_deployment_passes_with_every_fault() {
-    if tools::require_release_check() {
-        expect(Verdict::Correct, &tools::bramble(), "-cluster=one,three,witness -duration=60s");
-    }
+    expect(Verdict::Correct, &tools::bramble(), "-cluster=one,three,witness -duration=60s");
 }
 
 #[test]
 fn members_with_128_mib_pass() {
-    if tools::require_release_check() {
-        expect(
-            Verdict::Correct,
-            &tools::bramble(),
-            "-cluster=three -duration=60s -- --profile=pi --memory-max=128MiB",
-        );
-    }
+    expect(
+        Verdict::Correct,
+        &tools::bramble(),
+        "-cluster=three -duration=60s -- --profile=pi --memory-max=128MiB",
+    );
 }
 
 #[test]
 fn the_driver_agrees_with_etcds_wal_and_rejects_wrong_histories() {
-    if tools::require_release_check()
-        && let Some(etcd) = tools::etcd()
-    {
-        expect(
-            Verdict::Correct,
-            &etcd,
-            "-cluster=three -traffic=etcd -faults=kill -duration=10s -wal -tamper",
-        );
-        expect(Verdict::Wrong, &tools::bramble(), "-cluster=one -traffic=etcd -faults=rollback -duration=1s");
-    }
+    let Some(etcd) = tools::etcd() else { return };
+    expect(Verdict::Correct, &etcd, "-cluster=three -traffic=etcd -faults=kill -duration=10s -wal -tamper");
+    expect(Verdict::Wrong, &tools::bramble(), "-cluster=one -traffic=etcd -faults=rollback -duration=1s");
 }

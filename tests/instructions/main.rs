@@ -1,6 +1,6 @@
 //! Guards against getting slower. Valgrind counts the instructions of a real server for its most frequent requests; unlike
-//! time, they do not depend on what else the machine does. They do depend on the compilers and their settings, so
-//! `counts` has lines for each build that is guarded.
+//! time, they do not depend on what else the machine does. The server is that of `cargo run --release`. Counts depend
+//! on the compilers, so `counts` has lines for each set of them that is guarded.
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -45,7 +45,7 @@ impl CountedServer {
         let text = format!(
             "#!/bin/sh\nexec '{}' -q --tool=callgrind --callgrind-out-file=\"$0.out\" '{}' \"$@\"\n",
             valgrind.display(),
-            tools::bramble().display()
+            tools::bramble_as_shipped().display()
         );
 
         fs::write(&script, text).expect("written");
@@ -153,21 +153,17 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
     [("put", puts), ("get", gets), ("page", pages), ("event", counted.count(20, event).await)]
 }
 
-/// Returns the name of this build: its settings, the processor, and the versions of the compilers.
+/// Returns the name of this build: the processor, and the versions of the compilers.
 fn build() -> String {
-    let said = |program, flag| {
-        Command::new(program).arg(flag).output().map(|output| output.stdout).unwrap_or_default()
-    };
-    let said = |program, flag| String::from_utf8_lossy(&said(program, flag)).into_owned();
-    let rustc = said("rustc", "-V");
-    let cxx = said("c++", "-dumpversion");
-    let settings = std::env::var("BRAMBLE_BUILD").unwrap_or_else(|_| "release".to_owned());
-    format!(
-        "{settings}/{}/rust-{}/c++-{}",
-        std::env::consts::ARCH,
-        rustc.split(' ').nth(1).unwrap_or_default(),
-        cxx.trim()
-    )
+    let rustc = output_of("rustc", "-V");
+    let rust_version = rustc.split(' ').nth(1).unwrap_or_default();
+    let cxx_version = output_of("c++", "-dumpversion");
+    format!("{}/rust-{rust_version}/c++-{cxx_version}", std::env::consts::ARCH)
+}
+
+fn output_of(program: &str, flag: &str) -> String {
+    let output = Command::new(program).arg(flag).output().map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&output).trim().to_owned()
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@
 //!   snap1             the disk is copied, as by a snapshot of a volume, and the member runs on
 //! ```
 //! After the word `https` members use certificates that they create themselves.
-//! `BRAMBLE_LIFE="begin1 add2 wipe1" cargo test --release -p bramble-tests --test lives` runs another one.
+//! `BRAMBLE_LIFE="begin1 add2 wipe1" cargo test --profile long --workspace --test lives` runs another one.
 mod combinations;
 mod machine;
 mod world;

@@ -169,9 +169,9 @@ fn cofounders_keep_waiting_while_the_restored_founder_is_down() {
     assert_eq!(machines.ctl(2, "get newer"), Ok(String::new()));
 }
 
-#[test]
-fn a_spent_flag_is_reported_and_acts_again_after_two_minutes_of_silence() {
-    let Some(mut machines) = founded(2) else { return };
+/// Returns two machines, of which the first waits with a `--force-new-cluster` that it has used before.
+fn waiting_with_a_spent_flag() -> Option<Cluster> {
+    let mut machines = founded(2)?;
     machines.kill(1);
     machines.start_typed(0, &format!("{} --force-new-cluster", machines.members[0].line));
     prints(&machines, 0, "status", &["was started with --force-new-cluster"]);
@@ -184,12 +184,21 @@ fn a_spent_flag_is_reported_and_acts_again_after_two_minutes_of_silence() {
     machines.kill(1);
     machines.restart(0);
     waits(&machines, 0, "was already used");
+    Some(machines)
+}
 
-    if tools::require_release_check() {
-        std::thread::sleep(std::time::Duration::from_secs(100));
-        assert!(!machines.log(0).contains("ready to serve"));
-        machines.serves(&[0]);
-    }
+#[test]
+fn a_spent_flag_is_reported() {
+    waiting_with_a_spent_flag();
+}
+
+#[test]
+fn a_spent_flag_acts_again_after_two_minutes_of_silence() {
+    let Some(machines) = waiting_with_a_spent_flag() else { return };
+
+    std::thread::sleep(std::time::Duration::from_secs(100));
+    assert!(!machines.log(0).contains("ready to serve"));
+    machines.serves(&[0]);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! them change with every change of the server.
 //!
 //! ```text
-//! BRAMBLE_PLANTED=all cargo test --release --workspace --test planted -- --nocapture
+//! BRAMBLE_PLANTED=all cargo test --profile long --workspace --test planted -- --nocapture
 //! ```
 mod patch;
 mod workspace;
@@ -36,10 +36,6 @@ fn every_patch_applies_to_the_product_of_today() {
 
 #[test]
 fn planted_bugs_are_found() {
-    if !tools::require_release_check() {
-        return;
-    }
-
     let Some(git) = tools::git() else { return };
     let chosen = chosen(Patch::all());
     let mut missed = Vec::new();

@@ -8,7 +8,7 @@ use bramble_tests::tools;
 
 use crate::patch::Patch;
 
-/// How long a test may take to find a bug, and the product to build. The gate gives them little of a busy machine.
+/// How long a test may take to find a bug, and the product to build, on a busy machine.
 const FIND_WITHIN: Duration = Duration::from_secs(1800);
 const BUILD_WITHIN: Duration = Duration::from_secs(3600);
 /// Cuts long lines of the result, which may contain a value of megabytes.
@@ -50,7 +50,7 @@ impl Workspace {
             // Without a tree, the sources get new timestamps and cargo builds them again: the copied files may have
             // been compiled from another version.
             remove(&root);
-            let profile = draft.join("release");
+            let profile = draft.join(compiled.file_name().expect("the folder has a name"));
             fs::create_dir_all(&profile).expect("a folder for what is compiled");
             for name in [".fingerprint", "build"] {
                 copy(&["-a"], &compiled.join(name), &profile);
@@ -113,9 +113,10 @@ impl Workspace {
             .env("CARGO_TARGET_DIR", &self.target)
             .env_remove("BRAMBLE_BIN");
 
-        command.args(["test", "--release", "--workspace", "--locked", "--offline"]);
+        let profile = tools::profile();
+        command.args(["test", "--profile", &profile, "--workspace", "--locked", "--offline"]);
         for (name, level) in OPTIMIZATION {
-            let package = format!("profile.release.package.bramble-{name}");
+            let package = format!("profile.{profile}.package.bramble-{name}");
             command.arg("--config").arg(format!("{package}.opt-level={level}"));
             command.arg("--config").arg(format!("{package}.debug=0"));
         }

@@ -7,8 +7,8 @@
 //! a thread, disk call, applied entry, request and answer.
 //!
 //! ```text
-//! BRAMBLE_SIM_SEEDS=1000 cargo test --release --workspace --test sim     more seeds
-//! BRAMBLE_SIM_SEED=42    cargo test --release --workspace --test sim     one seed, with its trace
+//! BRAMBLE_SIM_SEEDS=1000 cargo test --profile long --workspace --test sim     more seeds
+//! BRAMBLE_SIM_SEED=42    cargo test --profile long --workspace --test sim     one seed, with its trace
 //! ```
 //! For clusters: `BRAMBLE_SIM_CLUSTERS=1000` and `BRAMBLE_SIM_SEED=c42`. For clusters with about five times
 //! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. For clusters in which cards stall and nothing else goes wrong:

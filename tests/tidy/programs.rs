@@ -42,7 +42,7 @@ fn every_test_file_belongs_to_a_test_program() {
 
 /// `cargo clippy --all-targets` selects a target only if `test` or `bench` is true.
 #[test]
-fn clippy_covers_the_programs_that_only_the_gate_runs() {
+fn clippy_covers_the_programs_of_the_long_tests() {
     for target in read("tests/Cargo.toml").split("[[test]]").skip(1) {
         assert!(!target.contains("\ntest = false") || target.contains("\nbench = true"), "{target}");
     }
@@ -57,5 +57,68 @@ fn only_the_skip_function_reports_skips() {
         for text in ["\"SKIPPED", "\"BRAMBLE_REQUIRE_ALL"] {
             assert!(!source.text.contains(text), "{}: call `skip` in tests/harness/skip.rs", source.path);
         }
+    }
+}
+
+/// One line of `tests/parts`.
+struct PartLine {
+    part: String,
+    program: String,
+    filters: Vec<String>,
+}
+
+fn part_lines() -> Vec<PartLine> {
+    let text = read("tests/parts");
+    let mut lines = Vec::new();
+    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let mut words = line.split_whitespace().map(str::to_owned);
+        let part = words.next().expect("a part");
+        let program = words.next().expect("a program");
+        lines.push(PartLine { part, program, filters: words.collect() });
+    }
+    lines
+}
+
+#[test]
+fn every_long_test_belongs_to_a_part() {
+    let lines = part_lines();
+    let manifests = read("tests/Cargo.toml") + &read("bench/Cargo.toml");
+
+    for target in manifests.split("[[test]]").skip(1).filter(|target| target.contains("\nbench = true")) {
+        let program = target.split('"').nth(1).expect("a name");
+        let has_the_rest = lines.iter().any(|line| line.program == program && line.filters.is_empty());
+        assert!(has_the_rest, "tests/parts needs a line without a filter for {program}");
+    }
+}
+
+#[test]
+fn every_filter_of_a_part_names_a_test_or_a_module() {
+    let sources = tree::sources();
+
+    for PartLine { part, program, filters } in part_lines() {
+        let folder = format!("tests/{program}/");
+        let files = sources.iter().filter(|source| source.is_rust() && source.path.starts_with(&folder));
+        let code: Vec<_> = files.flat_map(|source| source.text.lines()).collect();
+
+        for filter in filters {
+            let exists = match filter.strip_suffix("::") {
+                Some(module) => code.contains(&format!("mod {module};").as_str()),
+                None => code.iter().any(|line| line.contains("fn ") && line.contains(&filter)),
+            };
+            assert!(exists, "tests/parts: {filter} of the part {part} selects nothing in {program}");
+        }
+    }
+}
+
+#[test]
+fn every_part_is_run_and_documented() {
+    let script = read(".ci/release");
+    let workflow = read(".github/workflows/ci.yml");
+    let manual = read("tests/README.md");
+
+    for PartLine { part, .. } in part_lines().into_iter().filter(|line| line.part != "gate") {
+        assert!(script.contains(&format!("bash .ci/tests {part}")), ".ci/release lacks {part}");
+        assert!(workflow.contains(&format!("- {part}\n")), "the workflow lacks {part}");
+        assert!(manual.contains(&format!("\n| `{part}` |")), "tests/README.md lacks {part}");
     }
 }

@@ -11,7 +11,6 @@ mod steps;
 use std::sync::Mutex;
 
 use bramble_tests::rng::Rng;
-use bramble_tests::tools;
 
 use site::{ORIGINS, Site};
 use steps::{STEPS, Step};
@@ -82,9 +81,6 @@ fn chosen_lives() {
 /// The origins rotate, so that each step meets each origin both first and second.
 #[test]
 fn every_pair_of_steps() {
-    if !tools::require_release_check() {
-        return;
-    }
     let mut rng = Rng::from_seed(Rng::first_seed());
     let origins: Vec<_> = ORIGINS
         .iter()

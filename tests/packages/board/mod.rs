@@ -37,7 +37,7 @@ async fn the_manual_works_with_pages_of_16_kib() {
 /// Returns the Debian package for arm64, if `.ci/package` has built it.
 pub fn arm64_package() -> Option<PathBuf> {
     let Some(folder) = std::env::var_os("BRAMBLE_PACKAGES").filter(|_| processor() != "arm64") else {
-        tools::skip("there is no arm64 package to emulate", ".ci/package --test, on amd64");
+        tools::skip("there is no arm64 package to emulate", ".ci/release boards, on amd64");
         return None;
     };
 
