@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only, note};
 use bramble_store::disk::held::HeldDir;
 use bramble_store::error::Fatal;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bramble_machine::credentials::AuthorityVersion;
+use bramble_setup::credentials::AuthorityVersion;
 use bramble_store::disk::held::HeldDir;
 use bramble_tls::common_name;
 use bramble_tls::{Clients, Unfit};

@@ -76,6 +76,7 @@ fn type_names(sources: &[Source]) -> Vec<String> {
             "store/src/",
             "server/src/",
             "server/machine/src/",
+            "server/setup/src/",
             "server/tls/src/",
             "server/witness/src/",
             "tools/src/",

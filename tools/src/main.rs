@@ -7,7 +7,7 @@ extern crate bramble_tools;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use bramble_machine::pasted::without_secrets;
+use bramble_setup::pasted::without_secrets;
 use bramble_tools::account::{Acting, act_for_data_dir};
 use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;

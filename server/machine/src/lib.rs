@@ -2,19 +2,19 @@
 //! `bramblectl doctor` uses it for its checks, and benchmarks use it to detect interference.
 pub mod addresses;
 pub mod clock;
-pub mod credentials;
-pub mod layout;
 pub mod media;
 pub mod memory;
 pub mod part_file;
-pub mod pasted;
 pub mod size;
-pub mod startup;
 pub mod throttling;
 pub mod writers;
 
 use std::fs;
 use std::path::Path;
+
+// These were released under this crate's name.
+#[doc(no_inline)]
+pub use bramble_setup::{credentials, layout, pasted, startup};
 
 /// Returns the text of a small file without surrounding white space; `None` if it is missing or empty.
 fn word(path: &Path) -> Option<String> {
@@ -25,4 +25,13 @@ fn word(path: &Path) -> Option<String> {
 /// Reads a small file that contains a single number.
 fn number(path: &Path) -> Option<u64> {
     word(path)?.parse().ok()
+}
+
+#[test]
+fn the_modules_that_have_moved_keep_their_paths() {
+    let verdict = startup::decide(&startup::Situation::default());
+    assert_eq!(verdict, startup::StartVerdict::Serve);
+    assert_eq!(layout::SERVICE_DIR, "/var/lib/bramble");
+    assert_eq!(pasted::trim(" key\n"), "key");
+    assert!(credentials::ClusterCredentials::default().records.is_empty());
 }

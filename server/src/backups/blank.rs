@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use bramble_machine::startup::Lineage;
+use bramble_setup::startup::Lineage;
 use bramble_store::snapshot::image::open_image;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::BackupTarget;
-use bramble_machine::{layout, part_file};
+use bramble_machine::part_file;
+use bramble_setup::layout;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

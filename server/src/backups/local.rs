@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bramble_health::{BackupDetails, BackupTarget};
-use bramble_machine::layout::has_tls;
 use bramble_retention::{BackupPeriods, Retention};
+use bramble_setup::layout::has_tls;
 use bramble_store::data_dir::Ids;
 use bramble_store::disk::held::HeldDir;
 use bramble_store::seams::Clock;

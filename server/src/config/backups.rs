@@ -1,9 +1,9 @@
 //! The flags for scheduled backups.
 use std::path::PathBuf;
 
-use bramble_machine::pasted;
-use bramble_machine::startup::IfBlank;
 use bramble_retention::{BackupPeriods, Retention, RetentionError};
+use bramble_setup::pasted;
+use bramble_setup::startup::IfBlank;
 
 use super::error::ConfigError;
 use super::schedule::{Schedule, ScheduleError};

@@ -1,7 +1,7 @@
 //! Applies what a program has told the builder as text to the settings that it has given as a `Config`.
 use std::collections::BTreeMap;
 
-use bramble_machine::pasted::is_padding;
+use bramble_setup::pasted::is_padding;
 
 use super::error::ConfigError;
 use super::invitation::without_client_tls;

@@ -11,7 +11,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use bramble_machine::pasted::is_padding;
+use bramble_setup::pasted::is_padding;
 use hex::FromHex;
 
 /// SHA-256 of a certificate.

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use bramble_machine::addresses;
-use bramble_machine::pasted;
+use bramble_setup::pasted;
 
 use super::error::ConfigError;
 use super::invitation::NoToken;

@@ -2,7 +2,7 @@
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
-use bramble_machine::startup::IfBlank;
+use bramble_setup::startup::IfBlank;
 
 use super::secure::SecureSetup;
 use super::settings::Config;
@@ -37,7 +37,7 @@ impl Settings {
 
     /// Returns the version that this member writes into its backups.
     pub(crate) fn backup_version(&self) -> String {
-        let suffix = if self.secure.is_some() { bramble_machine::layout::TLS_VERSION_SUFFIX } else { "" };
+        let suffix = if self.secure.is_some() { bramble_setup::layout::TLS_VERSION_SUFFIX } else { "" };
         format!("{}{suffix}", crate::version::BRAMBLE)
     }
 

@@ -11,7 +11,8 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use bramble_machine::{addresses, layout};
+use bramble_machine::addresses;
+use bramble_setup::layout;
 use bramble_store::data_dir::start::START;
 use bramble_store::data_dir::{DirectoryState, note};
 use bramble_store::shell;
@@ -216,7 +217,7 @@ fn check_data(
     let is_etcds = state == DirectoryState::Etcd;
     let had_peers = [note::JOINED, START].iter().any(|name| dir.join(name).exists());
 
-    let set_aside = bramble_machine::startup::set_aside(dir);
+    let set_aside = bramble_setup::startup::set_aside(dir);
     let import = shell::command("bramblectl import {} --data-dir NEW", &[&dir]);
     let restore = shell::command("bramblectl snapshot restore FILE --data-dir {}", &[&dir]);
     let dir = dir.display();

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use bramble_health::LinkCause;
-use bramble_machine::layout;
-use bramble_machine::startup::{
+use bramble_setup::layout;
+use bramble_setup::startup::{
     IfBlank, PeerAnswer, PeerPhase, RecordChange, Situation, StartVerdict, TokenState, clear_records,
     decision,
 };

@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::startup::{IfBlank, restore_commands};
+use bramble_setup::startup::{IfBlank, restore_commands};
 use bramble_store::data_dir::{DirectoryState, note};
 use bramble_store::disk::Disk;
 use tokio::time::sleep;

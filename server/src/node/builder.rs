@@ -104,7 +104,7 @@ impl Builder {
     /// # Errors
     /// The settings are invalid, or the directory cannot be read.
     #[doc(hidden)]
-    pub async fn verdict(&self) -> Result<bramble_machine::startup::StartVerdict, StartError> {
+    pub async fn verdict(&self) -> Result<bramble_setup::startup::StartVerdict, StartError> {
         super::check::verdict(&self.resolve()?, &*self.context.threads).await
     }
 

@@ -3,8 +3,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bramble_health::{Severity, certificate};
-use bramble_machine::layout;
-use bramble_machine::startup::{StartVerdict, decide};
+use bramble_setup::layout;
+use bramble_setup::startup::{StartVerdict, decide};
 use bramble_store::data_dir;
 use bramble_store::disk::held::HeldDir;
 use bramble_store::disk::real::RealDisk;

@@ -3,8 +3,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::credentials::{AuthoritySet, ClusterCredentials};
-use bramble_machine::{addresses, layout};
+use bramble_machine::addresses;
+use bramble_setup::credentials::{AuthoritySet, ClusterCredentials};
+use bramble_setup::layout;
 use bramble_store::data_dir::note;
 use bramble_store::disk::Disk;
 use bramble_store::disk::held::HeldDir;

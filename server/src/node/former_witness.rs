@@ -3,7 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::startup::{Situation, shares_url};
+use bramble_setup::startup::{Situation, shares_url};
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
 use bramble_store::disk::Disk;
 use bramble_store::members::Witness;

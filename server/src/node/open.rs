@@ -18,7 +18,7 @@ use crate::peer::proto as pb;
 use crate::replica;
 use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
-use bramble_machine::startup::{Situation, clear_records};
+use bramble_setup::startup::{Situation, clear_records};
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDir, DataDirError, Ids, etcd_guard, note};

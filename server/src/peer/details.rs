@@ -2,7 +2,7 @@
 //!
 //! The types of the peer protocol are frozen. So the question is an identity that is `current` without having members,
 //! and the answer travels in a report. Earlier versions answer with their identity alone.
-use bramble_machine::startup::PeerDetails;
+use bramble_setup::startup::PeerDetails;
 use prost::Message;
 
 use super::{PeerResponse, proto as pb};

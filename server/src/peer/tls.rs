@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::credentials::AuthoritySet;
+use bramble_setup::credentials::AuthoritySet;
 use bramble_store::disk::held::HeldDir;
 use bramble_tls::{Authorities, Servers, Unfit};
 use ring::digest::{SHA256, digest};

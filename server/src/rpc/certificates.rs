@@ -1,8 +1,8 @@
 //! The gRPC service that manages client certificates, used by `bramblectl cert`.
 use std::time::Duration;
 
-use bramble_machine::credentials::{CertificateRecord, CertificateRole};
 use bramble_proto::{ONLY_REVOCATIONS_KEY, bramblepb as pb};
+use bramble_setup::credentials::{CertificateRecord, CertificateRole};
 use tonic::{Code, Request, Response, Status};
 
 use super::{Api, open};

@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use bramble_machine::credentials::CertificateRole;
 use bramble_proto::{METHODS, Method};
+use bramble_setup::credentials::CertificateRole;
 use bramble_store::auth::Need;
 use tonic::Status;
 

@@ -1,7 +1,7 @@
 //! Creates the cluster's two CAs and their successors. A CA is handled as PEM text: its key, then its certificate.
 use std::time::Duration;
 
-use bramble_machine::credentials::{AuthoritySet, CertificateRole, RotationStage, Serial, first_certificate};
+use bramble_setup::credentials::{AuthoritySet, CertificateRole, RotationStage, Serial, first_certificate};
 use bramble_tls::Authorities;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,

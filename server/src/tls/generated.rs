@@ -11,8 +11,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use bramble_machine::credentials::first_certificate;
 use bramble_machine::part_file::{self, directory_of};
+use bramble_setup::credentials::first_certificate;
 use bramble_store::disk::held::HeldDir;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,

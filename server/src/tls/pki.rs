@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bramble_machine::credentials::{
+use bramble_setup::credentials::{
     AuthoritySet, CertificateRecord, CertificateRole, RotationStage, Serial, first_certificate,
 };
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::disk::held::HeldDir;
 use parking_lot::Mutex;
 use rcgen::{

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::shell;
 
 use crate::client::Connection;

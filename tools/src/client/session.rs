@@ -79,7 +79,7 @@ impl Session {
             self.token = self.log_in(name, password).await.map_err(refused)?;
         } else if let Some(Secret(token)) = &CallOptions::get().auth_jwt_token {
             let invalid = |_| CallFailure::arguments("--auth-jwt-token is not ASCII");
-            self.token = Some(bramble_machine::pasted::trim(token).parse().map_err(invalid)?);
+            self.token = Some(bramble_setup::pasted::trim(token).parse().map_err(invalid)?);
         }
         Ok(self)
     }

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use bramble_health::text::count;
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
 use bramble_store::data_dir::{DirectoryState, is_read_only, member_folder};

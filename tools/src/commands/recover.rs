@@ -3,7 +3,7 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::members::Peer;
 use bramble_store::repair::{Examination, RecoveryOptions};
 use bramble_store::shell;

@@ -3,7 +3,7 @@ use std::fmt::Write;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only};
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
 use bramble_store::shell;

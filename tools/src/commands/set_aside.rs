@@ -1,7 +1,7 @@
 //! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
-use bramble_machine::startup::{Situation, allow_set_aside, clear_records};
+use bramble_setup::startup::{Situation, allow_set_aside, clear_records};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::etcd_guard;
 use bramble_store::disk::real::RealDisk;

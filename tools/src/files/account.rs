@@ -102,7 +102,7 @@ pub(crate) fn read_input(path: &Path) -> io::Result<Acting> {
 
     let is_redirected = control::link_owners(path).iter().any(|owner| owner.user == user)
         || control::tree_has(path, |entry| entry.is_symlink() && entry.uid() == user);
-    Ok(if is_redirected && !bramble_machine::layout::is_operator(user) { Acting::default() } else { reading })
+    Ok(if is_redirected && !bramble_setup::layout::is_operator(user) { Acting::default() } else { reading })
 }
 
 /// While acting as another account, is root again, for a step that uses nothing of that account's.

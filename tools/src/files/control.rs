@@ -3,7 +3,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use bramble_machine::layout::is_operator;
+use bramble_setup::layout::is_operator;
 
 /// The number of symbolic links that Linux follows.
 const LINKS_MAX: u32 = 40;

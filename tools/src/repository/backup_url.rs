@@ -24,7 +24,7 @@ impl<'a> BackupUrl<'a> {
 
     /// Returns the URL quoted for a shell.
     pub(super) fn quoted(self) -> String {
-        bramble_machine::layout::quoted(self.0)
+        bramble_setup::layout::quoted(self.0)
     }
 
     /// Returns the full URL of a directory, optionally selecting one backup history in it.

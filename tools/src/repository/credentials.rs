@@ -6,7 +6,7 @@
 //! ```text
 //!   credentials-GENERATION.STAGE.CHANGES-CONTENT-CHECKSUM.age
 //! ```
-use bramble_machine::credentials::ClusterCredentials;
+use bramble_setup::credentials::ClusterCredentials;
 use bytes::Bytes;
 
 use super::manifest::short_hash;

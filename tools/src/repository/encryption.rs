@@ -6,7 +6,7 @@ use std::path::Path;
 
 use age::secrecy::SecretString;
 use age::{Callbacks, Decryptor, Encryptor, IdentityFile};
-use bramble_machine::pasted;
+use bramble_setup::pasted;
 
 use super::passphrase;
 use crate::cli::report::Failure;

@@ -2,8 +2,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bramble_machine::layout::quoted;
 use bramble_retention::History;
+use bramble_setup::layout::quoted;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use bramble_machine::credentials::ClusterCredentials;
-use bramble_machine::layout;
+use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::layout;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};

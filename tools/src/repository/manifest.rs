@@ -1,6 +1,6 @@
 //! The manifest of a backup: a JSON file with the backup's totals and piece ids, written after all pieces are stored.
-use bramble_machine::layout::has_tls;
 use bramble_retention::History;
+use bramble_setup::layout::has_tls;
 use bramble_store::auth::AuthStatus;
 use bramble_store::snapshot::image::{Ended, Head, Label, Totals};
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use bramble_machine::credentials::ClusterCredentials;
+use bramble_setup::credentials::ClusterCredentials;
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
 use clap::Args;

@@ -9,8 +9,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use bramble_machine::layout;
 use bramble_retention::History;
+use bramble_setup::layout;
 use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
 use serde::Serialize;

@@ -3,11 +3,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use bramble_machine::layout;
 use bramble_server::config::{Config, ListenAddr, SecureSetup};
 use bramble_server::media::Choice;
 use bramble_server::node::Node;
 use bramble_server::version;
+use bramble_setup::layout;
 use bramble_store::shell;
 
 /// How many machines can join with the token from `bramble init`, and how long the token is valid.

@@ -1,9 +1,9 @@
 //! `bramble --check-config`: loads the configuration as at startup, and prints any problems.
 use std::process::ExitCode;
 
-use bramble_machine::startup::StartVerdict;
 use bramble_server::config::{Config, InvalidSettings, Notice, Settings};
 use bramble_server::node::Node;
+use bramble_setup::startup::StartVerdict;
 
 use crate::{cgroup, logging};
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 
-use bramble_machine::layout::{self, Account};
+use bramble_setup::layout::{self, Account};
 
 /// Switches to the service's user and group. Creates the directory first, as systemd would.
 #[allow(unsafe_code)]

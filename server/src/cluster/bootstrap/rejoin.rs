@@ -1,7 +1,7 @@
 //! The requests of a machine that has or had a store, and may have to join another cluster.
 use std::time::Duration;
 
-use bramble_machine::startup::{Situation, TokenState};
+use bramble_setup::startup::{Situation, TokenState};
 use bramble_store::data_dir::DirectoryState;
 
 use crate::cluster::call::{self, PeerCallError};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bramble_machine::startup::YieldRecord;
+use bramble_setup::startup::YieldRecord;
 use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::disk::Disk;
@@ -249,7 +249,7 @@ fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
     let add = shell::command("bramblectl member add {} --peer-urls={}", &[&config.name, &urls]);
     let recover =
         shell::command("bramblectl recover --data-dir {}", &[&config.data_dir.components().as_path()]);
-    let set_aside = bramble_machine::startup::set_aside(&config.data_dir);
+    let set_aside = bramble_setup::startup::set_aside(&config.data_dir);
     let add_again = format!(
         "Its data remains in {dir}. To add it again, run `{add}` on a member, then start this member, which \
          moves its old data to a subdirectory"

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::WaitingPeer;
-use bramble_machine::startup::{PeerAnswer, PeerPhase, Situation, YieldRecord, shares_url};
+use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use futures_util::StreamExt;
 use futures_util::future::join_all;

@@ -4,7 +4,7 @@
 //! "has data, and is still starting".
 use std::time::Duration;
 
-use bramble_machine::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
+use bramble_setup::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
 use bramble_store::members::Incarnation;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 

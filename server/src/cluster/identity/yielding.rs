@@ -1,5 +1,5 @@
 //! Records that a running member yields, so that it stays out of service after a restart.
-use bramble_machine::startup::{Situation, YieldRecord};
+use bramble_setup::startup::{Situation, YieldRecord};
 use bramble_store::data_dir::DataDirError;
 
 use crate::cluster::state::Cluster;

@@ -1,7 +1,7 @@
 //! Issues, lists and revokes client certificates.
 use std::sync::Arc;
 
-use bramble_machine::credentials::CertificateRecord;
+use bramble_setup::credentials::CertificateRecord;
 use tracing::info;
 
 use super::trust_exchange::{self, Unconfirmed, store};

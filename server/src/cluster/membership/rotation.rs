@@ -7,7 +7,7 @@
 //! at neighbouring stages accept each other. A kill at any point therefore only delays the rotation.
 use std::collections::BTreeSet;
 
-use bramble_machine::credentials::{AuthoritySet, RotationStage};
+use bramble_setup::credentials::{AuthoritySet, RotationStage};
 
 use super::certificates::pki;
 use super::changes::linearizable_members;

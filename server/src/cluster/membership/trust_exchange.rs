@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_machine::credentials::{
+use bramble_setup::credentials::{
     AuthoritySet, AuthorityVersion, CertificateRecord, ClusterCredentials, RotationStage,
 };
 use futures_util::future::join_all;

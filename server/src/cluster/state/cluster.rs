@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bramble_health::RotationFacts;
-use bramble_machine::credentials::{AuthoritySet, RotationStage};
-use bramble_machine::startup::Situation;
+use bramble_setup::credentials::{AuthoritySet, RotationStage};
+use bramble_setup::startup::Situation;
 use bramble_store::data_dir::start::Starts;
 use parking_lot::Mutex;
 

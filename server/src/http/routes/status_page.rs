@@ -12,7 +12,7 @@ use axum::response::Response;
 use axum::routing::any;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bramble_machine::credentials::CertificateRole;
+use bramble_setup::credentials::CertificateRole;
 use bramble_store::auth::Need;
 use http::{HeaderName, HeaderValue, header};
 

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bramble_machine::credentials::CertificateRecord;
+use bramble_setup::credentials::CertificateRecord;
 use bramble_store::disk::held::HeldDir;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;

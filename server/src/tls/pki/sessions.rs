@@ -3,7 +3,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use bramble_machine::credentials::{AuthoritySet, CertificateRole, Serial, first_certificate};
+use bramble_setup::credentials::{AuthoritySet, CertificateRole, Serial, first_certificate};
 use tokio_util::sync::CancellationToken;
 
 use crate::tls::authority::has_signed;

@@ -1,8 +1,8 @@
 //! Prints lists of certificates.
 use std::time::{Duration, SystemTime};
 
-use bramble_machine::credentials::{CertificateRole, Serial};
 use bramble_proto::bramblepb::{IssuedCertificate, UnconfirmedMember};
+use bramble_setup::credentials::{CertificateRole, Serial};
 use serde_json::{Value, json};
 
 use crate::cli::report::Report;

@@ -2,12 +2,12 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use bramble_machine::layout;
 use bramble_proto::bramblepb::{InviteRequest, InviteResponse};
 use bramble_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     StatusRequest,
 };
+use bramble_setup::layout;
 use bramble_store::shell;
 use serde_json::json;
 

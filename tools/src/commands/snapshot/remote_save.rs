@@ -5,11 +5,11 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use bramble_machine::credentials::ClusterCredentials;
 use bramble_proto::HISTORY_KEY;
 use bramble_proto::bramblepb::ImageRequest;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
+use bramble_setup::credentials::ClusterCredentials;
 use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;

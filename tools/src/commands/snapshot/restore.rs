@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_health::text::count;
 use bramble_machine::clock::SET_FROM_S;
-use bramble_machine::layout;
+use bramble_setup::layout;
 use bramble_store::data_dir::member_restore::MemberRestore;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;

@@ -2,7 +2,7 @@
 use std::io::Write;
 use std::path::Path;
 
-use bramble_machine::credentials::ClusterCredentials;
+use bramble_setup::credentials::ClusterCredentials;
 use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
 use serde::Serialize;
@@ -111,7 +111,7 @@ fn choose(
 
 #[cfg(test)]
 mod tests {
-    use bramble_machine::credentials::CertificateRecord;
+    use bramble_setup::credentials::CertificateRecord;
 
     use super::RestoredTrust::{FromBackup, Kept, KeptUnrelated, New};
     use super::*;

@@ -131,9 +131,8 @@ fn variable(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     // A password may end with a space.
     let is_password = name.ends_with("PASSWORD");
-    let value = value.trim_matches(|letter| {
-        bramble_machine::pasted::is_padding(letter) && !(is_password && letter == ' ')
-    });
+    let value = value
+        .trim_matches(|letter| bramble_setup::pasted::is_padding(letter) && !(is_password && letter == ' '));
     (!value.is_empty()).then(|| value.to_owned())
 }
 

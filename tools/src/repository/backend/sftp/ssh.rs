@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use bramble_machine::layout::{Account, quoted};
+use bramble_setup::layout::{Account, quoted};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::{Receiver, Sender};
@@ -81,7 +81,7 @@ impl SshLogin {
 
         // `ssh` finds keys and known hosts by its user ID.
         if let Some(account) = crate::repository::service::account()
-            && std::path::Path::new(bramble_machine::layout::SERVICE_DIR).join(".ssh").exists()
+            && std::path::Path::new(bramble_setup::layout::SERVICE_DIR).join(".ssh").exists()
         {
             run_as(account, &mut ssh);
         }
