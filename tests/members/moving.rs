@@ -15,6 +15,28 @@ fn a_running_member_follows_its_machine_to_a_new_address_and_back() {
 }
 
 #[test]
+fn a_member_returns_from_wifi_to_the_cable_also_after_a_restart() {
+    let Some(mut boards) = Cluster::secure(3) else { return };
+    let cable = boards.networks().host(2);
+    let wifi = IpAddr::from([10, 77, 0, 53]);
+
+    for restarts in [false, true] {
+        boards.networks().readdress(2, wifi);
+        boards.is_listed(wifi);
+        if restarts {
+            boards.start_typed(2, "");
+            boards.serves(&[2]);
+        }
+
+        // Both addresses work from now on, and the route prefers the cable.
+        boards.networks().add_address(2, &format!("{cable}/24"));
+        boards.networks().configure(2, &format!("route replace 10.77.0.0/24 dev eth0 src {cable}"));
+        boards.is_listed(cable);
+        boards.serves(&[2]);
+    }
+}
+
+#[test]
 fn a_member_starts_with_flags_that_name_its_old_address() {
     let Some(mut boards) = Cluster::invited(2, "https", "") else { return };
     boards.kill(0);

@@ -3,7 +3,11 @@
 //! ```text
 //!   the advertised address is gone, and no member reaches this one ─► advertises the one from which it reaches them
 //!   the configured address works again                              ─► advertises that again
+//!   the kernel prefers another address in the same network          ─► advertises that, if it has chosen the first itself
 //! ```
+//! Peers follow by themselves only once the old address fails. So a member whose old address still works, such as that of
+//! its Wi-Fi after the cable is back, updates the membership when the preferred one has been stable for [`STABLE_AFTER`].
+//!
 //! Host names and loopback addresses are never replaced. An operator who binds a listener to one address may rely on
 //! that network being private. An additional listener (a sibling) is therefore opened on the new address only if it
 //! does not expose the member to another network.
@@ -28,6 +32,8 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of additional listeners opened after address changes. Each stays open until the member stops, and
 /// uses a file descriptor.
 const SIBLINGS_MAX: usize = 16;
+/// A loose cable must not change the membership every second.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// How the listener for an advertised URL is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +61,16 @@ struct AddressFacts {
     is_unreached: bool,
     /// The local source address used to reach peers.
     source: Option<IpAddr>,
+    preference: Preference,
+}
+
+/// Which address in the advertised one's network the kernel has long been using for the peers. Applies only to a member
+/// that chooses its address itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Preference {
+    None,
+    Advertised,
+    Other(IpAddr),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +85,14 @@ enum AddressChange {
 }
 
 fn decide(facts: AddressFacts) -> AddressChange {
+    match (facts.preference, facts.binding) {
+        (Preference::Advertised, _) => return AddressChange::Stay,
+        (Preference::Other(preferred), Binding::Wildcard) => return AddressChange::Advertise(preferred),
+        (Preference::Other(preferred), Binding::Movable) => {
+            return AddressChange::ListenAndAdvertise(preferred);
+        }
+        (Preference::Other(_), Binding::Fixed) | (Preference::None, _) => {}
+    }
     if facts.has_moved && facts.has_configured {
         return AddressChange::Return;
     }
@@ -180,6 +204,14 @@ struct MovingUrl {
     siblings: Vec<IpAddr>,
     /// Whether the loss of the address has been logged.
     is_reported: bool,
+    route: Option<Route>,
+}
+
+/// The source address with which this machine reaches its peers.
+#[derive(Clone, Copy)]
+struct Route {
+    source: IpAddr,
+    since: Instant,
 }
 
 /// Keeps the advertised URLs pointing at addresses that are assigned to this machine, for as long as the node runs.
@@ -199,6 +231,7 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
             advertised_at: Instant::now(),
             siblings: Vec::new(),
             is_reported: false,
+            route: None,
         })
     };
 
@@ -217,6 +250,7 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
         if has_changed {
             cluster.contacts.set_own_urls(advertised(config, &moving));
         }
+        cluster.contacts.set_own_urls_preferred(moving.iter().any(|url| url.replaces_recorded(&cluster)));
     }
 }
 
@@ -249,11 +283,44 @@ impl MovingUrl {
         SocketAddr::new(ip, self.configured.port())
     }
 
+    /// Returns the source address towards the peers, if it has not changed for [`STABLE_AFTER`].
+    fn stable_source(&self) -> Option<IpAddr> {
+        self.route.filter(|route| route.since.elapsed() >= STABLE_AFTER).map(|route| route.source)
+    }
+
+    /// IPv6 is left out, because its source addresses are temporary by default.
+    fn follow_route(&mut self, cluster: &Cluster) {
+        let has_peers = cluster.replica.raft.members().peers.len() > 1;
+        let current = if has_peers { source(cluster, self.advertised).filter(IpAddr::is_ipv4) } else { None };
+        if current != self.route.map(|route| route.source) {
+            self.route = current.map(|source| Route { source, since: Instant::now() });
+        }
+    }
+
+    fn preference(&self, config: &Config) -> Preference {
+        match self.stable_source() {
+            _ if !config.peer_address_is_derived => Preference::None,
+            Some(source) if source == self.advertised => Preference::Advertised,
+            Some(source) if are_neighbours(source, self.advertised) => Preference::Other(source),
+            _ => Preference::None,
+        }
+    }
+
+    /// Returns whether the advertised address is the preferred one, but the membership has another of this machine's.
+    fn replaces_recorded(&self, cluster: &Cluster) -> bool {
+        let Some(own) = cluster.replica.raft.peer(cluster.replica.ids.member) else { return false };
+        let mut recorded = own.peer_urls.iter().filter_map(|url| literal(url)).map(|addr| addr.ip());
+        self.stable_source() == Some(self.advertised)
+            && recorded.any(|ip| ip != self.advertised && !addresses::is_missing(ip))
+    }
+
     /// Examines the current addresses, decides what to advertise, and applies the decision. Returns whether the
     /// advertised address has changed.
     fn check(&mut self, cluster: &Cluster, wire: &Wire) -> bool {
         let is_alone = follows_alone(cluster) && cluster.replica.raft.members().peers.len() == 1;
         let old = self.advertised;
+        self.follow_route(cluster);
+        let preference = self.preference(&cluster.config);
         let is_unreached = is_alone || cluster.contacts.is_isolated() || is_wrong_guess(cluster, old);
         let is_usable = |ip| !addresses::is_missing(ip) && !is_wrong_guess(cluster, ip);
 
@@ -267,6 +334,7 @@ impl MovingUrl {
             has_advertised: is_usable(old),
             is_unreached,
             source: is_unreached.then(|| source(cluster, old)).flatten(),
+            preference,
         });
 
         let new = match change {
@@ -281,6 +349,9 @@ impl MovingUrl {
             Ok(new) if *new == old => {}
             Ok(new) if change == AddressChange::Return => {
                 info!("the configured address {new} is available again; advertising it to the other members");
+            }
+            Ok(new) if preference == Preference::Other(*new) => {
+                info!("this machine reaches the other members from {new}; advertising it instead of {old}");
             }
             Ok(new) if cluster.pki.is_some() => warn!(
                 "this machine no longer has the address {old}; advertising {new} to members and clients instead. \
@@ -324,6 +395,14 @@ impl MovingUrl {
     }
 }
 
+/// Returns whether `other` is in the network of this machine's address `own`.
+fn are_neighbours(own: IpAddr, other: IpAddr) -> bool {
+    addresses::all()
+        .unwrap_or_default()
+        .iter()
+        .any(|address| address.ip == own && address.is_neighbour(other))
+}
+
 /// An address that the member has chosen itself is a guess until the membership lists it, which requires that a peer
 /// has reached it. A guess is wrong if the peers are reached from another address.
 fn is_wrong_guess(cluster: &Cluster, ip: IpAddr) -> bool {
@@ -362,6 +441,7 @@ mod tests {
             has_advertised: false,
             is_unreached: true,
             source: Some(new),
+            preference: Preference::None,
         };
 
         let moved = AddressFacts { has_moved: true, has_advertised: true, ..lost };
@@ -376,6 +456,8 @@ mod tests {
             (AddressFacts { has_advertised: false, ..moved }, ListenAndAdvertise(new)),
             (AddressFacts { has_configured: true, ..moved }, Return),
             (AddressFacts { has_configured: true, is_unreached: false, ..moved }, Return),
+            (AddressFacts { has_configured: true, preference: Preference::Advertised, ..moved }, Stay),
+            (AddressFacts { preference: Preference::Other(new), ..moved }, ListenAndAdvertise(new)),
         ];
 
         for (facts, expected) in cases {

@@ -35,6 +35,8 @@ pub(crate) struct Contacts {
     has_moved: AtomicBool,
     /// Whether peers have reached this member at its currently advertised URLs and at no other URL.
     is_move_confirmed: AtomicBool,
+    /// Whether `own_urls` should replace the recorded URLs even though peers still reach those.
+    are_own_urls_preferred: AtomicBool,
     /// The URLs that this process previously advertised. A membership update to those URLs may still commit after the
     /// process has moved to new ones.
     former_urls: Mutex<Option<Vec<String>>>,
@@ -58,6 +60,7 @@ impl Contacts {
 
         Contacts {
             is_move_confirmed: AtomicBool::new(false),
+            are_own_urls_preferred: AtomicBool::new(false),
             has_moved: AtomicBool::new(memberships.iter().flatten().any(is_elsewhere)),
             former_urls: Mutex::default(),
             stranded_at: Mutex::default(),
@@ -133,6 +136,10 @@ impl Contacts {
         self.wake.notify_one();
     }
 
+    pub(crate) fn set_own_urls_preferred(&self, are_preferred: bool) {
+        self.are_own_urls_preferred.store(are_preferred, Ordering::Relaxed);
+    }
+
     pub(crate) fn stranded_at(&self) -> Option<String> {
         self.stranded_at.lock().clone()
     }
@@ -158,7 +165,8 @@ impl Contacts {
         }
         let is_outdated =
             self.has_moved.load(Ordering::Relaxed) || self.former_urls.lock().as_deref() == Some(recorded);
-        let is_due = is_outdated && self.book().is_reached_only_at(start, &urls);
+        let is_preferred = self.are_own_urls_preferred.load(Ordering::Relaxed);
+        let is_due = is_outdated && (is_preferred || self.book().is_reached_only_at(start, &urls));
         self.is_move_confirmed.fetch_or(is_due, Ordering::Relaxed);
         is_due.then_some(urls)
     }
