@@ -59,6 +59,11 @@ impl Machine {
         machine
     }
 
+    /// Returns the path at which the test sees the machine's files.
+    pub fn root(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/{}/root", self.first.as_raw_nonzero()))
+    }
+
     /// Runs a program in the machine, as root.
     pub fn run(&self, program: &[&str]) -> Output {
         self.enter(&["--all", "--root", "--wd"], program)

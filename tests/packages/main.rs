@@ -8,6 +8,7 @@ mod machine;
 mod migrate;
 mod pages;
 mod recovery;
+mod settings;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -52,6 +52,9 @@ fn printed_commands_lead_from_a_blank_card_to_the_secure_cluster() {
 
     let checked = machine.sh("bramblectl backup check 2>&1");
     assert!(checked.contains("Using the backup settings") && checked.contains("restored"), "{checked}");
+    let refusal = machine.sh("! runuser -u nobody -- bramblectl backup check 2>&1");
+    assert!(refusal.contains("with sudo") && !refusal.contains("host key of"), "{refusal}");
+
     machine.sh("bramblectl put door shut && bramblectl snapshot save sftp://nas@127.0.0.1/srv/nas/backups");
     let list = machine.sh("bramblectl snapshot list -o json");
     assert!(list.contains(r#""encrypted":true"#) && !list.contains(r#""encrypted":false"#), "{list}");

@@ -8,7 +8,9 @@ use bramble_store::data_dir::{is_unclaimed, note};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 
-/// The data directory of the service.
+use crate::systemd::Unit;
+
+/// The data directory of the service, unless its [settings](crate::service) name another.
 pub const SERVICE_DIR: &str = "/var/lib/bramble";
 
 /// The subdirectory of the data directory that holds the files listed below and the peer certificates.
@@ -99,19 +101,25 @@ pub fn service_account() -> Option<Account> {
         return Some(Account { user: dir.uid(), group: dir.gid() });
     }
 
-    let has_unit = |prefix| Path::new(prefix).join("systemd/system/bramble.service").exists();
-    if !["/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"].into_iter().any(has_unit) {
-        return None;
-    }
+    if Unit::is_installed("bramble") { account_of("bramble") } else { None }
+}
 
+/// Returns the account with this name or user ID in `/etc/passwd`.
+pub(crate) fn account_of(user: &str) -> Option<Account> {
     let accounts = fs::read_to_string("/etc/passwd").ok()?;
-    let mut ids = accounts.lines().find_map(|line| line.strip_prefix("bramble:"))?.split(':').skip(1);
-    Some(Account { user: ids.next()?.parse().ok()?, group: ids.next()?.parse().ok()? })
+    accounts.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+        [name, _, id, group, ..] if name == user || id == user => {
+            Some(Account { user: id.parse().ok()?, group: group.parse().ok()? })
+        }
+        _ => None,
+    })
 }
 
 /// Returns `sudo ` if a printed command for this data directory needs it, and otherwise nothing.
 pub fn sudo(data_dir: &Path) -> &'static str {
-    if data_dir.starts_with("/var/lib") || std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
+    let is_sudo_or_service =
+        ["SUDO_USER", "STATE_DIRECTORY"].iter().any(|name| std::env::var_os(name).is_some());
+    if data_dir.starts_with("/var/lib") || is_sudo_or_service { "sudo " } else { "" }
 }
 
 /// Returns the command line of `bramblectl` that runs `words` on a data directory.

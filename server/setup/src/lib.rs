@@ -2,9 +2,12 @@
 //!
 //! | question | module |
 //! |---|---|
+//! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does |
 //! | Where are its files and certificates? | [`layout`], [`credentials`] |
 //! | Does it serve, join, wait or refuse? | [`startup`] |
 pub mod credentials;
 pub mod layout;
 pub mod pasted;
+pub mod service;
 pub mod startup;
+pub mod systemd;

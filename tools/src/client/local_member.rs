@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_setup::layout;
+use bramble_setup::service::ServiceSettings;
 use bramble_store::shell;
 
 use crate::client::Connection;
@@ -88,7 +89,16 @@ pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
         let variable = shell::command("ETCD_DATA_DIR={}", &[dir]);
         eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}");
     }
-    named.into_iter().chain(own).chain([layout::SERVICE_DIR.into()])
+    named.into_iter().chain(own).chain([service_dir()])
+}
+
+/// Returns the service's data directory. If its settings are closed to this user, the package's directory is too, and
+/// leads to the advice to use sudo. If systemd ignores them, the service uses that directory.
+pub(crate) fn service_dir() -> PathBuf {
+    match ServiceSettings::read() {
+        Ok(Some(settings)) => settings.data_dir().to_owned(),
+        _ => layout::SERVICE_DIR.into(),
+    }
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,

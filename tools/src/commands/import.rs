@@ -311,7 +311,11 @@ pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
     let moved = |old: &PathBuf| {
         format!("  the previous data was moved to {}; remove it once the restore is verified", old.display())
     };
-    let start = if data_dir == Path::new(layout::SERVICE_DIR) && layout::service_account().is_some() {
+    let is_of_service = {
+        let _root = crate::files::account::as_root();
+        bramble_setup::service::uses(data_dir)
+    };
+    let start = if is_of_service {
         "sudo systemctl start bramble".to_owned()
     } else {
         layout::sudo(data_dir).to_owned() + &shell::command("bramble --data-dir {}", &[&data_dir])

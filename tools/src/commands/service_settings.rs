@@ -30,8 +30,23 @@ pub fn adopt(matches: &ArgMatches) {
 
     let urls: Vec<_> = places.iter().filter_map(|place| crate::repository::url(place)).collect();
     let wants_default = names_no_place && default_place().is_none();
-    if (wants_default || !urls.is_empty())
-        && let Some(service) = ServiceBackups::find(values("data_dir").chain(local_member::data_dirs()))
+    if !wants_default && urls.is_empty() {
+        return;
+    }
+
+    let service = match ServiceBackups::find(values("data_dir").chain(local_member::data_dirs())) {
+        Ok(service) => service,
+        // A user who names the URL may have credentials of their own.
+        Err(error) if error.needs_sudo() && !wants_default => {
+            return eprintln!("Note: the service's backup settings do not apply: {error}");
+        }
+        Err(error) => {
+            eprintln!("Error: {error}");
+            std::process::exit(1);
+        }
+    };
+
+    if let Some(service) = service
         && urls.iter().all(|url| service.covers(url))
     {
         if let Some(secret) = service.exposed_secret().filter(|_| wants_default) {
@@ -53,6 +68,7 @@ fn run_with(service: &ServiceBackups, encrypts: bool) {
         used.push("its encryption");
     }
     eprintln!("Using the backup settings of {}: {}", service.source, used.join(", "));
+    service.warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
 
     let mut words = std::env::args_os();
     let error = match std::env::current_exe() {

@@ -2,13 +2,16 @@
 //! therefore encrypted to a key pair whose private key is protected by the passphrase. Each backup contains a copy of
 //! the protected private key.
 use age::secrecy::{ExposeSecret, SecretString};
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_setup::systemd;
 use bytes::Bytes;
 
 use super::{ClusterFolder, Identities, Recipients};
 use crate::cli::report::Failure;
+use crate::files::account;
 
 /// The environment variable that holds the passphrase for backups or for a private key.
-pub(super) const VARIABLE: &str = "BRAMBLE_BACKUP_PASSPHRASE";
+pub(super) const VARIABLE: &str = bramble_setup::service::PASSPHRASE;
 /// The file in the cluster's directory that holds the passphrase-protected key for new backups. `age --decrypt
 /// --identity` accepts this file.
 const KEY_FILE: &str = "key.age";
@@ -73,10 +76,30 @@ pub(super) fn identities(locked: &str, backup_url: &str) -> Result<Identities, F
     let passphrase = from_env_or_prompt("Passphrase of the backup").ok_or_else(|| {
         Failure::new(format!("{backup_url} is encrypted with a passphrase: set {VARIABLE}"))
     })?;
-    let key = unlock(locked, passphrase).ok_or_else(|| {
+    let key =
+        readings(passphrase.expose_secret()).into_iter().find_map(|reading| unlock(locked, reading.into()));
+    let key = key.ok_or_else(|| {
         Failure::new(format!(
-            "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase"
+            "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase. If a comment \
+             stood behind it in {SETTINGS_FILE}, set it to the whole text behind the `=`, with the quotes"
         ))
     })?;
     Ok(Identities(vec![Box::new(key)]))
+}
+
+/// Returns the passphrase, and what else its line in the service's settings may have been read as: by systemd, or by an
+/// earlier `bramblectl`, which read it as its author meant it.
+fn readings(passphrase: &str) -> Vec<String> {
+    let mut readings = vec![passphrase.to_owned()];
+    readings.extend(systemd::value_of(passphrase));
+
+    let _root = account::as_root();
+    if let Ok(Some(settings)) = ServiceSettings::read()
+        && settings.unit().variable(VARIABLE) == Some(passphrase)
+    {
+        let own = settings.unit().surprises().iter().filter(|surprise| surprise.variable() == VARIABLE);
+        readings.extend(own.map(|surprise| surprise.as_meant().to_owned()));
+    }
+    readings.dedup();
+    readings
 }

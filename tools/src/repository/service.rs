@@ -1,7 +1,7 @@
 //! The backup settings of the member on this machine.
 //!
 //! ```text
-//!   the process's flags and variables, or else /etc/default/bramble ─over─► config file ─over─► saved flags
+//!   the process's flags and variables ─over─► the service's ─over─► config file ─over─► saved flags
 //! ```
 //! They reach a command as variables, because the storage libraries read their credentials from the environment.
 use std::collections::BTreeMap;
@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 use bramble_retention::History;
 use bramble_setup::layout;
+use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
+use bramble_setup::systemd::UnitError;
 use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
 use serde::Serialize;
@@ -20,7 +22,7 @@ use super::backup_url::BackupUrl;
 use crate::cli::report::Failure;
 use crate::files::{account, control};
 
-const DEFAULTS: &str = "/etc/default/bramble";
+const RUNNING: &str = "the running member";
 const URL: &str = "ETCD_BACKUP_TO";
 const FOLDER: &str = "ETCD_BACKUP_DIR";
 const KEYS: &str = "ETCD_BACKUP_ENCRYPT_TO";
@@ -79,6 +81,7 @@ pub(crate) struct ServiceBackups {
     data_dir: PathBuf,
     /// Where the settings are from.
     pub(crate) source: String,
+    pub(crate) warnings: Vec<SettingsWarning>,
     variables: Variables,
     /// Whether no other account can have chosen the URL.
     is_url_of_operator: bool,
@@ -86,25 +89,37 @@ pub(crate) struct ServiceBackups {
 
 impl ServiceBackups {
     /// Returns the settings of the first of these members that has a destination.
-    pub(crate) fn find(data_dirs: impl Iterator<Item = PathBuf>) -> Option<ServiceBackups> {
-        data_dirs.map(ServiceBackups::read).find(|service| service.destination().is_some())
+    ///
+    /// # Errors
+    /// None has one, and the settings of the service cannot be read.
+    pub(crate) fn find(
+        data_dirs: impl Iterator<Item = PathBuf>,
+    ) -> Result<Option<ServiceBackups>, UnitError> {
+        let service = ServiceSettings::read();
+        let readable = service.as_ref().ok().and_then(Option::as_ref);
+
+        let mut members = data_dirs.map(|dir| ServiceBackups::read(dir, readable));
+        match members.find(|member| member.destination().is_some()) {
+            Some(member) if service.is_ok() || member.source == RUNNING => Ok(Some(member)),
+            _ => service.map(|_| None),
+        }
     }
 
-    fn read(data_dir: PathBuf) -> ServiceBackups {
+    fn read(data_dir: PathBuf, service: Option<&ServiceSettings>) -> ServiceBackups {
         let saved = data_dir.join(layout::SETTINGS);
         let mut source = saved.display().to_string();
-        let is_service = data_dir == Path::new(layout::SERVICE_DIR);
-        let defaults =
-            if is_service { fs::read_to_string(DEFAULTS).unwrap_or_default() } else { String::new() };
-        let defaults = of_defaults(&defaults);
+        let service = service.filter(|service| service.data_dir() == data_dir);
+        let is_service = service.is_some();
+        let defaults = service.map(ServiceSettings::variables).unwrap_or_default();
+        let warnings = service.map(ServiceSettings::warnings).unwrap_or_default();
 
-        let mut given = Variables::new();
+        // `sudo bramble init` uses the service's settings without having them in its environment.
+        let mut given = defaults.clone();
         if let Some(running) = of_process(&data_dir) {
-            source = "the running member".to_owned();
-            given = running;
+            source = RUNNING.to_owned();
+            given.extend(running);
         } else if is_service {
             source = "the service".to_owned();
-            given = defaults.clone();
         }
 
         // What root has not written itself may name only files that the member can read.
@@ -124,7 +139,7 @@ impl ServiceBackups {
 
         let is_url_of_operator =
             variables.get(URL) == defaults.get(URL) || control::is_of_operator(&data_dir);
-        ServiceBackups { data_dir, source, variables, is_url_of_operator }
+        ServiceBackups { data_dir, source, warnings, variables, is_url_of_operator }
     }
 
     /// Returns the user's own secret that the member's account would get by choosing the destination.
@@ -214,15 +229,14 @@ pub(crate) fn history() -> Option<History> {
     noted.split(' ').next()?.parse().ok()
 }
 
-/// Returns the service's account, if root has adopted its settings.
+/// Returns the service's account, if this command has adopted its settings.
 #[cfg(feature = "remote")]
 pub(crate) fn account() -> Option<layout::Account> {
-    let is_adopted = std::env::var_os(ADOPTED).is_some_and(|dir| dir == layout::SERVICE_DIR);
-    if is_adopted && rustix::process::geteuid().is_root() { layout::service_account() } else { None }
-}
-
-fn variable_of(flag: &str) -> String {
-    format!("ETCD_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase())
+    let dir = PathBuf::from(std::env::var_os(ADOPTED)?);
+    let is_its_dir = |account: &layout::Account| {
+        dir == Path::new(layout::SERVICE_DIR) || dir.metadata().is_ok_and(|dir| dir.uid() == account.user)
+    };
+    layout::service_account().filter(is_its_dir)
 }
 
 /// JSON is YAML too.
@@ -236,30 +250,6 @@ fn of_mapping(flags: &Value) -> Variables {
         value => value.as_str().unwrap_or_default().to_owned(),
     };
     flags.as_object().into_iter().flatten().map(|(flag, value)| (variable_of(flag), text(value))).collect()
-}
-
-fn of_flags(words: &[String]) -> Variables {
-    let flags = words.iter().enumerate().filter(|(_, word)| word.starts_with('-'));
-    let pairs = flags
-        .filter_map(|(at, word)| word.split_once('=').or(words.get(at + 1).map(|next| (&**word, &**next))));
-    pairs.map(|(flag, value)| (variable_of(flag), value.to_owned())).collect()
-}
-
-/// Reads an `EnvironmentFile` of systemd, in which a value without quotes may have spaces.
-fn of_defaults(text: &str) -> Variables {
-    let mut variables = Variables::new();
-    for (name, value) in text.replace("\\\n", "").lines().filter_map(|line| line.split_once('=')) {
-        let value = value.trim();
-        let unquoted = if value.starts_with(['"', '\'']) { shlex::split(value) } else { None };
-        variables.insert(
-            name.trim().to_owned(),
-            unquoted.map_or_else(|| value.to_owned(), |words| words.concat()),
-        );
-    }
-
-    let options = variables.get("BRAMBLE_OPTIONS").and_then(|options| shlex::split(options));
-    variables.extend(of_flags(&options.unwrap_or_default()));
-    variables
 }
 
 /// Reads the settings of the process that has locked a data directory.
@@ -286,7 +276,7 @@ fn of_process(data_dir: &Path) -> Option<Variables> {
     let pair =
         |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut variables: Variables =
-        words("environ")?.iter().filter_map(pair).chain(of_flags(&words("cmdline")?)).collect();
+        words("environ")?.iter().filter_map(pair).chain(variables_of_flags(&words("cmdline")?)).collect();
 
     let working_dir = process.join("cwd").read_link().ok()?;
     for name in [FOLDER, KEYS, CONFIG_FILE] {
@@ -303,6 +293,13 @@ fn of_process(data_dir: &Path) -> Option<Variables> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn of_defaults(text: &str) -> Variables {
+        let root = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(root.path().join("etc/default")).expect("created");
+        fs::write(root.path().join("etc/default/bramble"), text).expect("written");
+        ServiceSettings::read_under(root.path()).expect("read").variables()
+    }
 
     #[test]
     fn own_keys_go_to_the_server_of_the_service_and_its_keys_to_no_other() {

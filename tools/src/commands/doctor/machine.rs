@@ -11,6 +11,7 @@ use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, cho
 use bramble_machine::throttling::Throttling;
 use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 use bramble_setup::startup::{Situation, StartVerdict, decide};
 use bramble_store::data_dir::{DataDirError, DirectoryState, is_read_only, note};
 use bramble_store::disk::Disk;
@@ -79,6 +80,7 @@ pub(super) fn check(place: &Place) -> Vec<Fact> {
 
     life(&mut facts, device.as_ref());
     machine(&mut facts);
+    settings(&mut facts);
     data(&mut facts, &place.data_dir);
     if place.backup_dir.is_some() || !place.has_member {
         backups(&mut facts, place, &kernel, device.as_ref());
@@ -355,6 +357,23 @@ fn store(facts: &mut Facts<'_>, dir: &Path) {
     }
 }
 
+/// Reports whether systemd reads the service's settings as their author expects.
+fn settings(facts: &mut Facts<'_>) {
+    match ServiceSettings::read() {
+        Ok(None) => {}
+        Ok(Some(settings)) if settings.warnings().is_empty() => facts.ok("settings", SETTINGS_FILE),
+        Ok(Some(settings)) => {
+            for warning in settings.warnings() {
+                facts.look("settings", warning.text, warning.advice);
+            }
+        }
+        Err(error) if error.needs_sudo() => {
+            facts.unknown("settings", "closed to this user", "run the doctor with sudo")
+        }
+        Err(error) => facts.bad("settings", error.to_string(), "then run `sudo systemctl restart bramble`"),
+    }
+}
+
 /// Reports what a start would do, as far as the directory tells.
 fn start(facts: &mut Facts<'_>, situation: &Situation) {
     let content = match situation.state {
@@ -380,7 +399,7 @@ fn start(facts: &mut Facts<'_>, situation: &Situation) {
 
 fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&BlockDevice>) {
     let service = ServiceBackups::find([place.data_dir.clone()].into_iter());
-    if let Some(service) = service
+    if let Ok(Some(service)) = service
         && place.backup_dir.is_none()
     {
         let value = format!("scheduled in the settings of {}", service.source);

@@ -22,21 +22,20 @@ use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Cause;
 use crate::client::Connection;
+use crate::client::local_member::service_dir;
 use crate::client::survey::{survey, with_password};
 pub use fact::{Checkup, Fact, Verdict};
 use machine::Place;
 
 /// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
 const BACKUP_AGE_S: fact::Thresholds = fact::Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
-/// The data directory of the systemd service.
-const SERVICE_DIR: &str = "/var/lib/bramble";
 /// The default data directory of a member that was started by hand.
 const DEFAULT_DIR: &str = "default.bramble";
 
 /// Arguments of `doctor`.
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Data directory of this machine, which need not exist yet [default: default.bramble here, or /var/lib/bramble]
+    /// Data directory of this machine, which need not exist yet [default: default.bramble here, or the service's]
     #[arg(long, env = "ETCD_DATA_DIR")]
     data_dir: Option<PathBuf>,
     /// Directory with the backups of this machine
@@ -63,7 +62,7 @@ impl Doctor {
 
         let data_dir = self.data_dir.unwrap_or_else(|| {
             let here = Path::new(DEFAULT_DIR);
-            if !here.exists() && Path::new(SERVICE_DIR).exists() { SERVICE_DIR.into() } else { here.into() }
+            if !here.exists() && bramble_setup::service::is_installed() { service_dir() } else { here.into() }
         });
         let checks_cluster = !self.is_machine_only && expects_member(&data_dir, connection).await;
         let survey = if checks_cluster { Some(survey(connection).await) } else { None };

@@ -4,13 +4,15 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use bramble_setup::systemd::Unit;
+
 use super::action::{Action, OldStore, SQLITE_FILES, snapshot_path};
 use super::api::KubeApi;
 use super::contents::etcd_members;
 use super::files::{self, Edit};
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
-use super::unit::{self, UnitFile};
+use super::unit;
 use super::{Distribution, Procedure, journal};
 use crate::cli::report::Failure;
 
@@ -144,14 +146,14 @@ pub(super) fn refuse_several(members: usize) -> Result<(), UnsupportedK3s> {
 
 /// The k3s settings. Flags override configuration files, which override environment variables.
 struct K3sConfig {
-    unit: UnitFile,
+    unit: Unit,
     in_files: BTreeMap<String, String>,
     drop_in: PathBuf,
 }
 
 impl K3sConfig {
     fn read() -> Result<K3sConfig, Failure> {
-        let unit = UnitFile::read(UNIT)?.unwrap_or_default();
+        let unit = Unit::read(UNIT)?.unwrap_or_default();
         let main =
             unit.variable("K3S_CONFIG_FILE").or(unit.flag("config")).or(unit.flag("c")).unwrap_or(CONFIG);
         if !main.starts_with('/') {
@@ -224,10 +226,10 @@ impl K3sConfig {
         let path = format!("--cluster-reset-restore-path={}", snapshot_path().display());
         let mut restore = Invocation::of(&["k3s", "server", "--cluster-reset", &path]);
         restore.private =
-            self.unit.arguments.iter().skip_while(|word| *word != "server").skip(1).cloned().collect();
+            self.unit.arguments().iter().skip_while(|word| *word != "server").skip(1).cloned().collect();
         // Otherwise k3s would look for the snapshot file in the S3 bucket.
         restore.private.extend(self.is_on("etcd-s3", "").then(|| "--etcd-s3=false".into()));
-        restore.variables = self.unit.variables.clone();
+        restore.variables = self.unit.variables().clone();
         restore
     }
 }

@@ -5,7 +5,7 @@ use super::action::{Action, OldStore};
 use super::api::KubeApi;
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
-use super::{Distribution, Procedure, files, unit};
+use super::{Distribution, Procedure, files};
 use crate::cli::report::Failure;
 
 const SNAP_DATA: &str = "/var/snap/microk8s/current";
@@ -85,8 +85,9 @@ fn is_endpoint_line(line: &str) -> bool {
 }
 
 fn endpoint(arguments: &str) -> Option<String> {
-    let words = unit::words(arguments.lines().rfind(|line| is_endpoint_line(line))?);
-    let value = unit::flag(&words, "etcd-servers")?;
+    let line = arguments.lines().rfind(|line| is_endpoint_line(line))?;
+    let words = shlex::split(line).unwrap_or_else(|| line.split_whitespace().map(str::to_owned).collect());
+    let value = bramble_setup::systemd::flag(&words, "etcd-servers")?;
     Some(value.replace("${SNAP_DATA}", SNAP_DATA).replace("$SNAP_DATA", SNAP_DATA))
 }
 

@@ -1,17 +1,18 @@
 //! The actions on Bramble's own service, which are the same for all distributions.
 use std::path::{Path, PathBuf};
 
+use bramble_setup::service::{SETTINGS_FILE as SETTINGS, ServiceSettings, variable_of};
+use bramble_setup::systemd::Unit;
+
 use super::action::{Action, OldStore};
 use super::files;
 use super::program::Supervisor;
-use super::unit::{self, UnitFile};
+use super::unit;
 use crate::cli::report::Failure;
 
 pub(super) const UNIT: &str = "bramble";
 pub(super) const ENDPOINT: &str = "unix:///run/bramble/bramble.sock";
 const SOCKET_DIR: &str = "/run/bramble";
-const SETTINGS: &str = "/etc/default/bramble";
-const DATA_DIR: &str = "/var/lib/bramble";
 const BACKUP_DIR: &str = "/var/backups/bramble";
 
 /// Settings that conflict with a migration because they open another port, configure other members, or store data
@@ -51,25 +52,28 @@ RestartSec=1s
 
 /// The state of Bramble's service before a migration.
 pub(super) struct BrambleService {
-    unit: UnitFile,
+    unit: Unit,
     data_dir: PathBuf,
+    /// The user and group. For a user outside `/etc/passwd`, systemd sets the owner of the unit's directories.
+    owner: (u32, u32),
     is_active: bool,
     is_enabled: bool,
 }
 
 impl BrambleService {
     pub(super) async fn gather(supervisor: &Supervisor) -> Result<BrambleService, Failure> {
-        let Some(unit) = UnitFile::read(UNIT)? else {
+        let Some(settings) = ServiceSettings::read()?.filter(|_| Unit::is_installed(UNIT)) else {
             return Err(Failure::new(
                 "bramble.service is not installed: install the Bramble package, or the unit as described under \"As \
                  a service\" in the manual",
             ));
         };
         Ok(BrambleService {
-            data_dir: unit.variable("ETCD_DATA_DIR").unwrap_or(DATA_DIR).into(),
+            data_dir: settings.data_dir().to_owned(),
+            owner: settings.account().map_or((0, 0), |account| (account.user, account.group)),
             is_active: supervisor.unit_is("is-active", UNIT).await?,
             is_enabled: supervisor.unit_is("is-enabled", UNIT).await?,
-            unit,
+            unit: settings.unit().clone(),
         })
     }
 
@@ -91,7 +95,7 @@ impl BrambleService {
             Action::configure(&drop_in(), "private socket, restart after 1 s", |_| Some(DROP_IN.into()))?,
         ];
 
-        let owner = self.owner()?;
+        let owner = self.owner;
         let dir = &self.data_dir;
         let backups = self.backup_dir().filter(|dir| *dir == BACKUP_DIR).map(Path::new);
         let missing = [dir.as_path()].into_iter().chain(backups).filter(|dir| !dir.exists());
@@ -115,7 +119,7 @@ impl BrambleService {
             "# Written by `bramblectl migrate`.\n[Unit]\nWants=bramble.service\nAfter=bramble.service\n";
         Ok(vec![
             Action::Import { from: from.clone(), dir: self.data_dir.clone() },
-            Action::CreateDir { dir: SOCKET_DIR.into(), owner: self.owner()? },
+            Action::CreateDir { dir: SOCKET_DIR.into(), owner: self.owner },
             Action::control("systemctl", "start", UNIT, Some("stop")),
             Action::CompareKeys { with: from },
             Action::control("systemctl", "enable", UNIT, (!self.is_enabled).then_some("disable")),
@@ -188,18 +192,6 @@ impl BrambleService {
         }
         lines
     }
-
-    /// Returns the user and group of the service.
-    fn owner(&self) -> Result<(u32, u32), Failure> {
-        let Some(name) = &self.unit.user else { return Ok((0, 0)) };
-        let users = files::read(Path::new("/etc/passwd"))?.unwrap_or_default();
-        let ids = users.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-            [user, _, uid, gid, ..] if user == name || uid == name => uid.parse().ok().zip(gid.parse().ok()),
-            _ => None,
-        });
-        // The user may be defined outside /etc/passwd. In that case, systemd sets the owner of the unit's directories.
-        Ok(ids.unwrap_or((0, 0)))
-    }
 }
 
 fn drop_in() -> PathBuf {
@@ -207,11 +199,11 @@ fn drop_in() -> PathBuf {
 }
 
 /// Returns a setting that conflicts with the single-member setup that the migration creates.
-fn conflict(unit: &UnitFile) -> Option<String> {
-    let variables = CONFLICTS.iter().map(|name| format!("ETCD_{}", name.to_uppercase().replace('-', "_")));
+fn conflict(unit: &Unit) -> Option<String> {
+    let variables = CONFLICTS.iter().map(|name| variable_of(name));
     let flags = CONFLICTS.iter().chain(&ONLY_AS_VARIABLES).filter(|name| unit.flag(name).is_some());
     let joins =
-        unit.arguments.iter().filter(|word| *word == "join").map(|_| "the argument `join`".to_owned());
+        unit.arguments().iter().filter(|word| *word == "join").map(|_| "the argument `join`".to_owned());
     let variables = variables.filter(|name| unit.variable(name).is_some());
     variables.chain(flags.map(|name| format!("the flag --{name}"))).chain(joins).next()
 }

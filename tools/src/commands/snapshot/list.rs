@@ -55,8 +55,8 @@ impl ListBackups {
             }
         };
 
-        report.last_check =
-            ServiceBackups::find(local_member::data_dirs()).and_then(|service| service.last_check(&place));
+        let service = ServiceBackups::find(local_member::data_dirs()).ok().flatten();
+        report.last_check = service.and_then(|service| service.last_check(&place));
         if let Some(check) = &report.last_check {
             // Scripts read one backup from each line of standard output.
             eprintln!("{}", describe(check));

@@ -81,6 +81,7 @@ impl SshLogin {
 
         // `ssh` finds keys and known hosts by its user ID.
         if let Some(account) = crate::repository::service::account()
+            && rustix::process::geteuid().is_root()
             && std::path::Path::new(bramble_setup::layout::SERVICE_DIR).join(".ssh").exists()
         {
             run_as(account, &mut ssh);
@@ -119,7 +120,16 @@ impl SshLogin {
         let line = |words: &[&str]| lines().find(|line| words.iter().any(|word| line.contains(word)));
         let as_user = "as the user that makes the backups";
 
-        let text = if line(&["IDENTIFICATION HAS CHANGED", "has changed and you"]).is_some() {
+        let user = rustix::process::getuid();
+        let lacks_sudo = crate::repository::service::account()
+            .is_some_and(|service| !user.is_root() && user.as_raw() != service.user);
+        let is_refused = line(&["Host key verification failed", "Permission denied"]).is_some();
+
+        let text = if lacks_sudo && is_refused {
+            format!(
+                "only the service has the SSH key and the known hosts for {host}: run the command with sudo"
+            )
+        } else if line(&["IDENTIFICATION HAS CHANGED", "has changed and you"]).is_some() {
             let name =
                 port.filter(|&port| port != 22).map_or(host.clone(), |port| format!("[{host}]:{port}"));
             let forget =
