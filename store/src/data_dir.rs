@@ -212,6 +212,15 @@ pub fn hold(path: &Path) -> Result<HeldDir, DataDirError> {
     HeldDir::open(path).map_err(failed("open", path))
 }
 
+/// Creates a data directory and its parents, unless they exist.
+///
+/// # Errors
+/// A directory cannot be created.
+#[doc(hidden)]
+pub fn create_directory(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
+    make_directories(disk, path)
+}
+
 /// Returns whether the file system refuses all writes to a directory. Writes nothing.
 pub fn is_read_only(path: &Path) -> bool {
     // After an error, ext4 may refuse writes although it is still mounted read-write. Only opening a file shows that.
@@ -278,7 +287,8 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 
 /// Returns whether this version creates a file or directory with the given name in a data directory. All other files
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
-fn is_ours(name: &str) -> bool {
+#[doc(hidden)]
+pub fn is_ours(name: &str) -> bool {
     const NAMES: [&str; 35] = [
         "LOCK",
         "FORMAT",

@@ -59,6 +59,12 @@ fn a_mistaken_restore_serves_only_if_the_operator_keeps_it() {
     let Some(mut machines) = founded(3) else { return };
     restore_alone(&mut machines, 2);
     prints(&machines, 0, "doctor", &["waits: the cluster from before", "--if-superseded", "bramblectl keep"]);
+    prints(
+        &machines,
+        0,
+        "doctor",
+        &["in data, has 2 keys at revision", "The other store has 3 keys at revision"],
+    );
 
     (0..3).for_each(|at| machines.kill(at));
     machines.ctl(2, "set-aside --data-dir data --if-superseded").expect("noted");

@@ -77,6 +77,11 @@ fn leader(network: &Network<'_>) -> Vec<Finding> {
         let report = voter.report.as_ref();
         let text = match report.and_then(|report| report.read_error.as_ref()) {
             Some(error) => format!("{name} cannot serve clients: {error}"),
+            None if voter.id == leader.id => {
+                format!(
+                    "{name} cannot serve clients: it has lost the leadership, and no successor is elected yet"
+                )
+            }
             None => format!(
                 "{name} cannot serve clients: it has no two-way connection with the leader {}",
                 leader.name

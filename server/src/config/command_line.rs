@@ -2,6 +2,7 @@
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
 use super::resolved::Settings;
+use super::service::Service;
 use super::sources::{self, Asked, Sources, Word};
 use super::{check, file, help, installed, secure};
 
@@ -99,12 +100,17 @@ impl ServerCommand {
     /// Combines the file, the environment, the flags, and the settings that `init` and `join` imply.
     pub(super) fn sources(&self) -> Result<Sources, ConfigError> {
         let mut sources = file::with_overrides(&self.flags, &self.variables)?;
-        secure::complete(&mut sources, &self.command, self.called_etcd)?;
+        let service = Service::read();
+        secure::complete(&mut sources, &self.command, &service, self.called_etcd)?;
         if let Subcommand::Join { invitation, .. } = &self.command {
             invited::complete(&mut sources, invitation, self.called_etcd)?;
             let notice = invited::for_clients(&sources);
             sources.notices.extend(notice);
         }
+
+        let name = sources.text("name").unwrap_or_else(|| "default".to_owned());
+        let dir = check::data_dir(&sources, &name, self.called_etcd);
+        service.check(&mut sources, &self.command, &dir)?;
         Ok(sources)
     }
 
@@ -116,7 +122,9 @@ impl ServerCommand {
         }
 
         let defaults = Settings { called_etcd: self.called_etcd, ..Settings::default() };
-        check::settings(sources, defaults).map_err(|error| InvalidSettings { errors: vec![error], logs_json })
+        let checked = check::settings(sources, defaults);
+        let settings = checked.map_err(|error| InvalidSettings { errors: vec![error], logs_json })?;
+        Ok(Settings { question: sources.question.clone(), ..settings })
     }
 }
 

@@ -29,6 +29,7 @@ mod released;
 mod resolved;
 mod schedule;
 mod secure;
+mod service;
 #[doc(hidden)]
 pub mod settings;
 #[doc(hidden)]

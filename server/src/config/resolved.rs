@@ -22,6 +22,7 @@ pub struct Settings {
     /// Whether defaults and checks have been applied.
     pub(crate) is_resolved: bool,
     pub(super) notices: Vec<Notice>,
+    pub(super) question: Option<String>,
 }
 
 impl Settings {
@@ -39,6 +40,21 @@ impl Settings {
     pub(crate) fn backup_version(&self) -> String {
         let suffix = if self.secure.is_some() { bramble_setup::layout::TLS_VERSION_SUFFIX } else { "" };
         format!("{}{suffix}", crate::version::BRAMBLE)
+    }
+
+    /// Removes and returns what a user at a terminal should confirm before the member starts.
+    pub fn take_question(&mut self) -> Option<String> {
+        self.question.take()
+    }
+
+    /// Gives a clone its host name, unless the operator has chosen a name. Its saved name is that of the original.
+    pub(crate) fn rename_clone(&mut self) {
+        if let Some(setup) = &mut self.secure
+            && let Some(renamed) = setup.renamed.take()
+        {
+            self.config.name = renamed.name;
+            setup.to_save = Some(renamed.to_save);
+        }
     }
 
     /// Removes and returns the messages about these settings, for the log.

@@ -2,7 +2,7 @@
 //! cluster created that way, and to later restarts of such members.
 //!
 //! ```text
-//!   flags ─over─► variables ─over─► config file ─over─► saved flags ─over─► what this module derives
+//!   flags ─over─► variables ─over─► config file ─over─► the service's ─over─► saved flags ─over─► what this module derives
 //! ```
 //! The node saves the flags of `init` and `join` once the member belongs to a cluster. Derived settings are not saved,
 //! so the machine's current address is detected at every startup.
@@ -13,8 +13,10 @@ use std::path::{Path, PathBuf};
 
 use bramble_machine::addresses;
 use bramble_setup::layout;
-use bramble_store::data_dir::start::START;
-use bramble_store::data_dir::{DirectoryState, note};
+use bramble_setup::service::ServiceSettings;
+use bramble_setup::startup::Markers;
+use bramble_store::data_dir::DirectoryState;
+use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +24,7 @@ use super::earlier_data;
 use super::error::ConfigError;
 use super::invited::{CLIENT_PORT, PEER_PORT, Subcommand};
 use super::origin::{Origin, Source};
+use super::service::{self, Service, has_name_of_unit};
 use super::sources::{Notice, Sources};
 use super::urls::{ListenAddr, ListenUrl};
 use super::{check, own_address, table, urls};
@@ -43,6 +46,14 @@ pub struct SecureSetup {
     pub runs_as_service: bool,
     /// The new content of the settings file; `None` if it is unchanged.
     pub(crate) to_save: Option<String>,
+    /// What applies instead if the directory turns out to be a copy of another member's.
+    pub(super) renamed: Option<Renamed>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Renamed {
+    pub(super) name: String,
+    pub(super) to_save: String,
 }
 
 /// The content of the settings file.
@@ -54,6 +65,17 @@ struct SavedSettings {
     flags: BTreeMap<String, String>,
 }
 
+impl SavedSettings {
+    fn text(&self) -> String {
+        serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
+    }
+
+    fn renamed(mut self, name: String) -> Renamed {
+        self.flags.insert("name".to_owned(), name.clone());
+        Renamed { name, to_save: self.text() }
+    }
+}
+
 /// Adds the saved and derived settings, if the command or the data directory requires them.
 ///
 /// # Errors
@@ -61,10 +83,11 @@ struct SavedSettings {
 pub(super) fn complete(
     sources: &mut Sources,
     command: &Subcommand,
+    service: &Service,
     called_etcd: bool,
 ) -> Result<(), ConfigError> {
     let is_asked = matches!(command, Subcommand::Init | Subcommand::Join { client_tls: true, .. });
-    let dir = data_dir(sources, is_asked, called_etcd)?;
+    let dir = data_dir(sources, service, is_asked, called_etcd)?;
     let found = read(&dir)?;
     let is_secure = found.is_some() || layout::has_authority(&dir) && earlier_data::state(&dir).has_run();
     if found.is_none() && !is_asked && !continues_with_tls(sources, &dir) {
@@ -80,6 +103,7 @@ pub(super) fn complete(
     }
     check_data(&dir, command, is_secure, &mut sources.notices)?;
 
+    let of_service = service.for_root()?.filter(|settings| settings.data_dir() == dir);
     let mut saved = found.clone().unwrap_or_default();
     if saved.flags.contains_key("name") && has_name_of_unit(sources) {
         sources.unset("name");
@@ -92,19 +116,27 @@ pub(super) fn complete(
         saved.flags.extend(typed.map(|(flag, given)| (flag.name.to_owned(), given.text.clone())));
     }
 
-    let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-    saved.flags.entry("name".to_owned()).or_insert_with(|| sources.text("name").unwrap_or_else(host_name));
+    if let Some(settings) = of_service {
+        service::lay_under(sources, settings, command)?;
+    }
+
+    let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let chosen_name = sources.text("name");
+    saved.flags.entry("name".to_owned()).or_insert(chosen_name.clone().unwrap_or(host_name.clone()));
     lay_under(sources, &saved, &dir)?;
     sources.derive("data-dir", &dir.display().to_string());
 
     let host = peer_urls(sources, command, &mut saved.address)?;
     client_urls(sources, &host)?;
     client_certificates(sources, &dir);
-    let to_save = (found.as_ref() != Some(&saved))
-        .then(|| serde_json::to_string_pretty(&saved).unwrap_or_default() + "\n");
-    let runs_as_service = dir == Path::new(layout::SERVICE_DIR) && may_act_for_service();
-    sources.secure =
-        Some(SecureSetup { is_init: matches!(command, Subcommand::Init), runs_as_service, to_save });
+
+    let is_packaged_dir = dir == Path::new(layout::SERVICE_DIR) && service.for_root()?.is_some();
+    sources.secure = Some(SecureSetup {
+        is_init: matches!(command, Subcommand::Init),
+        runs_as_service: of_service.is_some() || is_packaged_dir,
+        to_save: (found.as_ref() != Some(&saved)).then(|| saved.text()),
+        renamed: chosen_name.is_none().then(|| saved.renamed(host_name)),
+    });
     Ok(())
 }
 
@@ -149,7 +181,12 @@ fn lay_under(sources: &mut Sources, saved: &SavedSettings, dir: &Path) -> Result
 }
 
 /// Returns the data directory. Without `--data-dir`, a restart finds the directory that `init` or `join` used.
-fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<PathBuf, ConfigError> {
+fn data_dir(
+    sources: &Sources,
+    service: &Service,
+    is_asked: bool,
+    called_etcd: bool,
+) -> Result<PathBuf, ConfigError> {
     let name = sources.text("name");
     let usual = check::data_dir(sources, name.as_deref().unwrap_or("default"), called_etcd);
     if sources.text("data-dir").is_some()
@@ -161,10 +198,10 @@ fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<Path
     }
 
     let here = if name.is_none() { layout::in_working_directory() } else { Vec::new() };
-    let service = Path::new(layout::SERVICE_DIR);
     match &here[..] {
-        [] if may_act_for_service() && (is_asked || name.is_none() && layout::has_settings(service)) => {
-            Ok(service.into())
+        [] if is_asked || name.is_none() => {
+            let of_service = service.for_root()?.map(ServiceSettings::data_dir);
+            Ok(of_service.filter(|dir| is_asked || layout::has_settings(dir)).map_or(usual, Path::to_owned))
         }
         [] => Ok(usual),
         [only] if layout::may_be_found(only) => Ok(only.clone()),
@@ -178,19 +215,6 @@ fn data_dir(sources: &Sources, is_asked: bool, called_etcd: bool) -> Result<Path
             other.display()
         ))),
     }
-}
-
-/// Returns whether the process runs as root on a machine where the service is installed.
-fn may_act_for_service() -> bool {
-    rustix::process::geteuid().is_root() && layout::service_account().is_some()
-}
-
-/// Returns whether `--name` has the default of the systemd unit, which is the machine ID.
-fn has_name_of_unit(sources: &Sources) -> bool {
-    let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    sources
-        .get("name")
-        .is_some_and(|name| name.origin.source == Source::Env && name.text == machine_id.trim())
 }
 
 fn read(dir: &Path) -> Result<Option<SavedSettings>, ConfigError> {
@@ -215,7 +239,8 @@ fn check_data(
     let state = earlier_data::state(dir);
     let has_data = state.has_run();
     let is_etcds = state == DirectoryState::Etcd;
-    let had_peers = [note::JOINED, START].iter().any(|name| dir.join(name).exists());
+    let markers = Markers::read(&RealDisk, dir);
+    let had_peers = markers.has_joined || markers.has_listened;
 
     let set_aside = bramble_setup::startup::set_aside(dir);
     let import = shell::command("bramblectl import {} --data-dir NEW", &[&dir]);
@@ -226,7 +251,8 @@ fn check_data(
         Subcommand::Join { .. } if !has_settings && is_etcds => refused(format!(
             "cannot join: {dir} contains the data of another cluster; choose another directory with --data-dir"
         )),
-        Subcommand::Join { .. } if !has_settings && has_data => refused(format!(
+        // The start decision refuses a store without peers, and records that the machine was told to join.
+        Subcommand::Join { .. } if !has_settings && has_data && had_peers => refused(format!(
             "cannot join: {dir} contains the data of another cluster. To keep that data in a subdirectory and join, \
              run `{set_aside}` and then this command again"
         )),

@@ -49,6 +49,8 @@ pub struct Sources {
     pub(super) peer_address_is_derived: bool,
     /// Set for a member of a cluster created with `bramble init`.
     pub(super) secure: Option<super::SecureSetup>,
+    /// See [`super::Settings::take_question`].
+    pub(super) question: Option<String>,
     /// The data directory if no flag names one; `None` = derived from the member's name.
     pub(super) default_data_dir: Option<PathBuf>,
     /// Whether a simulation connects the members, so that they need no listeners.

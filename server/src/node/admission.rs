@@ -6,14 +6,12 @@
 //!      └──────────────────────────────────────┘
 //! ```
 //! A waiting member does not lock its directory, so the command that it prints can run at once.
-use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use bramble_health::LinkCause;
 use bramble_setup::layout;
 use bramble_setup::startup::{
-    IfBlank, PeerAnswer, PeerPhase, RecordChange, Situation, StartVerdict, TokenState, clear_records,
-    decision,
+    IfBlank, PeerAnswer, PeerPhase, Situation, StartVerdict, TokenState, decision, record_join,
 };
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::peers::PeerNote;
@@ -23,6 +21,7 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, sleep};
 
 use super::context::{StartContext, Storage};
+use super::described_store::{DescribedStore, StoreStamp};
 use super::etcd_dir;
 use super::open::read_restored;
 use super::peer_network::PeerNetwork;
@@ -33,7 +32,7 @@ use crate::cluster::identity::outdated;
 use crate::cluster::identity::roll_call::{self, Sighting};
 use crate::cluster::membership::witness;
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
-use crate::cluster::origin::placement::{Placement, placement_from_flags};
+use crate::cluster::origin::placement::{Placement, foundation, placement_from_flags};
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::Settings;
@@ -60,8 +59,15 @@ pub(super) async fn run(
     inbox: &StartupInbox,
 ) -> Result<Admitted, StartError> {
     let configured = context.settings.cluster.clone();
-    let mut admission =
-        Admission { context, network, inbox, summary: None, last_wait: None, silent_since: None };
+    let mut admission = Admission {
+        context,
+        network,
+        inbox,
+        summary: None,
+        choice: DescribedStore::default(),
+        last_wait: None,
+        silent_since: None,
+    };
 
     loop {
         match admission.attempt().await {
@@ -84,6 +90,14 @@ pub(super) fn local_situation(config: &Settings, disk: &dyn Disk) -> Result<Situ
     situation.own_urls = config.advertise_peer.clone();
     situation.has_cofounders = config.others().next().is_some();
     situation.if_blank = config.if_blank;
+
+    if let DirectoryState::Member(ids) = situation.state {
+        situation.foundation = foundation(ids, config);
+    }
+    if config.cluster.joining {
+        let inviter = config.cluster.invitation.iter().map(|invitation| vec![invitation.address.clone()]);
+        situation.joins = inviter.chain(config.others().map(|other| other.peer_urls.clone())).collect();
+    }
     Ok(situation)
 }
 
@@ -102,6 +116,7 @@ struct Admission<'a> {
     inbox: &'a StartupInbox,
     /// Kept while the member waits, because it takes a scan of all restored data.
     summary: Option<Summarized>,
+    choice: DescribedStore,
     last_wait: Option<LoggedWait>,
     /// See [`Situation::awaits_voters`].
     silent_since: Option<Instant>,
@@ -113,11 +128,8 @@ struct Summarized {
     data: pb::Restored,
 }
 
-/// The inodes of the files that a restore and a recovery replace.
-type StoreStamp = [Option<u64>; 2];
-
 struct LoggedWait {
-    why: String,
+    reason: String,
     at: Instant,
 }
 
@@ -198,7 +210,10 @@ impl Admission<'_> {
 
         let mut situation = local_situation(&self.context.settings, &*disk)?;
         // A member that cannot ask its peers cannot wait for their answers either.
-        situation.was_forced &= self.network.wire.is_some();
+        if self.network.wire.is_none() {
+            situation.was_forced = false;
+            situation.joins.clear();
+        }
         situation.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
         self.context.settings.cluster.forced = situation.forces();
 
@@ -243,10 +258,8 @@ impl Admission<'_> {
         })
     }
 
-    /// Changes whenever the store is replaced, because the old one is kept.
     fn store_stamp(&self) -> StoreStamp {
-        let dir = &self.context.settings.data_dir;
-        ["IDENTITY", note::ORIGIN].map(|name| dir.join(name).metadata().ok().map(|file| file.ino()))
+        StoreStamp::of(&self.context.settings.data_dir)
     }
 
     async fn summarize(&mut self) -> Result<pb::Restored, StartError> {
@@ -297,18 +310,26 @@ impl Admission<'_> {
             return Ok(false);
         }
 
-        let verdict = self.decide(&mut evidence.situation)?;
+        let mut verdict = self.decide(&mut evidence.situation)?;
         if verdict == StartVerdict::Serve {
             return Ok(true);
         }
 
         self.present(evidence, PeerPhase::Waiting);
+        if matches!(verdict, StartVerdict::Wait(_) | StartVerdict::Refuse(_))
+            && evidence.situation.offers_choice()
+        {
+            evidence.situation.summary = self.choice.describe(self.context, evidence.store).await;
+            verdict = self.decide(&mut evidence.situation)?;
+            self.present(evidence, PeerPhase::Waiting);
+        }
+
         match verdict {
             StartVerdict::Wait(why) => {
                 self.wait(why, if evidence.situation.backups.is_some() { STORAGE_PAUSE } else { PAUSE }).await
             }
             StartVerdict::Join(peer) => self.join(&evidence.sightings[peer]).await?,
-            StartVerdict::JoinByToken | StartVerdict::SetAside => self.set_aside(None)?,
+            StartVerdict::JoinByToken | StartVerdict::SetAside => self.leave_store(&evidence.situation)?,
             StartVerdict::Restore(source) => self.restore(&source).await?,
             StartVerdict::Excluded(why) => return Err(StartError::Excluded(why)),
             StartVerdict::Refuse(why) => {
@@ -327,11 +348,8 @@ impl Admission<'_> {
         let decision = decision(situation);
         self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
 
-        if let Some(RecordChange::Write(record)) = decision.record {
-            record.write(&*disk, &situation.dir, situation.incarnation)?;
-            situation.yielded = Some(record);
-        } else if decision.record == Some(RecordChange::Clear) {
-            clear_records(&*disk, &situation.dir)?;
+        if let Some(change) = decision.record {
+            change.apply(&*disk, situation)?;
         }
         Ok(decision.verdict)
     }
@@ -463,11 +481,17 @@ impl Admission<'_> {
     }
 
     async fn wait(&mut self, why: String, pause: Duration) {
-        if self.last_wait.as_ref().is_none_or(|last| last.why != why || last.at.elapsed() >= WARN_INTERVAL) {
+        // The figures in later sentences change with every write to the other store.
+        let reason = why.split(". ").next().unwrap_or_default().to_owned();
+        if self
+            .last_wait
+            .as_ref()
+            .is_none_or(|last| last.reason != reason || last.at.elapsed() >= WARN_INTERVAL)
+        {
             tracing::warn!("waiting: {why}");
-            self.inbox.set_stalled(&why);
-            self.last_wait = Some(LoggedWait { why, at: Instant::now() });
+            self.last_wait = Some(LoggedWait { reason, at: Instant::now() });
         }
+        self.inbox.set_stalled(&why);
         sleep(pause + Duration::from_millis(self.context.entropy.next_u64() % 500)).await;
     }
 
@@ -481,6 +505,23 @@ impl Admission<'_> {
                 self.set_aside(Some(&belongs))?;
             }
             Err(error) => self.wait(format!("cannot join the cluster at {urls}: {error}"), PAUSE).await,
+        }
+        Ok(())
+    }
+
+    fn leave_store(&mut self, situation: &Situation) -> Result<(), DataDirError> {
+        self.set_aside(None)?;
+        if !situation.joins.is_empty() {
+            record_join(&*self.context.disk(), &situation.dir)?;
+        }
+
+        if situation.token == TokenState::Clone {
+            self.context.settings.rename_clone();
+            let name = &self.context.settings.name;
+            tracing::warn!(
+                name,
+                "the data was a copy of another member's, so this machine joins as a new member"
+            );
         }
         Ok(())
     }

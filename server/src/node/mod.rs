@@ -17,6 +17,7 @@ mod builder;
 mod check;
 mod client_tls;
 mod context;
+mod described_store;
 mod devices;
 mod etcd_dir;
 mod former_witness;

@@ -18,7 +18,7 @@ use crate::peer::proto as pb;
 use crate::replica;
 use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
-use bramble_setup::startup::{Situation, clear_records};
+use bramble_setup::startup::{Markers, Situation, clear_records};
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDir, DataDirError, Ids, etcd_guard, note};
@@ -219,7 +219,7 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
         }
     }
 
-    if admitted.is_forced && note::read(disk, dir, note::FORCED).ok().flatten().is_none() {
+    if admitted.is_forced && !Markers::read(disk, dir).was_forced {
         note::write(disk, dir, note::FORCED, "")?;
     } else if !admitted.is_forced && admitted.was_forced {
         note::remove(disk, dir, note::FORCED)?;

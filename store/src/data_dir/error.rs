@@ -1,5 +1,6 @@
 //! The reasons why a data directory cannot be used.
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::disk::held::HeldDir;
@@ -43,10 +44,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// The user lacks the required file permissions.
-    #[error(
-        "permission denied on {path}: the data directory must belong to the user that runs bramble \
-         (chown -R <user> <directory>) with mode 0700"
-    )]
+    #[error("permission denied on {path}: {}", permission_advice(path))]
     Permission {
         /// The path that could not be used.
         path: PathBuf,
@@ -138,6 +136,19 @@ fn read_only_advice(path: &Path) -> String {
         "{REMOUNT}. Save its data first: copy it to a working disk with `{copy}`, and start the server with --data-dir \
          NEW. `{check}` and `{export}` read it without writing"
     )
+}
+
+/// Only a directory that this user owns, or that root uses, has files with the wrong owner.
+fn permission_advice(path: &Path) -> &'static str {
+    let dir = path.ancestors().find_map(|dir| dir.metadata().ok().filter(|dir| dir.is_dir()));
+    let is_foreign = dir.is_some_and(|dir| dir.uid() != rustix::process::geteuid().as_raw());
+
+    if is_foreign && !rustix::process::getuid().is_root() {
+        "it belongs to another user, so run the command with sudo. A service needs a data directory that belongs to the \
+         service's user"
+    } else {
+        "the data directory must belong to the user that runs bramble (chown -R <user> <directory>) with mode 0700"
+    }
 }
 
 impl DataDirError {

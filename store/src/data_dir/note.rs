@@ -18,6 +18,7 @@ pub const PLACE: &str = "PLACE";
 pub(crate) const IN_DIRECTORY: &str = "directory\n";
 
 /// The name of the marker file that records that a member joined an existing cluster rather than bootstrapping one.
+/// In a directory without a store, the join has not finished.
 pub const JOINED: &str = "JOINED";
 
 /// The name of the metadata file that records which cluster a member belongs to, and the addresses for reaching that

@@ -1,7 +1,7 @@
 //! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
-use bramble_setup::startup::{Situation, allow_set_aside, clear_records};
+use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::etcd_guard;
 use bramble_store::disk::real::RealDisk;
@@ -21,16 +21,21 @@ struct SetAsideReport {
 /// # Errors
 /// The directory holds no store, or a member uses it.
 pub fn run(data_dir: &Path) -> CommandResult {
-    inspect(data_dir)?;
+    let was_told_to_join = inspect(data_dir)?.yielded.is_some_and(|record| record.is_of_join());
 
     let former = former_cluster(data_dir);
-    let next_step = if former.others.is_empty() {
+    let next_step = if was_told_to_join {
+        "Repeat the join, unless the member is waiting already."
+    } else if former.others.is_empty() {
         "The member had no peers. Unless it joins a cluster, its next start creates an empty store."
     } else {
         "The member joins the cluster of its former peers. Start it, unless it is waiting already."
     };
 
     let kept_at = set_aside_for(&RealDisk, data_dir, former, None)?.unwrap_or_default();
+    if was_told_to_join {
+        record_join(&RealDisk, data_dir)?;
+    }
     done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 

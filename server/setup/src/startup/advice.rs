@@ -1,13 +1,20 @@
-//! Why a member with a store does not serve, and the ways out. Its peers show these texts too.
+//! Why a member does not serve, and the ways out. Its peers show these texts too.
+//!
+//! The first sentence of a text stays the same while the member waits; figures come later.
 use super::claims::replaces;
 use super::facts::{PeerAnswer, Situation};
 use super::force::FORCE_AGAIN_AFTER;
 use super::records::YieldRecord;
-use crate::layout::command;
+use super::summary::StoreSummary;
+use crate::layout::{command, sudo};
 
 const SUCCESSOR: &str = "a cluster that was restored or recovered without this member";
 
 pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
+    if record.is_of_join() {
+        return stray(record, situation);
+    }
+
     let urls = voter_urls(record);
     let keep = command("keep", &situation.dir);
     if situation.incarnation.agreed() == Some(record.rival.id) {
@@ -25,18 +32,80 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
         "another cluster"
     };
     let state = if record.rival.agreed().is_some() { "serving" } else { "starting" };
+    let holders = situation.peers.iter().filter(|peer| peer.incarnation == record.rival);
+    let theirs = holders.filter_map(summary_of).max_by_key(|summary| summary.revision);
+
     format!(
-        "{which} was found {state} at {urls}, {}. To serve this data instead, stop that cluster's members and run \
-         `{keep}`",
-        how_to_join(situation)
+        "{which} was found {state} at {urls}, and only one of the two stores may serve. {} To use this machine's \
+         store, stop Bramble on those machines, and run `{keep}`",
+        comparison(situation, theirs)
     )
 }
 
 pub(super) fn replaced(rival: &PeerAnswer, situation: &Situation) -> String {
     format!(
-        "{} has {SUCCESSOR}, {}. To serve this data instead, stop that cluster's members",
+        "{} has {SUCCESSOR}, and only one of the two stores may serve. {} To use this machine's store, stop Bramble \
+         on that machine",
         rival.urls,
-        how_to_join(situation)
+        comparison(situation, summary_of(rival))
+    )
+}
+
+fn summary_of(peer: &PeerAnswer) -> Option<StoreSummary> {
+    peer.details.as_ref()?.summary
+}
+
+/// Describes both stores, and how to choose the other one.
+fn comparison(situation: &Situation, theirs: Option<StoreSummary>) -> String {
+    let theirs = match theirs {
+        Some(summary) => format!("has {summary}"),
+        None => "does not report its size now".to_owned(),
+    };
+    format!(
+        "{} The other store {theirs}. To use the other store, run `{}`; this machine then keeps its own in a \
+         subdirectory, and joins.",
+        own_store(situation),
+        conditional_set_aside(situation)
+    )
+}
+
+fn own_store(situation: &Situation) -> String {
+    let dir = situation.dir.display();
+    match situation.summary {
+        Some(summary) => format!("This machine's store, in {dir}, has {summary}."),
+        None => format!("This machine's store is in {dir}."),
+    }
+}
+
+pub(super) fn stray(record: &YieldRecord, situation: &Situation) -> String {
+    let then = if situation.joins.is_empty() { "the join" } else { "this command" };
+    format!(
+        "this machine was told to join the cluster at {}, but it has the data of another cluster. {} To join, run \
+         `{}`, which keeps that store in a subdirectory, and then repeat {then}. To serve that store instead, run `{}`, \
+         and start without `join` and --initial-cluster-state",
+        voter_urls(record),
+        own_store(situation),
+        command("set-aside", &situation.dir),
+        command("keep", &situation.dir)
+    )
+}
+
+pub(super) fn unfinished_join(situation: &Situation) -> String {
+    let sudo = sudo(&situation.dir);
+    format!(
+        "this machine was told to join a cluster, but the join has not finished, and {} has no data. To finish it, \
+         repeat the join; `{sudo}bramblectl member invite` on a member prints a new command. To create a cluster here \
+         instead, start once with --force-new-cluster: `{sudo}bramble init --force-new-cluster`",
+        situation.dir.display()
+    )
+}
+
+pub(super) fn clone_at_same_address(situation: &Situation) -> String {
+    format!(
+        "cannot join: {} is a copy of the inviting member's directory, and this machine advertises that member's peer \
+         URL, {}. Add --initial-advertise-peer-urls with this machine's own address",
+        situation.dir.display(),
+        situation.own_urls.join(",")
     )
 }
 
@@ -82,15 +151,6 @@ pub(super) fn spent_flag(situation: &Situation) -> String {
          seconds. To stay in the cluster, remove the flag. To leave it at once, run `{} --single`",
         FORCE_AGAIN_AFTER.as_secs(),
         command("recover", &situation.dir)
-    )
-}
-
-fn how_to_join(situation: &Situation) -> String {
-    format!(
-        "so serving the data in {} would give clients two stores. To keep this data in a subdirectory and join that \
-         cluster, run `{}`",
-        situation.dir.display(),
-        conditional_set_aside(situation)
     )
 }
 

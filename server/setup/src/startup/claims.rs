@@ -28,6 +28,7 @@ impl Situation {
             starts_alone: self.leaves_its_cluster() || !self.has_served() && self.cluster.others.is_empty(),
             has_witness: self.has_served() && self.cluster.witness.is_some(),
             backup: self.backup,
+            summary: self.summary,
             ..PeerDetails::default()
         }
     }

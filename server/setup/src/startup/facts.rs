@@ -2,12 +2,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
-use bramble_store::data_dir::{DataDirError, DirectoryState, note};
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::data_dir::{DataDirError, DirectoryState};
 use bramble_store::disk::Disk;
 use bramble_store::members::Incarnation;
 
+use super::markers::Markers;
 use super::records::{self, YieldRecord};
+use super::summary::StoreSummary;
 
 /// Everything that [`decide`](super::decide) considers.
 #[derive(Clone, Debug, Default)]
@@ -41,8 +43,16 @@ pub struct Situation {
     pub made_at: Option<Vec<String>>,
     /// Whether `bramblectl recover` has made the store, and no member has opened it since.
     pub is_just_recovered: bool,
-    /// Whether the store was copied from a leader.
+    /// Whether the store was copied from a leader, or a blank directory has begun to join.
     pub has_joined: bool,
+    /// Whether the store has run with a peer listener. The first release did not record that.
+    pub has_listened: bool,
+    /// How the store's cluster began.
+    pub foundation: Foundation,
+    /// The size and age of the store, if the member has read it for a message.
+    pub summary: Option<StoreSummary>,
+    /// The peer URLs of the machines that the settings tell this one to join.
+    pub joins: Vec<Vec<String>>,
     /// The rival to which the store has yielded.
     pub yielded: Option<YieldRecord>,
     /// Whether the operator has run `set-aside --if-superseded`.
@@ -68,11 +78,9 @@ impl Situation {
     /// As for [`DirectoryState::inspect`].
     pub fn of_directory(disk: &dyn Disk, dir: &Path) -> Result<Situation, DataDirError> {
         let state = DirectoryState::inspect(disk, dir)?;
-        let read = |name| note::read(disk, dir, name).ok().flatten();
-        let cluster = PeerNote::read(disk, dir, PEERS).unwrap_or_default();
-        let former = PeerNote::read(disk, dir, FORMER).unwrap_or_default();
+        let markers = Markers::read(disk, dir);
+        let Markers { cluster, former, replaced, origin, .. } = markers;
 
-        let replaced = note::replaced_incarnation(disk, dir);
         let restored = Incarnation { id: 0, ..Incarnation::restored(0, replaced) };
         let incarnation = match state {
             DirectoryState::Restored => restored,
@@ -81,7 +89,6 @@ impl Situation {
             _ => cluster.incarnation,
         };
 
-        let origin: Option<Vec<_>> = read(note::ORIGIN).map(|urls| urls.lines().map(str::to_owned).collect());
         // Earlier versions did not record a forced start.
         let may_have_been_forced = origin.is_none() && incarnation.was_recovered_from(former.incarnation);
 
@@ -90,11 +97,12 @@ impl Situation {
             incarnation,
             is_set_aside: state == DirectoryState::Blank
                 && !former.others.is_empty()
-                && read(note::BELONGS).is_none(),
-            was_forced: read(note::FORCED).is_some() || may_have_been_forced,
+                && markers.belongs.is_none(),
+            was_forced: markers.was_forced || may_have_been_forced,
             is_just_recovered: origin.as_ref().is_some_and(Vec::is_empty),
             made_at: origin.filter(|urls| !urls.is_empty()),
-            has_joined: read(note::JOINED).is_some(),
+            has_joined: markers.has_joined,
+            has_listened: markers.has_listened,
             yielded: if state.has_store() { YieldRecord::read(disk, dir, incarnation)? } else { None },
             may_set_aside: records::may_set_aside(disk, dir, incarnation),
             state,
@@ -103,6 +111,19 @@ impl Situation {
             ..Situation::default()
         })
     }
+}
+
+/// How a store's cluster began, as its IDs tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Foundation {
+    /// This member was one of several founders, or was added later.
+    #[default]
+    WithOthers,
+    /// This member was its only founder, at its present peer URLs.
+    AloneHere,
+    /// This member was its only founder, at other peer URLs or without any.
+    AloneElsewhere,
 }
 
 /// What the inviting member says about a token.
@@ -118,6 +139,10 @@ pub enum TokenState {
     Related,
     /// It is valid, for an unrelated cluster.
     Unrelated,
+    /// It is valid, and the store is a copy of that of a member which runs on another machine.
+    Clone,
+    /// The same, but this machine also advertises that member's peer URL.
+    CloneAtSameAddress,
 }
 
 /// What another machine says about its cluster.
@@ -176,6 +201,8 @@ pub struct PeerDetails {
     pub configured: Vec<String>,
     /// Why it does not start; empty if it does.
     pub waits_for: String,
+    /// The size and age of its store, if it knows them.
+    pub summary: Option<StoreSummary>,
 }
 
 /// How far a member has started.

@@ -4,10 +4,13 @@ mod advice;
 mod claims;
 mod facts;
 mod force;
+mod joining;
+mod markers;
 mod one_store;
 mod records;
 #[cfg(test)]
 mod search;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -18,8 +21,12 @@ use bramble_store::data_dir::{DirectoryState, Interrupted};
 
 use crate::layout::{command, quoted};
 pub use claims::{is_rival, replaces, shares_url};
-pub use facts::{IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState};
+pub use facts::{
+    Foundation, IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
+};
+pub use markers::{Belongs, Markers, NamedMachine, record_join};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
+pub use summary::StoreSummary;
 pub use verdict::{Decision, RecordChange, StartVerdict};
 
 /// Decides the start.
@@ -53,16 +60,24 @@ fn decide_by_verified(situation: &Situation) -> Decision {
             verdict if may_restore_again && verdict != StartVerdict::Serve => verdict,
             _ => StartVerdict::Refuse(error.to_string()),
         },
-        (DirectoryState::Blank, _) => decide_blank(situation),
+        (DirectoryState::Blank, _) => return joining::decide_blank(situation, decide_blank(situation)),
         _ if situation.forces() => return one_store::decide(situation),
-        _ if situation.token == TokenState::Related => StartVerdict::JoinByToken,
-        _ if situation.token == TokenState::Unrelated => StartVerdict::Refuse(format!(
+        _ => return joining::decide_stray(situation).unwrap_or_else(|| decide_by_token(situation)),
+    };
+    verdict.into()
+}
+
+fn decide_by_token(situation: &Situation) -> Decision {
+    let verdict = match situation.token {
+        TokenState::Unneeded | TokenState::Spent => return one_store::decide(situation),
+        TokenState::Related | TokenState::Clone => StartVerdict::JoinByToken,
+        TokenState::CloneAtSameAddress => StartVerdict::Refuse(advice::clone_at_same_address(situation)),
+        TokenState::Unrelated => StartVerdict::Refuse(format!(
             "cannot join: the token is for another cluster than the data in {}. To keep that data in a subdirectory \
              and join, run `{}` and then this command again",
-            dir.display(),
-            set_aside(dir)
+            situation.dir.display(),
+            set_aside(&situation.dir)
         )),
-        _ => return one_store::decide(situation),
     };
     verdict.into()
 }

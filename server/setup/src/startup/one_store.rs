@@ -75,6 +75,12 @@ impl Situation {
         Some(YieldRecord::new(rival.incarnation, rival.voter_urls.clone()))
     }
 
+    /// Returns whether a member that does not serve asks the operator to choose between its store and another.
+    pub fn offers_choice(&self) -> bool {
+        let is_replaced = self.rivals().any(|(_, rival)| replaces(rival.incarnation, self.candidate()));
+        self.state.has_store() && (self.yielded.is_some() || is_replaced)
+    }
+
     /// Earlier versions are left out, because they do not say whether they have yielded themselves.
     fn founding_rival(&self) -> Option<YieldRecord> {
         let (_, rival) =

@@ -6,6 +6,10 @@ use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
 use bramble_store::members::Incarnation;
 
+use super::facts::Situation;
+use super::markers::record_join;
+use super::verdict::RecordChange;
+
 /// The rival to which a store has yielded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -85,4 +89,30 @@ pub(super) fn may_set_aside(disk: &dyn Disk, dir: &Path, store: Incarnation) -> 
 pub fn clear_records(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     note::remove(disk, dir, note::ASIDE)?;
     note::remove(disk, dir, note::YIELDED)
+}
+
+impl RecordChange {
+    /// Makes the change on disk, and in the situation.
+    ///
+    /// # Errors
+    /// A file cannot be written or removed.
+    pub fn apply(self, disk: &dyn Disk, situation: &mut Situation) -> Result<(), DataDirError> {
+        let dir = &situation.dir;
+        match self {
+            RecordChange::Write(record) => {
+                record.write(disk, dir, situation.incarnation)?;
+                situation.yielded = Some(record);
+            }
+            RecordChange::Clear => clear_records(disk, dir)?,
+            RecordChange::RecordJoin => {
+                record_join(disk, dir)?;
+                situation.has_joined = true;
+            }
+            RecordChange::ForgetJoin => {
+                note::remove(disk, dir, note::JOINED)?;
+                situation.has_joined = false;
+            }
+        }
+        Ok(())
+    }
 }

@@ -200,3 +200,40 @@ fn an_unverified_rival_makes_a_member_wait_without_a_record() {
     situation.unverified = vec![peer(OLD, Waiting)];
     assert_verdict(&situation, "Serve");
 }
+
+#[test]
+fn stale_join_flags_stop_no_member() {
+    let here = vec!["http://here".to_owned()];
+    let mut stray = Situation {
+        foundation: Foundation::AloneElsewhere,
+        joins: vec![vec!["http://there".to_owned()]],
+        own_urls: here.clone(),
+        ..with_store(OLD)
+    };
+    stray.former.others.clear();
+    assert_verdict(&stray, "Wait");
+
+    let mut shrunk = stray.clone();
+    shrunk.cluster.own_urls = here;
+    assert_verdict(&shrunk, "Serve");
+
+    assert_verdict(&Situation { foundation: Foundation::WithOthers, ..stray.clone() }, "Serve");
+    assert_verdict(&Situation { foundation: Foundation::AloneHere, ..stray.clone() }, "Serve");
+    assert_verdict(&Situation { has_listened: true, ..stray.clone() }, "Serve");
+    assert_verdict(&Situation { has_joined: true, token: TokenState::Spent, ..stray.clone() }, "Serve");
+    assert_verdict(&Situation { incarnation: RECOVERED, token: TokenState::Spent, ..stray }, "Serve");
+}
+
+#[test]
+fn an_unfinished_join_ends_only_with_other_founders_or_by_force() {
+    let unfinished = Situation { has_joined: true, ..Situation::default() };
+    assert_verdict(&unfinished, "Excluded");
+
+    for released in [
+        Situation { has_cofounders: true, ..unfinished.clone() },
+        Situation { is_forced: true, ..unfinished },
+    ] {
+        let Decision { verdict, record } = decision(&released);
+        assert_eq!((verdict, record), (StartVerdict::Serve, Some(RecordChange::ForgetJoin)));
+    }
+}

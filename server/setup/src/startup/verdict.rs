@@ -9,7 +9,7 @@ use super::records::YieldRecord;
 pub struct Decision {
     /// What the member does.
     pub verdict: StartVerdict,
-    /// What happens to its [`YieldRecord`].
+    /// What happens to its records.
     pub record: Option<RecordChange>,
 }
 
@@ -19,7 +19,7 @@ impl From<StartVerdict> for Decision {
     }
 }
 
-/// A change to a member's [`YieldRecord`].
+/// A change to what a member has on record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RecordChange {
@@ -27,6 +27,10 @@ pub enum RecordChange {
     Write(YieldRecord),
     /// The member is released.
     Clear,
+    /// A blank directory begins to join: see [`record_join`](super::record_join).
+    RecordJoin,
+    /// The operator has withdrawn the order to join.
+    ForgetJoin,
 }
 
 /// What a starting member does.

@@ -43,7 +43,7 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
     let sudo = if setup.runs_as_service || is_service { "sudo " } else { layout::sudo(&config.data_dir) };
     let dir = &config.data_dir;
     let is_here = layout::in_working_directory().contains(dir) && layout::may_be_found(dir);
-    let is_found = is_here || dir == Path::new(layout::SERVICE_DIR);
+    let is_found = is_here || setup.runs_as_service || is_service || bramble_setup::service::uses(dir);
     let variable = if is_found { String::new() } else { shell::command("ETCD_DATA_DIR={} ", &[dir]) };
     let ctl = format!("{sudo}{variable}bramblectl");
     let client = if layout::has_authority(dir) {

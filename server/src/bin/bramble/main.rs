@@ -50,6 +50,7 @@ fn main() -> ExitCode {
         let log =
             LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
         eprint!("{}", logging::error_line(&log, &invalid.first().to_string()));
+        service_user::record_failed_join(&argv);
         ExitCode::from(invalid.first().exit_code())
     })
 }
@@ -68,9 +69,25 @@ fn execute(line: &ServerCommand) -> Result<ExitCode, InvalidSettings> {
     }
 
     let mut settings = line.settings()?;
+    if settings.take_question().is_some_and(|question| !is_confirmed(&question, &settings.log)) {
+        return Ok(ExitCode::FAILURE);
+    }
+
     let mut notices = settings.take_notices();
     notices.extend(cgroup::apply(&mut settings));
     Ok(run(&settings, &notices))
+}
+
+/// Prints a warning. Asks whether to go on, unless a script has started the program.
+fn is_confirmed(warning: &str, log: &LogSettings) -> bool {
+    eprint!("{}", logging::error_line(log, warning));
+    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return true;
+    }
+
+    eprint!("Continue? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).is_ok() && answer.trim_start().starts_with(['y', 'Y'])
 }
 
 /// Limits glibc to two heap arenas, unless the environment sets a limit. By default each thread gets its own, and memory
@@ -122,7 +139,7 @@ fn fail_without_threads(config: &Config) {
 
 fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
     if config.secure().is_some_and(|setup| setup.runs_as_service)
-        && let Err(why) = service_user::become_owner_of(&config.data_dir)
+        && let Err(why) = service_user::become_service(&config.data_dir)
     {
         let why =
             format!("cannot run as the owner of {}: {why}; start it as that user", config.data_dir.display());

@@ -1,19 +1,64 @@
-//! Lets `sudo bramble init` and `sudo bramble join` run as the service's user, so that the service can use the files
-//! they create.
-use std::fs::DirBuilder;
+//! Lets `sudo bramble init` and `sudo bramble join` run as the service would, so that it can use the files that they
+//! create.
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 
 use bramble_setup::layout::{self, Account};
+use bramble_setup::service::ServiceSettings;
+use bramble_setup::startup::record_join;
+use bramble_store::data_dir::{DirectoryState, is_ours};
+use bramble_store::disk::real::RealDisk;
 
-/// Switches to the service's user and group. Creates the directory first, as systemd would.
+/// Takes the service's variables, user and group. Call it before any thread starts.
+pub fn become_service(dir: &Path) -> io::Result<()> {
+    let settings = ServiceSettings::read().map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+    set_credentials(&settings);
+    settings.account().map_or(Ok(()), |owner| become_owner_of(dir, owner))
+}
+
+/// A `join` that fails before the member starts must not leave the service to begin an empty store.
+pub fn record_failed_join(argv: &[String]) {
+    let has_word = |part: &str| argv.iter().any(|word| word.contains(part));
+    let is_join =
+        argv.get(1).is_some_and(|word| word == "join") && has_word("--token") && !has_word("-check-config");
+    let names_directory = has_word("-data-dir") || std::env::var_os("ETCD_DATA_DIR").is_some();
+
+    if is_join
+        && !names_directory
+        && rustix::process::geteuid().is_root()
+        && let Ok(Some(settings)) = ServiceSettings::read()
+        && let dir = settings.data_dir()
+        && matches!(DirectoryState::inspect(&RealDisk, dir), Ok(DirectoryState::Blank))
+        && become_service(dir).is_ok()
+    {
+        // The command reports its own error, which matters more.
+        let _ = record_join(&RealDisk, dir);
+    }
+}
+
+/// The programs that look for backups and save them read their credentials from the environment. The server's own
+/// settings have been read already.
 #[allow(unsafe_code)]
-pub fn become_owner_of(dir: &Path) -> io::Result<()> {
-    let owner = layout::service_account().ok_or(io::ErrorKind::NotFound)?;
+fn set_credentials(settings: &ServiceSettings) {
+    for (name, value) in settings.unit().variables() {
+        if !name.starts_with("ETCD_") && std::env::var_os(name).is_none() {
+            // SAFETY: no other thread runs yet.
+            unsafe { std::env::set_var(name, value) };
+        }
+    }
+}
+
+/// Creates the directory first, as systemd would.
+#[allow(unsafe_code)]
+fn become_owner_of(dir: &Path, owner: Account) -> io::Result<()> {
+    if let Some(parent) = dir.parent() {
+        DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
+    }
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    if std::fs::metadata(dir)?.uid() == 0 {
-        give_to(owner, &dir.canonicalize()?)?;
+    if fs::metadata(dir)?.uid() == 0 {
+        give_directory(owner, dir)?;
     }
 
     // SAFETY: the empty group list is not dereferenced, and the other system calls take only integer arguments.
@@ -29,10 +74,24 @@ pub fn become_owner_of(dir: &Path) -> io::Result<()> {
     Ok(rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?)
 }
 
-/// Changes the owner of a tree that root has created, for example with a restore.
-fn give_to(owner: Account, path: &Path) -> io::Result<()> {
+/// Changes the owner of a directory that root has created, for example with a restore. Another directory than the
+/// package's may be the root of a disk, whose other files keep their owners.
+fn give_directory(owner: Account, dir: &Path) -> io::Result<()> {
+    let is_packaged = dir == Path::new(layout::SERVICE_DIR);
+    let dir = dir.canonicalize()?;
+
+    for entry in fs::read_dir(&dir)? {
+        let entry = entry?;
+        if is_packaged || is_ours(&entry.file_name().to_string_lossy()) {
+            give_tree(owner, &entry.path())?;
+        }
+    }
+    lchown(dir, Some(owner.user), Some(owner.group))
+}
+
+fn give_tree(owner: Account, path: &Path) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
-        std::fs::read_dir(path)?.try_for_each(|entry| give_to(owner, &entry?.path()))?;
+        fs::read_dir(path)?.try_for_each(|entry| give_tree(owner, &entry?.path()))?;
     }
     lchown(path, Some(owner.user), Some(owner.group))
 }

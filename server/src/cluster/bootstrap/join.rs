@@ -144,7 +144,7 @@ fn warn_on_duplicate_name(config: &Config, members: &[InitialMember]) {
     }
 }
 
-async fn fetch_placement(config: &Config, net: &dyn PeerNet) -> Result<Placement, JoinError> {
+async fn fetch_placement(config: &mut Config, net: &dyn PeerNet) -> Result<Placement, JoinError> {
     let started = Instant::now();
     let mut reasons = Vec::new();
     if config.others().next().is_none() {
@@ -156,12 +156,27 @@ async fn fetch_placement(config: &Config, net: &dyn PeerNet) -> Result<Placement
         for other in config.others() {
             match fetch_members(other, net).await {
                 Ok(found) => return find_own_placement(config, &found),
-                Err(reason) => reasons.push(format!("{}: {reason}", other.name)),
+                Err(reason) => {
+                    reasons.push(format!("{} at {}: {reason}", other.name, other.peer_urls.join(",")))
+                }
             }
         }
         sleep(RETRY_PAUSE).await;
+
+        // A member that was just restarted with another peer URL needs some seconds to announce it.
+        if let Some(invitation) = &config.cluster.invitation {
+            let inviter = InitialMember { name: String::new(), peer_urls: vec![invitation.address.clone()] };
+            if let Ok(current) = fetch_members(&inviter, net).await {
+                config.cluster.initial = initial_members(config, current);
+            }
+        }
     }
-    Err(JoinError::Nobody { reasons: reasons.join("; ") })
+
+    let reasons = reasons.join("; ");
+    Err(match &config.cluster.invitation {
+        Some(invitation) => JoinError::AdvertisedUnreachable { address: invitation.address.clone(), reasons },
+        None => JoinError::Nobody { reasons },
+    })
 }
 
 fn find_own_placement(config: &Config, found: &pb::Members) -> Result<Placement, JoinError> {

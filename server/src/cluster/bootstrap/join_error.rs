@@ -146,4 +146,17 @@ pub enum JoinError {
         /// The disk error.
         source: DataDirError,
     },
+    /// The inviting member has answered, but no member does at the peer URL that it advertises.
+    #[error(
+        "the member at {address} has accepted the invitation, but this machine cannot reach the addresses that the \
+         members advertise ({reasons}). Restart that member with --initial-advertise-peer-urls={address}, which for the \
+         service is ETCD_INITIAL_ADVERTISE_PEER_URLS in /etc/default/bramble, and each other member with its own address \
+         in that network. Then join with a new token from `bramblectl member invite`"
+    )]
+    AdvertisedUnreachable {
+        /// The address of the member that was contacted.
+        address: String,
+        /// Each member's URLs, and the error there.
+        reasons: String,
+    },
 }

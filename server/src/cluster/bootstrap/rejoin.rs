@@ -1,11 +1,12 @@
 //! The requests of a machine that has or had a store, and may have to join another cluster.
 use std::time::Duration;
 
-use bramble_setup::startup::{Situation, TokenState};
+use bramble_setup::startup::{Situation, TokenState, shares_url};
 use bramble_store::data_dir::DirectoryState;
+use futures_util::StreamExt;
 
 use crate::cluster::call::{self, PeerCallError};
-use crate::cluster::identity::roll_call::{ANSWER_TIMEOUT, Sighting};
+use crate::cluster::identity::roll_call::{self, ANSWER_TIMEOUT, Sighting};
 use crate::cluster::identity::rules::{by_url, initial_members};
 use crate::cluster::origin::ids::added_member_id;
 use crate::cluster::origin::placement::member_lines;
@@ -36,11 +37,16 @@ pub(crate) async fn check_token(config: &Config, own: &Situation, net: &dyn Peer
         && [theirs.incarnation, !theirs.incarnation].contains(&own.incarnation.replaces);
     let is_other_incarnation = own.incarnation.agreed().is_some_and(|id| id != theirs.incarnation);
 
+    if !is_predecessor
+        && let DirectoryState::Member(ids) = own.state
+        && let Some(row) = members.members.iter().find(|row| row.instance == ids.instance)
+    {
+        let is_inviter = members.members.len() == 1 || row.peer_urls.contains(&invitation.address);
+        return check_clone(row, is_inviter, config, net).await;
+    }
+
     match own.state {
         _ if is_predecessor => TokenState::Related,
-        DirectoryState::Member(ids) if members.members.iter().any(|row| row.instance == ids.instance) => {
-            TokenState::Unneeded
-        }
         // The member is still joining, or was removed and is invited again.
         DirectoryState::Member(ids) if ids.cluster == members.cluster && !is_other_incarnation => {
             TokenState::Related
@@ -50,6 +56,19 @@ pub(crate) async fn check_token(config: &Config, own: &Situation, net: &dyn Peer
         }
         _ => TokenState::Unrelated,
     }
+}
+
+/// `row` is the member that has this machine's store. It is this machine, perhaps at a former address, unless it runs.
+async fn check_clone(row: &pb::PeerRow, is_inviter: bool, config: &Config, net: &dyn PeerNet) -> TokenState {
+    if shares_url(&row.peer_urls, &config.advertise_peer) {
+        return if is_inviter { TokenState::CloneAtSameAddress } else { TokenState::Unneeded };
+    }
+
+    let runs_there = async || {
+        let seen = roll_call::ask(vec![row.peer_urls.clone()], net).next().await;
+        seen.is_some_and(|seen| seen.identity.at.is_some())
+    };
+    if is_inviter || runs_there().await { TokenState::Clone } else { TokenState::Unneeded }
 }
 
 /// Adds this machine to a peer's cluster, unless it is listed there. Returns the content of its BELONGS file.

@@ -1,6 +1,7 @@
 //! Handles a member whose data is stale. The member stops; at its next startup it moves the data to a subdirectory, and
 //! the leader sends it the current state. The flags may not list the peers, so the peers are saved in the BELONGS
 //! marker file.
+use bramble_setup::startup::Markers;
 use bramble_store::data_dir::aside::set_aside;
 use bramble_store::data_dir::{DataDirError, Ids, is_unclaimed, member_ids, note};
 use bramble_store::disk::Disk;
@@ -33,15 +34,14 @@ pub(crate) fn mark_stale(
 pub(crate) fn apply_note(disk: &dyn Disk, config: &mut Config) -> Result<(), DataDirError> {
     let dir = &config.data_dir;
     // A damaged file is treated as missing, because the peers will report the conflict again.
-    let Ok(Some(body)) = note::read(disk, dir, note::BELONGS) else { return Ok(()) };
+    let Some(belongs) = Markers::read(disk, dir).belongs else { return Ok(()) };
     if is_unclaimed(disk, dir) {
         // An in-place restore leaves these files behind, but they describe the store that the restore replaced.
         note::remove(disk, dir, note::JOINED)?;
         return note::remove(disk, dir, note::BELONGS);
     }
 
-    let outdated = body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("data ")?, 16).ok());
-    if member_ids(disk, dir).is_some_and(|own| Some(own.instance) == outdated) {
+    if member_ids(disk, dir).is_some_and(|own| Some(own.instance) == belongs.stale_instance) {
         let aside = set_aside(disk, dir)?;
         tracing::warn!(
             "this member's data was stale and has been moved to {}; remove that directory once the member has \
@@ -50,11 +50,9 @@ pub(crate) fn apply_note(disk: &dyn Disk, config: &mut Config) -> Result<(), Dat
         );
     }
 
-    let member = |line: &str| {
-        let (name, urls) = line.strip_prefix("member ")?.split_once(' ')?;
-        Some(InitialMember { name: name.into(), peer_urls: urls.split(',').map(str::to_owned).collect() })
-    };
-    config.cluster.initial = body.lines().filter_map(member).collect();
+    let members = belongs.members.into_iter();
+    config.cluster.initial =
+        members.map(|it| InitialMember { name: it.name, peer_urls: it.peer_urls }).collect();
     config.cluster.joining = true;
     Ok(())
 }

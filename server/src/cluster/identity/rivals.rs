@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::WaitingPeer;
-use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, YieldRecord, shares_url};
+use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -76,7 +76,9 @@ pub(crate) async fn announce_recovery(cluster: &Cluster) {
 /// Answers another machine's roll call.
 pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     let identity = exchange::prompt_identity(cluster).await;
-    details::answer(identity, &roll_call::own_details(&situation(cluster), &cluster.config))
+    let mut situation = situation(cluster);
+    situation.summary = cluster.replica.view().ok().and_then(|view| StoreSummary::of(&view));
+    details::answer(identity, &roll_call::own_details(&situation, &cluster.config))
 }
 
 fn situation(cluster: &Cluster) -> Situation {

@@ -1,5 +1,6 @@
 //! The cluster and member ids of a data directory.
-use bramble_store::data_dir::note;
+use bramble_setup::startup::Foundation;
+use bramble_store::data_dir::{Ids, note};
 use bramble_store::disk::Disk;
 
 use super::etcd_cluster::EtcdCluster;
@@ -45,6 +46,17 @@ pub(crate) fn placement_from_flags(config: &Config) -> Placement {
         config.cluster.initial.iter().map(|member| ids::member_id(&member.peer_urls, token)).collect();
     let cluster = ids::cluster_id(if all.is_empty() { std::slice::from_ref(&member) } else { &all });
     Placement::new(cluster, member)
+}
+
+/// Returns how the cluster of a store began. A cluster's ID is derived from those of its founders.
+pub(crate) fn foundation(stored: Ids, config: &Config) -> Foundation {
+    if stored.cluster != ids::cluster_id(&[stored.member]) {
+        Foundation::WithOthers
+    } else if stored.member == ids::member_id(&config.advertise_peer, &config.initial_cluster_token) {
+        Foundation::AloneHere
+    } else {
+        Foundation::AloneElsewhere
+    }
 }
 
 /// Returns the lines of the BELONGS file that list the other members.

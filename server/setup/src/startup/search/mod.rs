@@ -1,7 +1,8 @@
 //! An exhaustive search that drives the real decision through three boards, and through two boards and a witness.
 //!
 //! Raft is reduced to "a connected majority serves". Every board asks every other. A round of answers and a join are
-//! each atomic. Tokens and earlier versions are left to the table tests. `BRAMBLE_REPLACEMENTS` raises the bound.
+//! each atomic. Earlier versions are left to the table tests. `BRAMBLE_REPLACEMENTS` raises the bound.
+mod joins;
 mod scenes;
 mod steps;
 mod stranger;
@@ -210,6 +211,7 @@ fn check_runs(start: Boards, replacements: usize, rules: SearchRules) -> Checked
 }
 
 fn check_all(weakening: Option<Weakening>, replacements: usize) -> Checked {
+    joins::check(SearchRules { weakening, links_fail: true })?;
     check_scenes(weakening)?;
 
     // A blank card cannot fence the witness.

@@ -4,7 +4,8 @@ use super::view::{self, board_of};
 use super::weakening::Weakening;
 use super::world::ProcessPhase::{Off, Running, Starting, Waiting};
 use super::world::{
-    BoardSet, BoardState, Boards, Cuts, ForceFlag, Intent, ORIGINAL, Operation, Rival, StoreKind, WitnessRole,
+    BoardSet, BoardState, Boards, Cuts, ForceFlag, INVITER, Intent, JoinOrder, ORIGINAL, Operation, Rival,
+    StoreKind, WitnessRole,
 };
 use crate::startup::{RecordChange, Situation, StartVerdict, YieldRecord, decide, decision};
 
@@ -69,8 +70,13 @@ impl SearchRules {
             return Ok(BoardState { intent, ..board });
         }
 
-        let intent = self.intent(&situation, world);
-        if intent == Intent::Pause && board.flag != ForceFlag::Spent {
+        let intent = match self.intent(&situation, world) {
+            Intent::Create if board.order == JoinOrder::Unset => Intent::Create,
+            Intent::Create if world.serving(cuts).has(0) && cuts.connects(0, at) => Intent::Join(ORIGINAL),
+            Intent::Create => Intent::Pause,
+            intent => intent,
+        };
+        if intent == Intent::Pause && board.flag != ForceFlag::Spent && board.order == JoinOrder::Unset {
             situation.peers.retain(|peer| !has_yielded(world.boards[board_of(peer)]));
             require(decide(&situation) != StartVerdict::Serve, "a store that has yielded blocks another")?;
         }
@@ -86,16 +92,21 @@ impl SearchRules {
     fn intent(self, situation: &Situation, world: &Boards) -> Intent {
         let decision = decision(situation);
         match (decision.record, decision.verdict) {
+            (Some(RecordChange::RecordJoin), _) => Intent::RecordJoin,
+            (Some(RecordChange::Write(record)), _) if record.is_of_join() => Intent::Yield(INVITER),
             (Some(RecordChange::Write(record)), _) => yield_to(&record, situation, world),
             (Some(RecordChange::Clear), _) if self.weakening != Some(Weakening::NothingReleases) => {
                 Intent::Release
             }
             (_, StartVerdict::Serve) if situation.leaves_its_cluster() => Intent::Force,
+            (_, StartVerdict::Serve) if !situation.state.has_store() && !situation.is_set_aside => {
+                Intent::Create
+            }
             (_, StartVerdict::Serve) => Intent::Open,
             (_, StartVerdict::Join(peer)) => {
                 Intent::Join(world.boards[board_of(&situation.peers[peer])].store.expect("it serves"))
             }
-            (_, StartVerdict::SetAside) => Intent::SetAside,
+            (_, StartVerdict::SetAside | StartVerdict::JoinByToken) => Intent::SetAside,
             _ => Intent::Pause,
         }
     }
@@ -143,6 +154,8 @@ fn act(mut world: Boards, at: usize, intent: Intent) -> Checked<Boards> {
         Intent::Yield(rival) => BoardState { yielded: Some(rival), ..board },
         Intent::Release => BoardState { yielded: None, may_set_aside: false, ..board },
         Intent::SetAside => BoardState { phase: Waiting, ..board.emptied() },
+        Intent::RecordJoin => BoardState { has_joined: true, ..board },
+        Intent::Create => open(&mut world, board.replaced_by(StoreKind::Stranger, BoardSet::only(at))),
         Intent::Open => open(&mut world, board),
         Intent::Force => {
             require(board.flag == ForceFlag::Armed, "a reboot replaces the store")?;

@@ -2,8 +2,10 @@
 use bramble_store::data_dir::{DirectoryState, Ids};
 use bramble_store::members::Witness;
 
-use super::world::{BoardSet, Boards, Cuts, ForceFlag, ORIGINAL, ProcessPhase, StoreId, WitnessRole};
-use crate::startup::{Listed, PeerAnswer, PeerPhase, Situation, YieldRecord};
+use super::world::{
+    BoardSet, Boards, Cuts, ForceFlag, JoinOrder, ORIGINAL, ProcessPhase, StoreId, WitnessRole,
+};
+use crate::startup::{Foundation, Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
 
 pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {
     boards.iter().map(|at| vec![at.to_string()]).collect()
@@ -17,8 +19,18 @@ pub(super) fn situation(world: &Boards, at: usize, cuts: Cuts) -> Situation {
     let heard = BoardSet::of(|peer| {
         peer != at && world.boards[peer].phase != ProcessPhase::Off && cuts.connects(at, peer)
     });
+    let board = world.boards[at];
+    let token = match board.store {
+        _ if board.order != JoinOrder::Token => TokenState::Unneeded,
+        _ if !heard.has(0) || world.boards[0].phase != ProcessPhase::Running => TokenState::Spent,
+        _ if board.is_clone => TokenState::Clone,
+        Some(ORIGINAL) => TokenState::Unneeded,
+        _ => TokenState::Unrelated,
+    };
+
     Situation {
         peers: heard.iter().map(|peer| answer(world, peer, at, cuts)).collect(),
+        token,
         ..local(world, at, cuts)
     }
 }
@@ -26,10 +38,18 @@ pub(super) fn situation(world: &Boards, at: usize, cuts: Cuts) -> Situation {
 fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
     let board = world.boards[at];
     let others = |boards: BoardSet| urls(BoardSet::of(|other| other != at && boards.has(other)));
+    let is_newcomer = board.order != JoinOrder::Unset || board.has_joined;
 
     let mut situation = Situation {
         own_urls: vec![at.to_string()],
-        is_set_aside: board.store.is_none(),
+        is_set_aside: board.store.is_none() && !is_newcomer,
+        joins: if board.order == JoinOrder::Unset { Vec::new() } else { urls(BoardSet::only(0)) },
+        has_listened: !board.is_standalone,
+        foundation: if board.voters.count() == 1 {
+            Foundation::AloneElsewhere
+        } else {
+            Foundation::WithOthers
+        },
         is_forced: board.flag != ForceFlag::Unset && board.phase != ProcessPhase::Running,
         was_forced: board.flag == ForceFlag::Spent,
         hears_witness: world.hears_witness(at, cuts),

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use bramble_store::members::Incarnation;
 
-use crate::startup::{PeerPhase, Situation};
+use crate::startup::{PeerPhase, Situation, TokenState};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weakening {
@@ -26,11 +26,14 @@ pub(super) enum Weakening {
     FlagActsOnAnySilence,
     SetAsideIsUnconditional,
     StrangersAreBelieved,
+    JoinsAreForgotten,
+    ClonesAreMembers,
+    StandaloneStoresAreMembers,
 }
 
 use Weakening::*;
 
-pub(super) const WEAKENINGS: [Weakening; 19] = [
+pub(super) const WEAKENINGS: [Weakening; 22] = [
     EveryStoreIsARival,
     ClaimsAreNotInherited,
     NewStoresDisplaceOthers,
@@ -50,6 +53,9 @@ pub(super) const WEAKENINGS: [Weakening; 19] = [
     FlagActsOnAnySilence,
     SetAsideIsUnconditional,
     StrangersAreBelieved,
+    JoinsAreForgotten,
+    ClonesAreMembers,
+    StandaloneStoresAreMembers,
 ];
 
 impl Weakening {
@@ -58,6 +64,9 @@ impl Weakening {
             NewStoresDisplaceOthers => own.former.others.clear(),
             SilenceReleases if own.serving_rival().is_none() => own.yielded = None,
             StrangersAreBelieved => own.peers.append(&mut own.unverified),
+            JoinsAreForgotten if own.joins.is_empty() && !own.state.has_store() => own.has_joined = false,
+            ClonesAreMembers if own.token == TokenState::Clone => own.token = TokenState::Unneeded,
+            StandaloneStoresAreMembers => own.has_listened = true,
             FlagAlwaysActs => own.was_forced = false,
             FlagActsOnAnySilence if own.awaits_voters() => own.silent_for = Duration::MAX,
             _ => {}

@@ -73,6 +73,9 @@ pub(super) struct StoreId {
 
 pub(super) const ORIGINAL: StoreId = StoreId { kind: StoreKind::Original, id: 1, replaces: 0 };
 
+/// What a store yields to when its board is told to join. The incarnation is unknown.
+pub(super) const INVITER: Rival = Rival { store: StoreId { id: 0, ..ORIGINAL }, voters: BoardSet(1) };
+
 impl StoreId {
     pub(super) fn new(kind: StoreKind, founders: BoardSet, replaces: u64) -> StoreId {
         let id = BuildHasherDefault::<DefaultHasher>::new().hash_one((kind, founders, replaces));
@@ -105,6 +108,15 @@ pub(super) enum ForceFlag {
     Spent,
 }
 
+/// How the command line tells a board to join the cluster of board 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum JoinOrder {
+    #[default]
+    Unset,
+    Token,
+    Flags,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Rival {
     pub(super) store: StoreId,
@@ -121,6 +133,9 @@ pub(super) enum Intent {
     Release,
     Join(StoreId),
     SetAside,
+    RecordJoin,
+    /// A blank board creates a store.
+    Create,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -132,6 +147,11 @@ pub(super) struct BoardState {
     pub(super) was_opened: bool,
     pub(super) has_joined: bool,
     pub(super) is_made_elsewhere: bool,
+    /// Whether the store has only ever run without a peer listener.
+    pub(super) is_standalone: bool,
+    /// Whether the store is a copy of that on board 0.
+    pub(super) is_clone: bool,
+    pub(super) order: JoinOrder,
     pub(super) flag: ForceFlag,
     pub(super) yielded: Option<Rival>,
     pub(super) may_set_aside: bool,
@@ -158,7 +178,13 @@ impl BoardState {
             Some(store) if !self.is_restored() => store.id,
             _ => self.former_id,
         };
-        BoardState { former_id, former_peers: self.former_peers.with(self.voters), ..BoardState::default() }
+        BoardState {
+            former_id,
+            former_peers: self.former_peers.with(self.voters),
+            order: self.order,
+            has_joined: self.order != JoinOrder::Unset || self.yielded == Some(INVITER),
+            ..BoardState::default()
+        }
     }
 
     pub(super) fn replaced_by(self, kind: StoreKind, voters: BoardSet) -> BoardState {
@@ -223,7 +249,7 @@ impl Boards {
     }
 
     pub(super) fn holders(&self, store: StoreId) -> BoardSet {
-        BoardSet::of(|at| self.boards[at].store == Some(store))
+        BoardSet::of(|at| self.boards[at].store == Some(store) && !self.boards[at].is_clone)
     }
 
     pub(super) fn hears_witness(&self, at: usize, cuts: Cuts) -> bool {
@@ -239,7 +265,9 @@ impl Boards {
         for at in running.iter() {
             let leader = self.boards[at];
             let group = BoardSet::of(|other| {
-                running.has(other) && self.boards[other].store == leader.store && cuts.connects(at, other)
+                let follower = self.boards[other];
+                let is_same_store = follower.store == leader.store && follower.is_clone == leader.is_clone;
+                running.has(other) && is_same_store && cuts.connects(at, other)
             });
             if group.is_majority_of(leader.voters) || self.hears_witness(at, cuts) {
                 serving = serving.with(group);
@@ -268,7 +296,9 @@ impl Boards {
             Operation::Found(name) => board.replaced_by(StoreKind::Backup(name), self.machines()),
             Operation::Recover => board.replaced_by(StoreKind::Recovered, BoardSet::only(at)),
             Operation::Force => BoardState { flag: ForceFlag::Armed, ..stopped },
-            Operation::RemoveFlag => BoardState { flag: ForceFlag::Unset, ..stopped },
+            Operation::RemoveFlag => {
+                BoardState { flag: ForceFlag::Unset, order: JoinOrder::Unset, ..stopped }
+            }
         };
         self
     }

@@ -1,0 +1,78 @@
+//! A machine that was told to join a cluster never serves alone.
+//!
+//! Both cases use a record that exists anyway, so that the order outlasts a failure and a restart without it:
+//!
+//! - A blank directory gets `JOINED` before the first request, instead of after the copy.
+//! - A store of the machine's own *yields* to the cluster that it was told to join, even if that does not answer.
+use bramble_store::data_dir::DirectoryState;
+use bramble_store::members::Incarnation;
+
+use super::advice;
+use super::claims::shares_url;
+use super::facts::{Foundation, Situation, TokenState};
+use super::records::YieldRecord;
+use super::verdict::{Decision, RecordChange, StartVerdict};
+
+/// Adds the rule to the verdict for a blank directory.
+pub(super) fn decide_blank(situation: &Situation, verdict: StartVerdict) -> Decision {
+    let is_told = !situation.joins.is_empty();
+    let is_released = situation.forces() || situation.has_cofounders;
+
+    match (is_told, situation.has_joined) {
+        (true, false) if !situation.forces() => Decision { verdict, record: Some(RecordChange::RecordJoin) },
+        (false, true) if is_released => Decision { verdict, record: Some(RecordChange::ForgetJoin) },
+        (false, true) if !situation.is_set_aside => {
+            StartVerdict::Excluded(advice::unfinished_join(situation)).into()
+        }
+        _ => verdict.into(),
+    }
+}
+
+/// Decides the start of a store that the machine has founded alone, if the machine is now told to join another cluster.
+pub(super) fn decide_stray(situation: &Situation) -> Option<Decision> {
+    if !situation.is_stray() {
+        return None;
+    }
+
+    let record = YieldRecord::new(Incarnation::default(), situation.joins.clone());
+    let why = advice::stray(&record, situation);
+    let verdict = match situation.token {
+        _ if situation.may_set_aside => return Some(StartVerdict::SetAside.into()),
+        TokenState::Unneeded => StartVerdict::Wait(why),
+        TokenState::CloneAtSameAddress => StartVerdict::Refuse(advice::clone_at_same_address(situation)),
+        _ => StartVerdict::Refuse(format!("cannot join: {why}")),
+    };
+    let is_recorded = situation.yielded.as_ref() == Some(&record);
+    Some(Decision { verdict, record: (!is_recorded).then_some(RecordChange::Write(record)) })
+}
+
+impl Situation {
+    /// Installers leave `existing` in the flags of a cluster that has shrunk to its founder, and set it on the founder
+    /// of one that grows. So those flags count only for a store that has never been a member at this address.
+    fn is_stray(&self) -> bool {
+        let is_own_cluster = matches!(self.state, DirectoryState::Member(_))
+            && self.foundation != Foundation::WithOthers
+            && self.incarnation.is_original()
+            && self.cluster.others.is_empty()
+            && !self.has_joined;
+        let was_member_here = if self.cluster.own_urls.is_empty() {
+            self.has_listened || self.foundation == Foundation::AloneHere
+        } else {
+            shares_url(&self.cluster.own_urls, &self.own_urls)
+        };
+
+        let is_told = match self.token {
+            TokenState::Spent | TokenState::Unrelated | TokenState::CloneAtSameAddress => true,
+            TokenState::Unneeded | TokenState::Related => !was_member_here,
+            TokenState::Clone => false,
+        };
+        is_own_cluster && is_told && !self.joins.is_empty()
+    }
+}
+
+impl YieldRecord {
+    /// Returns whether the store has yielded only because its machine was told to join another cluster.
+    pub fn is_of_join(&self) -> bool {
+        self.rival == Incarnation::default() && !self.voters.is_empty()
+    }
+}

@@ -1,0 +1,68 @@
+//! What an owner needs to know about a store to choose between two.
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, fs};
+
+use bramble_store::engine::Read;
+use bramble_store::repair::Examination;
+use bramble_store::store::ReadView;
+use bramble_store::types::{Detail, KeyRange, RangeRequest};
+
+/// The size and age of a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StoreSummary {
+    /// The number of keys.
+    pub keys: u64,
+    /// The newest revision.
+    pub revision: i64,
+    /// The Unix time of the last write to its files; `None` while it is in use.
+    pub written_at_s: Option<u64>,
+}
+
+impl StoreSummary {
+    /// Describes a store that is in use.
+    pub fn of<V: Read>(view: &ReadView<V>) -> Option<StoreSummary> {
+        let mut all = RangeRequest::new(KeyRange::all());
+        all.detail = Detail::CountOnly;
+        let keys = u64::try_from(view.range(&all).ok()?.count).ok()?;
+        Some(StoreSummary { keys, revision: view.revision(), written_at_s: None })
+    }
+
+    /// Describes the store of a stopped member, including the writes that are only in its log. This reads the whole
+    /// store, and changes nothing. Returns `None` if it is locked or damaged.
+    pub fn read(dir: &Path, log_partition: Option<&Path>) -> Option<StoreSummary> {
+        let scratch = tempfile::tempdir().ok()?;
+        let examination = Examination::without_writing(dir, log_partition, scratch.path()).ok()?;
+        let summary = StoreSummary::of(&examination.state(&scratch.path().join("state")).ok()?)?;
+
+        // Opening a store rewrites some of the engine's files, so those count only if there is no log.
+        let written_at = newest_file(&dir.join("log")).or_else(|| newest_file(&dir.join("engine")))?;
+        Some(StoreSummary {
+            written_at_s: Some(written_at.duration_since(UNIX_EPOCH).ok()?.as_secs()),
+            ..summary
+        })
+    }
+}
+
+fn newest_file(dir: &Path) -> Option<SystemTime> {
+    fs::read_dir(dir).ok()?.flatten().filter_map(|entry| entry.metadata().ok()?.modified().ok()).max()
+}
+
+impl fmt::Display for StoreSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.keys == 1 { "" } else { "s" };
+        write!(f, "{} key{plural} at revision {}, ", self.keys, self.revision)?;
+
+        // A peer may report any number, and the format ends with the year 9999.
+        const LATEST_S: u64 = 253_402_300_799;
+        match self.written_at_s {
+            Some(at_s) => {
+                let at = UNIX_EPOCH + Duration::from_secs(at_s.min(LATEST_S));
+                write!(f, "last written on {}", humantime::format_rfc3339_seconds(at))
+            }
+            None => f.write_str("in use now"),
+        }
+    }
+}

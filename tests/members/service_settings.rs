@@ -1,0 +1,108 @@
+//! `init`, `join` and `bramblectl` use the settings of the machine's service. `tests/packages` has the real systemd.
+use std::fs;
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
+use bramble_tests::tools;
+use bramble_tests::wait::{retry, until};
+
+const AS_USER: &str = "--reuid=1235 --regid=1235 --clear-groups";
+
+/// Returns a machine with the service, whose programs every user can run.
+fn with_service(settings: &str) -> Option<Cluster> {
+    let mut machine = Cluster::machines(1)?;
+    let home = machine.home(0);
+    for dir in ["etc/default", "etc/systemd/system", "lib/bin", "lib/backups", "lib/home"] {
+        fs::create_dir_all(home.join(dir)).expect("a directory");
+    }
+    fs::write(home.join("etc/passwd"), "bramble:x:987:987::/var/lib/bramble:/bin/false\n").expect("written");
+    fs::write(home.join("etc/default/bramble"), settings).expect("written");
+    let unit = tools::workspace().join("server/package/bramble.service");
+    fs::copy(unit, home.join("etc/systemd/system/bramble.service")).expect("copied");
+
+    fs::copy(tools::bramble(), home.join("lib/bin/bramble")).expect("copied");
+    fs::copy(tools::bramblectl(), home.join("lib/bin/bramblectl")).expect("copied");
+    std::os::unix::fs::chown(home.join("lib/backups"), Some(987), Some(987)).expect("this is root");
+    std::os::unix::fs::chown(home.join("lib/home"), Some(1235), Some(1235)).expect("this is root");
+    machine.set_setup(&Setup::bramble_at("/var/lib/bin/bramble".as_ref()));
+    Some(machine)
+}
+
+fn refuses(machine: &mut Cluster, line: &str, why: &str) {
+    machine.start_typed(0, line);
+    until(why, || machine.members[0].has_ended());
+    assert!(machine.log(0).contains(why), "{}", machine.log(0));
+}
+
+fn without_sudo(machine: &Cluster, line: &str) -> String {
+    let words = format!("{AS_USER} env --chdir=/var/lib/home /var/lib/bin/{line}");
+    machine.run(0, "setpriv".as_ref(), &words).expect_err("it fails")
+}
+
+#[test]
+fn init_uses_the_services_directory_backups_and_passphrase() {
+    let settings = "ETCD_DATA_DIR=/var/lib/ssd/bramble\nETCD_IF_BLANK=refuse\nETCD_BACKUP_SCHEDULE=@daily\n\
+                    ETCD_BACKUP_TO=file:///var/lib/backups\nETCD_BACKUP_ENCRYPT_TO=passphrase\n\
+                    BRAMBLE_BACKUP_PASSPHRASE=\"plum anchor\"  # also on paper\n";
+    let Some(mut machine) = with_service(settings) else { return };
+    let data = machine.home(0).join("lib/ssd/bramble");
+    machine.found("init");
+
+    assert!(machine.log(0).contains("bramble:6: systemd appends the text"), "{}", machine.log(0));
+    let saved = fs::read_to_string(data.join("fixtures/settings.json")).expect("the settings");
+    assert!(!saved.contains("backup"), "the service's settings have one home: {saved}");
+    retry("a backup", || machine.ctl(0, "backup check"));
+
+    // The scheduled backup may precede the first write, and that of an empty store stops no start.
+    machine.ctl(0, "snapshot save file:///var/lib/backups").expect("saved");
+
+    machine.kill(0);
+    fs::remove_dir_all(&data).expect("removed");
+    refuses(&mut machine, "init", "has no data, but there are backups");
+
+    let restore = "snapshot restore file:///var/lib/backups --data-dir /var/lib/ssd/bramble";
+    let printed = machine.ctl(0, restore).expect("restored with the same file");
+    assert!(printed.contains("sudo systemctl start bramble") && printed.contains("Warning: "), "{printed}");
+}
+
+#[test]
+fn settings_that_would_leave_the_store_behind_are_refused() {
+    let Some(mut machine) = with_service("") else { return };
+    let file = machine.home(0).join("etc/default/bramble");
+    machine.found("init");
+    machine.kill(0);
+
+    fs::write(&file, "ETCD_DATA_DIR=/var/lib/ssd\n").expect("written");
+    refuses(&mut machine, "--data-dir=/var/lib/ssd", "but /var/lib/bramble holds its store");
+
+    fs::write(&file, b"BRAMBLE_BACKUP_PASSPHRASE=gr\xfcn\n").expect("written");
+    refuses(&mut machine, "init", "systemd ignores the whole file");
+    let refusal = machine.ctl(0, "snapshot list").expect_err("the settings are unknown");
+    assert!(refusal.contains("systemd ignores the whole file"), "{refusal}");
+}
+
+#[test]
+fn a_join_that_fails_early_keeps_the_service_from_starting_alone() {
+    let Some(mut machine) = with_service("") else { return };
+    refuses(&mut machine, "join 10.77.0.9 --token b1.tls.cut", "incomplete token");
+    refuses(&mut machine, "--data-dir=/var/lib/bramble", "the join has not finished");
+}
+
+#[test]
+fn commands_without_sudo_say_so() {
+    let Some(mut machine) = with_service("") else { return };
+    let token = format!("b1.tls.{}.{}", "0".repeat(64), "0".repeat(32));
+    let printed = without_sudo(&machine, &format!("bramble join 10.77.0.1:1 --token {token}"));
+    let first_line = printed.lines().next().unwrap_or_default();
+    assert!(first_line.contains("without sudo, the data goes to /var/lib/home/default.bramble"), "{printed}");
+
+    machine.found("init");
+    machine.kill(0);
+    for command in ["keep", "set-aside", "recover", "check"] {
+        let printed = without_sudo(&machine, &format!("bramblectl {command} --data-dir /var/lib/bramble"));
+        assert!(printed.contains("with sudo") && !printed.contains("chown"), "{printed}");
+    }
+
+    machine.run(0, "chmod".as_ref(), "600 /etc/default/bramble").expect("this is root");
+    assert!(without_sudo(&machine, "bramblectl backup check").contains("with sudo"));
+}
