@@ -18,9 +18,11 @@ use bytes::Bytes;
 use crate::codec::STATE_VERSION;
 use crate::codec::varint::{put_u64, read_u64};
 
+mod roster;
 mod row;
 mod witness;
 
+pub use roster::{Roster, RosterMember};
 pub(crate) use row::{Membership, load, stage};
 pub use witness::{WITNESS_VERSION, Witness};
 

@@ -9,6 +9,7 @@ use crate::codec::rows::{VersionRow, decode_newest, key_of_newest, parse_rev_row
 use crate::codec::varint::{put_bytes, put_i64, put_u64};
 use crate::engine::{Cursor, Family, Read, Span};
 use crate::error::Fatal;
+use crate::members::Roster;
 use crate::snapshot::{Export, ExportError, Step};
 use crate::store::ReadView;
 use crate::types::Revision;
@@ -27,6 +28,8 @@ pub struct ImageExport<V> {
     for_member: bool,
     /// The incarnation that a backup was taken from; used if the view has no membership.
     pub(super) origin: Option<u64>,
+    /// Replaces the roster of the view's membership.
+    roster: Option<Roster>,
     /// The row at which to resume; empty to start at the first row of the current section.
     from: Vec<u8>,
     /// The contents of the current block.
@@ -76,6 +79,7 @@ impl<V: Read> ImageExport<V> {
             part: ExportPart::Head,
             for_member: false,
             origin: None,
+            roster: None,
             from: Vec::new(),
             open: Open::default(),
             index: Index::default(),
@@ -89,6 +93,11 @@ impl<V: Read> ImageExport<V> {
     /// must include at least one entry, or the first step fails.
     pub fn of_replica(view: ReadView<V>, label: Label) -> ImageExport<V> {
         ImageExport { for_member: true, ..ImageExport::of(view, label) }
+    }
+
+    /// Records this roster in a backup, instead of that of the view's membership.
+    pub fn with_roster(self, roster: Roster) -> ImageExport<V> {
+        ImageExport { roster: Some(roster), ..self }
     }
 
     /// Returns the CRC-32 of the contents so far: see [`Ended::content`].
@@ -131,6 +140,11 @@ impl<V: Read> ImageExport<V> {
             bytes.extend(self.seal(kind::REPLICA, &replica.ok_or_else(nothing)?.encode())?);
         } else if let Some(id) = own.or(self.origin) {
             bytes.extend(self.seal(kind::ORIGIN, &id.to_be_bytes())?);
+
+            let of_view = self.view.membership().map(|(_, row)| Roster::of_encoded(row));
+            if let Some(roster) = self.roster.take().or(of_view).filter(|roster| !roster.is_empty()) {
+                bytes.extend(self.seal(kind::ROSTER, roster.encode().as_bytes())?);
+            }
         }
         self.part = ExportPart::Table(0);
         Ok(Step::Bytes(bytes))

@@ -15,7 +15,7 @@
 //! [`Ended::content`] is a CRC-32 over all contents before the index, so equal values indicate equal states.
 //!
 //! An image for another member ([`ImageExport::of_replica`]) has an additional block after HEAD. In a backup, the block
-//! after HEAD holds the cluster's incarnation ([`Image::incarnation`]).
+//! after HEAD holds the cluster's incarnation ([`Image::incarnation`]), and the next one its members ([`Image::roster`]).
 //!
 //! The magic number includes the format version. A reader skips unknown block kinds that have bit `0x80` set, and
 //! rejects all other unknown kinds. The skippable kinds are not included in [`Ended::content`]. The `since` field in
@@ -46,8 +46,8 @@ pub use load::{ImageLoadError, load};
 pub use look_up::LiveKeys;
 pub use metadata::{Ended, Head, Label, Totals};
 pub use pieces::{
-    JoinError, Salvaged, join_pieces, join_pieces_with_origin, salvage_pieces, split_image,
-    split_image_with_origin,
+    JoinError, Provenance, Salvaged, join_pieces, join_pieces_with_origin, salvage_pieces, split_image,
+    split_image_with_origin, split_image_with_provenance,
 };
 pub use read::{Image, Item};
 pub(crate) use replica::Replica;
@@ -79,6 +79,8 @@ mod kind {
     pub(super) const REPLICA: u8 = OPTIONAL | 1;
     /// The incarnation of the cluster that a backup was taken from. It follows HEAD.
     pub(super) const ORIGIN: u8 = OPTIONAL | 2;
+    /// The members of that cluster. It follows ORIGIN.
+    pub(super) const ROSTER: u8 = OPTIONAL | 3;
 }
 
 /// The reason why an image cannot be read.

@@ -14,21 +14,46 @@ use std::ops::RangeInclusive;
 
 use super::contents::{HistoryRow, HistoryRows, TableRows, Unreadable, put_version};
 use super::load::load_items;
-use super::metadata::{Ended, Head, Totals};
+use super::metadata::{Ended, Head, Label, Totals};
 use super::read::{ReaderState, check_magic, first_link};
 use super::{ImageError, ImageExport, ImageLoadError, Item, TRAILER_BYTES, block, index, kind};
 use crate::codec::varint::ByteReader;
 use crate::engine::Engine;
 use crate::error::Fatal;
+use crate::members::Roster;
 use crate::snapshot::etcd::Given;
 use crate::snapshot::{Export, Source, WriteError};
-use crate::store;
+use crate::store::{self, ReadView};
 use crate::types::Revision;
 
 /// The typical chunk size in bytes. Smaller chunks deduplicate better across images, but more of them are needed.
 const PIECE_BYTES: u64 = 128 << 10;
 /// The maximum length of a chunk in bytes.
 const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// Where an image comes from. It is no part of the state, so no chunk holds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Provenance {
+    /// See [`Image::incarnation`](super::Image::incarnation).
+    pub incarnation: Option<u64>,
+    /// See [`Image::roster`](super::Image::roster).
+    pub roster: Roster,
+}
+
+impl From<Option<u64>> for Provenance {
+    fn from(incarnation: Option<u64>) -> Provenance {
+        Provenance { incarnation, roster: Roster::default() }
+    }
+}
+
+impl Provenance {
+    fn export<V: crate::engine::Read>(self, view: ReadView<V>, label: Label) -> ImageExport<V> {
+        let mut image = ImageExport::of(view, label).with_roster(self.roster);
+        image.origin = self.incarnation;
+        image
+    }
+}
 
 /// Reads an image from a stream, splits it into chunks, and passes them to `each`. Returns the image's metadata.
 ///
@@ -47,14 +72,26 @@ pub fn split_image<E: From<ImageError>>(
 /// [`ImageError`], or any error returned by `each`.
 pub fn split_image_with_origin<E: From<ImageError>>(
     image: impl Read,
-    mut each: impl FnMut(Option<u64>, Vec<u8>) -> Result<(), E>,
+    each: impl FnMut(Option<u64>, Vec<u8>) -> Result<(), E>,
 ) -> Result<((Head, Ended), Option<u64>), E> {
+    split_image_with_provenance(image, each).map(|(about, provenance)| (about, provenance.incarnation))
+}
+
+/// Like [`split_image_with_origin`], but also returns the image's roster.
+///
+/// # Errors
+/// [`ImageError`], or any error returned by `each`.
+pub fn split_image_with_provenance<E: From<ImageError>>(
+    image: impl Read,
+    mut each: impl FnMut(Option<u64>, Vec<u8>) -> Result<(), E>,
+) -> Result<((Head, Ended), Provenance), E> {
     let source = SequentialSource { read: RefCell::new((image, 0)) };
     check_magic(&source, u64::MAX)?;
     let mut link = first_link();
     let mut seen = ReaderState::default();
     let mut head = None;
     let mut origin = None;
+    let mut roster = Roster::default();
     let mut open = OpenPiece::default();
 
     loop {
@@ -67,6 +104,7 @@ pub fn split_image_with_origin<E: From<ImageError>>(
         match block.kind {
             kind::HEAD => head = Head::decode(block.contents).filter(|(_, since)| *since == 0),
             kind::ORIGIN => origin = block.contents.first_chunk().map(|id| u64::from_be_bytes(*id)),
+            kind::ROSTER => roster = Roster::decode(&String::from_utf8_lossy(&block.contents)),
             kind::TABLE => each(origin, [vec![kind::TABLE], block.contents].concat())?,
             kind::HISTORY => {
                 let mut rows = HistoryRows::of(block.contents);
@@ -91,7 +129,7 @@ pub fn split_image_with_origin<E: From<ImageError>>(
                 if !open.bytes.is_empty() {
                     each(origin, open.bytes)?;
                 }
-                return Ok(((head, ended), origin));
+                return Ok(((head, ended), Provenance { incarnation: origin, roster }));
             }
             kind if kind & kind::OPTIONAL != 0 => {}
             kind => {
@@ -140,14 +178,15 @@ where
     join_pieces_with_origin(pieces, about, None, engine, out)
 }
 
-/// Like [`join_pieces`], but the image also records the incarnation that [`split_image_with_origin`] returned.
+/// Like [`join_pieces`], but the image also records what [`split_image_with_origin`] or
+/// [`split_image_with_provenance`] returned.
 ///
 /// # Errors
 /// [`JoinError`]. The data written to `out` must not be used in that case.
 pub fn join_pieces_with_origin<E: Engine>(
     pieces: impl IntoIterator<Item = io::Result<Vec<u8>>>,
     about: (&Head, &Ended),
-    origin: Option<u64>,
+    origin: impl Into<Provenance>,
     engine: E,
     out: &mut dyn io::Write,
 ) -> Result<(), JoinError>
@@ -160,8 +199,7 @@ where
     })?;
 
     let (_writer, reader) = store::open(engine)?;
-    let mut image = ImageExport::of(reader.view(), ended.label.clone());
-    image.origin = origin;
+    let mut image = origin.into().export(reader.view(), ended.label.clone());
     image.write_to(out)?;
     if (image.content(), image.totals()) == (ended.content, ended.totals) {
         Ok(())
@@ -189,7 +227,7 @@ pub struct Salvaged {
 pub fn salvage_pieces<E: Engine<View: Send + Sync>>(
     pieces: impl IntoIterator<Item = Option<Vec<u8>>>,
     (head, ended): (&Head, &Ended),
-    origin: Option<u64>,
+    origin: impl Into<Provenance>,
     engine: E,
     out: &mut dyn io::Write,
 ) -> Result<Salvaged, JoinError> {
@@ -223,8 +261,7 @@ pub fn salvage_pieces<E: Engine<View: Send + Sync>>(
     }
 
     let (_writer, reader) = store::open(engine)?;
-    let mut image = ImageExport::of(reader.view(), ended.label.clone());
-    image.origin = origin;
+    let mut image = origin.into().export(reader.view(), ended.label.clone());
     image.write_to(out)?;
     Ok(Salvaged {
         totals: image.totals(),

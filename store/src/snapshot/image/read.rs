@@ -9,6 +9,7 @@ use super::metadata::{Ended, Head, Totals};
 use super::{ImageError, MAGIC, Replica, TRAILER_BYTES, TRAILER_MAGIC, kind};
 use crate::codec::rows::VersionRow;
 use crate::codec::varint::ByteReader;
+use crate::members::Roster;
 use crate::snapshot::Source;
 use crate::types::{LeaseId, Revision};
 
@@ -160,6 +161,21 @@ impl<S: Source> Image<S> {
     pub fn incarnation(&self) -> Option<u64> {
         let block = self.behind_head.read(&self.source, self.index_at.offset).ok()?;
         block.contents.first_chunk().filter(|_| block.kind == kind::ORIGIN).map(|id| u64::from_be_bytes(*id))
+    }
+
+    /// Returns the members of the cluster that a backup was taken from. The result is empty if the image does not record
+    /// them, or if a block is damaged.
+    pub fn roster(&self) -> Roster {
+        let behind_origin = self.behind_head.read(&self.source, self.index_at.offset).ok();
+        let block = behind_origin
+            .filter(|origin| origin.kind == kind::ORIGIN)
+            .and_then(|origin| origin.next.read(&self.source, self.index_at.offset).ok());
+        match block {
+            Some(block) if block.kind == kind::ROSTER => {
+                Roster::decode(&String::from_utf8_lossy(&block.contents))
+            }
+            _ => Roster::default(),
+        }
     }
 
     /// Returns the image's totals and information about its creator.

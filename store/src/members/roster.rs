@@ -1,0 +1,145 @@
+//! The members of a cluster, as its backups record them. A restore onto a new card learns from them whom to ask.
+//!
+//! A roster is text, with one line for each machine and tabs between the fields. Readers skip other lines.
+//!
+//! ```text
+//!   member      PEER_URLS  CLIENT_URLS  NAME
+//!   absent      PEER_URLS  CLIENT_URLS  NAME
+//!   witness-at  ADDRESS
+//! ```
+use super::{Members, Witness};
+
+/// The machines of a cluster. It holds no secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Roster {
+    /// The members, and then the absent machines.
+    pub members: Vec<RosterMember>,
+    /// The address of the witness.
+    pub witness: Option<String>,
+}
+
+/// One machine of a [`Roster`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RosterMember {
+    /// Its name; empty if unknown.
+    pub name: String,
+    /// Its peer URLs.
+    pub peer_urls: Vec<String>,
+    /// Its client URLs.
+    pub client_urls: Vec<String>,
+    /// Whether it was a member before a restore or recovery, and has not rejoined since.
+    pub is_absent: bool,
+}
+
+impl RosterMember {
+    /// Returns a present member.
+    pub fn new(name: &str, peer_urls: &[String], client_urls: &[String]) -> RosterMember {
+        RosterMember {
+            name: name.to_owned(),
+            peer_urls: peer_urls.to_vec(),
+            client_urls: client_urls.to_vec(),
+            is_absent: false,
+        }
+    }
+}
+
+impl Roster {
+    /// Returns the roster of a membership.
+    pub fn of(members: &Members, witness: Option<&Witness>) -> Roster {
+        let peers = members.peers.values();
+        Roster {
+            members: peers.map(|it| RosterMember::new(&it.name, &it.peer_urls, &it.client_urls)).collect(),
+            witness: witness.map(|witness| witness.address.clone()),
+        }
+    }
+
+    /// Returns the roster of an encoded membership; it is empty if that cannot be decoded.
+    pub fn of_encoded(membership: &[u8]) -> Roster {
+        let (members, witness) = super::decode_with_witness(membership).unwrap_or_default();
+        Roster::of(&members, witness.as_ref())
+    }
+
+    /// Returns whether it lists no machine.
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Returns the machine that has one of these peer URLs.
+    pub fn member_at(&self, peer_urls: &[String]) -> Option<&RosterMember> {
+        self.members.iter().find(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url)))
+    }
+
+    /// Adds the machines that are not listed yet.
+    pub fn add(&mut self, machines: impl IntoIterator<Item = RosterMember>) {
+        for machine in machines {
+            if self.member_at(&machine.peer_urls).is_none() {
+                self.members.push(machine);
+            }
+        }
+    }
+
+    /// Returns the text.
+    pub fn encode(&self) -> String {
+        let mut text = String::new();
+        for RosterMember { name, peer_urls, client_urls, is_absent } in &self.members {
+            let kind = if *is_absent { "absent" } else { "member" };
+            text += &line(&[kind, &peer_urls.join(","), &client_urls.join(","), name]);
+        }
+        text.extend(self.witness.iter().map(|address| line(&["witness-at", address])));
+        text
+    }
+
+    /// Reads the lines of a roster in any text.
+    pub fn decode(text: &str) -> Roster {
+        let list = |urls: &str| urls.split(',').filter(|url| !url.is_empty()).map(printable).collect();
+
+        let mut roster = Roster::default();
+        for line in text.lines() {
+            match line.split('\t').collect::<Vec<_>>()[..] {
+                [kind @ ("member" | "absent"), peer_urls, client_urls, name, ..] => {
+                    roster.members.push(RosterMember {
+                        name: printable(name),
+                        peer_urls: list(peer_urls),
+                        client_urls: list(client_urls),
+                        is_absent: kind == "absent",
+                    });
+                }
+                ["witness-at", address, ..] => roster.witness = Some(printable(address)),
+                _ => {}
+            }
+        }
+        roster
+    }
+}
+
+fn line(fields: &[&str]) -> String {
+    fields.iter().map(|field| printable(field)).collect::<Vec<_>>().join("\t") + "\n"
+}
+
+/// A control character would end a field, or act on the terminal that shows it.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_is_pinned_and_other_lines_and_fields_are_skipped() {
+        let urls = |list: &str| list.split(',').map(str::to_owned).collect::<Vec<_>>();
+        let first = RosterMember::new("shop\t1", &urls("https://a:2380,https://b:2380"), &urls("https://a"));
+        let absent = RosterMember { is_absent: true, ..RosterMember::new("", &urls("https://c:2380"), &[]) };
+        let mut roster = Roster { members: vec![first.clone()], witness: Some("w:2381".to_owned()) };
+        roster.add([absent, first]);
+
+        let text = "member\thttps://a:2380,https://b:2380\thttps://a\tshop 1\nabsent\thttps://c:2380\t\t\n\
+                    witness-at\tw:2381\n";
+        assert_eq!(roster.encode(), text);
+
+        roster.members[0].name = "shop 1".to_owned();
+        assert_eq!(Roster::decode(&format!("voters 3\n{}", text.replace("shop 1", "shop 1\tlater"))), roster);
+    }
+}
