@@ -289,7 +289,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 #[doc(hidden)]
 pub fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 35] = [
+    const NAMES: [&str; 36] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -321,6 +321,7 @@ pub fn is_ours(name: &str) -> bool {
         note::ASIDE,
         note::ORIGIN,
         note::FORCED,
+        note::ROLLBACK,
         peers::PEERS,
         peers::FORMER,
         etcd_guard::MEMBER,

@@ -1,6 +1,6 @@
 //! Finds this machine's IP addresses, and the source address that it uses for a destination. No packets are sent.
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
 use if_addrs::IfAddr;
 
@@ -86,6 +86,13 @@ pub fn listed() -> String {
 /// Returns whether the kernel reports that `ip` is not assigned to this machine.
 pub fn is_missing(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+}
+
+/// Returns whether a URL names one of the addresses of [`all`]. May look up a host name.
+pub fn is_own_url(url: &str) -> bool {
+    let resolved = url.split_once("://").and_then(|(_, address)| address.to_socket_addrs().ok());
+    let own = all().unwrap_or_default();
+    resolved.into_iter().flatten().any(|named| own.iter().any(|it| it.ip == named.ip()))
 }
 
 /// Returns the source address that this machine uses to reach `other`.

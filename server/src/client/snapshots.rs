@@ -82,7 +82,11 @@ impl Client {
         let Ids { cluster, member, .. } = self.replica().ids;
         let made_at_s = self.services.environment.calendar.now_s();
         let label = Label { made_at_s, cluster, member, version: self.services.config.backup_version() };
-        self.export(caller, |view| Box::new(ImageExport::of(view, label))).await
+        let image = |view| -> Box<dyn Export> {
+            let roster = self.services.cluster.roster(&view);
+            Box::new(ImageExport::of(view, label).with_roster(roster))
+        };
+        self.export(caller, image).await
     }
 
     /// Records that a backup of this revision is being uploaded, and returns its history.

@@ -1,4 +1,7 @@
 //! Reads the command line and the environment of the `bramble` program.
+use bramble_setup::portable;
+use bramble_setup::service::variable_of;
+
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
 use super::resolved::Settings;
@@ -100,6 +103,7 @@ impl ServerCommand {
     /// Combines the file, the environment, the flags, and the settings that `init` and `join` imply.
     pub(super) fn sources(&self) -> Result<Sources, ConfigError> {
         let mut sources = file::with_overrides(&self.flags, &self.variables)?;
+        let names_directory = sources.text("data-dir").is_some();
         let service = Service::read();
         secure::complete(&mut sources, &self.command, &service, self.called_etcd)?;
         if let Subcommand::Join { invitation, .. } = &self.command {
@@ -110,7 +114,7 @@ impl ServerCommand {
 
         let name = sources.text("name").unwrap_or_else(|| "default".to_owned());
         let dir = check::data_dir(&sources, &name, self.called_etcd);
-        service.check(&mut sources, &self.command, &dir)?;
+        service.check(&mut sources, &self.command, &dir, names_directory)?;
         Ok(sources)
     }
 
@@ -124,7 +128,11 @@ impl ServerCommand {
         let defaults = Settings { called_etcd: self.called_etcd, ..Settings::default() };
         let checked = check::settings(sources, defaults);
         let settings = checked.map_err(|error| InvalidSettings { errors: vec![error], logs_json })?;
-        Ok(Settings { question: sources.question.clone(), ..settings })
+
+        let portable = portable::FLAGS
+            .into_iter()
+            .filter_map(|flag| Some(format!("{}={}", variable_of(flag), sources.text(flag)?)));
+        Ok(Settings { question: sources.question.clone(), portable: portable.collect(), ..settings })
     }
 }
 

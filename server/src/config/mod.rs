@@ -23,6 +23,7 @@ mod installed;
 pub mod invitation;
 mod invited;
 mod log;
+mod new_card;
 mod origin;
 mod own_address;
 mod released;

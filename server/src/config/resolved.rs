@@ -18,6 +18,8 @@ pub struct Settings {
     pub(crate) etcd_wal_dir: Option<PathBuf>,
     pub(crate) secure: Option<SecureSetup>,
     pub(crate) if_blank: IfBlank,
+    /// The [portable](bramble_setup::portable) flags of the `bramble` program, as `VARIABLE=VALUE`.
+    pub(crate) portable: Vec<String>,
     pub(super) called_etcd: bool,
     /// Whether defaults and checks have been applied.
     pub(crate) is_resolved: bool,

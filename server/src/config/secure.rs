@@ -17,6 +17,7 @@ use bramble_setup::service::ServiceSettings;
 use bramble_setup::startup::Markers;
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::members::RosterMember;
 use bramble_store::shell;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,7 @@ use super::origin::{Origin, Source};
 use super::service::{self, Service, has_name_of_unit};
 use super::sources::{Notice, Sources};
 use super::urls::{ListenAddr, ListenUrl};
-use super::{check, own_address, table, urls};
+use super::{check, new_card, own_address, table, urls};
 
 /// Flags that specify where the settings are stored, or that apply to a single run.
 const NOT_SAVED: [&str; 5] =
@@ -68,6 +69,19 @@ struct SavedSettings {
 impl SavedSettings {
     fn text(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
+    }
+
+    /// Takes a restored member's name and address, unless the operator has chosen others.
+    fn continue_as(&mut self, own: &RosterMember, sources: &mut Sources) {
+        if !own.name.is_empty() && (sources.text("name").is_none() || has_name_of_unit(sources)) {
+            sources.unset("name");
+            self.flags.insert("name".to_owned(), own.name.clone());
+        }
+
+        self.address = new_card::derived_address(own);
+        if self.address.is_none() && sources.text("initial-advertise-peer-urls").is_none() {
+            self.flags.insert("initial-advertise-peer-urls".to_owned(), own.peer_urls.join(","));
+        }
     }
 
     fn renamed(mut self, name: String) -> Renamed {
@@ -118,6 +132,12 @@ pub(super) fn complete(
 
     if let Some(settings) = of_service {
         service::lay_under(sources, settings, command)?;
+    }
+
+    if found.is_none()
+        && let Some(own) = new_card::own_entry(sources, &dir)
+    {
+        saved.continue_as(&own, sources);
     }
 
     let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep};
 
 use super::context::{StartContext, Storage};
 use super::described_store::{DescribedStore, StoreStamp};
-use super::etcd_dir;
 use super::open::read_restored;
 use super::peer_network::PeerNetwork;
 use super::start_error::StartError;
+use super::{client_tls, etcd_dir};
 use crate::backups::blank;
 use crate::cluster::bootstrap::{join, rejoin};
 use crate::cluster::identity::outdated;
@@ -213,6 +213,8 @@ impl Admission<'_> {
         if self.network.wire.is_none() {
             situation.was_forced = false;
             situation.joins.clear();
+        } else if self.context.has_peers() {
+            situation.take_place_in_roster(&*disk)?;
         }
         situation.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
         self.context.settings.cluster.forced = situation.forces();
@@ -395,7 +397,7 @@ impl Admission<'_> {
         let Some(invitation) = &self.context.settings.cluster.invitation else { return false };
         let urls = vec![invitation.address.clone()];
         roll_call::ask(vec![urls.clone()], &*self.network.net).next().await;
-        self.network.wire.as_ref().and_then(|wire| wire.dial_failure(urls)) == Some(LinkCause::MissedRotation)
+        self.network.dial_failure(&urls) == Some(LinkCause::MissedRotation)
     }
 
     async fn hears_witness(&self, situation: &Situation) -> bool {
@@ -423,6 +425,15 @@ impl Admission<'_> {
                 break;
             }
         }
+
+        if situation.is_new_card() {
+            let has_other_authority = |urls: &&Vec<String>| {
+                self.network.dial_failure(urls).is_some_and(|cause| cause != LinkCause::Other)
+            };
+            let refusing = situation.former.others.iter().filter(has_other_authority);
+            heard.unverified.extend(refusing.map(|urls| PeerAnswer::of_other_authority(urls)));
+        }
+
         heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));
         heard.unverified.sort_by(|one, other| one.urls.cmp(&other.urls));
         heard
@@ -463,8 +474,13 @@ impl Admission<'_> {
 
         // The kind of device is not known yet.
         let patience = config.timing(Media::Ssd).election;
-        let placed =
-            join::resolve_placement(&mut config, evidence.etcd.clone(), &*disk, net, inbox, patience).await;
+        let placed = tokio::select! {
+            biased;
+            placed = join::resolve_placement(&mut config, evidence.etcd.clone(), &*disk, net, inbox, patience) => placed,
+            () = self.until_restored(evidence) => {
+                return Err(StartError::Refused("a backup was restored meanwhile; start the member again".into()));
+            }
+        };
         if placed.is_err() && evidence.restored.is_some() && !self.may_serve(evidence).await? {
             return Ok(None);
         }
@@ -478,6 +494,16 @@ impl Admission<'_> {
         }
         self.context.settings.config = config;
         Ok(Some(place))
+    }
+
+    /// Completes if the operator restores a backup while a blank member waits. The restore may have changed the settings.
+    async fn until_restored(&self, evidence: &Evidence) {
+        if evidence.situation.state.has_store() || self.network.wire.is_none() {
+            return std::future::pending().await;
+        }
+        while self.store_stamp() == evidence.store {
+            sleep(PAUSE).await;
+        }
     }
 
     async fn wait(&mut self, why: String, pause: Duration) {
@@ -509,7 +535,7 @@ impl Admission<'_> {
         Ok(())
     }
 
-    fn leave_store(&mut self, situation: &Situation) -> Result<(), DataDirError> {
+    fn leave_store(&mut self, situation: &Situation) -> Result<(), StartError> {
         self.set_aside(None)?;
         if !situation.joins.is_empty() {
             record_join(&*self.context.disk(), &situation.dir)?;
@@ -526,9 +552,14 @@ impl Admission<'_> {
         Ok(())
     }
 
-    fn set_aside(&self, belongs: Option<&str>) -> Result<(), DataDirError> {
+    fn set_aside(&self, belongs: Option<&str>) -> Result<(), StartError> {
         let disk = self.context.disk();
         let dir = &self.context.settings.data_dir;
+        if layout::is_restored_with_tls(dir) {
+            // Until now, only the restored store has said that this member needs TLS.
+            client_tls::save_settings(self.context)?;
+        }
+
         if let Some(aside) =
             set_aside_for(&*disk, dir, PeerNote::after_replacement(&*disk, dir, None), belongs)?
         {

@@ -56,13 +56,19 @@ pub(super) async fn open(
     network: &PeerNetwork,
 ) -> Result<Option<Arc<Pki>>, StartError> {
     let config = &context.settings;
-    let dir = &context.settings.data_dir;
     let pki = if Pki::is_used(config) {
         Some(Arc::new(authority(config, &context.dir(), placement, network).await?))
     } else {
         None
     };
 
+    save_settings(context)?;
+    Ok(pki)
+}
+
+/// Saves the settings with which the next start uses TLS again.
+pub(super) fn save_settings(context: &StartContext) -> Result<(), StartError> {
+    let dir = &context.settings.data_dir;
     if let Some(settings) = context.settings.secure().and_then(|setup| setup.to_save.as_ref()) {
         match tls::save(&context.dir(), &dir.join(layout::SETTINGS), settings) {
             Err(error) if layout::has_settings(dir) => {
@@ -71,7 +77,7 @@ pub(super) async fn open(
             saved => saved?,
         }
     }
-    Ok(pki)
+    Ok(())
 }
 
 /// Returns the credentials that replace those in the data directory: from a restore, from the cluster that the machine

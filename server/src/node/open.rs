@@ -226,6 +226,7 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
     }
 
     let mut situation = Situation::of_directory(disk, dir)?;
+    situation.own_urls.clone_from(&admitted.own_urls);
     situation.was_forced = admitted.is_forced;
     situation.has_joined |= !admitted.state.has_store();
     Ok(situation)

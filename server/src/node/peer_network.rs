@@ -10,6 +10,8 @@ use crate::peer::wire::{self, Wire};
 use crate::peer::{Metered, PeerNet, Routes};
 use crate::threads::Tasks;
 use crate::tls::pki::Pki;
+use bramble_health::LinkCause;
+use bramble_setup::credentials::ClusterCredentials;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -35,11 +37,16 @@ impl PeerNetwork {
         if let Some(tls) = &mut tls {
             tls.is_required = context.settings.secure().is_some();
         }
-        if let Some(tls) = tls.as_ref().filter(|_| Pki::is_used(&context.settings))
-            && let Ok(pki) = Pki::open(&context.dir())
-        {
-            // The member may have been killed during a rotation.
-            tls.install(&pki.authorities())?;
+        if let Some(tls) = tls.as_ref().filter(|_| Pki::is_used(&context.settings)) {
+            if let Ok(Some(restored)) = ClusterCredentials::restored(&context.settings.data_dir)
+                && !restored.authorities.peer.is_empty()
+            {
+                // A new card needs the backup's CA to ask its former peers.
+                tls.install(&restored.authorities)?;
+            } else if let Ok(pki) = Pki::open(&context.dir()) {
+                // The member may have been killed during a rotation.
+                tls.install(&pki.authorities())?;
+            }
         }
 
         let (transport, wire): (Arc<dyn PeerNet>, _) = match &context.net {
@@ -57,6 +64,11 @@ impl PeerNetwork {
             snapshots: metrics.snapshots.clone(),
         });
         Ok(PeerNetwork { net, routes, wire, tls })
+    }
+
+    /// Returns why the last attempt to connect to a machine failed, if it did.
+    pub(super) fn dial_failure(&self, urls: &[String]) -> Option<LinkCause> {
+        self.wire.as_ref()?.dial_failure(urls.to_vec())
     }
 }
 

@@ -64,6 +64,8 @@ pub const ASIDE: &str = "ASIDE";
 pub const ORIGIN: &str = "ORIGIN";
 /// The marker of a machine whose last start had `--force-new-cluster`.
 pub const FORCED: &str = "FORCED";
+/// The record of a store that is older than its own backup.
+pub const ROLLBACK: &str = "ROLLBACK";
 
 /// Records damage until the store is repaired or replaced.
 ///

@@ -3,7 +3,7 @@ use std::path::Path;
 
 use super::{DataDirError, SMALL_MAX, note};
 use crate::disk::Disk;
-use crate::members::{Incarnation, Members, Witness};
+use crate::members::{Incarnation, Members, Roster, Witness};
 
 /// The metadata file that describes the cluster of the current store. The running member keeps it up to date.
 pub const PEERS: &str = "PEERS";
@@ -31,6 +31,10 @@ pub struct PeerNote {
     pub witness: Option<Witness>,
     /// In [`FORMER`], an upper bound on the revisions of the replaced stores; 0 if unknown.
     pub revision: i64,
+    /// In [`FORMER`], the members of the backup that was restored into a directory without peers.
+    pub roster: Roster,
+    /// Whether their cluster was serving at that time, without the member on this machine.
+    pub was_serving: bool,
 }
 
 impl PeerNote {
@@ -46,7 +50,7 @@ impl PeerNote {
             others: others.map(|(_, peer)| peer.peer_urls.clone()).collect(),
             voters: if members.is_voter(own) { voters.count() } else { 0 },
             witness,
-            revision: 0,
+            ..PeerNote::default()
         }
     }
 
@@ -82,7 +86,7 @@ impl PeerNote {
         let number = |hex| u64::from_str_radix(hex, 16).ok();
         let list = |urls: &str| urls.split(',').map(str::to_owned).collect();
 
-        let mut found = PeerNote::default();
+        let mut found = PeerNote { roster: Roster::decode(&body), ..PeerNote::default() };
         for line in body.lines() {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 ["incarnation", id, replaces] => {
@@ -90,6 +94,7 @@ impl PeerNote {
                 }
                 ["revision", revision] => found.revision = revision.parse().ok()?,
                 ["voters", voters] => found.voters = voters.parse().ok()?,
+                ["serving"] => found.was_serving = true,
                 ["own", urls] => found.own_urls = list(urls),
                 ["learner", url] => found.learner_urls.push(url.to_owned()),
                 ["other", urls] => found.others.push(list(urls)),
@@ -121,9 +126,14 @@ impl PeerNote {
             body += &format!("witness {id:x} {address} {} {}\n", hex::encode(pin), hex::encode(secret));
         }
 
+        if self.was_serving {
+            body += "serving\n";
+        }
+
+        let roster = self.roster.encode();
         let others = self.others.iter().map(|urls| format!("other {}\n", urls.join(",")));
         let learners = self.learner_urls.iter().map(|url| format!("learner {url}\n"));
-        for line in others.chain(learners) {
+        for line in others.chain(learners).chain(roster.split_inclusive('\n').map(str::to_owned)) {
             if body.len() + line.len() <= BODY_BYTES_MAX {
                 body += &line;
             }

@@ -34,7 +34,7 @@ const SCRATCH: &str = "scratch";
 pub(crate) const EXAMINATION: &str = "repair.new";
 
 /// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 19] = [
+const STORE_FILES: [&str; 20] = [
     "FORMAT",
     "IDENTITY",
     "log",
@@ -51,6 +51,7 @@ const STORE_FILES: [&str; 19] = [
     note::YIELDED,
     note::ASIDE,
     note::ORIGIN,
+    note::ROLLBACK,
     peers::PEERS,
     START,
     REPLACED,

@@ -24,6 +24,15 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
         );
     }
 
+    if situation.is_new_card() && situation.serving_rival().is_none() {
+        return format!(
+            "this board was restored while its cluster served at {urls}, and rejoins as soon as that cluster serves \
+             again. Start those machines; if they have no quorum, run `{} --single` on the one with the newest data. \
+             If all their data is lost, run `{keep}` to serve the backup",
+            command("recover", &situation.dir)
+        );
+    }
+
     let which = if replaces(situation.incarnation, record.rival) {
         "the cluster from before the restore or recovery"
     } else if replaces(record.rival, situation.incarnation) {
@@ -136,6 +145,16 @@ pub(super) fn cofounder_runs(rival: &PeerAnswer) -> String {
 
 pub(super) fn unverified(situation: &Situation) -> String {
     let urls: Vec<_> = situation.unverified.iter().map(|peer| peer.urls.as_str()).collect();
+    if situation.is_new_card() {
+        return format!(
+            "this board's former peers run at {}, but its backup does not have their CAs. Run `{}bramblectl member \
+             invite` on one of them, and the printed `join` here. If they were restored too and wait like this one, stop \
+             Bramble on all but one board first",
+            urls.join(", "),
+            sudo(&situation.dir)
+        );
+    }
+
     format!(
         "another cluster answers at {}, without TLS, so this member cannot verify it. To serve the data in {}, stop \
          that cluster's members. To join it instead, run `{}`, and start this member with that cluster's settings",

@@ -175,6 +175,16 @@ impl PeerAnswer {
         urls.into_iter().any(|url| self.urls.split(',').any(|own| own == url))
     }
 
+    /// Returns what stands for a peer whose certificate is from another CA. It may serve, and list this machine.
+    pub fn of_other_authority(urls: &[String]) -> PeerAnswer {
+        PeerAnswer {
+            urls: urls.join(","),
+            phase: PeerPhase::Serving,
+            listing: Listed::WithOtherData,
+            ..PeerAnswer::default()
+        }
+    }
+
     pub(super) fn has_yielded(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.has_yielded)
     }
@@ -258,6 +268,12 @@ pub struct Lineage {
     pub source: String,
     /// The time of the backup, in RFC 3339.
     pub made_at: String,
+    /// Its revision.
+    pub revision: i64,
+    /// The time of the backup, in Unix time.
+    pub made_at_s: u64,
+    /// Whether it is encrypted. Only such backups bring back the CAs and the settings.
+    pub is_encrypted: bool,
     /// Its number of keys; `None` if it cannot be read.
     pub keys: Option<u64>,
     /// Whether it is encrypted to a key that the service does not have.

@@ -6,6 +6,7 @@ mod facts;
 mod force;
 mod joining;
 mod markers;
+mod new_card;
 mod one_store;
 mod records;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub use facts::{
     Foundation, IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
 };
 pub use markers::{Belongs, Markers, NamedMachine, record_join};
+pub use new_card::restored_roster;
 pub use records::{YieldRecord, allow_set_aside, clear_records};
 pub use summary::StoreSummary;
 pub use verdict::{Decision, RecordChange, StartVerdict};

@@ -12,6 +12,7 @@
 //!    has a quorum starting or running, or has replaced this store and not yielded, or runs on a cofounder.
 //! 5. **Force acts once.** `--force-new-cluster` proposes a new store, which obeys these rules before any data changes.
 //! 6. **The printed `set-aside` is conditional**, because both sides can yield at once.
+//! 7. **A new card joins** a rival that serves and claims it, instead of yielding: see `new_card`.
 //!
 //! Of two connected starters, one sees the other's announcement, so at most one opens its store. The loser's record
 //! survives any failure, and only operators produce the evidence that clears it. Strangers and drills claim no address
@@ -125,7 +126,8 @@ fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
             && rival.listing != Listed::WithOtherData
             && !own.was_restored_from(rival.incarnation);
         let was_added = replaces(rival.incarnation, own) && rival.listing != Listed::No;
-        (is_twin || was_added || situation.may_set_aside).then_some(StartVerdict::Join(index))
+        (is_twin || was_added || situation.rejoins(rival) || situation.may_set_aside)
+            .then_some(StartVerdict::Join(index))
     })
 }
 

@@ -7,6 +7,7 @@ use bramble_health::RotationFacts;
 use bramble_setup::credentials::{AuthoritySet, RotationStage};
 use bramble_setup::startup::Situation;
 use bramble_store::data_dir::start::Starts;
+use bramble_store::members::Roster;
 use parking_lot::Mutex;
 
 use super::contacts::Contacts;
@@ -21,7 +22,7 @@ use crate::media::Media;
 use crate::peer::proto as pb;
 use crate::peer::tls::PeerTls;
 use crate::peer::{Routes, Trust};
-use crate::replica::Replica;
+use crate::replica::{Replica, View};
 use crate::tls::pki::Pki;
 
 /// This member's state and services, as the `cluster` modules use them.
@@ -115,6 +116,15 @@ impl Cluster {
             out_of_service: Default::default(),
             measuring: Measuring::default(),
         }
+    }
+
+    /// Returns the machines that a backup of this view lists.
+    pub(crate) fn roster(&self, view: &View) -> Roster {
+        let mut roster = view.membership().map(|(_, row)| Roster::of_encoded(row)).unwrap_or_default();
+        if !self.replica.raft.incarnation().is_original() {
+            roster.add(self.situation.inherited_machines());
+        }
+        roster
     }
 
     /// Returns whose answers this member believes.

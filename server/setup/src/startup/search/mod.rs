@@ -3,6 +3,7 @@
 //! Raft is reduced to "a connected majority serves". Every board asks every other. A round of answers and a join are
 //! each atomic. Earlier versions are left to the table tests. `BRAMBLE_REPLACEMENTS` raises the bound.
 mod joins;
+mod new_cards;
 mod scenes;
 mod steps;
 mod stranger;
@@ -213,6 +214,7 @@ fn check_runs(start: Boards, replacements: usize, rules: SearchRules) -> Checked
 fn check_all(weakening: Option<Weakening>, replacements: usize) -> Checked {
     joins::check(SearchRules { weakening, links_fail: true })?;
     check_scenes(weakening)?;
+    new_cards::check(SearchRules { weakening, links_fail: false })?;
 
     // A blank card cannot fence the witness.
     let blank_card = Boards::with_witness().after(Operation::Wipe, 1).after(Operation::Restore('a'), 1);

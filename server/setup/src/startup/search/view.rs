@@ -1,6 +1,6 @@
 //! What a member learns from its directory and its peers.
 use bramble_store::data_dir::{DirectoryState, Ids};
-use bramble_store::members::Witness;
+use bramble_store::members::{RosterMember, Witness};
 
 use super::world::{
     BoardSet, Boards, Cuts, ForceFlag, JoinOrder, ORIGINAL, ProcessPhase, StoreId, WitnessRole,
@@ -62,6 +62,9 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
     situation.former.incarnation.id = board.former_id;
     situation.former.own_urls = situation.own_urls.clone();
     situation.former.others = others(board.former_peers);
+    if board.has_roster {
+        situation.former.roster.add([RosterMember::new("", &situation.own_urls, &[])]);
+    }
     situation.cluster.others = others(board.voters);
     situation.cluster.voters = board.voters.count();
     situation.incarnation = board.store.map_or(situation.former.incarnation, StoreId::incarnation);

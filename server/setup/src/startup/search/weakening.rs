@@ -1,7 +1,7 @@
 //! Switches one rule off, by falsifying the fact on which it depends.
 use std::time::Duration;
 
-use bramble_store::members::Incarnation;
+use bramble_store::members::{Incarnation, Roster};
 
 use crate::startup::{PeerPhase, Situation, TokenState};
 
@@ -29,11 +29,14 @@ pub(super) enum Weakening {
     JoinsAreForgotten,
     ClonesAreMembers,
     StandaloneStoresAreMembers,
+    NewCardsWait,
+    BackupsListNobody,
+    LivingClustersAreForgotten,
 }
 
 use Weakening::*;
 
-pub(super) const WEAKENINGS: [Weakening; 22] = [
+pub(super) const WEAKENINGS: [Weakening; 25] = [
     EveryStoreIsARival,
     ClaimsAreNotInherited,
     NewStoresDisplaceOthers,
@@ -56,6 +59,9 @@ pub(super) const WEAKENINGS: [Weakening; 22] = [
     JoinsAreForgotten,
     ClonesAreMembers,
     StandaloneStoresAreMembers,
+    NewCardsWait,
+    BackupsListNobody,
+    LivingClustersAreForgotten,
 ];
 
 impl Weakening {
@@ -67,6 +73,7 @@ impl Weakening {
             JoinsAreForgotten if own.joins.is_empty() && !own.state.has_store() => own.has_joined = false,
             ClonesAreMembers if own.token == TokenState::Clone => own.token = TokenState::Unneeded,
             StandaloneStoresAreMembers => own.has_listened = true,
+            NewCardsWait => own.former.roster = Roster::default(),
             FlagAlwaysActs => own.was_forced = false,
             FlagActsOnAnySilence if own.awaits_voters() => own.silent_for = Duration::MAX,
             _ => {}

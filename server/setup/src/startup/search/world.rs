@@ -151,6 +151,8 @@ pub(super) struct BoardState {
     pub(super) is_standalone: bool,
     /// Whether the store is a copy of that on board 0.
     pub(super) is_clone: bool,
+    /// Whether the store was restored onto a new card, from a backup that lists this board.
+    pub(super) has_roster: bool,
     pub(super) order: JoinOrder,
     pub(super) flag: ForceFlag,
     pub(super) yielded: Option<Rival>,

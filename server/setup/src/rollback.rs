@@ -1,0 +1,60 @@
+//! The record of a store that was found to be older than its own backup, as after a start from an old copy of a card.
+//!
+//! The store's revision passes the backup's sooner or later, but the lost writes do not come back. So the record stays
+//! until the store is replaced, or the operator accepts the rollback.
+use std::path::Path;
+
+use bramble_store::data_dir::{DataDirError, note};
+use bramble_store::disk::Disk;
+use serde::{Deserialize, Serialize};
+
+/// The content of `ROLLBACK`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RollbackRecord {
+    /// The incarnation of the store. The record is void for any other.
+    pub incarnation: u64,
+    /// The store's revision when the rollback was found.
+    pub own_revision: i64,
+    /// The revision of the newest backup then.
+    pub backup_revision: i64,
+    /// A Unix time between the backups that the rollback has undone and those that follow it.
+    pub found_at_s: u64,
+    /// The arguments of `snapshot restore` that select it, quoted for a shell.
+    pub source: String,
+    /// Whether the operator has run `bramblectl keep`.
+    pub is_accepted: bool,
+}
+
+impl RollbackRecord {
+    /// Reads the record of a store. A damaged file counts as missing.
+    pub fn read(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Option<RollbackRecord> {
+        RollbackRecord::read_any(disk, dir).filter(|record| record.incarnation == incarnation)
+    }
+
+    fn read_any(disk: &dyn Disk, dir: &Path) -> Option<RollbackRecord> {
+        serde_json::from_str(&note::read(disk, dir, note::ROLLBACK).ok()??).ok()
+    }
+
+    /// Replaces the record.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+        note::write(disk, dir, note::ROLLBACK, &(serde_json::to_string(self).unwrap_or_default() + "\n"))
+    }
+
+    /// Accepts the rollback in `dir`. Returns whether there was one to accept.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn accept(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
+        match RollbackRecord::read_any(disk, dir) {
+            Some(open) if !open.is_accepted => {
+                RollbackRecord { is_accepted: true, ..open }.write(disk, dir).map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    }
+}
