@@ -61,6 +61,24 @@ async fn one_member() {
     assert!(lost.contains("This page retries automatically."), "{lost}");
 }
 
+#[test]
+fn backups_are_a_table() {
+    let Some(browser) = Browser::start() else { return };
+    let stick = tempfile::tempdir().expect("a directory");
+    let folder = stick.path().display().to_string();
+    let server = patient().arg("--backup-schedule=@daily").arg(format!("--backup-dir={folder}")).start();
+
+    browser.open(&server.url);
+    browser.until(&["Destination", "not encrypted", "Next backup:"]);
+    let cells =
+        browser.run("return [...document.querySelectorAll('#saved td')].map(cell => cell.textContent)");
+    assert_eq!(cells[0], format!("{folder} on n1"));
+    assert_eq!(cells[2], "no scheduled check so far");
+
+    browser.look("backups");
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn text_of_users_stays_text() {
     let Some(browser) = Browser::start() else { return };
@@ -99,7 +117,7 @@ async fn three_members_of_which_one_is_down() {
     cluster.kill(down);
 
     let address = &cluster.peer_urls()[down];
-    let said = format!("n{} ({address}) is unreachable", down + 1);
+    let said = format!("Clients are still served. n{} ({address}) is unreachable", down + 1);
     let words = [said.as_str(), " since ", "3 voters, tolerates no failure"];
     let text = browser.until(&words);
     assert!(!text.contains("Peer connectivity"), "{text}");
@@ -113,7 +131,8 @@ async fn three_members_of_which_one_is_down() {
     browser.open(&cluster.server(other).url.clone());
     browser.until(&words);
     cluster.kill(leader);
-    browser.until(&["No quorum", "3 voters, no leader"]);
+    let text = browser.until(&["No quorum", "3 voters, no leader"]);
+    assert!(!text.contains("still served"), "{text}");
     assert!(browser.card(&format!("n{}", other + 1)).contains("Not serving"));
 
     browser.look("lost");

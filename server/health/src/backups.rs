@@ -1,13 +1,68 @@
 //! Checks scheduled backups.
 use std::collections::BTreeMap;
+use std::fmt;
 
-use crate::facts::{BackupTarget, Facts, MemberFacts, MemberReport};
+use serde::{Deserialize, Serialize};
+
+use crate::facts::{BackupTarget, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
+use crate::network::Network;
 use crate::text::{duration, protection, size};
 use crate::{BackupDetails, Observations};
 
 /// Warning and fault thresholds for the age of the newest backup, in schedule periods.
 const AGE_PERIODS: [f64; 2] = [2.0, 4.0];
+
+/// The newest backup at a destination.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BackupRow {
+    /// The URL, or the directory and its member.
+    pub place: String,
+    /// `None` if no member knows of a backup.
+    pub age_s: Option<u64>,
+    /// Its size and protection, or else why none is known.
+    pub contents: String,
+    /// The result of the last scheduled check.
+    pub check: String,
+}
+
+/// A store that is older than its own backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Rollback {
+    /// The store's revision when this was found.
+    pub own_revision: i64,
+    /// The backup's revision.
+    pub backup_revision: i64,
+    /// The command that restores the backup.
+    pub restore: String,
+    /// The command that accepts the rollback.
+    pub accept: String,
+}
+
+impl Rollback {
+    /// Returns the operator's two choices.
+    pub fn advice(&self) -> String {
+        format!(
+            "To get those writes back, stop all members and run `{}`; the writes since the rollback are then lost. To \
+             accept the rollback, run `{}`. Until then, no old backup is removed.",
+            self.restore, self.accept
+        )
+    }
+}
+
+/// Completes a sentence whose subject is the store.
+impl fmt::Display for Rollback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "is older than its own backup: it was at revision {}, and the backup has revision {}",
+            self.own_revision, self.backup_revision
+        )
+    }
+}
 
 /// What one member knows about one destination.
 struct DestinationView<'a> {
@@ -15,48 +70,88 @@ struct DestinationView<'a> {
     details: Option<&'a BackupDetails>,
 }
 
-/// Reports the newest backup at each destination. A missing schedule is no fault, because another program may save
-/// snapshots.
-pub(crate) fn of_cluster(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Vec<Finding> {
+fn destinations<'a>(network: &Network<'a>) -> BTreeMap<String, Vec<DestinationView<'a>>> {
     let mut destinations: BTreeMap<String, Vec<DestinationView<'_>>> = BTreeMap::new();
-    let mut reported = 0;
-
-    for member in &facts.members {
+    for member in &network.facts.members {
         let Some(backups) = member.report.as_ref().and_then(|report| report.resources.backups.as_ref())
         else {
             continue;
         };
-        reported += 1;
 
         // All members share a URL, while each has its own folder.
         let folder =
             backups.folder.iter().map(|target| (format!("{} on {}", target.place, member.name), target));
         for (place, target) in folder.chain(backups.url.iter().map(|target| (target.place.clone(), target))) {
-            let details = observations.get(&member.id).and_then(|seen| seen.backups.get(&target.place));
+            let details =
+                network.observations.get(&member.id).and_then(|seen| seen.backups.get(&target.place));
             destinations.entry(place).or_default().push(DestinationView { target, details });
         }
     }
+    destinations
+}
 
-    if destinations.is_empty() && reported > 0 && reported == facts.members.len() {
+/// Reports the newest backup at each destination. A missing schedule is no fault, because another program may save
+/// snapshots.
+pub(crate) fn of_cluster(network: &Network<'_>) -> Vec<Finding> {
+    let destinations = destinations(network);
+    let members = &network.facts.members;
+    let has_reported = |member: &MemberFacts| {
+        member.report.as_ref().is_some_and(|report| report.resources.backups.is_some())
+    };
+
+    if destinations.is_empty() && !members.is_empty() && members.iter().all(has_reported) {
         return vec![Finding::unknown(
             "backups",
             "none are scheduled",
             "Unless another program saves snapshots, set --backup-schedule.",
         )];
     }
-    destinations.iter().map(|(place, views)| newest(place, views)).collect()
+    destinations.iter().map(|(place, views)| newest(row(place, views, network), views, network)).collect()
 }
 
-fn newest(place: &str, views: &[DestinationView<'_>]) -> Finding {
-    let details = || views.iter().filter_map(|view| view.details);
-    let known =
-        views.iter().filter_map(|view| Some((view.target.age_s?, view))).min_by_key(|(age_s, _)| *age_s);
-    let (waited_s, value) = match known {
-        Some((age_s, view)) => {
-            (age_s, format!("the newest in {place} is {} old: {}", duration(age_s), describe(view, views)))
+pub(crate) fn rows(network: &Network<'_>) -> Vec<BackupRow> {
+    destinations(network).iter().map(|(place, views)| row(place, views, network)).collect()
+}
+
+fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> BackupRow {
+    let known = views.iter().filter(|view| view.target.age_s.is_some()).min_by_key(|view| view.target.age_s);
+    let contents = match known.map(|view| view.details) {
+        Some(Some(it)) => format!("{}, {}", size(it.bytes), protection(it.is_encrypted, it.has_authorities)),
+        Some(None) => String::new(),
+        None if network.leader.is_none() => "not looked up without a quorum".to_owned(),
+        None => "none is known".to_owned(),
+    };
+
+    let checks = views.iter().filter_map(|view| Some((view.target.checked_s?, view)));
+    let check = match checks.min_by_key(|(ago_s, _)| *ago_s) {
+        Some((ago_s, view)) if view.target.check_error.is_some() => {
+            format!("a check failed {} ago", duration(ago_s))
+        }
+        Some((ago_s, view)) if view.details.is_some_and(|it| it.is_check_partial) => partial_check(ago_s),
+        Some((ago_s, _)) => format!("checked {} ago", duration(ago_s)),
+        None => "no scheduled check so far".to_owned(),
+    };
+    BackupRow { place: place.to_owned(), age_s: known.and_then(|view| view.target.age_s), contents, check }
+}
+
+fn partial_check(ago_s: u64) -> String {
+    format!("checksums matched {} ago, but the member has no key to test a restore", duration(ago_s))
+}
+
+fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) -> Finding {
+    let BackupRow { place, age_s, contents, check } = row;
+    let (waited_s, value) = match age_s {
+        Some(age_s) => {
+            let details = if contents.is_empty() { check } else { format!("{contents}; {check}") };
+            (age_s, format!("the newest in {place} is {} old: {details}", duration(age_s)))
+        }
+        None if network.leader.is_none() => {
+            let why = format!("those in {place} are {contents}");
+            return Finding::unknown("backups", why, "`bramblectl snapshot list` shows them.");
         }
         None => {
-            (details().map(|it| it.scheduled_for_s).max().unwrap_or(0), format!("none is known in {place}"))
+            let scheduled_for_s = views.iter().filter_map(|view| Some(view.details?.scheduled_for_s)).max();
+            (scheduled_for_s.unwrap_or(0), format!("{contents} in {place}"))
         }
     };
 
@@ -64,7 +159,7 @@ fn newest(place: &str, views: &[DestinationView<'_>]) -> Finding {
     let period_s = views.iter().map(|view| view.details?.period_s).min().flatten();
     let severity = period_s
         .map_or(Severity::Ok, |period_s| Severity::of(waited_s as f64 / period_s.max(1) as f64, AGE_PERIODS));
-    if known.is_none() && severity == Severity::Ok {
+    if age_s.is_none() && severity == Severity::Ok {
         return Finding::unknown("backups", value, "`bramblectl backup check` looks there.");
     }
     Finding::graded(
@@ -76,30 +171,23 @@ fn newest(place: &str, views: &[DestinationView<'_>]) -> Finding {
     )
 }
 
-fn describe(newest: &DestinationView<'_>, views: &[DestinationView<'_>]) -> String {
-    let checks =
-        views.iter().filter_map(|view| Some((view.target.checked_s?, view.target.check_error.is_some())));
-    let check = match checks.min() {
-        Some((ago_s, true)) => format!("a check failed {} ago", duration(ago_s)),
-        Some((ago_s, false)) => format!("checked {} ago", duration(ago_s)),
-        None => "no scheduled check so far".to_owned(),
-    };
-
-    match newest.details {
-        Some(it) => {
-            format!("{}, {}; {check}", size(it.bytes), protection(it.is_encrypted, it.has_authorities))
-        }
-        None => check,
-    }
-}
-
-pub(crate) fn check(member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
+pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observations) -> Vec<Finding> {
     let Some(backups) = &report.resources.backups else { return Vec::new() };
     let name = &member.name;
     let targets = [("backups", &backups.folder), ("backups elsewhere", &backups.url)];
-    let targets =
-        targets.into_iter().filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?)));
+    let targets = targets
+        .into_iter()
+        .filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?, seen)));
     let mut found: Vec<_> = targets.flatten().collect();
+
+    found.extend(seen.rollback.iter().map(|rollback| {
+        Finding::new(
+            Severity::Fault,
+            "rollback",
+            format!("The store of {name} {rollback}"),
+            rollback.advice(),
+        )
+    }));
 
     if backups.is_beside_data && backups.url.is_none() {
         let text = format!(
@@ -111,7 +199,7 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport) -> Vec<Finding>
     found
 }
 
-fn of_target(name: &str, check: &'static str, target: &BackupTarget) -> Vec<Finding> {
+fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Observations) -> Vec<Finding> {
     let place = &target.place;
     let advice = "Check the backup destination and its device or server. The member retries automatically.";
     let newest = match (&target.error, target.age_s) {
@@ -147,6 +235,11 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget) -> Vec<Find
             )
             .since(Some(ago_s))
         }
+        None if seen.backups.get(place).is_some_and(|it| it.is_check_partial) => Finding::unknown(
+            "backup check",
+            format!("{place}: {}", partial_check(ago_s)),
+            "`bramblectl backup check --identity KEY_FILE` restores it.",
+        ),
         None => Finding::ok("backup check", format!("{place} passed {} ago", duration(ago_s))),
     });
     [newest].into_iter().chain(warnings).chain(checked).collect()

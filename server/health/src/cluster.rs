@@ -29,7 +29,7 @@ pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     found.extend(lags(network));
     found.extend(versions(facts));
     found.extend(elections(facts));
-    found.extend(backups::of_cluster(facts, network.observations));
+    found.extend(backups::of_cluster(network));
     found
 }
 

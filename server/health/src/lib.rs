@@ -25,6 +25,7 @@ mod writes;
 
 use std::collections::BTreeMap;
 
+pub use backups::{BackupRow, Rollback};
 pub use certificates::certificate;
 pub use copy::{CopyStage, DataCopy};
 pub use facts::*;
@@ -160,7 +161,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
             storage::inodes(&member.name, &seen),
             machine::check(facts, member, report),
             reachability::round_trips(facts, member, report),
-            backups::check(member, report),
+            backups::check(member, report, &seen),
             outcomes::check(&network, &member.name, &seen),
             outcomes::unreported(&network, member, report),
         ];

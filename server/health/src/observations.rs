@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Assessment, DataCopy, Facts, MemberReport, WriteStall};
+use crate::{Assessment, BackupRow, DataCopy, Facts, MemberReport, Network, Rollback, WriteStall};
 
 /// Everything that is known about a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -27,10 +27,13 @@ impl ClusterReport {
 
     /// Describes the newest backup at each destination of the cluster.
     pub fn newest_backups(&self) -> Vec<String> {
-        crate::backups::of_cluster(&self.facts, &self.observations)
-            .into_iter()
-            .map(|found| found.text)
-            .collect()
+        let network = Network::of(&self.facts, &self.observations);
+        crate::backups::of_cluster(&network).into_iter().map(|found| found.text).collect()
+    }
+
+    /// Describes the same for a table.
+    pub fn backup_rows(&self) -> Vec<BackupRow> {
+        crate::backups::rows(&Network::of(&self.facts, &self.observations))
     }
 
     /// Returns whether two reports are about one store, as far as their versions tell.
@@ -112,6 +115,8 @@ pub struct Observations {
     pub has_lost_data: bool,
     /// Set if its store was created empty although there were backups: their dates and restore commands.
     pub unrestored_backups: Option<String>,
+    /// Set if its store was found older than its own backup, until the operator restores that or accepts the loss.
+    pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.
     pub is_withdrawn: bool,
     /// The free space that it needs for the snapshot that it has declined.
@@ -176,6 +181,8 @@ pub struct BackupDetails {
     pub period_s: Option<u64>,
     /// Seconds since the member has started.
     pub scheduled_for_s: u64,
+    /// Whether the last check only compared checksums, because the member has no decryption key.
+    pub is_check_partial: bool,
 }
 
 /// A rotation of the CAs.

@@ -407,6 +407,30 @@ fn uploads_are_overdue_only_if_no_member_knows_a_recent_one() {
     assert_eq!(severity([None, None], 6 * DAY_S), Some(Severity::Fault));
 }
 
+#[test]
+fn a_comparison_of_checksums_is_no_check_and_a_missing_quorum_no_missing_backup() {
+    let mut cluster = ClusterReport { facts: healthy(1), ..ClusterReport::default() };
+    let url = BackupTarget {
+        place: "s3://b".into(),
+        age_s: Some(60),
+        checked_s: Some(5),
+        ..BackupTarget::default()
+    };
+    report(&mut cluster.facts, 1).resources.backups.as_mut().expect("it tells").url = Some(url);
+    assert!(cluster.newest_backups()[0].ends_with("checked 5 s ago"));
+
+    let details = BackupDetails { is_check_partial: true, ..BackupDetails::default() };
+    cluster.observations.entry(1).or_default().backups.insert("s3://b".into(), details);
+    assert!(cluster.newest_backups()[0].ends_with("but the member has no key to test a restore"));
+    assert!(cluster.assess().findings.iter().any(|it| it.check == "backup check" && it.is_unknown()));
+
+    let url = BackupTarget { place: "s3://b".into(), ..BackupTarget::default() };
+    report(&mut cluster.facts, 1).resources.backups.as_mut().expect("it tells").url = Some(url);
+    assert_eq!(cluster.newest_backups(), ["none is known in s3://b"]);
+    leader(&mut cluster.facts, 1, None);
+    assert_eq!(cluster.newest_backups(), ["those in s3://b are not looked up without a quorum"]);
+}
+
 fn stall(cluster: &mut ClusterReport, id: u64, cause: StallCause, stops_cluster: bool) {
     cluster.observations.entry(id).or_default().write_stall =
         Some(WriteStall { cause, for_s: 9, stops_cluster });

@@ -50,7 +50,7 @@ pub fn device(media: &str) -> &'static str {
 }
 
 /// Joins names as in `a, b and c`.
-pub(crate) fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+pub fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
     match &names[..] {
         [most @ .., last] if !most.is_empty() => format!("{} and {last}", most.join(", ")),

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use bramble_setup::startup::Lineage;
+use bramble_setup::startup::{IfBlank, Lineage};
 use bramble_store::snapshot::image::open_image;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -12,7 +12,7 @@ use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::{FolderError, Name};
 use crate::calendar::date_time;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::threads::{Threads, run_blocking};
 
 /// The store that a backup was taken from.
@@ -25,11 +25,18 @@ pub(crate) struct StoreId {
 /// No store has this incarnation.
 pub(crate) const NO_STORE: u64 = u64::MAX;
 
+/// The backups of one scheduled run begin at most this many seconds apart.
+const SAME_RUN_S: u64 = 30;
+
 /// An entry in the output of `bramblectl snapshot list --lineages`.
 #[derive(Deserialize)]
 struct ListedLineage {
     url: String,
     made_at: String,
+    #[serde(default)]
+    made_at_s: u64,
+    #[serde(default)]
+    encrypted: bool,
     revision: i64,
     keys: Option<u64>,
     single_member: bool,
@@ -44,7 +51,7 @@ pub(crate) fn has_destination(config: &Config) -> bool {
 /// Returns the lineages at the member's destinations, newest first, without those of `own` and of stores that were
 /// never written to. A member without a store passes the cluster ID that its flags give, and [`NO_STORE`].
 pub(crate) async fn find(
-    config: &Config,
+    config: &Settings,
     own: StoreId,
     threads: &dyn Threads,
 ) -> Result<Vec<Lineage>, BackupError> {
@@ -61,13 +68,29 @@ pub(crate) async fn find(
     }
 
     // A member with two destinations writes the same store to both.
-    let is_one_store = in_folder.len() == 1 && at_url.len() == 1;
+    if let ([file], [remote]) = (&in_folder[..], &at_url[..]) {
+        return Ok(vec![brings_most_back(file, remote, config.if_blank).clone()]);
+    }
+
     let mut all = [in_folder, at_url].concat();
     all.sort_by(|one, other| other.made_at.cmp(&one.made_at));
-    if is_one_store {
-        all.truncate(1);
-    }
     Ok(all)
+}
+
+/// Chooses between two backups of one store. Of one state or one run, the encrypted one also has the CAs and settings.
+fn brings_most_back<'a>(file: &'a Lineage, remote: &'a Lineage, if_blank: IfBlank) -> &'a Lineage {
+    let is_same_state =
+        file.revision == remote.revision || file.made_at_s.abs_diff(remote.made_at_s) <= SAME_RUN_S;
+    // The member restores by itself only what it can decrypt.
+    let is_locked = remote.needs_identity && if_blank == IfBlank::Restore;
+
+    if is_same_state && remote.is_encrypted {
+        if is_locked { file } else { remote }
+    } else if remote.made_at > file.made_at {
+        remote
+    } else {
+        file
+    }
 }
 
 pub(crate) async fn restore(source: &str, data_dir: &Path, threads: &dyn Threads) -> Result<(), BackupError> {
@@ -90,6 +113,9 @@ impl From<ListedLineage> for Lineage {
         let mut lineage = Lineage::default();
         lineage.source = listed.url;
         lineage.made_at = listed.made_at;
+        lineage.made_at_s = listed.made_at_s;
+        lineage.revision = listed.revision;
+        lineage.is_encrypted = listed.encrypted;
         lineage.needs_identity = listed.needs_identity;
         lineage.keys = listed.keys;
         lineage.is_of_single_member = listed.single_member;
@@ -111,6 +137,8 @@ fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Lineage>, FolderError> {
         Lineage::from(ListedLineage {
             url: path.display().to_string(),
             made_at: date_time(name.made_at_s),
+            made_at_s: name.made_at_s,
+            encrypted: false,
             revision: name.revision,
             keys: open_image(&path).ok().map(|image| image.ended().totals.keys),
             needs_identity: false,
@@ -132,4 +160,41 @@ fn newest_of_each_lineage(mut names: Vec<Name>, dir: &Path) -> Vec<Name> {
     let is_replaced =
         |last: &Name| newest.values().any(|later| later.backup().replaces(&last.backup(), &all, dir));
     newest.values().copied().filter(|last| !is_replaced(last)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(revision: i64, made_at_s: u64, is_encrypted: bool) -> Lineage {
+        let mut lineage = Lineage::default();
+        lineage.revision = revision;
+        lineage.made_at = date_time(made_at_s);
+        lineage.made_at_s = made_at_s;
+        lineage.is_encrypted = is_encrypted;
+        lineage
+    }
+
+    #[test]
+    fn the_backup_with_the_cas_wins_unless_the_other_is_newer() {
+        let file = backup(10, 9000, false);
+        let mut locked = backup(10, 9000, true);
+        locked.needs_identity = true;
+
+        for (remote, if_blank, is_chosen) in [
+            (backup(10, 100, true), IfBlank::Restore, true),
+            (backup(9, 8999, true), IfBlank::Restore, true),
+            (backup(9, 5400, true), IfBlank::Restore, false),
+            (backup(11, 9900, false), IfBlank::Restore, true),
+            (backup(10, 9000, false), IfBlank::Restore, false),
+            (locked.clone(), IfBlank::Refuse, true),
+            (locked, IfBlank::Restore, false),
+        ] {
+            assert_eq!(
+                std::ptr::eq(brings_most_back(&file, &remote, if_blank), &remote),
+                is_chosen,
+                "{remote:?}"
+            );
+        }
+    }
 }

@@ -124,6 +124,11 @@ impl BackupChecks {
         target
     }
 
+    /// Returns whether the latest check at `place` passed without a restore.
+    pub(crate) fn only_compared_checksums(&self, place: &str) -> bool {
+        matches!(self.results.lock().get(place), Some(Some(CheckResult { outcome: Ok(passed), .. })) if !passed.restored)
+    }
+
     /// Reports the results as metrics.
     pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
         let results = self.results.lock();

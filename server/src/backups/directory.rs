@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bramble_retention::Retention;
+use bramble_setup::rollback::RollbackRecord;
 use bramble_store::data_dir::Ids;
 use bramble_store::disk::held::HeldDir;
+use bramble_store::members::Roster;
 use bramble_store::snapshot::image::{
     Ended, Head, Image, ImageError, ImageFileError, Item, Totals, open_image,
 };
@@ -23,6 +25,8 @@ use super::name::Name;
 const SYNC_INTERVAL_BYTES: usize = 1 << 20;
 /// Bytes read back between two pauses during verification.
 const VERIFY_STEP_BYTES: usize = 256 << 10;
+/// The subdirectory for the backups that a rollback has undone.
+const UNDONE: &str = "rolled-back";
 
 /// Why a backup cannot be written. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -197,18 +201,44 @@ impl BackupDir {
         Ok(Some((newest, found.len())))
     }
 
-    /// Returns the newest backup and its trailer, provided that the backup's header equals `head`. A damaged backup is
-    /// treated as missing.
-    pub(crate) fn newest_with(&self, head: &Head) -> Option<(Name, Ended)> {
+    /// Returns the newest backup and its trailer, provided that the backup has this header and roster. A damaged
+    /// backup is treated as missing.
+    pub(crate) fn newest_with(&self, head: &Head, roster: &Roster) -> Option<(Name, Ended)> {
         let (newest, _) = self.newest().ok()??;
+        // An image without an incarnation has no roster either.
+        let has_roster =
+            |image: &Image<_>| image.incarnation().is_none() || image.roster().encode() == roster.encode();
+
         match open_image(&self.path(&newest)) {
-            Ok(image) if image.head() == head => Some((newest, image.ended().clone())),
+            Ok(image) if image.head() == head && has_roster(&image) => Some((newest, image.ended().clone())),
             Ok(_) => None,
             Err(error) => {
                 tracing::warn!(%error, "the newest backup is damaged; creating a new one");
                 None
             }
         }
+    }
+
+    /// Moves the backups that an accepted rollback has undone to a subdirectory. A restore would prefer them, because
+    /// their revisions are higher.
+    ///
+    /// # Errors
+    /// [`FolderError`].
+    pub(crate) fn retire_undone(&self, rollback: &RollbackRecord) -> Result<(), FolderError> {
+        let is_undone = |name: &Name| {
+            (rollback.own_revision + 1..=rollback.backup_revision).contains(&name.revision)
+                && name.made_at_s <= rollback.found_at_s
+        };
+
+        let undone = self.dir.join(UNDONE);
+        for name in self.names()?.into_iter().filter(is_undone) {
+            let path = self.path(&name);
+            let moved =
+                fs::create_dir_all(&undone).and_then(|()| fs::rename(&path, undone.join(name.to_string())));
+            moved.map_err(|error| self.classify(&path, error))?;
+            tracing::info!(file = %path.display(), "moved a backup from before the rollback to {UNDONE}/");
+        }
+        Ok(())
     }
 
     /// Creates the file of a new backup.
@@ -262,7 +292,7 @@ impl BackupDir {
 
     /// Applies the retention policy after `made` was added. Ignores backups with a different incarnation or a higher
     /// revision, because they belong to another cluster that had the same id.
-    fn prune(&self, made: &Name) -> Result<(), FolderError> {
+    pub(crate) fn prune(&self, made: &Name) -> Result<(), FolderError> {
         let is_older = |name: &Name| {
             name != made
                 && name.revision <= made.revision
@@ -362,7 +392,7 @@ impl PartialBackup {
         }
     }
 
-    /// Renames the file to its final name and removes the oldest backups. Returns the file's length.
+    /// Renames the file to its final name. Returns the file's length.
     ///
     /// # Errors
     /// [`FolderError`].
@@ -372,7 +402,6 @@ impl PartialBackup {
         self.renamed = true;
         // Until the directory is synced, a power cut may undo the rename, so old backups are removed only afterwards.
         self.directory.sync()?;
-        self.directory.prune(name)?;
         Ok(self.bytes)
     }
 }

@@ -14,6 +14,7 @@ use bramble_store::types::LogId;
 use tokio::time::sleep;
 
 use super::error::BackupError;
+use crate::cluster::Cluster;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::replica::{Holder, Pinned, Replica, View};
 
@@ -60,10 +61,14 @@ pub(super) struct ImageMaker {
     pub(super) version: String,
     pub(super) replica: Arc<Replica>,
     /// Rate limit in bytes per second, to protect the device; `None` = no limit.
-    pub(super) bytes_per_s: Option<u64>,
+    bytes_per_s: Option<u64>,
 }
 
 impl ImageMaker {
+    pub(super) fn new(cluster: &Cluster, bytes_per_s: Option<u64>) -> ImageMaker {
+        ImageMaker { version: cluster.config.backup_version(), replica: cluster.replica.clone(), bytes_per_s }
+    }
+
     /// Returns a view of the latest state, and the last log entry that the view is known to include.
     pub(super) async fn newest(&self) -> Result<(View, Option<LogId>), BackupError> {
         // After a restart, the state is stale until the log has been replayed.

@@ -14,10 +14,9 @@ use std::time::{Duration, Instant};
 
 use bramble_health::{BackupDetails, BackupTarget};
 use bramble_retention::{BackupPeriods, Retention};
-use bramble_setup::layout::has_tls;
+use bramble_setup::layout::{has_tls, quoted};
 use bramble_store::data_dir::Ids;
 use bramble_store::disk::held::HeldDir;
-use bramble_store::seams::Clock;
 use bramble_store::snapshot::image::{Head, Totals};
 use bramble_store::types::LogId;
 use serde_json::Value;
@@ -27,14 +26,16 @@ use super::directory::{BackupDir, PartialBackup};
 use super::error::BackupError;
 use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
 use super::name::Name;
+use super::rollback::{self, NewestBackup};
 use super::status::{BackupOutcome, BackupStatus, LatestBackup};
 use super::timetable::{Due, Timetable};
 use crate::calendar::Calendar;
+use crate::cluster::Cluster;
 use crate::config::{BackupSettings, Schedule};
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::Scrape;
-use crate::replica::{Holder, Replica, View};
+use crate::replica::{Holder, View};
 use crate::threads::Threads;
 
 /// How often to read the wall clock while waiting for the next backup. Polling is necessary because the clock may jump.
@@ -92,13 +93,23 @@ impl Backups {
         }
     }
 
-    /// Looks for the newest backup of this store, and for copies of the store. Returns when that backup was made.
-    fn find_newest(&self) -> Option<u64> {
+    /// Looks for the newest backup of this store, and for copies of the store.
+    fn find_newest(&self) -> Option<Name> {
         // An unreadable directory counts as empty: the error may be resolved before the first backup is due.
         let (name, bytes) = self.directory.newest().ok()??;
         self.status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
         self.status.set_copy(self.directory.mark_copies(&name));
-        Some(name.made_at_s)
+        Some(name)
+    }
+
+    /// Records a rollback if the newest backup is of this store, and ahead of it.
+    async fn compare(&self, cluster: &Arc<Cluster>, newest: Option<Name>) -> Result<(), BackupError> {
+        let own = cluster.replica.raft.incarnation().agreed();
+        let Some(name) = newest.filter(|name| Some(name.incarnation) == own) else { return Ok(()) };
+
+        let source = quoted(&self.directory.path(&name).to_string_lossy());
+        let newest = NewestBackup { revision: name.revision, made_at_s: name.made_at_s, source };
+        rollback::compare(cluster, newest).await.map(drop)
     }
 
     /// Returns the path of the newest backup.
@@ -148,24 +159,29 @@ impl ImageSink for PartialBackup {
 }
 
 /// Creates backups for as long as the member runs.
-pub(crate) async fn run(
-    replica: Arc<Replica>,
-    backups: Arc<Backups>,
-    clock: Arc<dyn Clock>,
-    bytes_per_s: Option<u64>,
-    version: String,
-) {
+pub(crate) async fn run(cluster: Arc<Cluster>, backups: Arc<Backups>, bytes_per_s: Option<u64>) {
     // The incarnation of a young store is only in its log, which has been read by now.
-    backups.directory.set_incarnation(replica.raft.incarnation().id);
+    backups.directory.set_incarnation(cluster.replica.raft.incarnation().id);
     let opened = backups.clone();
     // If the directory hangs, the first backup reports that.
     let found =
         timeout(Holder::Directory.unused_max(), backups.files.work(move || opened.find_newest())).await;
-    let Ok(newest_s) = found.unwrap_or(Ok(None)) else { return };
+    let Ok(newest) = found.unwrap_or(Ok(None)) else { return };
 
-    let mut timetable = Timetable::new(backups.schedule.clone(), newest_s);
-    let mut writer =
-        LocalWriter { images: ImageMaker { version, replica, bytes_per_s }, backups, clock, verified: None };
+    let timetable = Timetable::new(backups.schedule.clone(), newest.map(|name| name.made_at_s));
+    let images = ImageMaker::new(&cluster, bytes_per_s);
+    let writer = LocalWriter { images, backups: backups.clone(), cluster: cluster.clone(), verified: None };
+
+    // The first backup may be a day away, and by then the revision may have passed the backup's.
+    let compared = async {
+        while let Err(BackupError::Unavailable(_)) = backups.compare(&cluster, newest).await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::join!(biased; compared, keep_schedule(writer, timetable));
+}
+
+async fn keep_schedule(mut writer: LocalWriter, mut timetable: Timetable) {
     loop {
         let calendar = &*writer.backups.calendar;
         let status = &writer.backups.status;
@@ -207,14 +223,15 @@ pub(super) async fn until_due(
 struct LocalWriter {
     images: ImageMaker,
     backups: Arc<Backups>,
-    clock: Arc<dyn Clock>,
+    cluster: Arc<Cluster>,
     /// The newest backup, and the last applied entry for which that backup is known to be current.
     verified: Option<(Name, Option<LogId>)>,
 }
 
 impl LocalWriter {
     async fn back_up(&mut self, made_at_s: u64) -> Result<BackupOutcome, BackupError> {
-        let started_at = self.clock.now();
+        let clock = self.cluster.environment.clock.clone();
+        let started_at = clock.now();
         let (view, position) = self.images.newest().await?;
         let destination = self.images.destination(Holder::Directory, &self.backups.files);
         let replica = &self.images.replica;
@@ -226,6 +243,7 @@ impl LocalWriter {
         let directory = self.backups.directory.clone();
         self.backups.status.set_copy(destination.io(move || directory.mark_copies(&name)).await?);
 
+        let may_prune = self.settle_rollback(&destination).await?;
         if let Some(name) = self.unchanged(&destination, &view, position).await? {
             self.verified = Some((name, position));
             return Ok(BackupOutcome::Unchanged(made_at_s));
@@ -242,13 +260,35 @@ impl LocalWriter {
         };
 
         let part = destination.io(create).await??;
-        let image = self.images.image(view, made_at_s);
+        let roster = self.cluster.roster(&view);
+        let image = self.images.image(view, made_at_s).with_roster(roster);
         let (made, part) = self.images.make(image, &destination, Some(part)).await?;
         let part = part.ok_or(BackupError::Stopped)?;
         let bytes = self.verify_and_rename(&destination, part, made, name).await?;
         self.verified = Some((name, position));
-        let took = Some(self.clock.now().saturating_sub(started_at));
+        if may_prune {
+            let directory = self.backups.directory.clone();
+            destination.io(move || directory.prune(&name)).await??;
+        }
+
+        let took = Some(clock.now().saturating_sub(started_at));
         Ok(BackupOutcome::Made(LatestBackup { name, bytes, current_at_s: made_at_s, took }))
+    }
+
+    /// Looks for a rollback, and acts on one that was accepted. Returns whether old backups may be removed.
+    async fn settle_rollback(&self, destination: &Destination<'_>) -> Result<bool, BackupError> {
+        let directory = self.backups.directory.clone();
+        let newest = destination.io(move || directory.newest().ok().flatten()).await?;
+        self.backups.compare(&self.cluster, newest.map(|(name, _)| name)).await?;
+
+        match rollback::recorded(&self.cluster).await {
+            Some(accepted) if accepted.is_accepted => {
+                let directory = self.backups.directory.clone();
+                destination.io(move || directory.retire_undone(&accepted)).await??;
+                Ok(true)
+            }
+            record => Ok(record.is_none()),
+        }
     }
 
     /// Returns the newest backup if it matches the state in `view`.
@@ -260,7 +300,8 @@ impl LocalWriter {
     ) -> Result<Option<Name>, BackupError> {
         let head = Head { revision: view.revision(), compacted: view.compacted(), auth: view.auth() };
         let directory = self.backups.directory.clone();
-        let Some((name, ended)) = destination.io(move || directory.newest_with(&head)).await? else {
+        let roster = self.cluster.roster(view);
+        let Some((name, ended)) = destination.io(move || directory.newest_with(&head, &roster)).await? else {
             return Ok(None);
         };
         if has_tls(&ended.label.version) != has_tls(&self.images.version) {

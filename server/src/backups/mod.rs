@@ -7,7 +7,8 @@
 //! ```
 //! The rules:
 //! - A backup file is renamed to its final name only after it has been synced and verified by reading it back.
-//! - Only this cluster's backup files are ever removed, and only after a newer backup was created.
+//! - Only this cluster's backup files are ever removed, and only after a newer backup was created. None are
+//!   removed after a rollback, until the operator accepts it.
 //! - Backups have the lowest priority: a backup failure never stops or delays other work.
 //! - A destination may hang. So only the backup I/O thread and `bramblectl` touch it, and every wait for them has a limit.
 pub(crate) mod blank;
@@ -21,6 +22,7 @@ mod mount;
 mod name;
 pub(crate) mod remote;
 mod results;
+pub(crate) mod rollback;
 mod status;
 mod timelines;
 mod timetable;

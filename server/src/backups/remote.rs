@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
+use bramble_setup::layout::quoted;
+use bramble_setup::pasted::without_secrets;
 use bramble_store::disk::held::HeldDir;
+use bramble_store::members::Roster;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -16,13 +19,15 @@ use super::image_maker::ImageMaker;
 use super::local::{POLL_INTERVAL, until_due};
 use super::mount::Mount;
 use super::results::{Attempt, BackupResults, ResultChange};
+use super::rollback::{self, NewestBackup};
 use super::timelines::Timelines;
 use super::timetable::Timetable;
 use crate::calendar::{Calendar, date_time};
+use crate::cluster::Cluster;
 use crate::config::RemoteBackupSettings;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::{Kind, Scrape};
-use crate::replica::{Holder, Replica};
+use crate::replica::Holder;
 use crate::threads::Threads;
 use crate::tls::pki::Pki;
 
@@ -70,6 +75,15 @@ struct SaveOutput {
     current: bool,
     prune_error: Option<String>,
     warnings: Vec<String>,
+    /// The backup with the highest revision in the cluster's directory, if that is not this one.
+    newer: Option<NewerBackup>,
+}
+
+#[derive(serde::Deserialize)]
+struct NewerBackup {
+    revision: i64,
+    made_at_s: u64,
+    history: String,
 }
 
 #[derive(Default)]
@@ -154,11 +168,15 @@ impl RemoteBackups {
     /// Returns the URL of this history's backups, once at least one such backup is known to exist.
     pub(super) fn own_url(&self) -> Option<String> {
         let state = self.state.lock();
-        let place = self.settings.place();
         let SaveOutput { cluster, history, .. } = &state.last.as_ref()?.0;
+        Some(self.url_of(cluster, history))
+    }
+
+    fn url_of(&self, cluster: &str, history: &str) -> String {
+        let place = self.settings.place();
         let options =
             self.settings.url.split_once('?').map_or(String::new(), |(_, given)| format!("&{given}"));
-        Some(format!("{}/{cluster}?history={history}{options}", place.trim_end_matches('/')))
+        format!("{}/{cluster}?history={history}{options}", place.trim_end_matches('/'))
     }
 
     /// Returns the status as JSON. Keys are stable; unknown values are `null`.
@@ -262,19 +280,18 @@ impl RemoteBackups {
 
 /// Sends backups for as long as the member runs.
 pub(crate) async fn run(
-    replica: Arc<Replica>,
+    cluster: Arc<Cluster>,
     backups: Arc<RemoteBackups>,
     timelines: Arc<Timelines>,
-    pki: Option<Arc<Pki>>,
     bytes_per_s: Option<u64>,
-    version: String,
 ) {
-    let pki = pki.filter(|_| !backups.settings.encrypt_to.is_empty());
     let uploader = Uploader {
-        maker: ImageMaker { version, replica, bytes_per_s },
+        maker: ImageMaker::new(&cluster, bytes_per_s),
         backups: backups.clone(),
         timelines,
-        pki,
+        pki: cluster.pki.clone().filter(|_| !backups.settings.encrypt_to.is_empty()),
+        cluster,
+        sent_roster: Mutex::default(),
     };
     let schedule = &backups.settings.schedule;
     // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
@@ -286,7 +303,7 @@ pub(crate) async fn run(
         let now_s = tokio::select! {
             biased;
             now_s = until_due(&mut timetable, &*backups.calendar, |_| {}) => now_s,
-            () = uploader.credentials_changed() => {
+            () = uploader.attachments_changed() => {
                 // Any existing backup will do: a new one could displace one that the retention rules keep.
                 if let Err(error) = uploader.send(0, false).await {
                     timetable.failed(backups.calendar.now_s());
@@ -325,9 +342,34 @@ struct Uploader {
     timelines: Arc<Timelines>,
     /// Set if the backups carry the CAs.
     pki: Option<Arc<Pki>>,
+    cluster: Arc<Cluster>,
+    /// The roster of the last attempt to upload.
+    sent_roster: Mutex<Option<Roster>>,
 }
 
 impl Uploader {
+    /// Completes on the leader when something has changed that a restore needs besides the data.
+    async fn attachments_changed(&self) {
+        tokio::select! {
+            biased;
+            () = self.credentials_changed() => {}
+            () = self.roster_changed() => {}
+        }
+    }
+
+    async fn roster_changed(&self) {
+        let replica = &self.maker.replica;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if let Some(view) = replica.view().ok().filter(|_| replica.leads()) {
+                let current = self.cluster.roster(&view);
+                if self.sent_roster.lock().replace(current.clone()).is_some_and(|sent| sent != current) {
+                    return;
+                }
+            }
+        }
+    }
+
     /// Completes on the leader when the CAs or revocations have changed. A restore must not bring back what was withdrawn.
     async fn credentials_changed(&self) {
         let Some(pki) = &self.pki else { return std::future::pending().await };
@@ -372,7 +414,8 @@ impl Uploader {
 
     /// Returns `None` if `may_yield` is set and another member is uploading a backup.
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveOutput>, BackupError> {
-        let Uploader { maker, backups, timelines, pki } = self;
+        let Uploader { maker, backups, timelines, pki, .. } = self;
+        let may_prune = rollback::recorded(&self.cluster).await.is_none_or(|record| record.is_accepted);
         let (view, _) = maker.newest().await?;
         let destination = maker.destination(Holder::Transfer, &backups.files);
         let cluster = maker.replica.ids.cluster;
@@ -381,14 +424,20 @@ impl Uploader {
         let settings = &backups.settings;
         let mut arguments = ["snapshot", "save", &settings.url, "--from=-"].map(String::from).to_vec();
         arguments.push(format!("--of={cluster:x}-{:x}", incarnation.id));
-        arguments.extend([format!("--unless-since={unless_since_s}"), format!("--keep={}", settings.keep)]);
+        arguments.push(format!("--unless-since={unless_since_s}"));
+        arguments.extend(may_prune.then(|| format!("--keep={}", settings.keep)));
         arguments.extend(history.map(|history| format!("--history={history}")));
         arguments.extend(pki.iter().map(|pki| format!("--credentials-of={}", pki.data_dir().display())));
         arguments.extend(may_yield.then(|| "--unless-busy".to_owned()));
         arguments.extend(settings.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
         arguments.extend(settings.bytes_per_s.map(|rate| format!("--rate={rate}")));
 
-        let image = maker.image(view, backups.calendar.now_s());
+        let roster = self.cluster.roster(&view);
+        arguments.push(format!("--roster={}", roster.encode()));
+        arguments.extend(self.cluster.config.portable.iter().map(|setting| format!("--setting={setting}")));
+        *self.sent_roster.lock() = Some(roster.clone());
+
+        let image = maker.image(view, backups.calendar.now_s()).with_roster(roster);
         let shared = backups.clone();
         let started = destination.io(move || {
             shared.mount.as_ref().map(Mount::check).transpose()?;
@@ -398,7 +447,33 @@ impl Uploader {
         let mut process = started.await??;
         maker.make(image, &destination, process.take_stdin()).await?;
         drop(destination);
-        process.result_unless_hung().await
+
+        let mut sent: Option<SaveOutput> = process.result_unless_hung().await?;
+        if let Some(sent) = &mut sent {
+            self.compare(sent).await?;
+        }
+        Ok(sent)
+    }
+
+    /// Records a rollback if the cluster's directory has a backup that is ahead of the cluster.
+    async fn compare(&self, sent: &mut SaveOutput) -> Result<(), BackupError> {
+        let (revision, made_at_s, history) = match &sent.newer {
+            Some(newer) => (newer.revision, newer.made_at_s, &newer.history),
+            None => (sent.revision, sent.made_at_s, &sent.history),
+        };
+        let url = without_secrets(&self.backups.url_of(&sent.cluster, history));
+        let source = format!("{} --revision {revision}", quoted(&url));
+
+        let is_behind =
+            rollback::compare(&self.cluster, NewestBackup { revision, made_at_s, source }).await?;
+        if is_behind && rollback::recorded(&self.cluster).await.is_some_and(|record| record.is_accepted) {
+            sent.warnings.push(format!(
+                "a restore may still take the backup of revision {revision} from before the rollback; move {} away, \
+                 and the next backup creates it again",
+                sent.cluster
+            ));
+        }
+        Ok(())
     }
 }
 

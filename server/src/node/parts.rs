@@ -118,25 +118,12 @@ impl Parts {
 
         let rate = media.settings().background_bytes_per_s;
         if let Some(backups) = services.backups.clone() {
-            let clock = environment.clock.clone();
-            tasks.push(raft.spawn(backups::local::run(
-                replica.clone(),
-                backups,
-                clock,
-                rate,
-                config.backup_version(),
-            )));
+            tasks.push(raft.spawn(backups::local::run(cluster.clone(), backups, rate)));
         }
 
         if let Some(backups) = services.remote_backups.clone() {
-            tasks.push(raft.spawn(backups::remote::run(
-                replica.clone(),
-                backups,
-                services.timelines.clone(),
-                cluster.pki.clone(),
-                rate,
-                config.backup_version(),
-            )));
+            let timelines = services.timelines.clone();
+            tasks.push(raft.spawn(backups::remote::run(cluster.clone(), backups, timelines, rate)));
         }
 
         if backups::blank::has_destination(config) {

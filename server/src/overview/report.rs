@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bramble_health::text::tolerance;
-use bramble_health::{Assessment, ClusterReport, Facts, Finding, MemberFacts, Severity};
+use bramble_health::{
+    Assessment, ClusterReport, Facts, Finding, MemberFacts, MemberState, MemberStatus, Severity,
+};
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
 use serde_json::{Value, json};
 
@@ -59,6 +61,7 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
         "prefixes": top.iter().map(|(prefix, bytes)| json!({ "prefix": prefix, "bytes": bytes })).collect::<Vec<_>>(),
         "backups": overview.services.backups_json(),
         "newest_backups": facts.newest_backups(),
+        "backup_rows": facts.backup_rows(),
         "events": events.iter().map(event).collect::<Vec<_>>(),
     }))
 }
@@ -66,7 +69,17 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
 /// Returns the headline: the most severe problem, or a statement that the cluster is healthy.
 fn verdict(facts: &Facts, assessment: &Assessment) -> Value {
     if let Some(worst) = assessment.problems().first() {
-        return problem(worst);
+        let mut verdict = problem(worst);
+        let is_down = |status: &MemberStatus| {
+            matches!(status.state, MemberState::Unreachable | MemberState::NotServing)
+        };
+        if worst.severity < Severity::Outage
+            && assessment.leader.is_some()
+            && assessment.members.values().any(is_down)
+        {
+            verdict["lead"] = json!("Clients are still served.");
+        }
+        return verdict;
     }
 
     let leader = assessment.leader.map(|id| facts.name(id)).unwrap_or_default();

@@ -51,11 +51,7 @@ impl Backups {
             } else {
                 "complete, but not restored: the member has no decryption key"
             };
-            Some(format!(
-                "{when}: {how}, revision {}, {}",
-                check["revision"],
-                human(check["bytes"].as_u64()?)
-            ))
+            Some(format!("{when}: {how}, revision {}", check["revision"]))
         })
     }
 

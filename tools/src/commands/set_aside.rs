@@ -1,6 +1,7 @@
 //! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
+use bramble_setup::rollback::RollbackRecord;
 use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::etcd_guard;
@@ -62,7 +63,7 @@ pub fn if_superseded(data_dir: &Path) -> CommandResult {
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
 }
 
-/// Releases a member that has yielded.
+/// Releases a member that has yielded, or accepts that its store is older than its backup.
 ///
 /// # Errors
 /// The directory holds no store, or cannot be written.
@@ -70,10 +71,14 @@ pub fn keep(data_dir: &Path) -> CommandResult {
     let situation = inspect(data_dir)?;
     clear_records(&RealDisk, data_dir)?;
 
-    let is_changed = situation.yielded.is_some() || situation.may_set_aside;
-    let text = if is_changed {
+    let is_released = situation.yielded.is_some() || situation.may_set_aside;
+    let is_changed = is_released || RollbackRecord::accept(&RealDisk, data_dir)?;
+    let text = if is_released {
         "The member decides again, and yields again if the other cluster still serves. Run this on each member that has \
          this data. If they are no longer a majority, run `bramblectl recover` on one of them."
+    } else if is_changed {
+        "The rollback is accepted. At its next backup, the member moves the newer files in --backup-dir to rolled-back/, \
+         and removes old backups again."
     } else {
         "This member has not yielded, so nothing was changed."
     };

@@ -90,8 +90,12 @@ impl Sensors {
         health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
 
         let folder = services.backups.iter().map(|backups| backups.details());
-        let url =
-            services.remote_backups.iter().map(|backups| backups.details(services.cluster.pki.is_some()));
+        let url = services.remote_backups.iter().map(|backups| {
+            let (place, mut details) = backups.details(services.cluster.pki.is_some());
+            details.is_check_partial =
+                services.backup_checks.as_ref().is_some_and(|checks| checks.only_compared_checksums("url"));
+            (place, details)
+        });
         health.lock().observations.backups = folder.chain(url).collect();
         if self.settings.is_none() {
             return;
@@ -103,8 +107,10 @@ impl Sensors {
         let lacks_space =
             services.replica.raft.is_withdrawn() || health.lock().snapshot_needs_bytes().is_some();
         let replaced_stores = if lacks_space { replaced_stores(dir) } else { BTreeMap::new() };
+        let rollback = crate::backups::rollback::unaccepted(&services.cluster);
 
         let seen = &mut health.lock().observations;
+        seen.rollback = rollback;
         seen.free_inodes = free_inodes;
         seen.replaced_stores = replaced_stores;
     }

@@ -8,7 +8,6 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{made_at, scratch};
-use crate::cli::bytes::human;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
@@ -162,7 +161,7 @@ impl CheckedBackup {
 
 impl Report for CheckedBackup {
     fn text(&self) -> String {
-        let CheckedBackup { place, revision, keys, bytes, .. } = self;
+        let CheckedBackup { place, revision, keys, .. } = self;
         let result = match self.hash_kv {
             Some(hash) => {
                 format!("the backup was restored, with the same checksum and counts (hashkv {hash})")
@@ -179,9 +178,8 @@ impl Report for CheckedBackup {
         let age = self.age_s().map(|age_s| format!(", made {} ago", time(age_s))).unwrap_or_default();
         let warnings: String = self.warnings.iter().map(|text| format!("Warning: {text}\n")).collect();
         format!(
-            "{place}: {result}\n  revision {revision}, {}, {}{age}\n{warnings}",
-            bramble_health::text::count(*keys, "key"),
-            human(*bytes)
+            "{place}: {result}\n  revision {revision}, {}{age}\n{warnings}",
+            bramble_health::text::count(*keys, "key")
         )
     }
 
