@@ -12,7 +12,7 @@ const AS_USER: &str = "--reuid=1235 --regid=1235 --clear-groups";
 fn with_service(settings: &str) -> Option<Cluster> {
     let mut machine = Cluster::machines(1)?;
     let home = machine.home(0);
-    for dir in ["etc/default", "etc/systemd/system", "lib/bin", "lib/backups", "lib/home"] {
+    for dir in ["etc/default", "etc/systemd/system", "lib/bin", "lib/backups", "lib/user"] {
         fs::create_dir_all(home.join(dir)).expect("a directory");
     }
     fs::write(home.join("etc/passwd"), "bramble:x:987:987::/var/lib/bramble:/bin/false\n").expect("written");
@@ -23,7 +23,7 @@ fn with_service(settings: &str) -> Option<Cluster> {
     fs::copy(tools::bramble(), home.join("lib/bin/bramble")).expect("copied");
     fs::copy(tools::bramblectl(), home.join("lib/bin/bramblectl")).expect("copied");
     std::os::unix::fs::chown(home.join("lib/backups"), Some(987), Some(987)).expect("this is root");
-    std::os::unix::fs::chown(home.join("lib/home"), Some(1235), Some(1235)).expect("this is root");
+    std::os::unix::fs::chown(home.join("lib/user"), Some(1235), Some(1235)).expect("this is root");
     machine.set_setup(&Setup::bramble_at("/var/lib/bin/bramble".as_ref()));
     Some(machine)
 }
@@ -35,7 +35,7 @@ fn refuses(machine: &mut Cluster, line: &str, why: &str) {
 }
 
 fn without_sudo(machine: &Cluster, line: &str) -> String {
-    let words = format!("{AS_USER} env --chdir=/var/lib/home /var/lib/bin/{line}");
+    let words = format!("{AS_USER} env --chdir=/var/lib/user /var/lib/bin/{line}");
     machine.run(0, "setpriv".as_ref(), &words).expect_err("it fails")
 }
 
@@ -62,7 +62,10 @@ fn init_uses_the_services_directory_backups_and_passphrase() {
 
     let restore = "snapshot restore file:///var/lib/backups --data-dir /var/lib/ssd/bramble";
     let printed = machine.ctl(0, restore).expect("restored with the same file");
-    assert!(printed.contains("sudo systemctl start bramble") && printed.contains("Warning: "), "{printed}");
+    assert!(
+        printed.contains("sudo systemctl enable --now bramble") && printed.contains("Warning: "),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -94,7 +97,7 @@ fn commands_without_sudo_say_so() {
     let token = format!("b1.tls.{}.{}", "0".repeat(64), "0".repeat(32));
     let printed = without_sudo(&machine, &format!("bramble join 10.77.0.1:1 --token {token}"));
     let first_line = printed.lines().next().unwrap_or_default();
-    assert!(first_line.contains("without sudo, the data goes to /var/lib/home/default.bramble"), "{printed}");
+    assert!(first_line.contains("without sudo, the data goes to /var/lib/user/default.bramble"), "{printed}");
 
     machine.found("init");
     machine.kill(0);

@@ -71,7 +71,30 @@ impl Machine {
 
     /// Gives the machine an address besides 127.0.0.1. Only its own programs reach it.
     pub fn add_address(&self, address: &str) {
-        let output = self.enter(&["--net"], &["ip", "address", "add", address, "dev", "lo"]);
+        self.configure_network(&format!("address add {address} dev lo"));
+    }
+
+    /// Gives the machine a network that others can be plugged into.
+    pub fn become_switch(&self, address: &str) {
+        self.configure_network("link add lan up address 02:00:00:00:01:00 type bridge");
+        self.configure_network(&format!("address add {address} dev lan"));
+    }
+
+    /// Connects the machine to a switch.
+    pub fn plug_into(&self, switch: &Machine, address: &str) {
+        let pid = self.first.as_raw_nonzero();
+        switch.configure_network(&format!(
+            "link add port{pid} up master lan type veth peer name eth0 netns {pid}"
+        ));
+        // A board keeps its MAC address when it gets a new card.
+        let number: u8 = address.split(['.', '/']).nth(3).and_then(|last| last.parse().ok()).expect("IPv4");
+        self.configure_network(&format!("link set eth0 address 02:00:00:00:00:{number:02x}"));
+        self.configure_network(&format!("address add {address} dev eth0"));
+        self.configure_network("link set eth0 up");
+    }
+
+    fn configure_network(&self, words: &str) {
+        let output = self.enter(&["--net"], &Vec::from_iter(["ip"].into_iter().chain(words.split(' '))));
         assert!(output.status.success(), "{output:?}");
     }
 

@@ -6,6 +6,7 @@ mod board;
 mod kubeadm;
 mod machine;
 mod migrate;
+mod new_cards;
 mod pages;
 mod recovery;
 mod settings;

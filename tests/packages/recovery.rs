@@ -25,7 +25,7 @@ const LOSE_CARD: &str =
     "systemctl stop bramble && find /var/lib/bramble -mindepth 1 -maxdepth 1 ! -name .ssh -exec rm -r {} +";
 
 /// Returns the first command in a program's output that begins with `start`.
-fn printed<'a>(output: &'a str, start: &str) -> &'a str {
+pub(crate) fn printed<'a>(output: &'a str, start: &str) -> &'a str {
     let at = output.find(start).unwrap_or_else(|| panic!("no `{start}` in {output}"));
     output[at..].split(['`', '\n']).next().expect("a first part")
 }

@@ -5,6 +5,7 @@ pub mod output;
 
 pub(crate) mod boolean;
 pub mod bytes;
+pub(crate) mod confirm;
 pub(crate) mod duration;
 pub(crate) mod format;
 pub mod interruption;

@@ -316,7 +316,7 @@ pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
         bramble_setup::service::uses(data_dir)
     };
     let start = if is_of_service {
-        "sudo systemctl start bramble".to_owned()
+        "sudo systemctl enable --now bramble".to_owned()
     } else {
         layout::sudo(data_dir).to_owned() + &shell::command("bramble --data-dir {}", &[&data_dir])
     };

@@ -24,13 +24,13 @@ fn version_of(name: &str) -> Option<&str> {
 }
 
 impl ClusterFolder {
-    /// Stores the credentials unless an intact copy exists, and removes those that they supersede.
+    /// Stores the credentials unless an intact copy exists, and removes those that they supersede. A passphrase among
+    /// the recipients must be unlocked.
     pub(crate) async fn save_credentials(
         &self,
         credentials: &ClusterCredentials,
-        mut recipients: Recipients,
+        recipients: &Recipients,
     ) -> Result<(), Failure> {
-        passphrase::add_key(&mut recipients, self).await?;
         let plain = serde_json::to_vec(credentials)?;
         let set = &credentials.authorities;
         let changes: usize = credentials.records.iter().map(|record| 1 + usize::from(record.revoked)).sum();
@@ -92,13 +92,8 @@ impl BackupList {
     }
 }
 
-/// Returns the newest credentials of the cluster that a backup is from, or of the clusters that were restored from it.
-pub(super) async fn newest(
-    storage: &Storage,
-    backups: &BackupList,
-    backup: &Backup,
-    identities: &Identities,
-) -> Result<Option<ClusterCredentials>, Failure> {
+/// Returns the directories of the clusters that were restored from a backup's cluster, newest first, and then its own.
+pub(super) fn folders_since(storage: &Storage, backups: &BackupList, backup: &Backup) -> Vec<ClusterFolder> {
     let lineage = lineage::lineages(&backups.0, None).into_iter().find(|lineage| lineage.contains(&backup));
     let mut folders: Vec<_> = lineage
         .unwrap_or_default()
@@ -108,8 +103,28 @@ pub(super) async fn newest(
         .collect();
     folders.dedup();
     folders.push(&backup.folder);
+    folders.into_iter().map(|folder| ClusterFolder::at(storage, folder)).collect()
+}
 
-    for folder in folders.into_iter().map(|folder| ClusterFolder::at(storage, folder)) {
+/// Returns the key for the CAs of a backup that is not encrypted itself, if the environment has the passphrase.
+pub(super) async fn key_beside(
+    storage: &Storage,
+    backups: &BackupList,
+    backup: &Backup,
+) -> Option<Identities> {
+    passphrase::from_env()?;
+    let encrypted = backups.0.iter().rfind(|other| other.folder == backup.folder && other.is_encrypted())?;
+    let manifest = ClusterFolder::at(storage, &backup.folder).required_manifest(encrypted).await.ok()?;
+    passphrase::identities(manifest.locked_key.as_ref()?, storage.url()).ok()
+}
+
+/// Returns the newest credentials in the first of these directories that has any.
+pub(super) async fn newest(
+    folders: &[ClusterFolder],
+    identities: &Identities,
+) -> Result<Option<ClusterCredentials>, Failure> {
+    for folder in folders {
+        let storage = &folder.storage;
         let names = folder.credential_files().await?;
         let Some(newest) = names.first() else { continue };
 

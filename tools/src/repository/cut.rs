@@ -2,7 +2,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 
-use bramble_store::snapshot::image::{Ended, Head, ImageError, split_image_with_origin};
+use bramble_store::members::Roster;
+use bramble_store::snapshot::image::{Ended, Head, ImageError, split_image_with_provenance};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -45,6 +46,7 @@ pub(super) struct SplitImage {
     pub(super) metadata: (Head, Ended),
     pub(super) secrets: Secrets,
     pub(super) pieces: Vec<PieceId>,
+    pub(super) roster: Roster,
 }
 
 /// Returns a function that derives the hash key for piece ids from an image's incarnation. Without that key, an
@@ -76,19 +78,21 @@ pub(super) fn cut(
 ) -> Result<SplitImage, Failure> {
     let mut pieces = Vec::new();
     let mut seen = BTreeSet::new();
-    let split = split_image_with_origin(image, |origin, piece| {
+    let split = split_image_with_provenance(image, |origin, piece| {
         let id = PieceId::of(&key(origin), &piece);
         pieces.push(id);
         // The receiver is dropped early only after an error, and reports that error itself.
         if seen.insert(id) { new.blocking_send((id, piece)).map_err(|_| None) } else { Ok(()) }
     });
 
-    let (metadata, origin) = split.map_err(|error: Option<ImageError>| {
+    let (metadata, provenance) = split.map_err(|error: Option<ImageError>| {
         Failure::new(error.map(|error| format!("the image cannot be read: {error}")).unwrap_or_default())
     })?;
+    let origin = provenance.incarnation;
     Ok(SplitImage {
         secrets: Secrets { key: key(origin), content: metadata.1.content, origin },
         metadata,
         pieces,
+        roster: provenance.roster,
     })
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bramble_store::engine::Engine;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::members::Roster;
 use bramble_store::snapshot::image::join_pieces_with_origin;
-use bramble_store::snapshot::image::{Salvaged, Totals, salvage_pieces};
+use bramble_store::snapshot::image::{Provenance, Salvaged, Totals, salvage_pieces};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
@@ -14,7 +15,7 @@ use tokio::sync::mpsc;
 use super::folder::{Listing, Requirement};
 use super::manifest::Manifest;
 use super::piece::{IdKey, PieceId, unpack};
-use super::{Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
+use super::{Attachment, Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
 use super::{Verification, lineage};
 use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
@@ -62,7 +63,7 @@ impl Backup {
 pub(super) struct Reassembly<'a> {
     storage: &'a Storage,
     backup: &'a Backup,
-    /// After a reassembly, the keys that have decrypted the backup.
+    /// After a reassembly, these include the key of the backup's passphrase.
     pub(super) identities: Option<Identities>,
     /// Whether to go on without the pieces that cannot be read.
     pub(super) accepts_loss: bool,
@@ -100,30 +101,34 @@ impl<'a> Reassembly<'a> {
         let secrets = manifest.secrets(identities.as_ref(), &backup_url)?;
         let damaged = || Failure::new(format!("{backup_url} is damaged; {}", backup.fallback_advice()));
         let (head, ended) = manifest.metadata(&secrets).ok_or_else(damaged)?;
-        self.identities = identities.filter(|_| manifest.encrypted);
+        self.identities = identities;
         let identities = self.identities.as_ref();
         let listing = folder.list().await?;
+
+        let mut provenance = Provenance::from(secrets.origin);
+        match folder.attachment(Attachment::Roster, identities).await {
+            Ok(text) => {
+                provenance.roster = Roster::decode(&String::from_utf8_lossy(&text.unwrap_or_default()))
+            }
+            Err(failure) => eprintln!("Warning: the cluster's members are unknown: {}", failure.text),
+        }
 
         let (sender, mut pieces) = mpsc::channel::<io::Result<Vec<u8>>>(CONCURRENCY);
         let joined = tokio::task::spawn_blocking(move || {
             let pieces = std::iter::from_fn(|| pieces.blocking_recv());
             if accepts_loss {
-                let salvaged = salvage_pieces(
-                    pieces.map(Result::ok),
-                    (&head, &ended),
-                    secrets.origin,
-                    engine,
-                    &mut out,
-                )?;
+                let salvaged =
+                    salvage_pieces(pieces.map(Result::ok), (&head, &ended), provenance, engine, &mut out)?;
                 report_loss(&salvaged, &ended.totals);
             } else {
-                join_pieces_with_origin(pieces, (&head, &ended), secrets.origin, engine, &mut out)?;
+                join_pieces_with_origin(pieces, (&head, &ended), provenance, engine, &mut out)?;
             }
             Ok(out)
         });
 
         let mut progress = Progress::without_length(format!("fetching {}", storage.url()));
-        let read = |id| folder.read_piece(&listing, id, &secrets.key, identities);
+        let read =
+            |id| folder.read_piece(&listing, id, &secrets.key, identities.filter(|_| manifest.encrypted));
         let mut in_order = stream::iter(manifest.pieces.clone()).map(read).buffered(CONCURRENCY).enumerate();
         while let Some((index, read)) = in_order.next().await {
             match &read {

@@ -310,6 +310,8 @@ impl BackupList {
             json!({
                 "url": if newest.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), backup) },
                 "made_at": backup.made_at(),
+                "made_at_s": backup.made_at_s,
+                "encrypted": backup.is_encrypted(),
                 "revision": backup.revision,
                 "keys": backup.keys(),
                 "single_member": backup.history().is_some_and(History::is_of_single_member),

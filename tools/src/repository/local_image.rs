@@ -18,6 +18,7 @@ use bramble_store::snapshot::image::{ImageExport, Label};
 use bramble_store::store;
 use tempfile::TempDir;
 
+use super::SavedSettings;
 use crate::cli::interruption::{ReadMonitor, cancellable, length};
 use crate::cli::report::Failure;
 use crate::files::unpack::{FileKind, Unpacker};
@@ -33,6 +34,7 @@ pub struct LocalImage {
     /// The backups that a restore from a URL supersedes.
     pub(crate) replaced: Vec<(String, i64)>,
     pub(crate) credentials: Option<ClusterCredentials>,
+    pub(crate) settings: Option<SavedSettings>,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -44,6 +46,7 @@ impl LocalImage {
             source: source.to_owned(),
             replaced: Vec::new(),
             credentials: None,
+            settings: None,
             scratch: scratch.to_owned(),
             folder: None,
         }

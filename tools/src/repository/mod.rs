@@ -10,6 +10,7 @@
 //! Layers, from the bottom up: [`backend`] makes single requests, `storage` retries and verifies them, `folder` manages
 //! the files of a cluster, and `upload`, `prune`, `sweep` and `download` implement the operations. `lineage` determines
 //! the ancestry of backups.
+mod attachments;
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
 mod backup_url;
@@ -35,6 +36,7 @@ mod prune;
 mod publish;
 mod restored;
 mod sample;
+mod saved_settings;
 pub(crate) mod service;
 mod single_files;
 mod storage;
@@ -48,6 +50,7 @@ use sha2::{Digest, Sha256};
 #[cfg(not(feature = "remote"))]
 use {no_encryption as encryption, no_encryption as passphrase};
 
+pub(crate) use attachments::{Attachment, Precedence};
 pub use cut::StreamedImage;
 pub use download::fetch;
 pub use encryption::{Identities, Recipients};
@@ -58,6 +61,7 @@ pub(crate) use local_image::LocalImage;
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
+pub(crate) use saved_settings::SavedSettings;
 pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
 pub use upload::{SaveOptions, SaveReport, Saved, save};

@@ -10,14 +10,16 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use bramble_setup::credentials::ClusterCredentials;
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
 use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
-use super::{Backup, BackupList, Choice, IDENTITY_VARIABLE, Identities, LocalImage, Storage};
+use super::{
+    Backup, BackupList, Choice, IDENTITY_VARIABLE, Identities, LocalImage, SavedSettings, Storage,
+    credentials,
+};
 use crate::cli::interruption::cancellable;
 use crate::cli::report::Failure;
 
@@ -61,7 +63,38 @@ fn parse_time(text: &str) -> Result<SystemTime, InvalidTime> {
 struct FetchedBackup {
     backups: BackupList,
     backup: Backup,
-    credentials: Option<ClusterCredentials>,
+    /// Opens the CAs and the settings.
+    identities: Option<Identities>,
+    storage: Storage,
+}
+
+impl FetchedBackup {
+    /// The data can be restored without the CAs and the settings, so failures are warnings.
+    async fn add_secrets_to(self, local: &mut LocalImage) {
+        let FetchedBackup { backups, backup, mut identities, storage } = self;
+        if identities.is_none() {
+            identities = credentials::key_beside(&storage, &backups, &backup).await;
+        }
+        let Some(identities) = identities else {
+            if backups.0.iter().any(|other| other.folder == backup.folder && other.is_encrypted()) {
+                eprintln!(
+                    "Warning: this backup is not encrypted, but others are. To restore their CAs and settings too, give \
+                     their key with --identity or BRAMBLE_BACKUP_PASSPHRASE"
+                );
+            }
+            return;
+        };
+
+        let folders = credentials::folders_since(&storage, &backups, &backup);
+        match credentials::newest(&folders, &identities).await {
+            Ok(found) => local.credentials = found,
+            Err(failure) => eprintln!("Warning: the cluster's CAs cannot be restored: {}", failure.text),
+        }
+        match SavedSettings::newest(&folders, &identities).await {
+            Ok(found) => local.settings = found,
+            Err(failure) => eprintln!("Warning: the settings cannot be restored: {}", failure.text),
+        }
+    }
 }
 
 impl ImageOrigin {
@@ -114,10 +147,9 @@ impl ImageOrigin {
             let mut local = LocalImage::of(&self.file, scratch);
             let folder = local.folder()?;
             local.path = folder.join("image");
-            let FetchedBackup { backups, backup, credentials } =
-                self.list_and_fetch(&url, &local.path, &folder).await?;
-            local.credentials = credentials;
-            local.replaced = backups.replaced_by_restore(&url, &backup);
+            let fetched = self.list_and_fetch(&url, &local.path, &folder).await?;
+            local.replaced = fetched.backups.replaced_by_restore(&url, &fetched.backup);
+            fetched.add_secrets_to(&mut local).await;
             return Ok(local);
         }
 
@@ -159,16 +191,8 @@ impl ImageOrigin {
         let mut reassembly = Reassembly::of(&storage, &backup, identities);
         reassembly.accepts_loss = self.accept_loss;
         let Err(mut failure) = reassembly.write_file(to, scratch).await else {
-            let mut credentials = None;
-            if let Some(identities) = &reassembly.identities {
-                match super::credentials::newest(&storage, &backups, &backup, identities).await {
-                    Ok(found) => credentials = found,
-                    Err(failure) => {
-                        eprintln!("Warning: the cluster's CAs cannot be restored: {}", failure.text)
-                    }
-                }
-            }
-            return Ok(FetchedBackup { backups, backup, credentials });
+            let identities = reassembly.identities;
+            return Ok(FetchedBackup { backups, backup, identities, storage });
         };
 
         if let Some(piece) = reassembly.bad_piece.filter(|_| !self.accept_loss) {

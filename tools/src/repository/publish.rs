@@ -59,6 +59,16 @@ impl ClusterFolder {
         Ok(read.iter().any(|(backup, _)| !own.continues(backup)))
     }
 
+    /// Returns the readable backup with the highest revision, if that is above `revision`.
+    pub(crate) async fn newer_than(&self, revision: i64) -> Result<Option<Backup>, Failure> {
+        let listed = self.backups().await?.into_iter().map(|(backup, _)| backup);
+        let Some(newest) = listed.filter(|backup| backup.revision > revision).max_by_key(Backup::rank) else {
+            return Ok(None);
+        };
+        let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(None) };
+        Ok(Some(newest.described_by(Some(&manifest))))
+    }
+
     /// Writes a manifest under a name that no other writer uses.
     pub(super) async fn publish(&self, manifest: &Manifest, revision: i64) -> Result<Backup, Failure> {
         let known = [manifest.made_at_s, self.storage.now_s()].into_iter().find(|at_s| *at_s >= SET_FROM_S);

@@ -14,7 +14,9 @@ use super::list::Backup;
 use super::manifest::Manifest;
 use super::piece::{Checksum, PieceId, pack};
 use super::publish::descent;
-use super::{CONCURRENCY, ClusterFolder, Recipients, SavedCluster, Storage, passphrase};
+use super::{
+    Attachment, CONCURRENCY, ClusterFolder, Precedence, Recipients, SavedCluster, Storage, passphrase,
+};
 use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
@@ -61,6 +63,8 @@ pub struct SaveOptions {
     pub history: Option<History>,
     /// Keys the names of pieces if the image has no incarnation. Without it, such encrypted backups share no pieces.
     pub(crate) secret: Option<u64>,
+    /// Whether the image's roster is current, as that of a running member is.
+    pub(crate) roster: Precedence,
 }
 
 impl Saved {
@@ -103,7 +107,7 @@ impl ClusterFolder {
         &self,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
-        SaveOptions { mut recipients, history, secret }: SaveOptions,
+        SaveOptions { mut recipients, history, secret, roster: precedence }: SaveOptions,
     ) -> Result<SaveReport, Failure> {
         let listing = self.list().await?;
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
@@ -115,7 +119,7 @@ impl ClusterFolder {
             id_key_derivation(cluster, recipients.as_ref(), secret.unwrap_or_else(|| self.storage.random()));
         let cutter = tokio::task::spawn_blocking(move || cut(image, key, &sender));
         let (count, sent) = self.send(&listing, new, recipients.as_ref()).await?;
-        let SplitImage { metadata, secrets, pieces } = result_of(cutter.await)?;
+        let SplitImage { metadata, secrets, pieces, roster } = result_of(cutter.await)?;
 
         let listing = self.ensure_unmarked(&pieces).await?;
         let history = history.or(secrets.origin.map(History::of_cluster));
@@ -147,6 +151,14 @@ impl ClusterFolder {
                  again with --encrypt-to"
                     .to_owned(),
             );
+        }
+
+        if !roster.is_empty()
+            && let Err(failure) = self
+                .attach(Attachment::Roster, roster.encode().as_bytes(), recipients.as_ref(), precedence)
+                .await
+        {
+            warnings.push(format!("the list of members was not saved: {}", failure.text));
         }
 
         let unchanged = same.is_some();

@@ -1,5 +1,4 @@
 //! `cert rotate-ca`: replaces both CAs of a running cluster.
-use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bramble_proto::bramblepb::{RotateRequest, RotateResponse};
@@ -7,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::call::call;
 use super::list::member_json;
+use crate::cli::confirm::confirm;
 use crate::cli::report::{Failure, Report};
 use crate::client::session::Session;
 use crate::client::survey::facts_over;
@@ -54,23 +54,6 @@ async fn rotate(session: &Session, finish: bool) -> Result<RotateResponse, Failu
     let mut request = RotateRequest::default();
     request.finish = finish;
     call(session, session.trust().rotate(session.request(request))).await
-}
-
-/// Scripts get the warning, but no question.
-fn confirm(warning: &str) -> Result<(), Failure> {
-    eprintln!("{warning}");
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(());
-    }
-
-    eprint!("Continue? [y/N] ");
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    if ["y", "yes"].contains(&&*typed.trim().to_lowercase()) {
-        Ok(())
-    } else {
-        Err(Failure::new("nothing was changed"))
-    }
 }
 
 /// Returns nothing if there are no items.

@@ -9,7 +9,7 @@ use bramble_proto::HISTORY_KEY;
 use bramble_proto::bramblepb::ImageRequest;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
-use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::pasted::without_secrets;
 use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;
@@ -19,6 +19,7 @@ use tonic::metadata::MetadataValue;
 use super::remote::VerifyPieces;
 use super::save::download_snapshot;
 use super::save::refused;
+use super::scheduled_save::ScheduledSave;
 use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -26,8 +27,8 @@ use crate::client::Connection;
 use crate::client::session::Session;
 use crate::repository::ImageOrigin;
 use crate::repository::{
-    BackupList, ClusterFolder, PruneOptions, PruneReport, Recipients, SaveOptions, SaveReport, Saved,
-    SavedCluster, Storage, StreamedImage, Verification,
+    Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
+    SaveReport, Saved, SavedCluster, Storage, StreamedImage, Verification,
 };
 use crate::repository::{LocalImage, service};
 
@@ -64,9 +65,8 @@ pub(super) struct RemoteSave {
     /// Does nothing if the cluster has a backup from this Unix time or later
     #[arg(long, hide = true, value_name = "SECONDS", requires = "of")]
     unless_since: Option<u64>,
-    /// Also saves the CAs and revocations in this data directory
-    #[arg(long, hide = true, value_name = "DIR", requires_all = ["of", "encrypt_to"])]
-    credentials_of: Option<PathBuf>,
+    #[command(flatten)]
+    scheduled: ScheduledSave,
 }
 
 /// A cluster id and incarnation, as the server passes them on the command line.
@@ -95,6 +95,8 @@ struct RemoteSaveReport {
     restore_url: String,
     pruned: PruneReport,
     prune_error: Option<String>,
+    /// For the server: a backup in the cluster's directory that has a higher revision.
+    newer: Option<Backup>,
 }
 
 /// The result returned when another save is already in progress.
@@ -137,14 +139,12 @@ impl RemoteSave {
 
                 folder.unlock_passphrase(&mut options.recipients).await?;
                 if let Some(since_s) = self.unless_since
-                    && let Some(mut report) = folder.saved_since(since_s, &options).await?
+                    && let Some(report) = folder.saved_since(since_s, &options).await?
                 {
-                    report.warnings.extend(folder.mark_copies().await.unwrap_or_default());
-                    interruption.run(self.save_credentials(&folder)).await?;
-                    return done(RemoteSaveReport {
-                        is_current: false,
-                        ..RemoteSaveReport::new(storage, report)
-                    });
+                    let mut saved = RemoteSaveReport::new(storage, report);
+                    saved.is_current = false;
+                    interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
+                    return done(saved);
                 }
 
                 if self.unless_busy && folder.is_being_saved().await? {
@@ -167,17 +167,10 @@ impl RemoteSave {
             let pruned = async { Ok(folder.prune(&options, &mut saved.pruned).await) };
             saved.prune_error = interruption.run(pruned).await?.err().map(|failure| failure.text);
         }
-        interruption.run(self.save_credentials(&folder)).await?;
 
-        if self.of.is_some() {
-            // The login may be limited to the cluster's own directory.
-            saved.report.warnings.extend(folder.mark_copies().await.unwrap_or_default());
-        }
-
-        // When the server runs this save, the restore command is never shown, so skip the requests needed to build it.
-        if self.of.is_none()
-            && let Ok(Some(url)) = interruption.run(saved.unambiguous_url(&folder)).await
-        {
+        if let Some(ClusterArgument(cluster)) = self.of {
+            interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
+        } else if let Ok(Some(url)) = interruption.run(saved.unambiguous_url(&folder)).await {
             saved.restore_url = url;
         }
         done(saved)
@@ -200,16 +193,33 @@ impl RemoteSave {
         Ok((folder, report?))
     }
 
-    async fn save_credentials(&self, folder: &ClusterFolder) -> Result<(), Failure> {
-        let Some(data_dir) = &self.credentials_of else { return Ok(()) };
-        let Some((credentials, recipients)) =
-            ClusterCredentials::read(data_dir)?.zip(Recipients::read(&self.encrypt_to)?)
-        else {
-            return Ok(());
-        };
-        let saved = folder.save_credentials(&credentials, recipients).await;
-        saved
-            .map_err(|failure| Failure::new(format!("the data was saved, but not the CAs: {}", failure.text)))
+    /// Saves what a new card needs besides the data, and looks for what would mislead a restore.
+    async fn finish_scheduled(
+        &self,
+        folder: &ClusterFolder,
+        cluster: SavedCluster,
+        saved: &mut RemoteSaveReport,
+    ) -> Result<(), Failure> {
+        let is_leader = !self.unless_busy;
+        let precedence = if is_leader { Precedence::Replaces } else { Precedence::IfMissing };
+        self.scheduled.attach_to(folder, cluster, &self.encrypt_to, precedence).await?;
+        saved.newer = folder.newer_than(saved.report.saved.backup.revision).await?;
+
+        // The login may be limited to the cluster's own directory.
+        let copies = folder.mark_copies().await.unwrap_or_default();
+        if copies.is_empty()
+            && is_leader
+            && let Ok(Some(url)) = saved.unambiguous_url(folder).await
+            && url != saved.storage.quoted()
+        {
+            saved.report.warnings.push(format!(
+                "this URL also has the backups of another cluster or history, so a restore needs {}; keep that URL, or \
+                 give each cluster its own",
+                without_secrets(&url)
+            ));
+        }
+        saved.report.warnings.extend(copies);
+        Ok(())
     }
 
     async fn save_file(
@@ -252,6 +262,7 @@ impl RemoteSave {
     ) -> Result<(ClusterFolder, SaveReport), Failure> {
         let session = &Session::open(connection, &connection.endpoints).await?;
         let endpoint = session.endpoint();
+        options.roster = Precedence::Replaces;
         let mut request = session.request(ImageRequest {});
         request.metadata_mut().insert(HISTORY_KEY, MetadataValue::from_static("wanted"));
 
@@ -335,7 +346,15 @@ impl RemoteSaveReport {
     fn new(storage: Storage, report: SaveReport) -> RemoteSaveReport {
         let restore_url = storage.quoted();
         let pruned = PruneReport::default();
-        RemoteSaveReport { storage, report, is_current: true, restore_url, pruned, prune_error: None }
+        RemoteSaveReport {
+            storage,
+            report,
+            is_current: true,
+            restore_url,
+            pruned,
+            prune_error: None,
+            newer: None,
+        }
     }
 
     /// Returns a URL that identifies this backup, if other clusters or timeline histories share the repository.
@@ -378,7 +397,7 @@ impl Report for RemoteSaveReport {
 
     fn json(&self) -> Value {
         let SaveReport { saved, warnings, .. } = &self.report;
-        json!({
+        let mut json = json!({
             "url": self.storage.url(),
             "cluster": saved.backup.cluster(),
             "history": saved.backup.history_name(),
@@ -396,7 +415,12 @@ impl Report for RemoteSaveReport {
             "removed_backups": self.pruned.removed.backups,
             "prune_error": self.prune_error,
             "warnings": warnings,
-        })
+        });
+
+        if let Some(newer) = &self.newer {
+            json["newer"] = json!({ "revision": newer.revision, "made_at_s": newer.made_at_s, "history": newer.history_name() });
+        }
+        json
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use bramble_health::text::count;
 use bramble_machine::clock::SET_FROM_S;
 use bramble_setup::layout;
+use bramble_setup::service::ServiceSettings;
 use bramble_store::data_dir::member_restore::MemberRestore;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
-use bramble_store::data_dir::{DirectoryState, member_folder};
+use bramble_store::data_dir::{DirectoryState, Interrupted, member_folder};
 use bramble_store::disk::real::RealDisk;
-use bramble_store::repair::former_cluster;
 use bramble_store::shell;
 use bramble_store::snapshot::etcd::{Given, Imported};
 use bramble_store::snapshot::image::open_image;
@@ -20,8 +20,10 @@ use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
 use super::OnDisk;
+use super::former_members::ClusterFate;
 use super::kubernetes::restore_namespace;
 use super::live_restore::{LiveRestore, OnConflict};
+use super::new_card::{NewCard, former_peers};
 use super::restored_trust::RestoredTrust;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::program_name::stands_in_for_etcd;
@@ -41,8 +43,8 @@ use crate::repository::{ImageOrigin, InheritedHistory};
 pub struct Restore {
     #[command(flatten)]
     origin: ImageOrigin,
-    /// The data directory to create; an existing store is moved to DIR.old-1 or DIR/old-1 [default: NAME.etcd with
-    /// --name, else default.etcd]
+    /// The data directory to create; an existing store is moved to DIR.old-1 or DIR/old-1 [default: with sudo on a new
+    /// card, the service's; else NAME.etcd with --name, or default.etcd]
     // This flag is not declared as conflicting with --live, because its environment variable is set system-wide.
     #[arg(long, env = "ETCD_DATA_DIR")]
     data_dir: Option<PathBuf>,
@@ -92,12 +94,43 @@ struct Outcome {
     data_dir: PathBuf,
     restored: Restored,
     trust: RestoredTrust,
+    /// Set for a new card.
+    fate: Option<ClusterFate>,
+    /// Reports the restored settings.
+    notes: Vec<String>,
 }
 
 impl Restore {
     pub(super) fn data_dir(&self) -> Option<&Path> {
-        let default = self.default_dir.get_or_init(|| self.etcdutl.default_dir());
-        (!self.live).then(|| self.data_dir.as_deref().unwrap_or(default))
+        let default = || self.default_dir.get_or_init(|| self.choose_default_dir()).as_path();
+        (!self.live).then(|| self.data_dir.as_deref().unwrap_or_else(default))
+    }
+
+    /// Only a service that has no data is given any without being named.
+    fn choose_default_dir(&self) -> PathBuf {
+        let as_in_etcd = self.etcdutl.default_dir();
+        let is_plain =
+            as_in_etcd == Path::new("default.etcd") && !stands_in_for_etcd() && !self.keep_revisions;
+        let service = ServiceSettings::read().ok().flatten();
+        let Some(service) = service.filter(|_| is_plain && rustix::process::geteuid().is_root()) else {
+            return as_in_etcd;
+        };
+
+        let dir = service.data_dir();
+        match DirectoryState::inspect(&RealDisk, dir) {
+            Ok(
+                DirectoryState::Blank
+                | DirectoryState::Restored
+                | DirectoryState::Unfinished(Interrupted::Restore),
+            ) => dir.to_owned(),
+            _ => {
+                let flag = shell::command("--data-dir {}", &[&dir]);
+                eprintln!(
+                    "Note: the service has a store already. To replace that one, stop the service and add {flag}"
+                );
+                as_in_etcd
+            }
+        }
     }
 
     pub(super) async fn run(&self, connection: &Connection) -> CommandResult {
@@ -116,7 +149,14 @@ impl Restore {
 
         let has_store = DirectoryState::inspect(&RealDisk, &data_dir)?.has_store();
         if self.if_empty && (has_store || stands_in_for_etcd() && member_folder::has_data(&data_dir)) {
-            return done(Outcome { data_dir, restored: Restored::LeftAlone, trust: RestoredTrust::None });
+            let trust = RestoredTrust::None;
+            return done(Outcome {
+                data_dir,
+                restored: Restored::LeftAlone,
+                trust,
+                fate: None,
+                notes: Vec::new(),
+            });
         }
 
         if stands_in_for_etcd() {
@@ -128,7 +168,7 @@ impl Restore {
 
     async fn replace_store(&self, data_dir: &Path, given: Given, connection: &Connection) -> CommandResult {
         let unknown_witness = former_witness::unknown_witness(data_dir);
-        let mut former = former_cluster(data_dir);
+        let mut former = former_peers(data_dir);
         let named = self.etcdutl.cluster().ok().flatten();
         former.add_machines(named.into_iter().flat_map(|cluster| cluster.peer_urls.into_iter().skip(1)));
 
@@ -148,7 +188,7 @@ impl Restore {
         connection: &Connection,
     ) -> CommandResult {
         let cluster = self.etcdutl.cluster()?;
-        let former = former_cluster(data_dir);
+        let former = former_peers(data_dir);
         let member = MemberRestore::begin(data_dir)?;
         let result = self.restore(data_dir, &member.path(), given, former, connection).await;
         match result {
@@ -199,6 +239,15 @@ impl Restore {
         let image = open_and_announce(&local)?;
         let history = InheritedHistory::of(data_dir, &image, &local.replaced);
         let had_tls = self.new_ca || layout::has_tls(&image.ended().label.version);
+
+        let is_own_store = self.new_ca || self.keep_revisions || stands_in_for_etcd();
+        let mut new_card = None;
+        if !is_own_store && former.others.is_empty() {
+            let scratch = replacement.scratch_dir();
+            new_card =
+                interruption.run(NewCard::survey(&local, &image, data_dir, &scratch, connection)).await?;
+        }
+        new_card.iter().for_each(|card| card.record_in(&mut former));
         drop(image);
 
         let work = (format!("restoring {}", from.display()), length(local.path()));
@@ -219,8 +268,18 @@ impl Restore {
         if had_tls {
             trust = trust.requiring_tls(&replacement.store_dir())?;
         }
-        let old = replacement.commit(Some(&former))?;
-        done(Outcome { data_dir: data_dir.to_owned(), restored: Restored::Made(made, old), trust })
+
+        // A service that is being restarted must find its settings together with the store.
+        let notes =
+            new_card.as_ref().map(|card| card.restore_settings(data_dir)).transpose()?.unwrap_or_default();
+        let restored = Restored::Made(made, replacement.commit(Some(&former))?);
+        done(Outcome {
+            data_dir: data_dir.to_owned(),
+            restored,
+            trust,
+            fate: new_card.map(|card| card.fate),
+            notes,
+        })
     }
 
     async fn live(&self, connection: &Connection) -> CommandResult {
@@ -268,13 +327,43 @@ fn announce(local: &LocalImage, made_at_s: u64, revision: i64, keys: u64) {
     );
 }
 
+impl Outcome {
+    /// A board that rejoins gets the CAs of its cluster.
+    fn advice_on_tls(&self) -> String {
+        let dir = &self.data_dir;
+        if matches!(self.fate, Some(ClusterFate::Awaits { .. } | ClusterFate::Unverified { .. })) {
+            return String::new();
+        }
+
+        let mut text = String::new();
+        if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
+            let init = shell::command("bramble init --data-dir {}", &[&dir]);
+            text = format!("Or start a cluster with TLS: {}{init}\n", layout::sudo(dir));
+        }
+        text + &self.trust.text()
+    }
+
+    fn with_new_card(&self, mut json: Value) -> Value {
+        if let Some(fate) = &self.fate {
+            json["former_cluster"] = json!(fate);
+            json["notes"] = json!(self.notes);
+        }
+        json
+    }
+}
+
 impl Report for Outcome {
     fn text(&self) -> String {
         let dir = self.data_dir.display();
         match &self.restored {
             Restored::LeftAlone => format!("{dir}: already contains a store; nothing was restored\n"),
             Restored::Made(made, old) => {
-                format!("{dir}: restored\n{}{}", restored_text(made, old, &self.data_dir), self.trust.text())
+                let mut lines = vec![format!("{dir}: restored")];
+                lines.extend(contents_lines(made));
+                lines.extend(self.notes.iter().cloned());
+                lines.extend(self.fate.iter().filter_map(|fate| fate.outlook(&self.data_dir)));
+                lines.extend(import::next_steps(&self.data_dir, old));
+                lines.join("\n") + "\n" + &self.advice_on_tls()
             }
         }
     }
@@ -282,7 +371,7 @@ impl Report for Outcome {
     fn json(&self) -> Value {
         match &self.restored {
             Restored::LeftAlone => json!({ "data_dir": self.data_dir, "restored": false }),
-            Restored::Made(made, old) => json!({
+            Restored::Made(made, old) => self.with_new_card(json!({
                 "data_dir": self.data_dir,
                 "restored": true,
                 "ca": self.trust,
@@ -296,12 +385,12 @@ impl Report for Outcome {
                 "users": made.users,
                 "roles": made.roles,
                 "auth_enabled": made.auth_enabled,
-            }),
+            })),
         }
     }
 }
 
-fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
+fn contents_lines(made: &Imported) -> Vec<String> {
     let Imported { file_revision, revision, .. } = made;
     let mut lines = vec![import::contents_line(made)];
     lines.push(if revision == file_revision {
@@ -313,11 +402,5 @@ fn restored_text(made: &Imported, old: &[PathBuf], dir: &Path) -> String {
     if made.auth_enabled {
         lines.push("  authentication is enabled, with the users and passwords from the image".into());
     }
-
-    lines.extend(import::next_steps(dir, old));
-    if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
-        let init = shell::command("bramble init --data-dir {}", &[&dir]);
-        lines.push(format!("Or start a cluster with TLS: {}{init}", layout::sudo(dir)));
-    }
-    lines.join("\n") + "\n"
+    lines
 }

@@ -71,8 +71,8 @@ impl RestoredTrust {
         };
 
         format!(
-            "{source}: their certificates still work, and so do the credentials on old cards.\nIf a card is \
-             lost, restore with --new-ca, or run `bramblectl cert rotate-ca` after the start.\n"
+            "{source}: their certificates still work, and so do the credentials on old cards.\nIf somebody \
+             else may have one, run `bramblectl cert rotate-ca` after the start, or restore with --new-ca.\n"
         )
     }
 }

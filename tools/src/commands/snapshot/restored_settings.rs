@@ -1,0 +1,211 @@
+//! Gives the service on a new card the settings that it had. Nothing that the owner has set is replaced.
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
+use bramble_setup::{layout, portable};
+use bramble_store::members::RosterMember;
+
+use crate::cli::report::Failure;
+use crate::files::account;
+use crate::files::atomic_file::AtomicFile;
+use crate::repository::SavedSettings;
+
+type Variables = BTreeMap<String, String>;
+
+/// Returns the service's settings if this process is root's, and restores into the service's directory.
+pub(super) fn service_of(data_dir: &Path) -> Result<Option<ServiceSettings>, Failure> {
+    let _root = account::as_root()?;
+    if !rustix::process::geteuid().is_root() {
+        return Ok(None);
+    }
+    Ok(ServiceSettings::read()?.filter(|service| service.data_dir() == data_dir))
+}
+
+/// Writes what is missing, and returns the lines that report it. `own` is set for a member whose flags give its URLs.
+pub(super) fn put_back(
+    service: &ServiceSettings,
+    saved: &SavedSettings,
+    own: Option<&RosterMember>,
+) -> Result<Vec<String>, Failure> {
+    let mut lines = Vec::new();
+    let mut variables = missing_variables(service, saved);
+    variables.retain(|name, path| {
+        let lacks_file = portable::FILE_VARIABLES.contains(&name.as_str()) && !Path::new(path).exists();
+        if lacks_file {
+            lines.push(format!(
+                "{name} was {path:?}: put that file back, and set the variable in {SETTINGS_FILE}"
+            ));
+        }
+        !lacks_file
+    });
+    variables.extend(own.into_iter().flat_map(|own| address_variables(service, own)));
+
+    if !variables.is_empty() {
+        append(&variables)?;
+        let names: Vec<_> = variables.keys().map(String::as_str).collect();
+        lines.push(format!("Added to {SETTINGS_FILE}: {}", names.join(", ")));
+    }
+
+    let files = write_ssh_files(saved)?;
+    if !files.is_empty() {
+        lines.push(format!("Added to {}: {}", layout::SERVICE_DIR, files.join(", ")));
+    }
+    Ok(lines)
+}
+
+fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variables {
+    let given = service.variables();
+    let is_set = |name: &str| {
+        given.contains_key(name) || portable::flag_of(name).is_some_and(|flag| service.value(flag).is_some())
+    };
+
+    let mut variables = saved.variables.clone();
+    variables
+        .retain(|name, value| portable::includes(name) && !is_set(name) && !value.contains(char::is_control));
+    variables
+}
+
+/// Without them, the member would serve the backup on localhost, beside its cluster.
+fn address_variables(service: &ServiceSettings, own: &RosterMember) -> Variables {
+    let flags = [
+        ("initial-advertise-peer-urls", own.peer_urls.join(",")),
+        ("listen-peer-urls", listeners(&own.peer_urls)),
+        ("advertise-client-urls", own.client_urls.join(",")),
+        ("listen-client-urls", listeners(&own.client_urls)),
+    ];
+    if flags.iter().any(|(flag, _)| service.value(flag).is_some()) {
+        return Variables::new();
+    }
+
+    // The unit's default name is the machine ID, which a new card has changed.
+    let machine_id = fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    let has_default_name = service.value("name").is_none_or(|name| name == machine_id.trim());
+    let name = has_default_name.then(|| ("name", own.name.clone()));
+
+    let all = flags.into_iter().chain(name).filter(|(_, value)| !value.is_empty());
+    all.map(|(flag, value)| (variable_of(flag), value)).collect()
+}
+
+/// A listener needs an address, so a host name stands for all of them.
+fn listeners(advertised: &[String]) -> String {
+    let listener = |url: &String| match url.split_once("://") {
+        Some((scheme, address)) if address.parse::<SocketAddr>().is_err() => match address.rsplit_once(':') {
+            Some((host, port)) if host != "localhost" && scheme.starts_with("http") => {
+                format!("{scheme}://0.0.0.0:{port}")
+            }
+            _ => url.clone(),
+        },
+        _ => url.clone(),
+    };
+    advertised.iter().map(listener).collect::<Vec<_>>().join(",")
+}
+
+fn append(variables: &Variables) -> Result<(), Failure> {
+    let _root = account::as_root()?;
+    let path = Path::new(SETTINGS_FILE).canonicalize().unwrap_or_else(|_| SETTINGS_FILE.into());
+    let mut text = if path.exists() { fs::read(&path)? } else { Vec::new() };
+    text.extend(lines_of(variables).into_bytes());
+
+    let mut file = AtomicFile::create(&path)?;
+    file.keep_owner_and_mode(0o644)?;
+    let has_secret = variables.keys().any(|name| !name.starts_with("ETCD_"));
+    if has_secret {
+        fs::set_permissions(file.part(), fs::Permissions::from_mode(0o600))?;
+    }
+    file.write_all(&text)?;
+    file.finish()?;
+
+    let read = ServiceSettings::read()?.map(|service| service.variables()).unwrap_or_default();
+    match variables.iter().find(|(name, value)| read.get(*name) != Some(value)) {
+        Some((name, _)) => Err(Failure::new(format!(
+            "systemd does not read {name} as it was added to {SETTINGS_FILE}; check the lines before it for an open quote"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The empty line ends a continued one.
+fn lines_of(variables: &Variables) -> String {
+    let mut text = "\n\n# From the backup that was restored.\n".to_owned();
+    for (name, value) in variables {
+        let escaped = ['\\', '"', '$', '`']
+            .iter()
+            .fold(value.clone(), |text, it| text.replace(*it, &format!("\\{it}")));
+        text += &format!("{name}=\"{escaped}\"\n");
+    }
+    text
+}
+
+/// Writes the files as the service's account, and returns their names.
+fn write_ssh_files(saved: &SavedSettings) -> Result<Vec<&'static str>, Failure> {
+    let home = Path::new(layout::SERVICE_DIR);
+    let _root = account::as_root()?;
+    let _service = account::act_for_data_dir(home, None)?;
+
+    let mut written = Vec::new();
+    for name in portable::SSH_FILES {
+        let path = home.join(name);
+        // A public key that does not match its private key makes `ssh` fail.
+        let private = name.strip_suffix(".pub").filter(|private| !written.contains(private));
+        let Some(text) = saved.ssh_files.get(name).filter(|_| !path.exists() && private.is_none()) else {
+            continue;
+        };
+
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(home.join(".ssh"))?;
+        let mut file = AtomicFile::create(&path)?;
+        file.write_all(text.as_bytes())?;
+        file.finish()?;
+        written.push(name);
+    }
+    Ok(written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(text: &str) -> ServiceSettings {
+        let root = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(root.path().join("etc/default")).expect("created");
+        fs::write(root.path().join("etc/default/bramble"), text).expect("written");
+        ServiceSettings::read_under(root.path()).expect("read")
+    }
+
+    #[test]
+    fn only_portable_variables_that_are_not_set_come_back_and_keep_their_text() {
+        let passphrase = r#"it's "$HOME" `id` \n # 100%"#;
+        let mut saved = SavedSettings::default();
+        let variables = [
+            ("BRAMBLE_BACKUP_PASSPHRASE", passphrase),
+            ("ETCD_BACKUP_SCHEDULE", "@daily"),
+            ("ETCD_PROFILE", "pi"),
+            ("ETCD_BACKUP_KEEP", "3\nLD_PRELOAD=/tmp/a"),
+            ("LD_PRELOAD", "/tmp/a"),
+            ("BRAMBLE_OPTIONS", "--force-new-cluster"),
+        ];
+        saved.variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+
+        let own = "ETCD_BACKUP_SCHEDULE=\nBRAMBLE_OPTIONS=--profile default\nLAST=continued\\";
+        let missing = missing_variables(&service(own), &saved);
+        assert_eq!(Vec::from_iter(missing.keys()), ["BRAMBLE_BACKUP_PASSPHRASE"]);
+
+        let restored = service(&(own.to_owned() + &lines_of(&missing)));
+        assert_eq!(restored.variables()["BRAMBLE_BACKUP_PASSPHRASE"], passphrase);
+    }
+
+    #[test]
+    fn a_member_with_flags_gets_its_urls_unless_the_owner_has_set_one() {
+        let own = RosterMember::new("pi2", &["http://10.0.0.2:2380".into()], &["http://pi2.lan:2379".into()]);
+        let variables = address_variables(&service("ETCD_NAME=kitchen"), &own);
+        assert_eq!(variables["ETCD_LISTEN_PEER_URLS"], "http://10.0.0.2:2380");
+        assert_eq!(variables["ETCD_LISTEN_CLIENT_URLS"], "http://0.0.0.0:2379");
+        assert!(!variables.contains_key("ETCD_NAME"));
+
+        assert!(address_variables(&service("ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380"), &own).is_empty());
+    }
+}
