@@ -1,4 +1,4 @@
-//! kine with its data in SQLite, as k3s runs it. Dropping a [`Kine`] kills that process.
+//! kine, as k3s runs it. Dropping a [`Kine`] kills that process.
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -22,6 +22,11 @@ impl Kine {
     /// Starts kine on a database, which it creates if it is missing, and waits until it serves. `listen` is HOST:PORT
     /// or unix://PATH; `log` is the file for its log.
     pub fn start(program: &Path, database: &Path, listen: &str, log: &Path) -> Kine {
+        Kine::start_on(program, &format!("sqlite://{}?{OPTIONS}", database.display()), listen, log)
+    }
+
+    /// Like [`Kine::start`], with any of k3s's `datastore-endpoint`s.
+    pub fn start_on(program: &Path, endpoint: &str, listen: &str, log: &Path) -> Kine {
         let output = File::create(log).expect("a log file");
         let mut command = Command::new(program);
         command.args([
@@ -33,7 +38,7 @@ impl Kine {
             "0",
         ]);
 
-        command.arg("--endpoint").arg(format!("sqlite://{}?{OPTIONS}", database.display()));
+        command.args(["--endpoint", endpoint]);
         command.stdin(Stdio::null()).stdout(output.try_clone().expect("a second handle")).stderr(output);
         let mut kine = Kine { child: command.spawn().expect("kine runs"), log: log.to_owned() };
         let started = Instant::now();

@@ -209,6 +209,18 @@ pub fn rclone() -> Option<PathBuf> {
     if newer.exists() { Some(newer) } else { installed("rclone", "rclone") }
 }
 
+/// Returns the directory of PostgreSQL's server programs.
+pub fn postgresql() -> Option<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let newest = versions.map(|version| version.path().join("bin")).max();
+    existing(newest.unwrap_or_else(|| "/usr/lib/postgresql".into()), "sudo apt install postgresql")
+}
+
+/// Returns MariaDB's server.
+pub fn mariadb() -> Option<PathBuf> {
+    existing("/usr/sbin/mariadbd".into(), "sudo apt install mariadb-server-core mariadb-client-core")
+}
+
 /// Returns OpenSSH's SFTP server.
 pub fn sftp_server() -> Option<PathBuf> {
     let path = PathBuf::from("/usr/lib/openssh/sftp-server");

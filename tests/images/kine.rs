@@ -31,21 +31,21 @@ const TTLS_S: [i64; 5] = [0, 0, 0, 3_660, 86_400];
 const NEXT_LEASE: i64 = 1 << 40;
 
 /// A kine that listens where MicroK8s has its own.
-struct Place {
+pub(crate) struct Place {
     scratch: TempDir,
-    program: PathBuf,
+    pub(crate) program: PathBuf,
 }
 
 impl Place {
-    fn new() -> Option<Place> {
+    pub(crate) fn new() -> Option<Place> {
         Some(Place { program: tools::kine()?, scratch: tempfile::tempdir().expect("a temporary directory") })
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.scratch.path().join(name)
     }
 
-    fn socket(&self) -> String {
+    pub(crate) fn socket(&self) -> String {
         format!("unix://{}", self.path("kine.sock:12379").display())
     }
 
@@ -53,7 +53,7 @@ impl Place {
         Kine::start(&self.program, database, &self.socket(), &self.path("kine.log"))
     }
 
-    async fn wire(&self) -> Wire {
+    pub(crate) async fn wire(&self) -> Wire {
         Wire::connect(&self.socket()).await
     }
 }
@@ -87,7 +87,7 @@ async fn change(wire: &Wire, key: &str, seen: i64, change: Request) -> Option<i6
     answer.succeeded.then(|| answer.header.expect("a header").revision)
 }
 
-async fn put(wire: &Wire, key: &str, seen: i64, value: Vec<u8>, ttl: i64) -> i64 {
+pub(crate) async fn put(wire: &Wire, key: &str, seen: i64, value: Vec<u8>, ttl: i64) -> i64 {
     let lease = match ttl {
         0 => 0,
         ttl => {
@@ -157,7 +157,7 @@ async fn compare(server: &Server, expected: &[KeyValue], what: &str) -> i64 {
     revision
 }
 
-fn imported(from: &Path, into: &Path, arguments: &[&str]) -> Server {
+pub(crate) fn imported(from: &Path, into: &Path, arguments: &[&str]) -> Server {
     done(&mut import(from, into, arguments));
     Setup::bramble().data_dir(into).start()
 }

@@ -16,6 +16,7 @@ mod faulty_storage;
 mod in_place;
 mod interrupted;
 mod kine;
+mod kine_servers;
 mod mishaps;
 mod namespaces;
 mod pasts;

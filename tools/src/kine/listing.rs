@@ -1,7 +1,6 @@
 //! Reads the keys of a running kine, or of MicroK8s, which has the same API.
 //!
-//! That API has no snapshots. It supports only what API servers use: paginated range reads at a fixed revision, each
-//! starting after the last key of the previous page.
+//! That API has no snapshots. It supports only what API servers use: paginated range reads at a fixed revision.
 use std::path::Path;
 
 use bramble_proto::etcdserverpb::kv_client::KvClient;
@@ -19,10 +18,17 @@ use crate::client::download::SILENCE_MAX;
 use crate::client::{Connection, reason};
 use crate::files::scratch_file::ScratchFile;
 
+/// The first key of a range, and the first one after it.
+type Bounds<'a> = (&'a [u8], &'a [u8]);
+
 /// Keys per request.
 const PAGE: i64 = 250;
 /// The ranges to read. Kubernetes keys begin with a slash; earlier versions of kine support no other range.
-pub(crate) const RANGES: [(&[u8], &[u8]); 3] = [(b"/", b"0"), (b"\0", b"/"), (b"0", b"\xff")];
+pub(crate) const RANGES: [Bounds<'static>; 3] = [(b"/", b"0"), (b"\0", b"/"), (b"0", b"\xff")];
+/// The same ranges for a kine whose database may reject some bounds. The first bounds that it accepts cover all keys that
+/// it can hold: any bytes in SQLite, UTF-8 in PostgreSQL, and ASCII in MySQL.
+const BOUNDS: [&[Bounds<'static>]; 3] =
+    [&[RANGES[0]], &[(b"", b"/"), RANGES[1]], &[RANGES[2], (b"0", "\u{10ffff}".as_bytes()), (b"0", b"\x7f")]];
 /// An arbitrary key, read only to get the current revision from the response header.
 pub(crate) const SOME_KEY: &[u8] = b"/registry/health";
 
@@ -50,15 +56,18 @@ pub async fn list(connection: &Connection, endpoint: &str, dir: &Path) -> Result
 
     let mut database = NewDatabase::begin(listed.path(), revision).map_err(failed)?;
     let mut progress = Progress::without_length(format!("reading {endpoint}"));
-    for (begin, end) in RANGES {
-        let mut next = Some(begin.to_vec());
-        while let Some(key) = next {
-            let key = key.into();
-            let range_end = end.into();
-            let limit = PAGE;
-            let request = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
-            let RangeResponse { kvs, more, .. } = kine.range(request).await?;
-            next = kvs.last().filter(|_| more).map(|last| [&last.key[..], b"\0"].concat());
+    for choices in BOUNDS {
+        let (begin, end) = kine.accepted_bounds(choices, revision).await;
+        let mut last_key: Option<Vec<u8>> = None;
+        let mut has_more = true;
+
+        while has_more {
+            // For PostgreSQL and MySQL, kine replaces a trailing zero byte, and would skip keys. So pages overlap.
+            let RangeResponse { mut kvs, more, .. } =
+                kine.page((last_key.as_deref().unwrap_or(begin), end), PAGE, revision).await?;
+            kvs.retain(|kv| Some(&kv.key[..]) != last_key.as_deref());
+            last_key = kvs.last().map(|last| last.key.to_vec());
+            has_more = more && last_key.is_some();
 
             // kine also lists its internal compaction row, which has no version.
             for kv in kvs.into_iter().filter(|kv| kv.key != COMPACTION || kv.version > 0) {
@@ -81,6 +90,27 @@ struct Kine<'a> {
 }
 
 impl Kine<'_> {
+    async fn accepted_bounds(&mut self, choices: &[Bounds<'static>], revision: i64) -> Bounds<'static> {
+        let (last, wider) = choices.split_last().expect("each range has bounds");
+        for bounds in wider {
+            if self.page(*bounds, 1, revision).await.is_ok() {
+                return *bounds;
+            }
+        }
+        *last
+    }
+
+    async fn page(
+        &mut self,
+        (begin, end): Bounds<'_>,
+        limit: i64,
+        revision: i64,
+    ) -> Result<RangeResponse, Failure> {
+        let key = begin.to_vec().into();
+        let range_end = end.to_vec().into();
+        self.range(RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() }).await
+    }
+
     async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
         let endpoint = self.endpoint;
         match tokio::time::timeout(SILENCE_MAX, self.client.range(request)).await {
