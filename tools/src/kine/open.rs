@@ -115,6 +115,16 @@ impl OpenDatabase {
 
         // One read transaction gives all later queries a consistent snapshot.
         db.execute_batch("BEGIN").map_err(failed)?;
+
+        // SQLite fills a partial page with zeros, and its own checks do not look into values.
+        let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0)).map_err(failed)?;
+        if !length(path).is_multiple_of(page_bytes.into()) {
+            return Err(Failure::new(format!(
+                "{} is truncated: its length is no multiple of its page size, {page_bytes} bytes; copy it again, or \
+                 import a backup of the file",
+                path.display()
+            )));
+        }
         Ok(OpenDatabase { db, path: path.to_owned(), locked })
     }
 

@@ -98,6 +98,9 @@ fn what_is_no_database_of_k3s_is_refused() {
     database(&damaged, &[TABLE, ROWS, &many].concat());
 
     let mut bytes = std::fs::read(&damaged).expect("a file");
+    let (_truncated, truncated) = place("state.db");
+    std::fs::write(&truncated, &bytes[..bytes.len() - 1]).expect("a file");
+
     let last = bytes.len() - 4_096;
     bytes[last..].fill(0);
     std::fs::write(&damaged, bytes).expect("a file");
@@ -108,6 +111,7 @@ fn what_is_no_database_of_k3s_is_refused() {
         (&other, "it has no `kine` table"),
         (&empty, "has no keys"),
         (&damaged, "is damaged"),
+        (&truncated, "is truncated"),
         (&microk8s.path().to_owned(), "kine.sock:12379"),
     ] {
         let (temp, dir) = place("bramble");
