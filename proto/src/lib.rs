@@ -85,3 +85,6 @@ mod methods {
     include!("generated/methods.rs");
 }
 pub use methods::METHODS;
+
+/// The gRPC metadata with which a client of `Invitations.Invite` asks for a token that admits so many machines.
+pub const MACHINES_KEY: &str = "bramble-machines";

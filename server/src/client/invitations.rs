@@ -35,8 +35,17 @@ impl Client {
     /// errors.
     #[doc(hidden)]
     pub async fn invite(&self, caller: &Caller, ttl: Duration) -> Result<Answer<Invited>, Error> {
+        self.invite_several(caller, 1, ttl).await
+    }
+
+    pub(crate) async fn invite_several(
+        &self,
+        caller: &Caller,
+        machines: usize,
+        ttl: Duration,
+    ) -> Result<Answer<Invited>, Error> {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
-        Ok(self.answer(0, self.invite_machines(1, ttl)?))
+        Ok(self.answer(0, self.invite_machines(machines, ttl)?))
     }
 
     /// Creates an invitation for a number of machines, whether or not auth is enabled.

@@ -9,6 +9,7 @@ Usage:
   bramble [flags]                           start a member
   bramble init [flags]                      start a cluster with TLS for members and clients
   bramble join ADDRESS --token TOKEN        join a cluster; `init` and `bramblectl member invite` print this
+  sudo bramble init|join … --service        the same, but return once the service runs the member
   bramble --check-config [flags]            check flags, environment and file; starts nothing
   bramble --version                         show the versions
 ";

@@ -11,7 +11,7 @@ use bramble_setup::layout;
 use bramble_store::shell;
 
 /// How many machines can join with the token from `bramble init`, and how long the token is valid.
-const FIRST_MACHINES: usize = 8;
+pub const FIRST_MACHINES: usize = 8;
 const FIRST_TTL: Duration = Duration::from_secs(3600);
 
 /// Returns the banner for a member started without `init` or `join`.

@@ -22,6 +22,7 @@ use tracing::{error, info, warn};
 mod banner;
 mod cgroup;
 mod check_config;
+mod hand_over;
 mod logging;
 mod service_user;
 
@@ -34,7 +35,7 @@ const EXCLUDED: i32 = 4;
 const STOP_WITHIN: Duration = Duration::from_millis(4500);
 
 fn main() -> ExitCode {
-    let argv: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut argv: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let env = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
 
@@ -46,7 +47,8 @@ fn main() -> ExitCode {
     limit_arenas();
     bramble_server::enable_heap_trimming();
 
-    ServerCommand::parse(&argv, env).and_then(|line| execute(&line)).unwrap_or_else(|invalid| {
+    let for_service = hand_over::take_flag(&mut argv).then_some(&argv[..]);
+    ServerCommand::parse(&argv, env).and_then(|line| execute(&line, for_service)).unwrap_or_else(|invalid| {
         let log =
             LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
         eprint!("{}", logging::error_line(&log, &invalid.first().to_string()));
@@ -55,7 +57,8 @@ fn main() -> ExitCode {
     })
 }
 
-fn execute(line: &ServerCommand) -> Result<ExitCode, InvalidSettings> {
+/// `for_service` is the command line, if it had `--service`.
+fn execute(line: &ServerCommand, for_service: Option<&[String]>) -> Result<ExitCode, InvalidSettings> {
     if let Some(text) = line.text() {
         // A closed pipe (`bramble --help | head`) is not an error.
         let _ = std::io::stdout().write_all(text.as_bytes());
@@ -69,6 +72,9 @@ fn execute(line: &ServerCommand) -> Result<ExitCode, InvalidSettings> {
     }
 
     let mut settings = line.settings()?;
+    if let Some(argv) = for_service {
+        return Ok(hand_over::run(argv, &settings));
+    }
     if settings.take_question().is_some_and(|question| !is_confirmed(&question, &settings.log)) {
         return Ok(ExitCode::FAILURE);
     }

@@ -2,6 +2,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use bramble_proto::MACHINES_KEY;
 use bramble_proto::bramblepb::{InviteRequest, InviteResponse};
 use bramble_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -16,6 +17,8 @@ use super::kv::is_serializable;
 use super::member_name::resolve;
 use super::print::Answer;
 use super::{CallFailure, Ctl};
+use crate::cli::report::CommandResult;
+use crate::client::Connection;
 use crate::client::session::Session;
 
 /// Manages members.
@@ -115,6 +118,26 @@ async fn add(
     let request = session.request(MemberAddRequest { peer_ur_ls, is_learner });
     let response = session.with_deadline(session.cluster().member_add(request)).await?;
     ctl.print(&Answer::MemberAdd { response, name, peer_urls: peer_urls.into() })
+}
+
+/// Prints the command with which the other boards join a cluster that was just created.
+///
+/// # Errors
+/// The local member gives no token.
+pub async fn invite_first(connection: &Connection, boards: u8) -> CommandResult {
+    let session = Session::open(connection, &connection.endpoints).await?;
+    let mut request = session.request(InviteRequest::default());
+    request.metadata_mut().insert(MACHINES_KEY, u32::from(boards).into());
+    let InviteResponse { peer_urls, token, ttl_s } =
+        session.with_deadline(session.invitations().invite(request)).await.map_err(CallFailure::from)?;
+
+    let url = peer_urls.into_iter().next().unwrap_or_default();
+    println!(
+        "On each additional board (up to {boards}, within {} minutes, until this member restarts):\n\n  sudo {}\n",
+        ttl_s / 60,
+        shell::command("bramble join {} --token {} --service", &[&url, &token])
+    );
+    Ok(None)
 }
 
 async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {

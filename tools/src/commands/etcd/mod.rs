@@ -24,6 +24,8 @@ pub mod txn;
 pub mod user;
 pub mod watch;
 
+pub use member::invite_first;
+
 use crate::client::Connection;
 pub use crate::client::failure::CallFailure;
 pub(crate) use crate::client::failure::RequestError;
