@@ -10,6 +10,7 @@ mod new_cards;
 mod pages;
 mod recovery;
 mod settings;
+mod three_boards;
 
 use std::fs;
 use std::path::{Path, PathBuf};

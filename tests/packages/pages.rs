@@ -64,7 +64,7 @@ const WAYS: &[Way] = &[
 ];
 
 /// Returns the blocks of code under a heading.
-fn blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
+pub fn blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
     let fenced = section.unwrap_or_else(|| panic!("no heading {heading}")).split("```").skip(1).step_by(2);
     fenced.map(|block| block.split_once('\n').expect("a line for the language").1).collect()

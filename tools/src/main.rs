@@ -97,6 +97,11 @@ enum Command {
     Witness(witness::WitnessVerb),
     /// Moves the k3s or MicroK8s on this machine to Bramble, or back; rolls back on any failure
     Migrate(migrate::Migrate),
+    /// Points a new k3s on this machine to the cluster, and gives its token to the backups
+    Connect(migrate::Connect),
+    /// For `bramble init --service`: prints the command that adds up to so many boards
+    #[command(hide = true)]
+    InviteFirst { boards: u8 },
     /// Backups of the whole state: save, restore, status, verify, diff
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
@@ -236,7 +241,9 @@ fn connects(command: &Command) -> bool {
         | Command::Page(_)
         | Command::Cert(_)
         | Command::Witness(_)
+        | Command::InviteFirst { .. }
         | Command::Etcd(_) => true,
+        Command::Connect(connect) => connect.needs_member(),
         Command::Snapshot(snapshot::Verb::Save(_)) => true,
         Command::Snapshot(verb @ snapshot::Verb::Restore(_)) => verb.data_dir().is_none(),
         _ => false,
@@ -305,6 +312,8 @@ async fn run_bramble(
             }
         }
         Command::Migrate(migrate) => migrate.run(output).await,
+        Command::Connect(connect) => connect.run(connection, output).await,
+        Command::InviteFirst { boards } => etcd::invite_first(connection, boards).await,
         Command::Page(page) => page.run(connection).await,
         Command::Cert(verb) => verb.run(connection).await,
         Command::Witness(verb) => verb.run(connection).await,

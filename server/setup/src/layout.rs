@@ -33,6 +33,8 @@ pub const PEER_AUTHORITY: &str = "fixtures/cluster/authority.pem";
 pub const ROTATION: &str = "fixtures/pki/rotation.json";
 /// The records of issued and revoked client certificates.
 pub const RECORDS: &str = "fixtures/pki/certificates.json";
+/// A copy of k3s's token, for the encrypted backups.
+pub const K3S_TOKEN: &str = "fixtures/k3s-token";
 
 /// Returns whether a data directory contains the client CA.
 pub fn has_authority(data_dir: &Path) -> bool {

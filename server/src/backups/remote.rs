@@ -1,11 +1,12 @@
 //! Uploads scheduled backups to a URL. Normally the leader uploads them; if it does not, the followers try one after
 //! another.
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
-use bramble_setup::layout::quoted;
+use bramble_setup::layout::{self, quoted};
 use bramble_setup::pasted::without_secrets;
 use bramble_store::disk::held::HeldDir;
 use bramble_store::members::Roster;
@@ -28,7 +29,7 @@ use crate::config::RemoteBackupSettings;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::{Kind, Scrape};
 use crate::replica::Holder;
-use crate::threads::Threads;
+use crate::threads::{Threads, run_blocking};
 use crate::tls::pki::Pki;
 
 /// The delay between the upload attempts (turns) of consecutive members. On its turn, a follower checks whether the
@@ -292,6 +293,7 @@ pub(crate) async fn run(
         pki: cluster.pki.clone().filter(|_| !backups.settings.encrypt_to.is_empty()),
         cluster,
         sent_roster: Mutex::default(),
+        token: Mutex::default(),
     };
     let schedule = &backups.settings.schedule;
     // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
@@ -345,16 +347,43 @@ struct Uploader {
     cluster: Arc<Cluster>,
     /// The roster of the last attempt to upload.
     sent_roster: Mutex<Option<Roster>>,
+    /// k3s's token, as it was last read.
+    token: Mutex<Option<Vec<u8>>>,
 }
 
 impl Uploader {
-    /// Completes on the leader when something has changed that a restore needs besides the data.
+    /// Completes when something has changed that a restore needs besides the data.
     async fn attachments_changed(&self) {
         tokio::select! {
             biased;
             () = self.credentials_changed() => {}
             () = self.roster_changed() => {}
+            () = self.token_changed() => {}
         }
+    }
+
+    async fn token_changed(&self) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if self.has_new_token().await {
+                return;
+            }
+        }
+    }
+
+    /// Only the members that run k3s have its token, so each uploads a change without waiting for its turn.
+    async fn has_new_token(&self) -> bool {
+        if self.backups.settings.encrypt_to.is_empty() {
+            return false;
+        }
+
+        let path = self.token_file();
+        let current = run_blocking(&*self.backups.threads, move || std::fs::read(path).ok()).await.flatten();
+        current.is_some_and(|current| self.token.lock().replace(current.clone()) != Some(current))
+    }
+
+    fn token_file(&self) -> PathBuf {
+        self.cluster.config.data_dir.join(layout::K3S_TOKEN)
     }
 
     async fn roster_changed(&self) {
@@ -391,6 +420,10 @@ impl Uploader {
             {
                 sleep(POLL_INTERVAL).await;
                 waited += POLL_INTERVAL;
+                if self.has_new_token().await {
+                    // If this fails, the backup at the end of the wait tries again, and reports the error.
+                    let _ = self.send(0, false).await;
+                }
             }
 
             if replica.raft.incarnation().id == 0 {
@@ -435,6 +468,7 @@ impl Uploader {
         let roster = self.cluster.roster(&view);
         arguments.push(format!("--roster={}", roster.encode()));
         arguments.extend(self.cluster.config.portable.iter().map(|setting| format!("--setting={setting}")));
+        arguments.push(format!("--k3s-token={}", self.token_file().display()));
         *self.sent_roster.lock() = Some(roster.clone());
 
         let image = maker.image(view, backups.calendar.now_s()).with_roster(roster);

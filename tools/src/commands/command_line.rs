@@ -160,6 +160,7 @@ fn is_etcdctl_command() -> bool {
         "status",
         "doctor",
         "import",
+        "connect",
         "migrate",
         "snapshot",
         "export",

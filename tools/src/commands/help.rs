@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect"]),
     ("Cluster", &["member", "witness", "move-leader", "compaction", "defrag", "downgrade"]),
     ("Backups", &["snapshot", "backup", "keys", "cat", "history", "export"]),
-    ("Migration", &["migrate", "import", "make-mirror"]),
+    ("Migration", &["connect", "migrate", "import", "make-mirror"]),
     ("Repair of a stopped member", &["check", "repair", "recover", "set-aside", "keep", "log"]),
 ];
 /// The heading for all commands that are not listed in [`GROUPS`].

@@ -15,6 +15,7 @@ pub mod recover;
 pub mod repair;
 pub mod service_settings;
 pub mod set_aside;
+mod settings_file;
 pub mod snapshot;
 pub mod status;
 pub mod wear;

@@ -16,6 +16,7 @@ const ENCRYPTED: &str = ".age";
 pub(crate) enum Attachment {
     Roster,
     Settings,
+    K3sToken,
 }
 
 /// Whether a writer knows better than the file that is there.
@@ -38,6 +39,7 @@ impl Attachment {
         match self {
             Attachment::Roster => "roster",
             Attachment::Settings => "settings",
+            Attachment::K3sToken => "k3s",
         }
     }
 }

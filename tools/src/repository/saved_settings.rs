@@ -21,6 +21,8 @@ pub(crate) struct SavedSettings {
     pub(crate) ssh_files: BTreeMap<String, String>,
     /// The content of [`layout::ADMIN`], with which a restore asks the members.
     pub(crate) admin: Option<String>,
+    /// It has a file of its own, so that a leader without k3s does not displace it.
+    pub(crate) k3s_token: Option<String>,
 }
 
 impl SavedSettings {
@@ -43,7 +45,12 @@ impl SavedSettings {
             variables,
             ssh_files: if uses_ssh { ssh_files_of_service() } else { BTreeMap::new() },
             admin: data_dir.and_then(|dir| fs::read_to_string(dir.join(layout::ADMIN)).ok()),
+            k3s_token: None,
         }
+    }
+
+    pub(crate) fn of_k3s_token(token: String, salt: u64) -> SavedSettings {
+        SavedSettings { salt, k3s_token: Some(token), ..SavedSettings::default() }
     }
 
     /// Replaces files of public keys by the keys, because a new card lacks those files.
@@ -56,13 +63,26 @@ impl SavedSettings {
         }
     }
 
-    /// Reads those in the first of these directories that has any.
+    /// Reads the settings and the token, each from the first of these directories that has it.
     pub(super) async fn newest(
         folders: &[ClusterFolder],
         identities: &Identities,
     ) -> Result<Option<SavedSettings>, Failure> {
+        let settings = SavedSettings::read(Attachment::Settings, folders, identities).await?;
+        let token = SavedSettings::read(Attachment::K3sToken, folders, identities).await?;
+        Ok(match (settings, token) {
+            (Some(settings), Some(token)) => Some(SavedSettings { k3s_token: token.k3s_token, ..settings }),
+            (settings, token) => settings.or(token),
+        })
+    }
+
+    async fn read(
+        kind: Attachment,
+        folders: &[ClusterFolder],
+        identities: &Identities,
+    ) -> Result<Option<SavedSettings>, Failure> {
         for folder in folders {
-            if let Some(json) = folder.attachment(Attachment::Settings, Some(identities)).await? {
+            if let Some(json) = folder.attachment(kind, Some(identities)).await? {
                 // The parser's message might quote a secret.
                 return serde_json::from_slice(&json).map_err(|_| Failure::new("their file is malformed"));
             }

@@ -81,6 +81,18 @@ pub(super) struct IssueReport {
     replaced: Option<Serial>,
 }
 
+/// Issues a certificate for the API server on this machine, under the machine's name.
+pub(crate) async fn issue_for_kubernetes(connection: &Connection, dir: &Path) -> Result<(), Failure> {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let arguments = IssueArguments {
+        name: format!("k3s@{host:.60}"),
+        role: CertificateRole::Data,
+        dir: dir.to_owned(),
+        ttl: None,
+    };
+    arguments.run(&Session::open(connection, &connection.endpoints).await?).await.map(drop)
+}
+
 impl IssueArguments {
     pub(super) async fn run(&self, session: &Session) -> Result<IssueReport, Failure> {
         self.write(session, None).await

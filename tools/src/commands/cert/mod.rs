@@ -15,6 +15,7 @@ mod renewal;
 mod rotate;
 
 use call::call;
+pub(crate) use issue::issue_for_kubernetes;
 pub use issue::{IssueArguments, RenewArguments};
 use list::CertificateList;
 pub use released::CertVerb;

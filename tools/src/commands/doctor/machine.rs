@@ -25,6 +25,7 @@ use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
+use crate::commands::migrate::TokenBackup;
 use crate::repository::service::ServiceBackups;
 
 /// A member rejects writes when free space falls below this size.
@@ -82,6 +83,7 @@ pub(super) fn check(place: &Place) -> Vec<Fact> {
     machine(&mut facts);
     settings(&mut facts);
     data(&mut facts, &place.data_dir);
+    k3s_token(&mut facts);
     if place.backup_dir.is_some() || !place.has_member {
         backups(&mut facts, place, &kernel, device.as_ref());
     }
@@ -371,6 +373,24 @@ fn settings(facts: &mut Facts<'_>) {
             facts.unknown("settings", "closed to this user", "run the doctor with sudo")
         }
         Err(error) => facts.bad("settings", error.to_string(), "then run `sudo systemctl restart bramble`"),
+    }
+}
+
+fn k3s_token(facts: &mut Facts<'_>) {
+    const NAME: &str = "k3s token";
+    const CONNECT: &str = "run `sudo bramblectl connect k3s`";
+    match TokenBackup::of_this_machine() {
+        None => {}
+        Some(TokenBackup::Saved) => facts.ok(NAME, "the member saves it with its encrypted backups"),
+        Some(TokenBackup::Outdated) => facts.look(NAME, "the backups get an outdated one", CONNECT),
+        Some(TokenBackup::Missing) => {
+            facts.look(NAME, "in no backup, and k3s cannot use its data without it", CONNECT)
+        }
+        Some(TokenBackup::NotEncrypted) => facts.look(
+            NAME,
+            "in no backup of this member, and k3s cannot use its data without it",
+            format!("set ETCD_BACKUP_SCHEDULE, ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}"),
+        ),
     }
 }
 

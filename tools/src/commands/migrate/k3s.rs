@@ -12,14 +12,15 @@ use super::contents::etcd_members;
 use super::files::{self, Edit};
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
-use super::unit;
-use super::{Distribution, Procedure, journal};
+use super::{Distribution, Procedure, journal, token, unit};
 use crate::cli::report::Failure;
 
 pub(super) const UNIT: &str = "k3s";
 /// k3s uses its embedded etcd if this directory exists under `db/etcd`, regardless of its settings.
 pub(super) const ETCD_LOG: &str = "member/wal";
 pub(super) const ETCD_DATABASE: &str = "member/snap/db";
+/// Where `connect` puts the client certificate.
+pub(super) const CERTIFICATE_DIR: &str = "/etc/bramble";
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
@@ -145,14 +146,14 @@ pub(super) fn refuse_several(members: usize) -> Result<(), UnsupportedK3s> {
 }
 
 /// The k3s settings. Flags override configuration files, which override environment variables.
-struct K3sConfig {
+pub(super) struct K3sConfig {
     unit: Unit,
     in_files: BTreeMap<String, String>,
-    drop_in: PathBuf,
+    pub(super) drop_in: PathBuf,
 }
 
 impl K3sConfig {
-    fn read() -> Result<K3sConfig, Failure> {
+    pub(super) fn read() -> Result<K3sConfig, Failure> {
         let unit = Unit::read(UNIT)?.unwrap_or_default();
         let main =
             unit.variable("K3S_CONFIG_FILE").or(unit.flag("config")).or(unit.flag("c")).unwrap_or(CONFIG);
@@ -186,6 +187,33 @@ impl K3sConfig {
     fn server_dir(&self) -> PathBuf {
         let dir = self.unit.flag("d").or(self.text("data-dir", "K3S_DATA_DIR"));
         Path::new(dir.unwrap_or(DATA_DIR)).join("server")
+    }
+
+    pub(super) fn token_file(&self) -> PathBuf {
+        self.server_dir().join("token")
+    }
+
+    pub(super) fn is_migrated(&self) -> bool {
+        self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT") == Some(ENDPOINT)
+    }
+
+    pub(super) fn uses_bramble(&self) -> bool {
+        let certificate = self.text("datastore-certfile", "K3S_DATASTORE_CERTFILE");
+        self.is_migrated() || certificate.is_some_and(|path| Path::new(path).starts_with(CERTIFICATE_DIR))
+    }
+
+    /// Names the datastore other than Bramble that k3s uses, if it has one.
+    pub(super) async fn other_datastore(
+        &self,
+        supervisor: &Supervisor,
+    ) -> Result<Option<&'static str>, Failure> {
+        Ok(match self.facts(supervisor).await? {
+            K3sFacts { etcd_members: Some(_), .. } => Some(Backend::Etcd.name()),
+            K3sFacts { has_endpoint_flag: true, .. } => return Err(UnsupportedK3s::EndpointFlag.into()),
+            _ if self.uses_bramble() => None,
+            K3sFacts { endpoint: Some(_), .. } => return Err(UnsupportedK3s::ExternalDatastore.into()),
+            K3sFacts { has_sqlite, .. } => has_sqlite.then_some(Backend::Sqlite.name()),
+        })
     }
 
     fn kubectl(&self) -> Invocation {
@@ -335,16 +363,12 @@ fn plan_there(
 
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("systemctl", "stop", UNIT, Some("start"))]);
-    actions.extend(bramble.take_over(old, UNIT, SLOW_ELECTION)?);
+    actions.extend(bramble.take_over(old, UNIT, &format!("{SLOW_ELECTION}{}", token::unit_line()))?);
     let text = drop_in_text(from);
     actions
         .push(Action::configure(&config.drop_in, "use Bramble, without leader elections", |_| Some(text))?);
     *notes = bramble.notes();
-    notes.push(format!(
-        "Keep a copy of {} with the backups. k3s cannot use restored data without it, and k3s-uninstall.sh deletes it.",
-        server.join("token").display()
-    ));
-
+    notes.push(token::note(&config.token_file()));
     notes.push(
         "k3s does not back up Bramble: its snapshot schedule and `k3s etcd-snapshot` work only with embedded etcd."
             .into(),

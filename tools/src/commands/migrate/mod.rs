@@ -6,6 +6,7 @@
 //! ```
 mod action;
 mod api;
+mod connect;
 mod contents;
 mod files;
 mod journal;
@@ -13,6 +14,7 @@ mod k3s;
 mod microk8s;
 mod program;
 mod service;
+mod token;
 mod unit;
 
 use std::io::Write;
@@ -25,8 +27,10 @@ use serde_json::{Value, json};
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use action::Action;
+pub use connect::Connect;
 use journal::Journal;
 use program::Supervisor;
+pub(crate) use token::{TokenBackup, keep as keep_k3s_token};
 
 /// Arguments of `migrate`.
 #[derive(Debug, Args)]

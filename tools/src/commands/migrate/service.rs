@@ -12,6 +12,8 @@ use crate::cli::report::Failure;
 
 pub(super) const UNIT: &str = "bramble";
 pub(super) const ENDPOINT: &str = "unix:///run/bramble/bramble.sock";
+/// For a client's unit. With `Requires=`, each restart of Bramble would restart the client, too.
+pub(super) const START_ORDER: &str = "[Unit]\nWants=bramble.service\nAfter=bramble.service\n";
 const SOCKET_DIR: &str = "/run/bramble";
 const BACKUP_DIR: &str = "/var/backups/bramble";
 
@@ -114,9 +116,6 @@ impl BrambleService {
         client: &str,
         client_settings: &str,
     ) -> Result<Vec<Action>, Failure> {
-        // With Requires=, each restart of Bramble would restart the client, too.
-        let order =
-            "# Written by `bramblectl migrate`.\n[Unit]\nWants=bramble.service\nAfter=bramble.service\n";
         Ok(vec![
             Action::Import { from: from.clone(), dir: self.data_dir.clone() },
             Action::CreateDir { dir: SOCKET_DIR.into(), owner: self.owner },
@@ -124,7 +123,7 @@ impl BrambleService {
             Action::CompareKeys { with: from },
             Action::control("systemctl", "enable", UNIT, (!self.is_enabled).then_some("disable")),
             Action::configure(&unit::drop_in(client, UNIT), "start after Bramble", |_| {
-                Some(format!("{order}{client_settings}"))
+                Some(format!("# Written by `bramblectl migrate`.\n{START_ORDER}{client_settings}"))
             })?,
         ])
     }

@@ -33,6 +33,7 @@ use crate::client::session::Session;
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::{self, RAISE};
+use crate::commands::migrate::keep_k3s_token;
 use crate::files::{account, former_witness};
 use crate::repository::LocalImage;
 use crate::repository::{ImageOrigin, InheritedHistory};
@@ -214,6 +215,7 @@ impl Restore {
         let input = account::read_input(from)?;
         let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir())).await?;
         let credentials = local.credentials.clone();
+        let k3s_token = local.settings.as_ref().and_then(|settings| settings.k3s_token.clone());
         let prepare_trust =
             || RestoredTrust::prepare(data_dir, &replacement.store_dir(), credentials, self.new_ca);
 
@@ -270,9 +272,17 @@ impl Restore {
         }
 
         // A service that is being restarted must find its settings together with the store.
-        let notes =
+        let mut notes =
             new_card.as_ref().map(|card| card.restore_settings(data_dir)).transpose()?.unwrap_or_default();
         let restored = Restored::Made(made, replacement.commit(Some(&former))?);
+
+        if let Some(token) = k3s_token.filter(|_| !data_dir.join(layout::K3S_TOKEN).exists()) {
+            keep_k3s_token(data_dir, &token)?;
+            notes.push(
+                "The backup has k3s's token. After the start, run `sudo bramblectl connect k3s`, and only then install k3s."
+                    .to_owned(),
+            );
+        }
         done(Outcome {
             data_dir: data_dir.to_owned(),
             restored,

@@ -1,9 +1,8 @@
 //! Gives the service on a new card the settings that it had. Nothing that the owner has set is replaced.
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
@@ -11,11 +10,10 @@ use bramble_setup::{layout, portable};
 use bramble_store::members::RosterMember;
 
 use crate::cli::report::Failure;
+use crate::commands::settings_file::{self, Variables};
 use crate::files::account;
 use crate::files::atomic_file::AtomicFile;
 use crate::repository::SavedSettings;
-
-type Variables = BTreeMap<String, String>;
 
 /// Returns the service's settings if this process is root's, and restores into the service's directory.
 pub(super) fn service_of(data_dir: &Path) -> Result<Option<ServiceSettings>, Failure> {
@@ -46,7 +44,7 @@ pub(super) fn put_back(
     variables.extend(own.into_iter().flat_map(|own| address_variables(service, own)));
 
     if !variables.is_empty() {
-        append(&variables)?;
+        settings_file::append("From the backup that was restored.", &variables)?;
         let names: Vec<_> = variables.keys().map(String::as_str).collect();
         lines.push(format!("Added to {SETTINGS_FILE}: {}", names.join(", ")));
     }
@@ -105,42 +103,6 @@ fn listeners(advertised: &[String]) -> String {
     advertised.iter().map(listener).collect::<Vec<_>>().join(",")
 }
 
-fn append(variables: &Variables) -> Result<(), Failure> {
-    let _root = account::as_root()?;
-    let path = Path::new(SETTINGS_FILE).canonicalize().unwrap_or_else(|_| SETTINGS_FILE.into());
-    let mut text = if path.exists() { fs::read(&path)? } else { Vec::new() };
-    text.extend(lines_of(variables).into_bytes());
-
-    let mut file = AtomicFile::create(&path)?;
-    file.keep_owner_and_mode(0o644)?;
-    let has_secret = variables.keys().any(|name| !name.starts_with("ETCD_"));
-    if has_secret {
-        fs::set_permissions(file.part(), fs::Permissions::from_mode(0o600))?;
-    }
-    file.write_all(&text)?;
-    file.finish()?;
-
-    let read = ServiceSettings::read()?.map(|service| service.variables()).unwrap_or_default();
-    match variables.iter().find(|(name, value)| read.get(*name) != Some(value)) {
-        Some((name, _)) => Err(Failure::new(format!(
-            "systemd does not read {name} as it was added to {SETTINGS_FILE}; check the lines before it for an open quote"
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// The empty line ends a continued one.
-fn lines_of(variables: &Variables) -> String {
-    let mut text = "\n\n# From the backup that was restored.\n".to_owned();
-    for (name, value) in variables {
-        let escaped = ['\\', '"', '$', '`']
-            .iter()
-            .fold(value.clone(), |text, it| text.replace(*it, &format!("\\{it}")));
-        text += &format!("{name}=\"{escaped}\"\n");
-    }
-    text
-}
-
 /// Writes the files as the service's account, and returns their names.
 fn write_ssh_files(saved: &SavedSettings) -> Result<Vec<&'static str>, Failure> {
     let home = Path::new(layout::SERVICE_DIR);
@@ -194,7 +156,7 @@ mod tests {
         let missing = missing_variables(&service(own), &saved);
         assert_eq!(Vec::from_iter(missing.keys()), ["BRAMBLE_BACKUP_PASSPHRASE"]);
 
-        let restored = service(&(own.to_owned() + &lines_of(&missing)));
+        let restored = service(&(own.to_owned() + &settings_file::lines_of("A comment.", &missing)));
         assert_eq!(restored.variables()["BRAMBLE_BACKUP_PASSPHRASE"], passphrase);
     }
 

@@ -19,6 +19,9 @@ pub(super) struct ScheduledSave {
     /// With encryption, also saves this flag of the server
     #[arg(long, hide = true, value_name = "VARIABLE=VALUE", requires = "of")]
     setting: Vec<String>,
+    /// With encryption, also saves this file, if it exists
+    #[arg(long, hide = true, value_name = "FILE", requires = "of")]
+    k3s_token: Option<PathBuf>,
 }
 
 impl ScheduledSave {
@@ -50,6 +53,12 @@ impl ScheduledSave {
         let json = serde_json::to_vec(&settings)?;
         let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
         saved.map_err(|failure| without("the settings", failure))?;
+
+        if let Some(token) = self.k3s_token.as_ref().and_then(|path| std::fs::read_to_string(path).ok()) {
+            let json = serde_json::to_vec(&SavedSettings::of_k3s_token(token, cluster.incarnation))?;
+            let saved = folder.attach(Attachment::K3sToken, &json, Some(recipients), precedence).await;
+            saved.map_err(|failure| without("k3s's token", failure))?;
+        }
 
         if let Some(credentials) = data_dir.map(ClusterCredentials::read).transpose()?.flatten() {
             let saved = folder.save_credentials(&credentials, recipients).await;
