@@ -1,8 +1,7 @@
 //! Runs the commands of the manual's pages for Kubernetes distributions as they are written: a cluster moves to the
 //! installed package and back. `node/prepare` says which programs are real.
 //!
-//! Each start of an API server takes several seconds of processor time, so only two ways run by default.
-//! `BRAMBLE_PAGES=all` or `BRAMBLE_PAGES=NAME,NAME` selects others.
+//! `BRAMBLE_PAGES=NAME,NAME` selects some of the ways.
 use std::fs;
 use std::path::Path;
 
@@ -35,6 +34,19 @@ struct Way {
     back: &'static [Step],
 }
 
+const SEVERAL: &str = "Several servers";
+const INIT: Step = Words("bramble init --service --initial-advertise-peer-urls=https://10.0.0.1:2380");
+const CONNECT: Step =
+    Words("rm -f /etc/rancher/k3s/config.yaml; bramblectl connect k3s; systemctl start k3s");
+const BACK_TO_EMBEDDED_ETCD: &[Step] = &[
+    Words(
+        "systemctl stop k3s; bramblectl snapshot save back.db --format etcd; systemctl disable --now bramble",
+    ),
+    Words("rm /etc/rancher/k3s/config.yaml.d/zz-bramble.yaml /etc/systemd/system/k3s.service.d/bramble.conf"),
+    Words("systemctl daemon-reload"),
+    Block(SEVERAL, 3),
+];
+
 const WAYS: &[Way] = &[
     Way {
         name: "kube-apiserver",
@@ -55,12 +67,48 @@ const WAYS: &[Way] = &[
     Way { name: "k3s", page: "k3s.md", there: &[Block("Move", 0)], back: &[Block("Go back", 0)] },
     Way { name: "k3s-etcd", page: "k3s.md", there: &[Block("Move", 0)], back: &[Block("Go back", 0)] },
     Way {
+        name: "k3s-several",
+        page: "k3s.md",
+        there: &[
+            Block(SEVERAL, 0),
+            Words("systemctl stop k3s"),
+            Block(SEVERAL, 1),
+            INIT,
+            Block(SEVERAL, 2),
+            CONNECT,
+        ],
+        back: BACK_TO_EMBEDDED_ETCD,
+    },
+    Way {
+        name: "k3s-external",
+        page: "k3s.md",
+        there: &[Block("From an external datastore", 0), INIT, Block(SEVERAL, 2), CONNECT],
+        back: BACK_TO_EMBEDDED_ETCD,
+    },
+    Way {
         name: "k0s",
         page: "k0s.md",
         there: &[Block("Move", 0), Save("Move", 1, "/etc/k0s/k0s.yaml"), Block("Move", 2)],
         back: &[Words(": >/etc/k0s/k0s.yaml"), Block("Go back", 1), Block("Go back", 2)],
     },
     Way { name: "microk8s", page: "microk8s.md", there: &[Block("Move", 0)], back: &[Block("Go back", 0)] },
+    Way {
+        name: "microk8s-several",
+        page: "microk8s.md",
+        there: &[
+            Words("snap stop microk8s.daemon-kubelite"),
+            Block("Several nodes", 0),
+            INIT,
+            Words("cd /var/snap/microk8s/current/args"),
+            Words(
+                "bramblectl cert issue node --role data --dir /etc/bramble | grep -o -e '--etcd-[^ ]*' >kube-apiserver",
+            ),
+            Words("snap start microk8s.daemon-kubelite"),
+            Block("Several nodes", 1),
+        ],
+        // That way back needs a program of MicroK8s.
+        back: &[],
+    },
 ];
 
 /// Returns the blocks of code under a heading.
@@ -108,6 +156,10 @@ impl Way {
 
         assert!(machine.sh(&stored).ends_with("/between"));
         machine.sh("pidof bramble && ! pidof etcd kine");
+        if self.back.is_empty() {
+            return;
+        }
+
         machine.sh(&self.script(self.back));
         assert_eq!(note("later"), "before between");
         machine.sh("pidof etcd kine && ! pidof bramble");
@@ -143,7 +195,7 @@ pub fn files(packages: &Path) -> Option<TempDir> {
 fn a_cluster_moves_there_and_back_as_the_manual_says() {
     let Some((debian, packages)) = prepared() else { return };
     let Some(files) = files(packages) else { return };
-    match std::env::var("BRAMBLE_PAGES").as_deref().unwrap_or("kube-apiserver,k3s") {
+    match std::env::var("BRAMBLE_PAGES").as_deref().unwrap_or("all") {
         "all" => WAYS.iter().for_each(|way| way.follow(&debian, files.path())),
         names => names.split(',').for_each(|name| {
             let way = WAYS.iter().find(|way| way.name == name).expect("the name of a way");
