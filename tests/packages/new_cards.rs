@@ -117,6 +117,7 @@ fn one_command_replaces_one_card_or_all_and_the_client_never_sees_two_stores() {
     boards[0].sh("bramblectl cert issue app --dir /app && bramblectl put lamp on");
     let files = boards[0].sh("tar -C / -c app | base64");
     site.nas.sh(&format!("echo '{files}' | base64 -d | tar -C / -x"));
+    boards[0].until("bramblectl snapshot list | grep 'with the CAs'");
     boards[0].sh(&format!("bramblectl snapshot save {URL}"));
 
     std::thread::scope(|scope| {
