@@ -2,13 +2,18 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown, lchown, symlink};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bramble_proto::etcdserverpb::PutRequest;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools::{self, Release};
 use bramble_tests::wait::until;
+use bramble_tests::wire::Wire;
+use tonic::transport::{Certificate, Identity};
 
 use crate::secure::start_watch;
 
@@ -202,6 +207,41 @@ fn a_rotation_locks_out_a_removed_card() {
     cluster.start_typed(2, "");
     until("the advice", || cluster.log(2).contains("needs an invitation"));
     assert!(!cluster.dir(2).join("fixtures/pki/rotation.json").exists());
+}
+
+/// Members replace their connections at each stage. A write that a follower was forwarding must not get lost.
+#[test]
+fn a_rotation_fails_no_write() {
+    const WRITERS: usize = 24;
+    /// Longer than the old connections live.
+    const WRITES_GO_ON: Duration = Duration::from_secs(5);
+
+    let Some(cluster) = Cluster::secure(3) else { return };
+    cluster.ctl(0, "cert issue app --role data --dir app").expect("issued");
+    let file = |name: &str| fs::read(cluster.home(0).join("app").join(name)).expect("a file");
+    let authority = Certificate::from_pem(file("ca.crt"));
+    let identity = Identity::from_pem(file("client.crt"), file("client.key"));
+
+    cluster.networks().enter();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writers = Vec::new();
+    for writer in 0..WRITERS {
+        let url = format!("https://{}:2379", cluster.networks().host(writer % 3));
+        let wire = runtime.block_on(Wire::connect_with_identity(&url, authority.clone(), identity.clone()));
+        let stop = stop.clone();
+        writers.push(runtime.spawn(async move {
+            while !stop.load(Ordering::Relaxed) {
+                let put = PutRequest { key: "k".into(), value: vec![0; 1000].into(), ..Default::default() };
+                wire.kv().put(put).await.expect("no write fails");
+            }
+        }));
+    }
+
+    cluster.ctl(0, "cert rotate-ca").expect("begun");
+    std::thread::sleep(WRITES_GO_ON);
+    stop.store(true, Ordering::Relaxed);
+    writers.into_iter().for_each(|writer| runtime.block_on(writer).expect("all writes succeed"));
 }
 
 #[test]

@@ -30,8 +30,9 @@ use crate::tls::{
 /// How often the certificate of an open connection is checked against the revocation list.
 const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long connections outlive a change of the CA, so that the request that brought the change is answered.
-const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+/// How long connections outlive a change of the CA. Meanwhile the other member learns of the change, and stops using them,
+/// so that no request is lost.
+const RECONNECT_AFTER: Duration = Duration::from_secs(3);
 
 /// The reason why a peer is rejected after the TLS handshake. The argument is the flag that lists the allowed names.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -243,12 +244,16 @@ impl PeerTls {
         authority.is_some_and(|authority| !has_signed(&authority, certificate))
     }
 
-    /// Returns a future that completes when a connection must end because the CA has changed. Call this before the
-    /// handshake.
-    pub(super) fn until_rotated(&self) -> impl Future<Output = PeerRejection> + use<> {
+    /// Returns a future that completes when a connection must end because the CA has changed. It calls `retire` at the
+    /// change. Call this before the handshake.
+    pub(super) fn until_rotated<F: FnOnce()>(
+        &self,
+        retire: F,
+    ) -> impl Future<Output = PeerRejection> + use<F> {
         let mut rotated = self.rotated.subscribe();
         async move {
             let _ = rotated.changed().await;
+            retire();
             tokio::time::sleep(RECONNECT_AFTER).await;
             PeerRejection::AuthorityChanged
         }

@@ -243,6 +243,7 @@ impl WireState {
         let Some(first) = questions.next().await else { return Ok(stream::empty().boxed()) };
         let within = self.settings.timing.silence;
         let route = self.destinations.route(&to, ConnectionKind::of(&first), within).await?;
+        let questions = questions.take_until(route.until_retired()).boxed();
         let call = route.client().talk(RequestStream { first: Some(first), questions }).await;
         let answers = call.map_err(|status| route.discard(&status))?.into_inner();
         Ok(answers.map(move |answer| route.observe(answer)).boxed())

@@ -53,14 +53,16 @@ impl PeerChannel {
         end: ChannelEnd<'_>,
         settings: &WireSettings,
     ) -> Result<PeerChannel, DialError> {
+        let status = Arc::new(SocketStatus::default());
         if !is_tls(end.uri) {
             if settings.tls.as_ref().is_some_and(|tls| tls.is_required) {
                 return Err(DialError::Plaintext);
             }
-            return PeerChannel::start(socket, std::future::pending().boxed(), end, settings).await;
+            return PeerChannel::start(socket, status, std::future::pending().boxed(), end, settings).await;
         }
 
-        let checked = settings.tls.clone().map(|tls| (tls.until_rotated(), tls));
+        let retired = status.retired.clone();
+        let checked = settings.tls.clone().map(|tls| (tls.until_rotated(move || retired.cancel()), tls));
         let config = match &settings.tls {
             Some(tls) => tls.client(end.pin)?,
             None => tls::without_certificate()?,
@@ -83,16 +85,16 @@ impl PeerChannel {
                 reason = tls.until_revoked(&certificate, remote) => reason,
             }
         };
-        PeerChannel::start(Box::new(stream), revoked.boxed(), end, settings).await
+        PeerChannel::start(Box::new(stream), status, revoked.boxed(), end, settings).await
     }
 
     async fn start(
         stream: Box<dyn PeerStream>,
+        status: Arc<SocketStatus>,
         revoked: BoxFuture<'static, PeerRejection>,
         ChannelEnd { uri, remote, .. }: ChannelEnd<'_>,
         settings: &WireSettings,
     ) -> Result<PeerChannel, DialError> {
-        let status = Arc::new(SocketStatus::default());
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(settings.timing.ping)

@@ -162,7 +162,8 @@ impl ConnectionSlot {
     }
 
     fn open_channel(&self) -> Option<&Arc<PeerChannel>> {
-        self.channel.as_ref().filter(|channel| channel.status.closed().is_none())
+        let channel = self.channel.as_ref()?;
+        (channel.status.closed().is_none() && !channel.status.retired.is_cancelled()).then_some(channel)
     }
 
     fn is_busy(&self) -> bool {
@@ -239,6 +240,11 @@ impl PeerDestination {
 impl PeerRoute {
     pub(super) fn client(&self) -> PeerClient<Http2Sender> {
         self.channel.client.clone()
+    }
+
+    /// Completes when the connection must get no further requests.
+    pub(super) fn until_retired(&self) -> impl Future<Output = ()> + use<> {
+        self.channel.status.retired.clone().cancelled_owned()
     }
 
     /// Returns the response, and marks the connection if the request failed or reached the wrong member.

@@ -163,7 +163,7 @@ impl PeerListener {
             let caller = if requires_tls { PeerCaller::Stranger } else { PeerCaller::Member };
             return self.serve_as(caller, socket, None, connection).await;
         };
-        let rotated = tls.until_rotated();
+        let rotated = tls.until_rotated(|| {});
         let acceptor = TlsAcceptor::from(tls.server.config());
         let stream = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await? {
             Ok(stream) => stream,

@@ -65,6 +65,8 @@ pub(super) struct SocketStatus {
     closed: OnceLock<String>,
     /// Cancelled when the first bytes arrive from the peer, or by `close`.
     ready_or_closed: CancellationToken,
+    /// Cancelled when the connection is about to be closed. It then gets no further requests, but delivers responses.
+    pub(super) retired: CancellationToken,
     calls: Mutex<Weak<OpenCalls>>,
 }
 
