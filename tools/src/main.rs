@@ -243,6 +243,7 @@ fn connects(command: &Command) -> bool {
         | Command::Witness(_)
         | Command::InviteFirst { .. }
         | Command::Etcd(_) => true,
+        Command::Migrate(migrate) => migrate.needs_member(),
         Command::Connect(connect) => connect.needs_member(),
         Command::Snapshot(snapshot::Verb::Save(_)) => true,
         Command::Snapshot(verb @ snapshot::Verb::Restore(_)) => verb.data_dir().is_none(),
@@ -311,6 +312,7 @@ async fn run_bramble(
                 Err(failure) => Err(failure),
             }
         }
+        Command::Migrate(migrate) if migrate.needs_member() => migrate.copy_back(connection, output).await,
         Command::Migrate(migrate) => migrate.run(output).await,
         Command::Connect(connect) => connect.run(connection, output).await,
         Command::InviteFirst { boards } => etcd::invite_first(connection, boards).await,

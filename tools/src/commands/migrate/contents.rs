@@ -143,7 +143,16 @@ pub(super) struct LiveStore<'a> {
 impl<'a> LiveStore<'a> {
     /// Waits until the store responds.
     pub(super) async fn connect(endpoint: &'a str, supervisor: &'a Supervisor) -> Result<Self, Failure> {
-        let connection = Connection { command_timeout: SILENCE_MAX, ..Connection::default() };
+        LiveStore::connect_as(&Connection::default(), endpoint, supervisor).await
+    }
+
+    /// Like [`LiveStore::connect`], with the certificates of `connection`.
+    pub(super) async fn connect_as(
+        connection: &Connection,
+        endpoint: &'a str,
+        supervisor: &'a Supervisor,
+    ) -> Result<Self, Failure> {
+        let connection = Connection { command_timeout: SILENCE_MAX, ..connection.clone() };
         let attempt = async || {
             let store = LiveStore { endpoint, channel: connection.connect(endpoint).await?, supervisor };
             store.revision().await?;
@@ -168,6 +177,10 @@ impl<'a> LiveStore<'a> {
         let answer =
             self.range(RangeRequest { key: kine::SOME_KEY.into(), ..RangeRequest::default() }).await?;
         Ok(answer.header.map_or(0, |header| header.revision))
+    }
+
+    pub(super) async fn has_key(&self, key: &'static str) -> Result<bool, Failure> {
+        Ok(!self.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await?.kvs.is_empty())
     }
 
     /// Reads the keys at a revision; `None` means the latest revision.

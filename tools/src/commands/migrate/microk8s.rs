@@ -3,10 +3,12 @@ use std::path::{Path, PathBuf};
 
 use super::action::{Action, OldStore};
 use super::api::KubeApi;
+use super::contents::LiveStore;
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
 use super::{Distribution, Procedure, files};
 use crate::cli::report::Failure;
+use crate::client::Connection;
 
 const SNAP_DATA: &str = "/var/snap/microk8s/current";
 const SNAP_MANIFEST: &str = "/snap/microk8s/current/meta/snap.yaml";
@@ -23,6 +25,8 @@ const NO_DQLITE: &str = "var/lock/no-k8s-dqlite";
 const ELECTING: [&str; 2] = ["args/kube-controller-manager", "args/kube-scheduler"];
 const NO_ELECTIONS: &str =
     "# A single node needs no leader elections, and they double the writes.\n--leader-elect=false\n";
+/// Every cluster has this key.
+const FIRST_NAMESPACE: &str = "/registry/namespaces/kube-system";
 const MANUAL: &str = "microk8s.md in Bramble's manual";
 
 /// The settings and files that determine the datastore.
@@ -143,6 +147,27 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         .actions
         .extend([Action::control("snap", "start", KUBELITE, Some("stop")), Action::CompareObjects]);
     Ok(Some(procedure))
+}
+
+/// Makes dqlite equal to the cluster behind `connection`, and returns the number of keys.
+pub(super) async fn copy_back(connection: &Connection, supervisor: &Supervisor) -> Result<usize, Failure> {
+    // A running API server would write to one of the two.
+    if supervisor.unit_is("is-active", KUBELITE_UNIT).await? {
+        return Err(Failure::new(format!(
+            "the API server is running: run `snap stop {KUBELITE}` on all nodes"
+        )));
+    }
+
+    let member = connection.endpoints.first().ok_or_else(|| Failure::new("--endpoints is empty"))?;
+    let bramble = LiveStore::connect_as(connection, member, supervisor).await?;
+    if !bramble.has_key(FIRST_NAMESPACE).await? {
+        return Err(Failure::new(format!(
+            "{member} has no Kubernetes data, so a copy would empty dqlite: name a member of the cluster with --endpoints"
+        )));
+    }
+
+    let dqlite = endpoint(DEFAULT_LINE).expect("the line has an endpoint");
+    bramble.copy_to(&LiveStore::connect(&dqlite, supervisor).await?).await
 }
 
 fn edit_elections(purpose: &str, change: impl Fn(&str) -> String) -> Result<Vec<Action>, Failure> {

@@ -26,6 +26,7 @@ use serde_json::{Value, json};
 
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
+use crate::client::Connection;
 use action::Action;
 pub use connect::Connect;
 use journal::Journal;
@@ -44,6 +45,9 @@ pub struct Migrate {
     /// Migrates back to the previous datastore, keeping all changes made since
     #[arg(long)]
     back: bool,
+    /// With `microk8s --back`, for several nodes: only copies the cluster's keys to dqlite
+    #[arg(long, requires = "back", conflicts_with = "dry_run")]
+    copy_only: bool,
     /// Timeout for a service to stop, start or respond
     #[arg(long, default_value = "3m", value_parser = duration::parse)]
     timeout: Duration,
@@ -89,18 +93,42 @@ impl Procedure {
 }
 
 impl Migrate {
-    /// Runs the command. Each step is printed as it begins; with JSON output, steps go to standard error.
+    /// Returns whether the command talks to the local member, and so needs [`Migrate::copy_back`].
+    pub fn needs_member(&self) -> bool {
+        self.copy_only
+    }
+
+    /// Runs the command with `--copy-only`.
     ///
     /// # Errors
-    /// The message states what failed, and whether the original state was restored.
-    pub async fn run(&self, output: Output) -> CommandResult {
+    /// The message states the cause and the remedy.
+    pub async fn copy_back(&self, connection: &Connection, output: Output) -> CommandResult {
+        if self.distribution != Distribution::Microk8s {
+            return Err(Failure::new(
+                "--copy-only is for MicroK8s; for k3s, see \"Several servers\" in k3s.md",
+            ));
+        }
+
+        let mut supervisor = self.supervisor(output)?;
+        supervisor.lock().await?;
+        done(Copied { keys: microk8s::copy_back(connection, &supervisor).await? })
+    }
+
+    fn supervisor(&self, output: Output) -> Result<Supervisor, Failure> {
         if !rustix::process::geteuid().is_root() {
             return Err(Failure::new(
                 "a migration reads the datastore and controls services: run it as root, with sudo",
             ));
         }
+        Ok(Supervisor::new(self.timeout, output)?)
+    }
 
-        let mut supervisor = Supervisor::new(self.timeout, output)?;
+    /// Runs the command. Each step is printed as it begins; with JSON output, steps go to standard error.
+    ///
+    /// # Errors
+    /// The message states what failed, and whether the original state was restored.
+    pub async fn run(&self, output: Output) -> CommandResult {
+        let mut supervisor = self.supervisor(output)?;
         if !self.dry_run {
             supervisor.lock().await?;
         }
@@ -208,6 +236,20 @@ impl Report for MigrationReport {
             Ending::Moved => "moved",
         };
         json!({ "result": result, "from": self.from, "to": self.to, "steps": self.steps, "notes": self.notes })
+    }
+}
+
+struct Copied {
+    keys: usize,
+}
+
+impl Report for Copied {
+    fn text(&self) -> String {
+        format!("dqlite has the same {} keys and values as Bramble.\n", self.keys)
+    }
+
+    fn json(&self) -> Value {
+        json!({ "result": "copied", "keys": self.keys })
     }
 }
 
