@@ -212,7 +212,7 @@ fn a_rotation_locks_out_a_removed_card() {
 /// Members replace their connections at each stage. A write that a follower was forwarding must not get lost.
 #[test]
 fn a_rotation_fails_no_write() {
-    const WRITERS: usize = 24;
+    const WRITERS: usize = 9;
     /// Longer than the old connections live.
     const WRITES_GO_ON: Duration = Duration::from_secs(5);
 

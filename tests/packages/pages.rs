@@ -2,7 +2,8 @@
 //! installed package and back. `node/prepare` says which programs are real.
 //!
 //! `BRAMBLE_PAGES=NAME,NAME` selects some of the ways.
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use bramble_tests::tools;
@@ -18,12 +19,14 @@ const ADDRESS: &str = "10.0.0.1";
 enum Step {
     /// Runs a block of code: the one with this number under this heading.
     Block(&'static str, usize),
+    /// Runs a block in which a text is replaced by another.
+    Edited(&'static str, usize, &'static str, &'static str),
     /// Saves a block as the file with this path.
     Save(&'static str, usize, &'static str),
     /// Runs a command for what the page says in words.
     Words(&'static str),
 }
-use Step::{Block, Save, Words};
+use Step::{Block, Edited, Save, Words};
 
 /// A way from a distribution's own store to Bramble and back.
 struct Way {
@@ -38,6 +41,11 @@ const SEVERAL: &str = "Several servers";
 const INIT: Step = Words("bramble init --service --initial-advertise-peer-urls=https://10.0.0.1:2380");
 const CONNECT: Step =
     Words("rm -f /etc/rancher/k3s/config.yaml; bramblectl connect k3s; systemctl start k3s");
+const MICROK8S_FLAGS: Step = Words(
+    "cd /var/snap/microk8s/current/args; cp kube-apiserver ~; \
+     bramblectl cert issue node --role data --dir /etc/bramble | grep -o -e '--etcd-[^ ]*' >kube-apiserver",
+);
+const K0S_MOVE_CONFIG: Step = Save("Move", 1, "/etc/k0s/k0s.yaml");
 const BACK_TO_EMBEDDED_ETCD: &[Step] = &[
     Words(
         "systemctl stop k3s; bramblectl snapshot save back.db --format etcd; systemctl disable --now bramble",
@@ -88,8 +96,31 @@ const WAYS: &[Way] = &[
     Way {
         name: "k0s",
         page: "k0s.md",
-        there: &[Block("Move", 0), Save("Move", 1, "/etc/k0s/k0s.yaml"), Block("Move", 2)],
+        there: &[Block("Move", 0), K0S_MOVE_CONFIG, Block("Move", 2)],
         back: &[Words(": >/etc/k0s/k0s.yaml"), Block("Go back", 1), Block("Go back", 2)],
+    },
+    Way {
+        name: "k0s-sqlite",
+        page: "k0s.md",
+        there: &[
+            Edited("Move", 0, "import /var/lib/k0s/etcd", "import /var/lib/k0s/db/state.db"),
+            K0S_MOVE_CONFIG,
+            Block("Move", 2),
+        ],
+        back: &[Words("echo 'type: kine' >/etc/k0s/k0s.yaml"), Block("Go back", 0), Block("Go back", 2)],
+    },
+    Way {
+        name: "k0s-several",
+        page: "k0s.md",
+        there: &[
+            Block("Several controllers", 0),
+            Words("k0s stop"),
+            INIT,
+            Block("Several controllers", 1),
+            Save("Several controllers", 2, "/etc/k0s/k0s.yaml"),
+            Words("k0s start"),
+        ],
+        back: &[],
     },
     Way { name: "microk8s", page: "microk8s.md", there: &[Block("Move", 0)], back: &[Block("Go back", 0)] },
     Way {
@@ -99,14 +130,30 @@ const WAYS: &[Way] = &[
             Words("snap stop microk8s.daemon-kubelite"),
             Block("Several nodes", 0),
             INIT,
-            Words("cd /var/snap/microk8s/current/args"),
-            Words(
-                "bramblectl cert issue node --role data --dir /etc/bramble | grep -o -e '--etcd-[^ ]*' >kube-apiserver",
-            ),
+            MICROK8S_FLAGS,
             Words("snap start microk8s.daemon-kubelite"),
             Block("Several nodes", 1),
         ],
-        // That way back needs a program of MicroK8s.
+        back: &[
+            Words("! bramblectl migrate microk8s --back --copy-only || exit 1"),
+            Words("snap stop microk8s.daemon-kubelite; cd /var/snap/microk8s/current"),
+            Words(
+                "mv ~/kube-apiserver args; rm var/lock/no-k8s-dqlite; snap start microk8s.daemon-k8s-dqlite",
+            ),
+            Block("Several nodes", 2),
+            Words("snap start microk8s.daemon-kubelite; systemctl disable --now bramble"),
+        ],
+    },
+    Way {
+        name: "microk8s-etcd",
+        page: "microk8s.md",
+        there: &[
+            Words("snap stop microk8s.daemon-kubelite"),
+            Words("bramblectl import http://127.0.0.1:12379 --data-dir /var/lib/bramble"),
+            Block("From etcd", 0),
+            MICROK8S_FLAGS,
+            Words("snap start microk8s.daemon-kubelite; systemctl stop etcd"),
+        ],
         back: &[],
     },
 ];
@@ -125,6 +172,7 @@ impl Way {
             fs::read_to_string(tools::workspace().join("server/docs").join(self.page)).expect("a page");
         let steps = steps.iter().map(|step| match *step {
             Block(heading, number) => blocks(&page, heading)[number].replace("ADDRESS", ADDRESS),
+            Edited(heading, number, old, new) => blocks(&page, heading)[number].replace(old, new),
             Save(heading, number, path) => format!("echo '{}' >{path}\n", blocks(&page, heading)[number]),
             Words(command) => format!("{command}\n"),
         });
@@ -179,6 +227,8 @@ pub fn files(packages: &Path) -> Option<TempDir> {
     ];
 
     let folder = tempfile::tempdir().expect("a folder");
+    // k0s runs the API server without root.
+    fs::set_permissions(&folder, Permissions::from_mode(0o755)).expect("our own folder");
     let put = |from: &Path, name: &Path| {
         let to = folder.path().join(name);
         fs::hard_link(from, &to).or_else(|_| fs::copy(from, &to).map(drop)).expect("a copy");
