@@ -12,7 +12,7 @@ use crate::engine::Read;
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::lease::replicated as lease;
 use crate::mvcc::bucket_tree::BucketTree;
-use crate::mvcc::{self, AnswerBudget, ChangeLimits, Page, PageRequest, StateView, UNLIMITED};
+use crate::mvcc::{self, AnswerBudget, ChangeLimits, Page, PageRequest, PageSize, StateView, UNLIMITED};
 use crate::state_hash;
 use crate::state_meta::StateMeta;
 use crate::types::{
@@ -117,6 +117,19 @@ impl<V: Read> ReadView<V> {
     /// `Refusal::Compacted`, `Refusal::Future`; `Fatal`.
     pub fn page(&self, request: &PageRequest) -> Result<Page, ReadError> {
         self.state_view().page(request)
+    }
+
+    /// Measures a page of up to `keys_max` keys, whatever its bytes, without keeping its records. Periodically calls
+    /// `budget` with 0, and returns `None` if that returns false.
+    ///
+    /// # Errors
+    /// As for [`ReadView::page`].
+    pub fn page_size(
+        &self,
+        request: &PageRequest,
+        budget: AnswerBudget<'_>,
+    ) -> Result<Option<PageSize>, ReadError> {
+        self.state_view().page_size(request, budget)
     }
 
     /// Runs a transaction that cannot write ([`TxnRequest::is_read_only`]).

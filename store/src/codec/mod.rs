@@ -18,7 +18,10 @@ pub(crate) use auth::decode_permission;
 pub use auth::{decode_alarm, decode_role, decode_user, encode_alarm, encode_role, encode_user};
 pub use command::{STATE_VERSION, decode, encode, revoked_lease};
 pub use ended::{ENDED_SINCE, decode_entry, with_ended};
-pub(crate) use record::peek_key_value;
 #[cfg(feature = "rocks")]
 pub(crate) use record::peek_numbers;
-pub use record::{decode_key_value, decode_lease, encode_key_value, encode_lease};
+pub use record::{
+    decode_key_value, decode_lease, encode_key_value, encode_lease, key_value_field_bytes,
+    put_key_value_field,
+};
+pub(crate) use record::{into_key_value, peek_field_bytes, peek_key_value};

@@ -9,7 +9,7 @@
 //!   Lease     1 id   2 granted TTL (s)  3 remaining TTL (s)
 //! ```
 //! Decoding skips unknown fields, because an imported record may come from a newer etcd.
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::varint::{put_bytes, put_u64, read_u64};
 use crate::types::{KeyValue, Lease, LeaseId};
@@ -20,19 +20,67 @@ const BYTES: u64 = 2;
 /// Encodes a record.
 pub fn encode_key_value(kv: &KeyValue) -> Vec<u8> {
     let mut out = Vec::with_capacity(kv.key.len() + kv.value.len() + 48);
-    field_bytes(&mut out, 1, &kv.key);
-    field_number(&mut out, 2, kv.create_revision);
-    field_number(&mut out, 3, kv.mod_revision);
-    field_number(&mut out, 4, kv.version);
-    field_bytes(&mut out, 5, &kv.value);
-    field_number(&mut out, 6, kv.lease.0);
+    put_key_value(&mut out, kv);
     out
+}
+
+fn put_key_value(out: &mut Vec<u8>, kv: &KeyValue) {
+    field_bytes(out, 1, &kv.key);
+    field_number(out, 2, kv.create_revision);
+    field_number(out, 3, kv.mod_revision);
+    field_number(out, 4, kv.version);
+    field_bytes(out, 5, &kv.value);
+    field_number(out, 6, kv.lease.0);
+}
+
+/// Appends a record as an element of the list with this field number, which must be below 16.
+pub fn put_key_value_field(out: &mut Vec<u8>, field: u8, kv: &KeyValue) {
+    debug_assert!(field < 16, "the tag has one byte");
+    out.push(field << 3 | BYTES as u8);
+    put_u64(out, record_bytes(&kv.key, &kv.value, kv) as u64);
+    put_key_value(out, kv);
+}
+
+/// Returns how many bytes [`put_key_value_field`] appends.
+pub fn key_value_field_bytes(kv: &KeyValue) -> usize {
+    element_bytes(record_bytes(&kv.key, &kv.value, kv))
+}
+
+/// Like [`key_value_field_bytes`], for the record in `bytes`. Unknown fields do not count.
+pub(crate) fn peek_field_bytes(bytes: &[u8]) -> Option<usize> {
+    parts(bytes).map(|(key, value, numbers)| element_bytes(record_bytes(key, value, &numbers)))
+}
+
+fn record_bytes(key: &[u8], value: &[u8], numbers: &KeyValue) -> usize {
+    let of_number = |number: i64| if number == 0 { 0 } else { 1 + varint_bytes(number as u64) };
+    let of_bytes = |bytes: &[u8]| if bytes.is_empty() { 0 } else { element_bytes(bytes.len()) };
+    let numbers = [numbers.create_revision, numbers.mod_revision, numbers.version, numbers.lease.0];
+    of_bytes(key) + of_bytes(value) + numbers.into_iter().map(of_number).sum::<usize>()
+}
+
+/// Returns the size of a field with its tag and length.
+fn element_bytes(content_bytes: usize) -> usize {
+    1 + varint_bytes(content_bytes as u64) + content_bytes
+}
+
+fn varint_bytes(number: u64) -> usize {
+    (number | 1).ilog2() as usize / 7 + 1
 }
 
 /// Decodes a record; its key and value share the memory of `bytes`. Returns `None` if `bytes` is malformed.
 pub fn decode_key_value(bytes: &Bytes) -> Option<KeyValue> {
     let (key, value, numbers) = parts(bytes)?;
     Some(KeyValue { key: bytes.slice_ref(key), value: bytes.slice_ref(value), ..numbers })
+}
+
+/// Like [`decode_key_value`], with one reference to the bytes less to count.
+pub(crate) fn into_key_value(mut bytes: Bytes) -> Option<KeyValue> {
+    let (key, value, numbers) = parts(&bytes)?;
+    let key = bytes.slice_ref(key);
+    let value_start = value.as_ptr().addr() - bytes.as_ptr().addr();
+    bytes.truncate(value_start + value.len());
+    bytes.advance(value_start);
+    Some(KeyValue { key, value: bytes, ..numbers })
 }
 
 /// Returns the key of the record in `bytes`, and a `KeyValue` with only the numeric fields set.

@@ -428,6 +428,7 @@ impl Read for RocksView {
     fn cursor_in(&self, span: Span) -> Bounded<RocksCursor<'_>> {
         let reader = self.pinned.borrow_dependent();
         let mut options = cursor_options();
+        options.fill_cache(span.fills_cache);
         options.set_iterate_lower_bound(span.start);
         options.set_iterate_upper_bound(span.end);
         let rows = reader.snapshot.raw_iterator_cf_opt(reader.family(span.family), options);

@@ -12,6 +12,8 @@ pub struct Span {
     pub(super) start: Vec<u8>,
     /// Not below `start`.
     pub(super) end: Vec<u8>,
+    /// Whether the blocks that a cursor reads are worth caching.
+    pub(super) fills_cache: bool,
 }
 
 impl Span {
@@ -19,7 +21,7 @@ impl Span {
     pub fn new(family: Family, start: impl Into<Vec<u8>>, end: impl Into<Vec<u8>>) -> Span {
         let start = start.into();
         let end = end.into();
-        Span { family, end: if end < start { start.clone() } else { end }, start }
+        Span { family, end: if end < start { start.clone() } else { end }, start, fills_cache: true }
     }
 
     /// Returns a span that covers every row that a store can write to a column family. No such row begins with `0xff`.
@@ -38,6 +40,11 @@ impl Span {
     /// Returns the part of the span that is at or after `row`.
     pub(crate) fn starting_at(self, row: &[u8]) -> Span {
         if row <= &self.start[..] { self } else { Span::new(self.family, row, self.end) }
+    }
+
+    /// For a cursor that reads many blocks once each. They would evict the others, and be read into cold memory.
+    pub(crate) fn read_once(self) -> Span {
+        Span { fills_cache: false, ..self }
     }
 
     pub(super) fn contains(&self, row: &[u8]) -> bool {

@@ -38,7 +38,7 @@ pub use change_log::OmittedChanges;
 pub(crate) use changes::ChangeLimits;
 pub(crate) use compaction::{Passed, Progress, check_floor, outlives, scrub};
 pub(crate) use history::HistoryRow;
-pub use page::{Page, PageRequest};
+pub use page::{Page, PageRequest, PageSize};
 pub(crate) use state_view::StateView;
 pub(crate) use txn::{check_read, check_reads, run, verdicts, walk_taken};
 pub(crate) use write::{LeaseMove, Sink, WriteTxn, take_back};

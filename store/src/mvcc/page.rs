@@ -4,20 +4,18 @@
 //! one page. Reading a page does not count the remaining keys; the caller counts them once, with the last page.
 //!
 //! ```text
-//!   live keys in key order ─ keys_max + 1 versions ─ records, until bytes_max is reached ─ page
+//!   live keys in key order ─ keys_max + 1 versions ─ records in revision order, as many as fit ─ page
 //! ```
-//! Records are fetched in batches that double in size from 1 to 16. Records fetched beyond the limit are dropped, so a
-//! page exceeds the limit by at most one record, even if large records follow small ones.
-use bytes::Bytes;
-
-use super::history::{Version, records};
+//! Records are stored by revision. One cursor reads them in that order, so each block is decompressed at most once per
+//! page. They bypass the record cache, from which a list would only evict the records that are read often.
+use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped};
+use super::history::RecordCursor;
+use super::live_keys::LiveKeys;
 use super::state_view::StateView;
+use crate::codec::key_value_field_bytes;
 use crate::engine::Read;
 use crate::error::{Fatal, ReadError};
-use crate::types::{Detail, KeyRange, KeyValue};
-
-/// The maximum number of records that are fetched together.
-const TOGETHER_MAX: usize = 16;
+use crate::types::{Detail, KeyRange, KeyValue, Revision};
 
 /// A request for one page of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,64 +43,140 @@ pub struct Page {
     pub bytes: usize,
 }
 
+/// The size of a page whose records were not kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PageSize {
+    /// The number of records.
+    pub keys: usize,
+    /// The sum of [`key_value_field_bytes`] over the records.
+    pub encoded_bytes: usize,
+    /// The part of the range after the page, if that has live keys.
+    pub rest: Option<KeyRange>,
+}
+
 impl<R: Read> StateView<'_, R> {
     /// Reads a page.
     pub(crate) fn page(&self, request: &PageRequest) -> Result<Page, ReadError> {
-        let main = self.read_at(request.revision)?;
-        let keys_max = request.keys_max.max(1);
-        let mut found: Vec<(Bytes, Version)> = Vec::new();
-        let mut live = self.live_keys(&request.range, main)?;
-        let mut page = Page::default();
-
-        while let Some(next) = live.next()? {
-            if found.len() == keys_max {
-                page.more = true;
-                break;
-            }
-            found.push(next);
+        let mut live = self.live_keys(&request.range, self.read_at(request.revision)?)?;
+        if request.detail != Detail::Full {
+            return Ok(keys_only(live, request)?);
         }
 
+        let mut revisions = Vec::new();
+        while revisions.len() < request.keys_max.max(1)
+            && let Some(version) = live.next_version()?
+        {
+            revisions.push(version.at);
+        }
+        let has_more_keys = live.next_version()?.is_some();
         drop(live);
-        let mut rest = &found[..];
-        let mut together = 1;
-        while !rest.is_empty() && !page.is_full(request.bytes_max) {
-            let (batch, behind) = rest.split_at(together.min(rest.len()));
-            for kv in self.read_batch(batch, request.detail)? {
-                if page.is_full(request.bytes_max) {
-                    break;
-                } else {
-                    page.push(kv)
-                }
-            }
-            rest = behind;
-            together = (2 * together).min(TOGETHER_MAX);
-        }
-        page.more |= page.kvs.len() < found.len();
+
+        let mut page = self.first_records(&revisions, request.bytes_max)?;
+        page.more = has_more_keys || page.kvs.len() < revisions.len();
         Ok(page)
     }
 
-    fn read_batch(&self, batch: &[(Bytes, Version)], detail: Detail) -> Result<Vec<KeyValue>, Fatal> {
-        match detail {
-            Detail::Full => records(self.rows, batch.iter().map(|(_, version)| version)),
-            Detail::KeysOnly | Detail::CountOnly => {
-                Ok(batch.iter().map(|(key, version)| version.without_value(key.clone())).collect())
+    /// Reads the records of `revisions`, and keeps them in that order up to the one that reaches `bytes_max`.
+    fn first_records(&self, revisions: &[Revision], bytes_max: usize) -> Result<Page, Fatal> {
+        let mut order: Vec<usize> = (0..revisions.len()).collect();
+        order.sort_unstable_by_key(|place| revisions[*place]);
+
+        let mut cursor = RecordCursor::new(self.rows, self.revision, revisions.len());
+        let mut records: Vec<Option<KeyValue>> = vec![None; revisions.len()];
+        let mut bytes = 0;
+        for place in order {
+            if place >= records.len() {
+                continue;
+            }
+            let record = cursor.read(revisions[place])?;
+            bytes += Page::bytes_of(&record);
+            records[place] = Some(record);
+
+            // The page ends before its last place if the others already fill it.
+            while let [_, .., last] = &records[..]
+                && let before_last = bytes - last.as_ref().map_or(0, Page::bytes_of)
+                && before_last >= bytes_max
+            {
+                records.pop();
+                bytes = before_last;
             }
         }
+
+        let kvs = records.into_iter().map(|record| record.expect("each remaining place was read")).collect();
+        Ok(Page { kvs, more: false, bytes })
     }
+
+    /// Measures a page regardless of `bytes_max`. Returns `None` if `budget` cancels that.
+    pub(crate) fn page_size(
+        &self,
+        request: &PageRequest,
+        budget: AnswerBudget<'_>,
+    ) -> Result<Option<PageSize>, ReadError> {
+        let live = self.live_keys(&request.range, self.read_at(request.revision)?)?;
+        Ok(Stopped::answer(self.measure(live, request, BudgetCheck::on(budget)))?)
+    }
+
+    fn measure(
+        &self,
+        mut live: LiveKeys<'_, R>,
+        request: &PageRequest,
+        mut check: BudgetCheck<'_>,
+    ) -> Result<PageSize, Stopped> {
+        let mut size = PageSize::default();
+        let mut revisions = Vec::new();
+        while let Some((key, version)) = live.next()? {
+            check.row()?;
+            size.keys += 1;
+            if request.detail == Detail::Full {
+                revisions.push(version.at);
+            } else {
+                size.encoded_bytes += key_value_field_bytes(&version.without_value(key.clone()));
+            }
+
+            if size.keys >= request.keys_max {
+                size.rest = live.next_version()?.map(|_| request.range.rest_behind(&key));
+                break;
+            }
+        }
+        drop(live);
+
+        revisions.sort_unstable();
+        let mut cursor = RecordCursor::new(self.rows, self.revision, revisions.len());
+        for at in revisions {
+            check.row()?;
+            size.encoded_bytes += cursor.field_bytes(at)?;
+        }
+        Ok(size)
+    }
+}
+
+fn keys_only<R: Read>(mut live: LiveKeys<'_, R>, request: &PageRequest) -> Result<Page, Fatal> {
+    let mut page = Page::default();
+    while let Some((key, version)) = live.next()? {
+        if page.is_full(request) {
+            page.more = true;
+            break;
+        }
+        page.push(version.without_value(key));
+    }
+    Ok(page)
 }
 
 impl Page {
-    fn is_full(&self, bytes_max: usize) -> bool {
-        !self.kvs.is_empty() && self.bytes >= bytes_max
+    /// Returns the share of a record in [`Page::bytes`].
+    pub fn bytes_of(kv: &KeyValue) -> usize {
+        kv.key.len() + kv.value.len() + 24
     }
 
-    fn push(&mut self, kv: KeyValue) {
-        self.bytes += kv_bytes(&kv);
+    /// Returns whether the page has reached a limit of its request.
+    pub fn is_full(&self, request: &PageRequest) -> bool {
+        !self.kvs.is_empty() && (self.kvs.len() >= request.keys_max || self.bytes >= request.bytes_max)
+    }
+
+    /// Appends a record.
+    pub fn push(&mut self, kv: KeyValue) {
+        self.bytes += Page::bytes_of(&kv);
         self.kvs.push(kv);
     }
-}
-
-/// Returns the approximate encoded size of a record, in bytes.
-fn kv_bytes(kv: &KeyValue) -> usize {
-    kv.key.len() + kv.value.len() + 24
 }

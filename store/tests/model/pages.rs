@@ -1,4 +1,5 @@
 //! The pages of a range together are the range, whatever is written and deleted between two of them.
+use bramble_store::codec::encode_key_value;
 use bramble_store::command::Action;
 use bramble_store::engine::mem::Mem;
 use bramble_store::mvcc::PageRequest;
@@ -58,6 +59,17 @@ impl World {
             let page = plain(self.reader.view().page(&request)).expect("not compacted");
             assert!(page.kvs.len() <= request.keys_max);
 
+            let same_keys = PageRequest { keys_max: page.kvs.len(), ..request.clone() };
+            let size =
+                plain(self.reader.view().page_size(&same_keys, &|_| true)).expect("reads").expect("wanted");
+            // A tag, the length of the record in one or two bytes, and the record.
+            let encoded = page.kvs.iter().map(|kv| encode_key_value(kv).len());
+            let encoded_bytes: usize = encoded.map(|bytes| 2 + usize::from(bytes > 127) + bytes).sum();
+            assert_eq!(
+                (size.keys, size.encoded_bytes, size.rest.is_some()),
+                (page.kvs.len(), encoded_bytes, page.more)
+            );
+
             let values: Vec<_> = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).collect();
             let to_the_last: usize = values[..values.len().saturating_sub(1)].iter().sum();
             assert!(to_the_last <= request.bytes_max, "{to_the_last} of {}", request.bytes_max);
@@ -99,6 +111,32 @@ fn pages_are_together_the_range() {
             assert_eq!(world.pages(&range), whole, "{range:?}");
         }
     });
+}
+
+#[cfg(feature = "rocks")]
+#[test]
+fn a_page_reads_records_in_the_order_in_which_they_are_stored() {
+    use bramble_store::engine::rocks::{ReadWork, Rocks, RocksOptions};
+    const KEYS: u64 = 2000;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut writer, reader) =
+        store::open(Rocks::open(dir.path(), RocksOptions::default()).expect("opens")).expect("opens");
+    for index in 0..KEYS {
+        let put = PutRequest { key: format!("k{:04}", index * 769 % KEYS).into(), ..PutRequest::default() };
+        writer.apply(&[entry(index, Action::Put(put))]).expect("applies");
+    }
+
+    let all = PageRequest {
+        range: KeyRange::all(),
+        revision: 0,
+        detail: Detail::Full,
+        keys_max: 9999,
+        bytes_max: 1 << 20,
+    };
+    let (page, work) = ReadWork::of(|| plain(reader.view().page(&all)).expect("reads"));
+    assert_eq!(page.kvs.len() as u64, KEYS);
+    assert!(work.seeks < 20, "{work:?}");
 }
 
 #[test]
