@@ -39,11 +39,37 @@ pub(super) struct Block {
     pub(super) next: Link,
 }
 
+/// Compresses the blocks of one image. A new context for each would have to be allocated and cleared.
+#[derive(Default)]
+pub(super) struct BlockCompressor {
+    context: zstd::bulk::Compressor<'static>,
+    /// Whether time matters more than size.
+    is_hurried: bool,
+}
+
+impl BlockCompressor {
+    /// For an image that is sent once, and that a member waits for.
+    pub(super) fn hurried() -> BlockCompressor {
+        BlockCompressor { is_hurried: true, ..BlockCompressor::default() }
+    }
+
+    fn compress(&mut self, kind: u8, contents: &[u8]) -> std::io::Result<Vec<u8>> {
+        let level = if kind == kind::KEYS && !self.is_hurried { LEVEL_OF_KEYS } else { LEVEL };
+        self.context.set_compression_level(level)?;
+        self.context.compress(contents)
+    }
+}
+
+impl std::fmt::Debug for BlockCompressor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BlockCompressor").field("is_hurried", &self.is_hurried).finish_non_exhaustive()
+    }
+}
+
 impl Link {
     /// Encodes the next block and advances past it.
-    pub(super) fn seal(&mut self, kind: u8, contents: &[u8]) -> Vec<u8> {
-        let level = if kind == kind::KEYS { LEVEL_OF_KEYS } else { LEVEL };
-        let packed = zstd::bulk::compress(contents, level).ok();
+    pub(super) fn seal(&mut self, kind: u8, contents: &[u8], compressor: &mut BlockCompressor) -> Vec<u8> {
+        let packed = compressor.compress(kind, contents).ok();
         let (codec, stored) = match &packed {
             Some(packed) if packed.len() < contents.len() => (ZSTD, &packed[..]),
             _ => (PLAIN, contents),

@@ -1,5 +1,5 @@
 //! Exports a state as an image, in steps, from a pinned view. Needs memory for one block and the index.
-use super::block::Link;
+use super::block::{BlockCompressor, Link};
 use super::contents::put_version;
 use super::index::{Index, put_link};
 use super::metadata::{Ended, Head, Label, Totals};
@@ -36,6 +36,7 @@ pub struct ImageExport<V> {
     open: Open,
     index: Index,
     link: Link,
+    compressor: BlockCompressor,
     content: crc32fast::Hasher,
     ended: Ended,
 }
@@ -84,6 +85,7 @@ impl<V: Read> ImageExport<V> {
             open: Open::default(),
             index: Index::default(),
             link: Link { offset: MAGIC.len() as u64, ..Link::default() },
+            compressor: BlockCompressor::default(),
             content: crc32fast::Hasher::new(),
             ended: Ended { label, ..Ended::default() },
         }
@@ -92,7 +94,11 @@ impl<V: Read> ImageExport<V> {
     /// Returns an export of this view for installation by another member: see [`crate::snapshot::replica`]. The view
     /// must include at least one entry, or the first step fails.
     pub fn of_replica(view: ReadView<V>, label: Label) -> ImageExport<V> {
-        ImageExport { for_member: true, ..ImageExport::of(view, label) }
+        ImageExport {
+            for_member: true,
+            compressor: BlockCompressor::hurried(),
+            ..ImageExport::of(view, label)
+        }
     }
 
     /// Records this roster in a backup, instead of that of the view's membership.
@@ -123,7 +129,7 @@ impl<V: Read> ImageExport<V> {
             self.content.update(contents);
             self.ended.totals.content_bytes += contents.len() as u64;
         }
-        Ok(self.link.seal(kind, contents))
+        Ok(self.link.seal(kind, contents, &mut self.compressor))
     }
 
     fn head(&mut self) -> Result<Step, ExportError> {
@@ -172,7 +178,12 @@ impl<V: Read> ImageExport<V> {
             kind::KEYS => self.index.keys.push((self.link, open.first_key.into())),
             _ => {}
         }
-        Ok(Step::Bytes(self.seal(kind, &open.bytes)?))
+        let block = self.seal(kind, &open.bytes)?;
+
+        // The next block reuses the allocation.
+        self.open.bytes = open.bytes;
+        self.open.bytes.clear();
+        Ok(Step::Bytes(block))
     }
 
     fn table(&mut self, at: usize) -> Result<Step, ExportError> {
