@@ -143,6 +143,11 @@ impl MessageReader {
         self.prefix_len == 0 && self.message_left == 0
     }
 
+    /// The bytes that remain of the current message.
+    pub(super) fn message_left(&self) -> usize {
+        self.message_left
+    }
+
     /// Whether the reader is inside a prefix.
     pub(super) fn is_in_prefix(&self) -> bool {
         self.prefix_len > 0

@@ -6,7 +6,7 @@
 //!   same limit. The decoder therefore sees only uncompressed messages, and errors use gRPC's standard wording.
 //!   Decompression periodically yields to other tasks, because expanding 2 KiB to as much as 2 MiB takes milliseconds.
 //! - A message's size is charged to the connection's share of the memory budget before its body is read. Until
-//!   there is memory, flow control keeps the body in the client.
+//!   there is memory, flow control keeps the body in the client; then it lets the client send all of it at once.
 //!   [`PROGRESS_TIMEOUT`] limits the wait for more of a partly received message, and for the single message of a
 //!   unary RPC.
 //! - A unary RPC needs one message. Like gRPC's Go implementation, the server ignores anything after that message.
@@ -15,6 +15,7 @@
 use std::io::Read;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -179,6 +180,9 @@ where
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
 
+            if let Some(permit) = &this.messages.terms.permit {
+                permit.awaited_bytes.store(this.messages.reader.message_left(), Ordering::Relaxed);
+            }
             let is_complete = this.messages.is_complete();
             let polled = Pin::new(&mut this.body).poll_frame(context);
             let polled = polled.map_err(|error| Status::from_error(error.into()))?;

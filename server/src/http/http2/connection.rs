@@ -2,7 +2,6 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::own_frames::{Announcements, Announcing};
 use super::stream::{self, Handler, SEND_BUFFER};
 use super::stream_limit::{StreamLimit, StreamLimits};
 use super::turns::{InTurns, ReadTurn};
@@ -24,6 +24,8 @@ const HEADER_LIST: u32 = 64 << 10;
 /// The largest window that HTTP/2 allows. If calls that wait could fill the connection's window, the calls that they wait
 /// for would never get their data. The budget bounds unread data instead.
 const CONNECTION_WINDOW: u32 = i32::MAX as u32;
+/// The window of a stream as h2 knows it. The real windows are those of [`super::inbound`].
+const NOMINAL_WINDOW: u32 = 1 << 30;
 /// A connection is closed when this many calls were cancelled before they started. Each other call makes up for
 /// [`ABANDONED_PER_CALL`] of them.
 const ABANDONED_MAX: usize = 1024;
@@ -33,7 +35,7 @@ const ABANDONED_PER_CALL: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Http2Settings {
     pub streams: StreamLimits,
-    /// How many unread bytes a client may send on one stream.
+    /// How many unread bytes a client may send on one stream, unless its call has memory for more.
     pub stream_window: u32,
     /// How often the server pings a connection; zero = never.
     pub ping_interval: Duration,
@@ -48,7 +50,7 @@ impl Http2Settings {
         let mut builder = Builder::new();
         builder
             .max_concurrent_streams(self.streams.total)
-            .initial_window_size(self.stream_window)
+            .initial_window_size(NOMINAL_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_send_buffer_size(SEND_BUFFER)
             .max_header_list_size(HEADER_LIST)
@@ -86,20 +88,23 @@ async fn accept_streams<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut stream_limit, socket) = StreamLimit::new(settings.streams, socket);
+    let announcements = Arc::new(Announcements::new(settings.stream_window));
+    let mut stream_limit = StreamLimit::new(settings.streams, announcements.clone());
     let turn = ReadTurn::default();
     turn.begin();
-    let mut connection = Box::pin(settings.builder().handshake(InTurns::new(socket, turn.clone()))).await?;
+    let socket =
+        InTurns::new(Announcing::new(socket, announcements.clone()), turn.clone(), announcements.clone());
+    let mut connection = Box::pin(settings.builder().handshake(socket)).await?;
     let mut keepalive = connection.ping_pong().and_then(|pings| Keepalive::new(pings, settings));
     let mut stopped = pin!(stop.cancelled().fuse());
     let mut abandoned = 0_usize;
-    let window_ignored = Arc::new(AtomicBool::new(false));
 
     poll_fn(|context| {
+        announcements.register(context.waker());
         if stopped.as_mut().poll(context).is_ready() {
             connection.graceful_shutdown();
         }
-        if window_ignored.swap(false, Ordering::Relaxed) {
+        if announcements.take_ignored_window() {
             handler
                 .share()
                 .refuse(Exceeded::Protocol, format_args!("a window of {} bytes", settings.stream_window));
@@ -116,7 +121,7 @@ where
                 // Boxed, because the runtime moves the future several times.
                 tokio::spawn(Box::pin(stream::serve(
                     handler.clone(),
-                    window_ignored.clone(),
+                    announcements.clone(),
                     request,
                     respond,
                 )));
@@ -128,8 +133,10 @@ where
             }
         }
 
-        let repeat_window = || connection.set_initial_window_size(settings.stream_window).is_ok();
-        if stream_limit.follow(handler.share().open_streams(), repeat_window) {
+        // The size alternates, because h2 promises a frame only for a new one.
+        let change_window =
+            |change: u32| connection.set_initial_window_size(NOMINAL_WINDOW + change % 2).is_ok();
+        if stream_limit.follow(handler.share().open_streams(), change_window) {
             context.waker().wake_by_ref();
         }
 

@@ -7,7 +7,7 @@
 
 /// The connection preface that an HTTP/2 client sends first.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const HEAD_BYTES: usize = 9;
+pub(super) const HEAD_BYTES: usize = 9;
 pub(super) const SETTING_BYTES: usize = 6;
 
 /// Kinds of frames.
@@ -16,6 +16,11 @@ pub(super) const HEADERS: u8 = 1;
 pub(super) const SETTINGS: u8 = 4;
 pub(super) const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+pub(super) const WINDOW_UPDATE: u8 = 8;
+pub(super) const CONTINUATION: u8 = 9;
+/// Identifiers of settings.
+pub(super) const MAX_CONCURRENT_STREAMS: u8 = 3;
+pub(super) const INITIAL_WINDOW_SIZE: u8 = 4;
 /// Flag of PING and SETTINGS: the frame is an acknowledgement.
 pub(super) const ACK: u8 = 0x1;
 /// Flags of HEADERS.
@@ -36,6 +41,11 @@ impl Head {
     fn parse([a, b, c, kind, flags, d, e, f, g]: [u8; HEAD_BYTES]) -> Head {
         let payload_bytes = u32::from_be_bytes([0, a, b, c]) as usize;
         Head { payload_bytes, kind, flags, stream: u32::from_be_bytes([d, e, f, g]) & 0x7fff_ffff }
+    }
+
+    /// Returns the header with which `bytes` begin, if they have all of it.
+    pub(super) fn at_start_of(bytes: &[u8]) -> Option<Head> {
+        bytes.first_chunk().map(|head| Head::parse(*head))
     }
 
     /// Encodes a frame with this header and payload, setting the length.
@@ -128,10 +138,15 @@ impl FrameReader {
     }
 }
 
-/// Encodes SETTINGS_MAX_CONCURRENT_STREAMS.
-pub(super) fn stream_limit_setting(limit: u32) -> [u8; SETTING_BYTES] {
-    let [a, b, c, d] = limit.to_be_bytes();
-    [0, 3, a, b, c, d]
+/// Encodes an entry of a SETTINGS frame.
+pub(super) fn setting(identifier: u8, value: u32) -> [u8; SETTING_BYTES] {
+    let [a, b, c, d] = value.to_be_bytes();
+    [0, identifier, a, b, c, d]
+}
+
+/// Encodes a WINDOW_UPDATE frame.
+pub(super) fn window_update(stream: u32, bytes: u32) -> Vec<u8> {
+    Head { payload_bytes: 0, kind: WINDOW_UPDATE, flags: 0, stream }.with(&bytes.to_be_bytes())
 }
 
 /// Encodes a GOAWAY frame with `why` as its debug data.

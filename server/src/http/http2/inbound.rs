@@ -2,11 +2,13 @@
 //!
 //! Data leaves h2 at once, because h2 closes a connection that has many unread frames, and does not say how much memory
 //! they take. Here it is contiguous and charged to the budget. The stream's window reopens only when the call asks for
-//! more, so a call that waits holds one window at most.
+//! more, so a call that waits holds one window at most. A call that has the memory for a large message gets a window for
+//! all of it, which saves a round trip for each further window.
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -14,7 +16,13 @@ use h2::RecvStream;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 
-use crate::limits::budget::{SMALL_BYTES, Share, WaitingCharge};
+use super::own_frames::Announcements;
+use crate::limits::budget::{BudgetPermit, SMALL_BYTES, Share, WaitingCharge};
+
+/// The window that a client assumes until it has the server's settings.
+const DEFAULT_WINDOW: u64 = 65_535;
+/// Keeps a window below the limit of HTTP/2, whatever the size of a message.
+const WINDOW_MAX: usize = 1 << 29;
 
 /// Why a stream ends before its response is complete.
 pub(super) enum Aborted {
@@ -29,9 +37,8 @@ pub(super) enum Aborted {
 }
 
 impl From<h2::Error> for Aborted {
-    fn from(error: h2::Error) -> Aborted {
-        let has_ignored_window = error.is_library() && error.reason() == Some(h2::Reason::FLOW_CONTROL_ERROR);
-        if has_ignored_window { Aborted::WindowIgnored } else { Aborted::Gone }
+    fn from(_: h2::Error) -> Aborted {
+        Aborted::Gone
     }
 }
 
@@ -40,12 +47,31 @@ struct UnreadData {
     bytes: Vec<u8>,
     /// The size of the chunk that the call is working on.
     in_use: usize,
-    /// Bytes that the call is done with, and for which the window has not reopened yet.
-    consumed: usize,
     has_ended: bool,
     /// Whether the call has dropped the body.
     is_unwanted: bool,
     reader: Option<Waker>,
+    permit: Weak<BudgetPermit>,
+}
+
+impl UnreadData {
+    /// Returns how many more bytes the client may have in flight.
+    fn room(&self, stream_window: usize) -> usize {
+        let awaited = match (&self.reader, self.permit.upgrade()) {
+            (Some(_), Some(permit)) => permit.awaited_bytes.load(Ordering::Relaxed),
+            _ => 0,
+        };
+        awaited.clamp(stream_window, WINDOW_MAX).saturating_sub(self.bytes.len() + self.in_use)
+    }
+}
+
+/// Ties the window of a stream to the memory of its call.
+pub(crate) struct StreamWindow(Arc<Mutex<UnreadData>>);
+
+impl StreamWindow {
+    pub(crate) fn follow(self, permit: &Arc<BudgetPermit>) {
+        self.0.lock().permit = Arc::downgrade(permit);
+    }
 }
 
 /// Feeds an [`InboundBody`], which must be read in the same task.
@@ -54,6 +80,12 @@ pub(super) struct Inbound<'a> {
     data: Arc<Mutex<UnreadData>>,
     share: &'a Share,
     charge: WaitingCharge,
+    announcements: &'a Announcements,
+    /// The bytes that the client has sent, and that it may send, since the stream began.
+    received: u64,
+    granted: u64,
+    /// The part of `received` for which the connection's window has reopened.
+    released: u64,
 }
 
 /// The body of a request.
@@ -68,9 +100,26 @@ impl<'a> Inbound<'a> {
         stream: RecvStream,
         length: Option<u64>,
         share: &'a Arc<Share>,
+        announcements: &'a Announcements,
     ) -> (Inbound<'a>, InboundBody) {
         let body = InboundBody { data: Arc::default(), bytes_left: length };
-        (Inbound { stream, data: body.data.clone(), share, charge: WaitingCharge::new(share.clone()) }, body)
+        let inbound = Inbound {
+            stream,
+            data: body.data.clone(),
+            share,
+            charge: WaitingCharge::new(share.clone()),
+            announcements,
+            received: 0,
+            released: 0,
+            granted: announcements.stream_window.into(),
+        };
+        (inbound, body)
+    }
+
+    /// Returns a function that says whether the client has ended its request. Until then, a reset ends `during`.
+    pub(super) fn has_ended(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let data = self.data.clone();
+        move || data.lock().has_ended
     }
 
     /// Receives data while `work` runs.
@@ -94,9 +143,15 @@ impl<'a> Inbound<'a> {
         while !data.has_ended
             && let Poll::Ready(next) = self.stream.poll_data(context)
         {
-            match next.transpose()? {
+            let next = next.transpose()?;
+            self.received += next.as_ref().map_or(0, Bytes::len) as u64;
+            if self.received > self.granted.max(DEFAULT_WINDOW) {
+                return Err(Aborted::WindowIgnored);
+            }
+
+            match next {
                 None => data.has_ended = true,
-                Some(chunk) if data.is_unwanted => data.consumed += chunk.len(),
+                Some(_) if data.is_unwanted => {}
                 Some(chunk) => {
                     if chunk.len() > SMALL_BYTES {
                         self.share.note_transfer();
@@ -115,11 +170,30 @@ impl<'a> Inbound<'a> {
     }
 
     fn account(&mut self) -> Result<(), Aborted> {
-        let mut data = self.data.lock();
-        if data.consumed > 0 && !data.has_ended {
-            self.stream.flow_control().release_capacity(std::mem::take(&mut data.consumed))?;
+        let data = self.data.lock();
+        if !data.has_ended {
+            // This reopens only the connection's window.
+            if self.received > self.released {
+                self.stream.flow_control().release_capacity((self.received - self.released) as usize)?;
+                self.released = self.received;
+            }
+
+            // Small updates would cost a frame for each message.
+            let window = self.granted.saturating_sub(self.received);
+            let wanted = self.received + data.room(self.announcements.stream_window as usize) as u64;
+            if wanted > self.granted + window / 2 {
+                self.announcements
+                    .open_window(self.stream.stream_id().into(), (wanted - self.granted) as u32);
+                self.granted = wanted;
+            }
         }
         self.charge.set(data.bytes.capacity() + data.in_use).map_err(|_| Aborted::Overflow)
+    }
+}
+
+impl InboundBody {
+    pub(crate) fn window(&self) -> StreamWindow {
+        StreamWindow(self.data.clone())
     }
 }
 
@@ -134,7 +208,7 @@ impl http_body::Body for InboundBody {
         let this = self.get_mut();
         let mut data = this.data.lock();
         let chunk = std::mem::take(&mut data.bytes);
-        data.consumed += std::mem::replace(&mut data.in_use, chunk.len());
+        data.in_use = chunk.len();
 
         if !chunk.is_empty() {
             this.bytes_left = this.bytes_left.map(|left| left.saturating_sub(chunk.len() as u64));
@@ -155,7 +229,9 @@ impl http_body::Body for InboundBody {
 impl Drop for InboundBody {
     fn drop(&mut self) {
         let mut data = self.data.lock();
-        data.consumed += std::mem::take(&mut data.bytes).len() + std::mem::take(&mut data.in_use);
+        data.bytes = Vec::new();
+        data.in_use = 0;
+        data.reader = None;
         data.is_unwanted = true;
     }
 }

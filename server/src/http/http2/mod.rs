@@ -1,7 +1,7 @@
 //! Serves HTTP/2 with h2. hyper, which serves HTTP/1.1, would hide flow control.
 //!
 //! ```text
-//! socket ─► client_stream ─► turns ─► connection ─► stream, one task each ─► inbound ─► handler
+//! socket ─► client_stream ─► own_frames ─► turns ─► connection ─► stream, one task each ─► inbound ─► handler
 //! ```
 mod authority;
 pub(super) mod client_stream;
@@ -10,6 +10,7 @@ pub(super) mod flood_guard;
 mod frames;
 mod hpack_huffman;
 pub(super) mod inbound;
+mod own_frames;
 pub(super) mod stream;
 pub(crate) mod stream_limit;
 mod turns;

@@ -2,7 +2,6 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use axum::body::Body;
@@ -14,6 +13,7 @@ use http::{HeaderMap, Request, header};
 use http_body::Body as _;
 
 use super::inbound::{Aborted, Inbound, InboundBody};
+use super::own_frames::Announcements;
 use crate::error::NotNow;
 use crate::limits::budget::{BudgetPermit, Share};
 use crate::limits::stall::StallTimer;
@@ -41,17 +41,17 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Serves a stream. Sets `window_ignored` if the connection must be closed because its client ignores flow control.
+/// Serves a stream.
 pub(super) async fn serve(
     handler: Arc<impl Handler>,
-    window_ignored: Arc<AtomicBool>,
+    announcements: Arc<Announcements>,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) {
     let (head, stream) = request.into_parts();
     let is_grpc = is_grpc(&head.headers);
     let length = head.headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
-    let (mut inbound, body) = Inbound::new(stream, length, handler.share());
+    let (mut inbound, body) = Inbound::new(stream, length, handler.share(), &announcements);
 
     let answered = {
         let mut answer = pin!(handler.answer(Request::from_parts(head, body)));
@@ -62,7 +62,10 @@ pub(super) async fn serve(
         inbound.during(pin!(unless_reset)).await
     };
     let sent = match answered {
-        Ok(response) => inbound.during(pin!(send(&mut respond, response))).await,
+        Ok(response) => {
+            let has_request_ended = inbound.has_ended();
+            inbound.during(pin!(send(&mut respond, response, has_request_ended))).await
+        }
         Err(Aborted::Overflow) if is_grpc => {
             let refusal = status::of(NotNow::TooManyRequests).into_http();
             respond.send_response(refusal, true).map(drop).map_err(Aborted::from)
@@ -72,7 +75,7 @@ pub(super) async fn serve(
 
     match sent {
         Ok(()) | Err(Aborted::Gone) => {}
-        Err(Aborted::WindowIgnored) => window_ignored.store(true, Ordering::Relaxed),
+        Err(Aborted::WindowIgnored) => announcements.note_ignored_window(),
         Err(Aborted::Overflow) => respond.send_reset(Reason::ENHANCE_YOUR_CALM),
         // After this code, etcd's client resumes a watch.
         Err(Aborted::Failed) => respond.send_reset(Reason::INTERNAL_ERROR),
@@ -82,6 +85,7 @@ pub(super) async fn serve(
 async fn send(
     respond: &mut SendResponse<Bytes>,
     CallResponse { response, permit }: CallResponse,
+    has_request_ended: impl Fn() -> bool + Sync,
 ) -> Result<(), Aborted> {
     let (head, mut body): (_, Body) = response.into_parts();
     let is_empty = body.is_end_stream();
@@ -93,7 +97,9 @@ async fn send(
     loop {
         let next = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
             Poll::Ready(frame) => Poll::Ready(frame.transpose().map_err(|_| Aborted::Failed)),
-            Poll::Pending => stream.poll_reset(context).map(|_| Err(Aborted::Gone)),
+            Poll::Pending if has_request_ended() => stream.poll_reset(context).map(|_| Err(Aborted::Gone)),
+            // A task that waits for a reset is also woken by each message that it sends.
+            Poll::Pending => Poll::Pending,
         });
         let Some(frame) = next.await? else { return Ok(stream.send_data(Bytes::new(), true)?) };
         match frame.into_data() {

@@ -12,6 +12,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frames::{FramePart, FrameReader, PREFACE};
+use super::own_frames::{Announcements, Padding};
 
 /// The length of a turn. Each frame counts as its size plus [`FRAME_COST`], so a turn has about 128 small frames.
 const TURN_BYTES: usize = 64 << 10;
@@ -40,17 +41,21 @@ pub(super) struct InTurns<S> {
     turn: ReadTurn,
     preface_left: usize,
     frames: FrameReader,
+    padding: Padding,
+    announcements: Arc<Announcements>,
     /// Bytes that were read from `stream` but did not fit into their turn.
     held: Bytes,
 }
 
 impl<S> InTurns<S> {
-    pub(super) fn new(stream: S, turn: ReadTurn) -> InTurns<S> {
+    pub(super) fn new(stream: S, turn: ReadTurn, announcements: Arc<Announcements>) -> InTurns<S> {
         InTurns {
             stream,
             turn,
             preface_left: PREFACE.len(),
             frames: FrameReader::default(),
+            padding: Padding::default(),
+            announcements,
             held: Bytes::new(),
         }
     }
@@ -63,7 +68,10 @@ impl<S> InTurns<S> {
         let mut left = self.turn.0.load(Ordering::Relaxed);
         for step in bytes[length..].chunks(STEP_BYTES) {
             let mut frames = 0;
-            self.frames.read(step, |part| frames += usize::from(matches!(part, FramePart::Head(_))));
+            self.frames.read(step, |part| {
+                frames += usize::from(matches!(part, FramePart::Head(_)));
+                self.padding.received(part, &self.announcements);
+            });
             length += step.len();
             left = left.saturating_sub(step.len() + frames * FRAME_COST);
             if left == 0 {
@@ -148,7 +156,7 @@ mod tests {
             let mut sent = PREFACE.to_vec();
             sent.extend((0..frames).flat_map(|number: u32| [0, 0, 1, 0, 0, 0, 0, 0, 5, number as u8]));
             let turn = ReadTurn::default();
-            let mut stream = InTurns::new(&sent[..], turn.clone());
+            let mut stream = InTurns::new(&sent[..], turn.clone(), Arc::new(Announcements::new(0)));
 
             let mut received = Vec::with_capacity(1 << 20);
             let mut turns = 0;

@@ -12,7 +12,7 @@ use tower::Service;
 use crate::http::access::Access;
 use crate::http::connection_limits::OpenConnection;
 use crate::http::gateway;
-use crate::http::http2::inbound::InboundBody;
+use crate::http::http2::inbound::{InboundBody, StreamWindow};
 use crate::http::http2::stream::{CallResponse, Handler, is_grpc};
 use crate::http::response_permit::PermitBody;
 use crate::limits::budget::Share;
@@ -66,8 +66,9 @@ impl Handler for HttpConnection {
     }
 
     async fn answer(&self, request: Request<InboundBody>) -> CallResponse {
+        let window = request.body().window();
         let Some(rpc) = self.app.rpc.as_ref().filter(|_| is_grpc(request.headers())) else {
-            return Box::pin(self.answer_http(request.map(Body::new))).await;
+            return Box::pin(self.answer_http(request.map(Body::new), Some(window))).await;
         };
 
         let path = request.uri().path();
@@ -77,6 +78,7 @@ impl Handler for HttpConnection {
             Err(refusal) => return CallResponse { response: refusal.into_http(), permit: None },
         };
 
+        window.follow(&permit);
         let call = call.with_source(self.app.remote.clone(), self.peer.as_ref()).with_permit(permit.clone());
         // Boxed, so that a call that waits for admission is small.
         let response = Box::pin(rpc.answer(call, request)).await;
@@ -90,7 +92,11 @@ impl HttpConnection {
         self.open.session.as_ref().map_or(Ok(()), |session| crate::rpc::check_role(session, path))
     }
 
-    pub(super) async fn answer_http(&self, mut request: Request<Body>) -> CallResponse {
+    pub(super) async fn answer_http(
+        &self,
+        mut request: Request<Body>,
+        window: Option<StreamWindow>,
+    ) -> CallResponse {
         let rpc = gateway::grpc_path(request.uri().path());
         let class = crate::rpc::class_of(rpc.unwrap_or_default());
         let headers = request.headers();
@@ -101,6 +107,10 @@ impl HttpConnection {
                 return CallResponse { response: gateway::error::alone(&status::of(refusal)), permit: None };
             }
         };
+
+        if let Some(window) = window {
+            window.follow(&permit);
+        }
 
         if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
             self.app.record_failure(FailureKind::Refused, refusal.message());

@@ -395,7 +395,9 @@ where
 {
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
         let http = http.clone();
-        async move { Ok::<_, std::convert::Infallible>(http.answer_http(request.map(Body::new)).await.response) }
+        async move {
+            Ok::<_, std::convert::Infallible>(http.answer_http(request.map(Body::new), None).await.response)
+        }
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER);
@@ -430,7 +432,7 @@ async fn serve_probe(stream: BoxedStream, http: Arc<HttpConnection>, silent: Sil
         async move {
             let response = match request.uri().path().split('/').nth(1) {
                 Some("health" | "livez" | "readyz") => {
-                    http.answer_http(request.map(Body::new)).await.response
+                    http.answer_http(request.map(Body::new), None).await.response
                 }
                 _ => crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n"),
             };
