@@ -12,7 +12,7 @@ fn record(number: usize) -> (Bytes, Bytes) {
     (format!("k{number:04}").into(), vec![number as u8; VALUE_BYTES].into())
 }
 
-/// With `pi`, a connection has 96 MiB. The server keeps encoded parts in half of that, and reads the others again.
+/// With `pi`, a connection has 96 MiB. The server keeps records in half of that, and reads the others again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_is_read_twice_only_where_memory_is_short() {
     let server = Setup::bramble().arg("--profile=pi").start();
@@ -27,8 +27,8 @@ async fn a_list_is_read_twice_only_where_memory_is_short() {
         total.and_then(|total| total.parse::<usize>().ok()).expect("it counts reads")
     };
 
-    // A part has ten keys.
-    for (limit, keys, parts) in [(450, 450, 45..=47), (900, 900, 125..=140), (0, KEYS, 145..=160)] {
+    // One read samples the size, and one fills the spare memory. The rest is measured, and read in growing pages.
+    for (limit, keys, parts) in [(450, 450, 2..=2), (900, 900, 6..=12), (0, KEYS, 6..=12)] {
         let before = reads();
         let list = pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit, ..Default::default() };
         let answer = wire.kv().range(list).await.expect("it is answered").into_inner();

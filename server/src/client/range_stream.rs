@@ -4,17 +4,20 @@
 //!   10 keys ─ 20 ─ 40 ─ … twice as many while a chunk stays under half of the target size,
 //!   half as many above twice of it … ─ the last chunk: header, count, whether there is more
 //! ```
-//! The revision is fixed when the stream is opened; each chunk is read at that revision from the latest view. A reader
+//! The revision is fixed when the stream is opened; its records are read at that revision from the latest view. A reader
 //! that stalls or never starts reading therefore does not block compaction. It receives an error once its revision is
 //! compacted. Only the parts of one message come from one view, because a client cannot resume a message.
 use std::sync::Arc;
 
 use bramble_store::auth::Need;
-use bramble_store::mvcc::{Page, PageRequest, check};
+use bramble_store::codec::key_value_field_bytes;
+use bramble_store::error::ReadError;
+use bramble_store::mvcc::{Page, PageRequest, PageSize, check};
 use bramble_store::store::AnswerBudget;
 use bramble_store::types::{Detail, KeyRange, KeyValue, RangeRequest};
 
 use super::base::Client;
+use super::read_ahead::{RECORD_OVERHEAD_BYTES, ReadAhead};
 use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::{Caller, Consistency, Header};
@@ -22,6 +25,13 @@ use crate::replica::{COPIES, CheckedUser, Holder, Larger, Pinned, Size, UserView
 
 /// Number of keys in the first chunk, as in etcd.
 const FIRST_KEYS: usize = 10;
+/// Each page that is read ahead is this many times as large as the one before, so little is read in vain.
+const AHEAD_GROWTH: usize = 4;
+/// The limit on such a page, unless the whole range must be measured anyway.
+const AHEAD_BYTES_MAX: usize = 12 << 20;
+/// The keys that are measured in one step, and the memory that each of them needs.
+const MEASURED_KEYS: usize = 16 << 10;
+const MEASURED_KEY_BYTES: usize = 16;
 
 /// One chunk of a streamed range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,13 +78,22 @@ pub struct RangeStream {
     /// Number of records that may still be returned before the request's limit is reached.
     left: u64,
     sent: i64,
+    /// The first records of `rest`.
+    ahead: Option<ReadAhead>,
+    /// How much memory the next page may take; 0 = only that of one chunk.
+    ahead_bytes: usize,
+    /// The mean of [`Page::bytes_of`] in the last page.
+    record_bytes: usize,
 }
 
-/// A position to which a [`RangeStream`] can return.
-pub(crate) struct RangePosition {
-    rest: Option<KeyRange>,
-    left: u64,
-    sent: i64,
+/// What a [`RangeStream`] will return.
+#[derive(Default)]
+pub(crate) struct RangeSize {
+    pub(crate) records: u64,
+    /// The sum of [`key_value_field_bytes`] over the records.
+    pub(crate) encoded_bytes: usize,
+    pub(crate) more: bool,
+    pub(crate) count: i64,
 }
 
 impl Client {
@@ -144,6 +163,9 @@ impl RangeStream {
             chunk_bytes,
             left: if request.limit <= 0 { u64::MAX } else { request.limit.unsigned_abs() },
             sent: 0,
+            ahead: None,
+            ahead_bytes: 0,
+            record_bytes: 0,
         }
     }
 
@@ -157,28 +179,47 @@ impl RangeStream {
         Some(self.read(rest).await.map_err(|error| self.client.replica().end_of_stream(error)))
     }
 
-    /// Reserves memory to retain `bytes`, if that leaves room for any chunk. A page may exceed its limit by one record.
-    pub(crate) fn borrow_spare(&self, bytes: usize) -> Option<Loan> {
-        self.permit.borrow_spare(
-            bytes,
-            COPIES * (2 * self.chunk_bytes + self.client.services.config.request_bytes_max),
-        )
+    /// Returns the header of the response.
+    pub(crate) fn header(&self) -> Header {
+        self.client.replica().header(self.current)
     }
 
-    pub(crate) fn permit(&self) -> &Arc<BudgetPermit> {
-        &self.permit
-    }
+    /// Measures a stream that has not begun. As many records as spare memory allows are read only this once.
+    pub(crate) async fn measure(&mut self) -> Result<RangeSize, Error> {
+        self.check()?;
+        let range = self.rest.clone().expect("the stream has not begun");
+        if self.detail == Detail::CountOnly {
+            return Ok(RangeSize { count: self.count(range).await?, ..RangeSize::default() });
+        }
 
-    /// Returns the position before the next chunk.
-    pub(crate) fn position(&self) -> RangePosition {
-        // A key shares its allocation with its value.
-        let rest =
-            self.rest.as_ref().map(|rest| KeyRange { start: rest.start.to_vec().into(), ..rest.clone() });
-        RangePosition { rest, left: self.left, sent: self.sent }
-    }
+        let sample = self.page_size(range.clone(), self.left.min(FIRST_KEYS as u64)).await?;
+        self.record_bytes = sample.encoded_bytes / sample.keys.max(1);
+        self.ahead = self.read_ahead(&range, usize::MAX).await?;
 
-    pub(crate) fn seek(&mut self, position: RangePosition) {
-        RangePosition { rest: self.rest, left: self.left, sent: self.sent } = position;
+        let mut size = RangeSize::default();
+        let mut rest = Some(range);
+        if let Some(ahead) = &self.ahead {
+            size.records = ahead.records().len() as u64;
+            size.encoded_bytes = ahead.records().iter().map(key_value_field_bytes).sum();
+            rest = match (rest, ahead.records().back()) {
+                (Some(range), Some(last)) if ahead.has_more() => Some(range.rest_behind(&last.key)),
+                _ => None,
+            };
+        }
+        while let Some(range) = rest.take_if(|_| size.records < self.left) {
+            let page = self.page_size(range, self.left - size.records).await?;
+            size.records += page.keys as u64;
+            size.encoded_bytes += page.encoded_bytes;
+            rest = page.rest;
+        }
+
+        size.count = size.records as i64;
+        if let Some(behind) = rest {
+            size.more = true;
+            size.count += self.count(behind).await?;
+        }
+        self.ahead.iter_mut().for_each(ReadAhead::note_use);
+        Ok(size)
     }
 
     /// Hands over the memory of the last chunk.
@@ -190,14 +231,18 @@ impl RangeStream {
         self.pinned.as_ref().and_then(|pinned| pinned.get()).map_or_else(|| self.client.replica().view(), Ok)
     }
 
-    async fn read(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
+    fn check(&self) -> Result<(), Error> {
         if self.pinned.is_none() {
             self.client.replica().access.still_holds(&self.caller, &self.user)?;
         }
         if self.read_at > self.current {
             return Err(Refusal::Future { wanted: self.read_at, current: self.current }.into());
         }
+        Ok(())
+    }
 
+    async fn read(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
+        self.check()?;
         match self.detail {
             Detail::CountOnly => {
                 let count = self.count(rest).await?;
@@ -208,16 +253,14 @@ impl RangeStream {
     }
 
     async fn chunk(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
-        let keys_max = self.chunk_keys.min(usize::try_from(self.left).unwrap_or(usize::MAX));
-        let request = PageRequest {
-            range: rest.clone(),
-            revision: self.read_at,
-            detail: self.detail,
-            keys_max,
-            bytes_max: 2 * self.chunk_bytes,
+        let request = self.request(rest.clone(), self.chunk_keys, 2 * self.chunk_bytes);
+        self.taken = None;
+        let (Page { kvs, more, bytes }, memory) = match self.page_from_ahead(&request).await? {
+            Some(taken) => taken,
+            None => self.page(request).await?,
         };
-
-        let Page { kvs, more, bytes } = self.page(request).await?;
+        self.taken = Some(memory);
+        self.record_bytes = bytes / kvs.len().max(1);
         self.sent += kvs.len() as i64;
         self.left -= kvs.len() as u64;
 
@@ -235,39 +278,106 @@ impl RangeStream {
         Ok(RangeChunk { kvs, end: None })
     }
 
+    fn request(&self, range: KeyRange, keys_max: usize, bytes_max: usize) -> PageRequest {
+        let keys_max = keys_max.min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        PageRequest { range, revision: self.read_at, detail: self.detail, keys_max, bytes_max }
+    }
+
+    /// Returns a page from the records that were read ahead, or that spare memory allows to read ahead now.
+    async fn page_from_ahead(&mut self, request: &PageRequest) -> Result<Option<(Page, Loan)>, Error> {
+        // A reader learns of a compaction regardless of how much was read ahead.
+        let is_compacted = self.view()?.compacted() > self.read_at;
+        let is_unwanted = |ahead: &ReadAhead| ahead.has_slow_reader() || self.permit.others_wait();
+        let mut ahead = match self.ahead.take() {
+            Some(ahead) if is_compacted || is_unwanted(&ahead) => None,
+            Some(ahead) if !ahead.records().is_empty() => Some(ahead),
+            Some(_) | None => {
+                let wanted = self.ahead_bytes;
+                self.ahead_bytes = (AHEAD_GROWTH * wanted.max(self.chunk_bytes)).min(AHEAD_BYTES_MAX);
+                if wanted == 0 {
+                    return Ok(None);
+                }
+                self.read_ahead(&request.range, wanted).await?
+            }
+        };
+
+        let page = ahead.as_mut().and_then(|ahead| ahead.take_page(request));
+        if page.is_some() {
+            self.ahead = ahead;
+        } else {
+            self.ahead_bytes = 0;
+        }
+        Ok(page)
+    }
+
+    /// Reads the beginning of `range` into up to `wanted` bytes of spare memory. That must leave room for any chunk, which
+    /// may exceed its limit by one record.
+    async fn read_ahead(&self, range: &KeyRange, wanted: usize) -> Result<Option<ReadAhead>, Error> {
+        let largest_chunk = 2 * self.chunk_bytes + self.client.services.config.request_bytes_max;
+        let record_bytes = self.record_bytes + RECORD_OVERHEAD_BYTES;
+        let of_all_records =
+            usize::try_from(self.left).unwrap_or(usize::MAX).saturating_mul(2 * record_bytes);
+        let Some(memory) = self.permit.borrow_spare(wanted.min(of_all_records), COPIES * largest_chunk)
+        else {
+            return Ok(None);
+        };
+        let keys = memory.bytes() / record_bytes;
+        if keys < 2 {
+            return Ok(None);
+        }
+
+        let keys = keys.min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let request = self.request(range.clone(), keys, memory.bytes() - keys * RECORD_OVERHEAD_BYTES);
+        self.on_pool(move |view| Ok(ReadAhead::of(view.page(&request)?, memory))).await
+    }
+
     /// Reads a page within the budget. A page with a large record may have to be read again when its memory is free.
-    async fn page(&mut self, request: PageRequest) -> Result<Page, Error> {
-        let replica = self.client.replica();
+    async fn page(&self, request: PageRequest) -> Result<(Page, Loan), Error> {
         let limit = self.permit.most(Kind::AnswerBytes);
         let mut needed = request.bytes_max;
-        self.taken = None;
-
         loop {
-            let mut memory = replica.reads.reserve(&self.permit, needed).await?;
-            // Acquire the view after the wait, because that has no deadline and a view pins its data on disk.
-            let view = self.view()?;
-            let metrics = replica.metrics.clone();
+            let mut memory = self.client.replica().reads.reserve(&self.permit, needed).await?;
             let request = request.clone();
-            let read = move || {
-                let page = metrics.reads.range(|| view.page(&request))?;
+            let read = move |view: &View| {
+                let page = view.page(&request)?;
                 let needed = limit.min(COPIES * page.bytes);
                 Ok(if memory.resize(needed) { Ok((page, memory)) } else { Err(needed) })
             };
 
-            match replica
-                .reads
-                .run_for(&self.permit, read)
-                .await?
-                .map_err(|error| replica.read_error(error))?
-            {
-                Ok((page, memory)) => {
-                    replica.metrics.reads.ops.range();
-                    self.taken = Some(memory);
-                    return Ok(page);
-                }
+            match self.on_pool(read).await? {
+                Ok(page) => return Ok(page),
                 Err(more) => needed = more,
             }
         }
+    }
+
+    /// Measures the first keys of `range`: at most `keys_max`, and at least one.
+    async fn page_size(&self, range: KeyRange, keys_max: u64) -> Result<PageSize, Error> {
+        let keys_max = keys_max.min(MEASURED_KEYS as u64) as usize;
+        let request = self.request(range, keys_max, usize::MAX);
+
+        let caller = Arc::new(());
+        let is_awaited = Arc::downgrade(&caller);
+        let permit = self.permit.clone();
+        let measure = move |view: &View| {
+            // Only the threads of the pool have this small amount, so nobody needs to wait for it.
+            let _memory = permit.borrow_anyway(keys_max * MEASURED_KEY_BYTES);
+            view.page_size(&request, &|_| is_awaited.strong_count() > 0)
+        };
+        Ok(self.on_pool(measure).await?.ok_or(NotNow::Stopped)?)
+    }
+
+    /// Runs and counts a read. Call this after any wait for memory, which has no deadline, because a view pins its data.
+    async fn on_pool<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, Error> {
+        let replica = self.client.replica();
+        let view = self.view()?;
+        let metrics = replica.metrics.clone();
+        let result = replica.reads.run_for(&self.permit, move || metrics.reads.range(|| read(&view))).await?;
+        replica.metrics.reads.ops.range();
+        result.map_err(|error| replica.read_error(error))
     }
 
     async fn count(&self, range: KeyRange) -> Result<i64, Error> {
@@ -285,8 +395,7 @@ impl RangeStream {
     }
 
     fn last(&self, kvs: Vec<KeyValue>, more: bool, count: i64) -> RangeChunk {
-        let header = self.client.replica().header(self.current);
-        RangeChunk { kvs, end: Some(RangeEndOfStream { header, more, count }) }
+        RangeChunk { kvs, end: Some(RangeEndOfStream { header: self.header(), more, count }) }
     }
 }
 

@@ -13,6 +13,7 @@
 //!
 //! A call that does not fit waits: see `queue`.
 mod calls;
+mod elements;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -22,11 +23,14 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::refusals::{Exceeded, RefusalCounts};
 pub(crate) use calls::{CallClass, POOLED, WAITING_CALL_BYTES, WaitingCharge};
+use elements::ElementLimit;
+pub(crate) use elements::{ElementMemory, ElementsRefused};
 pub(crate) use queue::SMALL_BYTES;
 use queue::WaitQueue;
 
@@ -129,6 +133,7 @@ pub struct Budget {
     /// The memory for streams, watchers and waiting calls together.
     pool_bytes: usize,
     waiting_bytes: AtomicUsize,
+    elements: ElementLimit,
     pub(crate) refusals: RefusalCounts,
 }
 
@@ -148,6 +153,7 @@ impl Budget {
             queues: Default::default(),
             pool_bytes,
             waiting_bytes: AtomicUsize::new(0),
+            elements: ElementLimit::of_pool(pool_bytes),
             refusals: RefusalCounts::default(),
         })
     }
@@ -316,11 +322,19 @@ pub struct BudgetPermit {
     taken: [AtomicUsize; KINDS.len()],
     /// Whether the call ends at its client's deadline, so that waiting needs no other timeout.
     pub(crate) has_deadline: AtomicBool,
+    /// The request bytes that have their memory but have not arrived. Flow control lets the client send them at once.
+    pub(crate) awaited_bytes: AtomicUsize,
 }
 
 impl BudgetPermit {
     fn new(share: Arc<Share>, kind: Kind) -> BudgetPermit {
-        BudgetPermit { share, kind, taken: Default::default(), has_deadline: AtomicBool::new(false) }
+        BudgetPermit {
+            share,
+            kind,
+            taken: Default::default(),
+            has_deadline: AtomicBool::new(false),
+            awaited_bytes: AtomicUsize::new(0),
+        }
     }
 
     /// Returns the share of the call's connection.
@@ -360,13 +374,13 @@ impl BudgetPermit {
         self.reserve(Kind::AnswerBytes, amount).await
     }
 
-    /// Reserves `bytes` of additional response memory for an optional cache. Fails if another request is waiting, or if
-    /// it would leave less than half of the per-connection limit, or less than `needed`.
-    pub(crate) fn borrow_spare(self: &Arc<BudgetPermit>, bytes: usize, needed: usize) -> Option<Loan> {
+    /// Reserves response memory for an optional cache: as much of `wanted` as leaves half of the per-connection limit, and
+    /// at least `needed`, to others. Fails if another request is waiting.
+    pub(crate) fn borrow_spare(self: &Arc<BudgetPermit>, wanted: usize, needed: usize) -> Option<Loan> {
         let budget = &self.share.budget;
         let limit = self.most(Kind::AnswerBytes).min(budget.limit_for(Kind::AnswerBytes, usize::MAX));
-        let leaves_enough = budget.used(Kind::AnswerBytes) + bytes + needed.max(limit / 2) <= limit;
-        let is_taken = leaves_enough && !self.others_wait() && self.take(Kind::AnswerBytes, bytes);
+        let bytes = limit.checked_sub(budget.used(Kind::AnswerBytes) + needed.max(limit / 2))?.min(wanted);
+        let is_taken = !self.others_wait() && self.take(Kind::AnswerBytes, bytes);
         is_taken.then(|| self.loan_of_taken(Kind::AnswerBytes, bytes))
     }
 
@@ -491,6 +505,19 @@ impl Loan {
         fits
     }
 
+    /// Moves up to `bytes` into a reservation of their own.
+    pub(crate) fn split_off(&mut self, bytes: usize) -> Loan {
+        let amount = bytes.min(self.amount);
+        self.amount -= amount;
+        Loan { permit: self.permit.clone(), kind: self.kind, amount }
+    }
+
+    /// Returns bytes that keep as much of a reservation as they need, until they are dropped.
+    pub(crate) fn attach(mut loan: Option<Loan>, bytes: Bytes) -> Bytes {
+        loan.iter_mut().for_each(|loan| loan.shrink(bytes.len()));
+        Bytes::from_owner(ChargedBytes { bytes, _loan: loan })
+    }
+
     /// Keeps the reservation until the permit is dropped.
     pub(crate) fn keep(mut self) {
         self.amount = 0;
@@ -500,6 +527,17 @@ impl Loan {
 impl Drop for Loan {
     fn drop(&mut self) {
         self.shrink(0);
+    }
+}
+
+struct ChargedBytes {
+    bytes: Bytes,
+    _loan: Option<Loan>,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

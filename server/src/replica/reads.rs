@@ -1,7 +1,7 @@
 //! Reads that stay within the memory budget.
 //!
 //! The size of a response is not known in advance, so a read reserves memory incrementally. If the budget is exhausted,
-//! the read aborts and releases its memory. It then waits for twice what it needed, and retries. While others
+//! the read aborts and releases its memory. It then waits for a quarter more than it needed, and retries. While others
 //! wait, a first attempt gets only the small amount that may pass them.
 //!
 //! A read whose response exceeds the per-connection limit runs exclusively. It waits until other reads have released
@@ -244,7 +244,7 @@ impl Reads {
             return Err(NotNow::AnswerTooLarge { bytes: needed / COPIES, max: limit / COPIES });
         }
 
-        let reserved = Some(self.reserve(permit, needed.saturating_mul(2)).await?);
+        let reserved = Some(self.reserve(permit, needed.saturating_add(needed / 4)).await?);
         Ok(Attempt { size, bytes_max: COPIES * ANSWER_BYTES_MAX, is_exclusive, reserved })
     }
 

@@ -22,8 +22,7 @@ pub struct Call {
     pub(super) deadline: Option<Instant>,
     /// Whether the request messages may be compressed.
     pub(super) is_gzip: bool,
-    /// Whether the caller needs the response as one message in memory, as the JSON gateway does.
-    pub(super) needs_whole_response: bool,
+    pub(super) form: ResponseForm,
     client_version: Option<HeaderValue>,
     /// The caller, with the RPC's budget permit.
     pub(super) caller: Caller,
@@ -32,6 +31,17 @@ pub struct Call {
     pub(super) refusal: Option<Refusal>,
     /// Whether the RPC comes from a gateway. A gateway's client certificate does not identify a user.
     is_from_gateway: bool,
+}
+
+/// How the caller can take a large response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResponseForm {
+    /// As one message that arrives in pieces.
+    Grpc,
+    /// As messages in memory, which it joins if the response is marked as [`super::InParts`].
+    Json,
+    /// As one message in memory.
+    Whole,
 }
 
 /// The error response to send if a header is malformed.
@@ -63,7 +73,7 @@ impl Call {
             rpc: Rpc::find(path),
             deadline: None,
             is_gzip: false,
-            needs_whole_response: false,
+            form: ResponseForm::Grpc,
             client_version: header.client_version.cloned(),
             caller: Caller {
                 identity: header.token().map_or(Identity::Nobody, Identity::Token),
@@ -117,10 +127,9 @@ impl Call {
         self.caller
     }
 
-    /// Marks the call as coming from the JSON gateway, which needs the response as one message and may have its own
-    /// deadline.
-    pub(crate) fn via_gateway(mut self, deadline: Option<Instant>) -> Call {
-        self.needs_whole_response = true;
+    /// Marks the call as coming from the JSON gateway, which may have its own deadline.
+    pub(crate) fn via_gateway(mut self, form: ResponseForm, deadline: Option<Instant>) -> Call {
+        self.form = form;
         if let Some(Err(exceeded)) = deadline.map(|deadline| self.end_at(deadline)) {
             self.refusal.get_or_insert(exceeded);
         }

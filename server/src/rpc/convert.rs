@@ -29,7 +29,7 @@ use tonic::Status;
 
 use super::status;
 use crate::client::{
-    Alarm, Answer, Blob, Consistency, Header, LeaderKey, Member, RangeChunk, WatchCreate, WatchResponse,
+    Alarm, Answer, Blob, Consistency, Header, LeaderKey, Member, WatchCreate, WatchResponse,
 };
 use crate::version;
 
@@ -236,18 +236,6 @@ pub fn range_response(header: pb::ResponseHeader, reply: RangeReply) -> pb::Rang
         more: reply.more,
         count: reply.count,
     }
-}
-
-/// Converts a chunk of a streamed range. Only the last chunk has a header.
-pub fn range_chunk(chunk: RangeChunk) -> pb::RangeStreamResponse {
-    let kvs = chunk.kvs.into_iter().map(key_value).collect();
-    let range_response = match chunk.end {
-        None => pb::RangeResponse { kvs, ..pb::RangeResponse::default() },
-        Some(end) => {
-            pb::RangeResponse { header: Some(header(end.header)), kvs, more: end.more, count: end.count }
-        }
-    };
-    pb::RangeStreamResponse { range_response: Some(range_response) }
 }
 
 /// A part of a snapshot.

@@ -9,9 +9,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream;
 use tonic::Status;
 
-use super::call::Call;
+use super::call::{Call, ResponseForm};
 use super::messages::{self, Handled, decode};
-use super::{convert, framing, large_range, leaderless, slow_log, status};
+use super::slow_log::TxnSummary;
+use super::{convert, large_range, leaderless, records, slow_log, status};
 use crate::client::{Caller, Client, Consistency, RangeChunk, RangeEndOfStream};
 use crate::error::{Error, NotNow, Unknown};
 use crate::trace;
@@ -48,25 +49,26 @@ impl KvService {
     ) -> BoxFuture<'a, Handled> {
         let caller = &call.caller;
         match method {
-            "Range" => Box::pin(self.range(caller, message, !call.needs_whole_response)),
+            "Range" => Box::pin(self.range(call, message)),
             "Txn" => Box::pin(self.txn(caller, message)),
             "Put" => Box::pin(self.put(caller, message)),
-            "DeleteRange" => Box::pin(self.delete_range(caller, message, !call.needs_whole_response)),
+            "DeleteRange" => Box::pin(self.delete_range(call, message)),
             "RangeStream" => Box::pin(self.range_stream(caller, message)),
             "Compact" => Box::pin(self.compact(caller, message)),
             _ => Box::pin(std::future::ready(Err(Status::unimplemented("")))),
         }
     }
 
-    async fn range(&self, caller: &Caller, message: Bytes, may_be_in_parts: bool) -> Handled {
+    async fn range(&self, call: &Call, message: Bytes) -> Handled {
+        let caller = &call.caller;
         let request: pb::RangeRequest = decode(message)?;
         slow_log::note_range(&request);
         let consistency = convert::consistency(request.serializable);
         let request = convert::range(request)?;
-        let answer = if may_be_in_parts && check::paged(&request).is_ok() {
+        let answer = if call.form != ResponseForm::Whole && check::paged(&request).is_ok() {
             match self.client.range_that_fits(caller, request.clone(), consistency).await {
                 Err(Error::NotNow(NotNow::AnswerTooLarge { .. })) => {
-                    return Box::pin(large_range::range(&self.client, caller, request, consistency)).await;
+                    return Box::pin(large_range::range(&self.client, call, request, consistency)).await;
                 }
                 Err(error) if request.range.start == "health" => return answer_probe(status::of(error)),
                 answer => answer,
@@ -77,9 +79,8 @@ impl KvService {
 
         let answer = answer.map_err(status::of)?;
         slow_log::note_records(answer.body.kvs.len() as i64);
-        let response = convert::range_response(convert::header(answer.header), answer.body);
         trace::step("assemble the response");
-        Ok(messages::one(response))
+        Ok(messages::one_encoded_by(move || records::range_response(answer.header, answer.body)))
     }
 
     async fn range_stream(&self, caller: &Caller, message: Bytes) -> Handled {
@@ -94,10 +95,10 @@ impl KvService {
         let leaderless = leaderless(&self.client, caller);
         let chunks = stream::unfold((chunks, leaderless), |(mut chunks, mut leaderless)| async {
             let chunk = tokio::select! {
-                chunk = chunks.next() => chunk?.map(convert::range_chunk).map_err(status::of),
+                chunk = chunks.next() => chunk?.map(records::range_chunk).map_err(status::of),
                 () = &mut leaderless => Err(status::no_leader()),
             };
-            Some((chunk.map(|chunk| framing::encoded(&chunk)), (chunks, leaderless)))
+            Some((chunk, (chunks, leaderless)))
         });
         Ok(messages::streamed(chunks))
     }
@@ -116,7 +117,7 @@ impl KvService {
         let answer = self.client.range(caller, request, consistency).await.map_err(status::of)?;
         let RangeReply { kvs, more, count, .. } = answer.body;
         let chunks = split(kvs, RangeEndOfStream { header: answer.header, more, count });
-        let encoded = chunks.map(|chunk| Ok(framing::encoded(&convert::range_chunk(chunk))));
+        let encoded = chunks.map(|chunk| Ok(records::range_chunk(chunk)));
         Ok(messages::streamed(stream::iter(encoded)))
     }
 
@@ -127,7 +128,8 @@ impl KvService {
         Ok(messages::one(convert::put_response(convert::header(answer.header), answer.body)))
     }
 
-    async fn delete_range(&self, caller: &Caller, message: Bytes, may_be_in_parts: bool) -> Handled {
+    async fn delete_range(&self, call: &Call, message: Bytes) -> Handled {
+        let caller = &call.caller;
         let request: pb::DeleteRangeRequest = decode(message)?;
         slow_log::note_delete(&request);
         let request = convert::delete(request);
@@ -138,8 +140,8 @@ impl KvService {
                 slow_log::note_records(body.deleted);
                 Ok(messages::one(convert::delete_response(convert::header(answer.header), body)))
             }
-            None if may_be_in_parts => {
-                Box::pin(large_range::deleted(&self.client, caller, range, answer.header)).await
+            None if call.form != ResponseForm::Whole => {
+                Box::pin(large_range::deleted(&self.client, call, range, answer.header)).await
             }
             None => Err(status::of(Unknown::AnswerLeftOut)),
         }
@@ -148,9 +150,9 @@ impl KvService {
     async fn txn(&self, caller: &Caller, message: Bytes) -> Handled {
         let request: pb::TxnRequest = decode(message)?;
         let consistency = convert::txn_consistency(&request);
-        let asked = request.clone();
+        let summary = TxnSummary::of(&request);
         let request = convert::txn(request, self.txn_ops_max)?;
-        slow_log::note_txn(asked, request.is_read_only());
+        slow_log::note_txn(summary, request.is_read_only());
         let answer = self.client.txn(caller, request, consistency).await.map_err(status::of)?;
         Ok(messages::one(convert::txn_response(convert::header(answer.header), answer.body)))
     }

@@ -1,35 +1,61 @@
-//! Sends a large range response as a single message, of which a slow reader holds only one small part at a time.
+//! Sends a large range response in parts, of which a slow reader holds only one at a time.
 //!
-//! A message begins with its length, so the server first reads the whole range to measure it. It caches as many parts as
-//! spare memory allows, and rereads the others from the same view while sending. Each part is encoded as a valid
-//! message; this works because protobuf merges concatenated messages.
-use std::collections::VecDeque;
-use std::time::Duration;
-
+//! Each part is encoded as a valid message, and protobuf merges concatenated messages. A gRPC message begins with its
+//! length, so the server first measures the range. The JSON gateway needs no length, and gets the parts as messages.
 use bramble_proto::etcdserverpb as pb;
 use bramble_store::types::{KeyRange, RangeRequest};
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use prost::Message;
-use tokio::time::Instant;
+use tonic::Status;
 
-use super::framing::Prefix;
+use super::call::{Call, ResponseForm};
+use super::framing::{self, Prefix};
 use super::messages::Handled;
-use super::{convert, messages, slow_log, status};
-use crate::client::Header;
-use crate::client::{Caller, Client, Consistency, RangeChunk, RangeEndOfStream, RangePosition, RangeStream};
-use crate::error::{Error, NotNow, Unknown};
+use super::{convert, messages, records, slow_log, status};
+use crate::client::{Client, Consistency, Header, RangeChunk, RangeStream};
+use crate::error::{NotNow, Unknown};
 use crate::limits::budget::Loan;
 
 /// Go clients reject larger messages, regardless of their configuration.
 pub(super) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// A reader that takes longer than this for one part is slower than reading the parts again.
-const SLOW_AFTER: Duration = Duration::from_millis(250);
-
 /// Marks a response whose message is read from the store while it is being sent.
 #[derive(Clone, Copy)]
-pub(super) struct InParts;
+pub(crate) struct InParts;
+
+/// A response with records. Its parts are the header, the records, and the rest.
+trait Response: Message + 'static {
+    const RECORDS_FIELD: u8;
+
+    fn of_header(header: pb::ResponseHeader) -> Self;
+    fn of_rest(more: bool, count: i64) -> Self;
+}
+
+impl Response for pb::RangeResponse {
+    const RECORDS_FIELD: u8 = records::RANGE_RECORDS;
+
+    fn of_header(header: pb::ResponseHeader) -> Self {
+        Self { header: Some(header), ..Self::default() }
+    }
+
+    fn of_rest(more: bool, count: i64) -> Self {
+        Self { more, count, ..Self::default() }
+    }
+}
+
+impl Response for pb::DeleteRangeResponse {
+    const RECORDS_FIELD: u8 = records::DELETED_RECORDS;
+
+    fn of_header(header: pb::ResponseHeader) -> Self {
+        Self { header: Some(header), ..Self::default() }
+    }
+
+    fn of_rest(_: bool, deleted: i64) -> Self {
+        Self { deleted, ..Self::default() }
+    }
+}
 
 /// Reads a range request that has passed `check::paged`, and sends the response in parts.
 ///
@@ -37,143 +63,84 @@ pub(super) struct InParts;
 /// Any error from [`Client::range_stream`] or its chunks that occurs before the response has begun.
 pub(super) async fn range(
     client: &Client,
-    caller: &Caller,
+    call: &Call,
     request: RangeRequest,
     consistency: Consistency,
 ) -> Handled {
-    let part = |chunk| convert::range_chunk(chunk).range_response.unwrap_or_default();
-    in_parts(client, caller, request, consistency, part).await
+    let chunks = client.range_in_parts(&call.caller, request, consistency).await.map_err(status::of)?;
+    in_parts::<pb::RangeResponse>(call.form, chunks.header(), chunks).await
 }
 
 /// Sends the response to a delete request with `prev_kv` in parts. The delete was applied at the revision in `header`.
 ///
 /// # Errors
 /// `Unknown::AnswerLeftOut` if the records cannot be read: any other error would suggest that nothing was deleted.
-pub(super) async fn deleted(client: &Client, caller: &Caller, range: KeyRange, header: Header) -> Handled {
+pub(super) async fn deleted(client: &Client, call: &Call, range: KeyRange, header: Header) -> Handled {
     let request = RangeRequest { revision: header.revision - 1, ..RangeRequest::new(range) };
-    let part = move |RangeChunk { kvs, end }| pb::DeleteRangeResponse {
-        header: end.map(|_| convert::header(header)),
-        deleted: end.map_or(0, |end| end.count),
-        prev_kvs: kvs.into_iter().map(convert::key_value).collect(),
+    let answer = async {
+        let chunks = client.range_in_parts(&call.caller, request, Consistency::Serializable).await;
+        in_parts::<pb::DeleteRangeResponse>(call.form, header, chunks.map_err(status::of)?).await
     };
-    let answered = in_parts(client, caller, request, Consistency::Serializable, part).await;
-    answered.map_err(|_| status::of(Unknown::AnswerLeftOut))
+    answer.await.map_err(|_| status::of(Unknown::AnswerLeftOut))
 }
 
-/// Responds with a single message, built by calling `part` on each chunk and concatenating the results.
-async fn in_parts<M: Message>(
-    client: &Client,
-    caller: &Caller,
-    request: RangeRequest,
-    consistency: Consistency,
-    part: impl Fn(RangeChunk) -> M + Send + 'static,
-) -> Handled {
-    let chunks = client.range_in_parts(caller, request, consistency).await.map_err(status::of)?;
-    let mut parts =
-        MessageParts { chunks, part, cached: VecDeque::new(), end: None, sent_at: Instant::now() };
+async fn in_parts<M: Response>(form: ResponseForm, header: Header, mut chunks: RangeStream) -> Handled {
+    let head = M::of_header(convert::header(header));
+    let parts = if form == ResponseForm::Json {
+        let first = next_parts::<M>(&mut chunks, form).await.transpose()?.unwrap_or_default();
+        let begun = [framing::encoded(&head)].into_iter().chain(first);
+        stream::iter(begun.map(Ok)).chain(remaining::<M>(chunks, form)).boxed()
+    } else {
+        let size = chunks.measure().await.map_err(status::of)?;
+        slow_log::note_records(size.records as i64);
+        let bytes = head.encoded_len() + size.encoded_bytes + M::of_rest(size.more, size.count).encoded_len();
+        if bytes > MESSAGE_BYTES_MAX {
+            return Err(status::of(NotNow::AnswerTooLarge { bytes, max: MESSAGE_BYTES_MAX }));
+        }
 
-    let bytes = parts.measure().await.map_err(status::of)?;
-    if bytes > MESSAGE_BYTES_MAX {
-        return Err(status::of(NotNow::AnswerTooLarge { bytes, max: MESSAGE_BYTES_MAX }));
-    }
+        let begun = [&Prefix::plain(bytes).bytes()[..], &head.encode_to_vec()].concat();
+        stream::iter([Ok(begun.into())]).chain(remaining::<M>(chunks, form)).boxed()
+    };
 
-    let prefix = Bytes::copy_from_slice(&Prefix::plain(bytes).bytes());
-    let parts =
-        stream::unfold(parts, |mut parts| async { Some((parts.next().await?.map_err(status::of), parts)) });
-    let mut response = messages::streamed(stream::iter([Ok(prefix)]).chain(parts));
+    let mut response = messages::streamed(parts);
     response.extensions_mut().insert(InParts);
     Ok(response)
 }
 
-struct MessageParts<F> {
-    /// Continues after the cached parts.
+fn remaining<M: Response>(
     chunks: RangeStream,
-    part: F,
-    cached: VecDeque<CachedPart>,
-    /// The summary as it was measured. The term in a new one might have another length.
-    end: Option<RangeEndOfStream>,
-    sent_at: Instant,
-}
-
-struct CachedPart {
-    position: RangePosition,
-    encoded: KeptPart,
-}
-
-impl<M: Message, F: Fn(RangeChunk) -> M> MessageParts<F> {
-    /// Returns the length of the message, and fills the cache.
-    async fn measure(&mut self) -> Result<usize, Error> {
-        let mut bytes = 0;
-        let mut records = 0;
-        let mut first_uncached = None;
-
-        loop {
-            let position = self.chunks.position();
-            let Some(chunk) = self.chunks.next().await.transpose()? else { break };
-            self.end = chunk.end;
-            records += chunk.kvs.len();
-
-            let message = (self.part)(chunk);
-            let part_bytes = message.encoded_len();
-            bytes += part_bytes;
-
-            // The memory of a message with one part would only be needed again.
-            let is_whole = self.end.is_some() && bytes == part_bytes;
-            let memory = self.chunks.take_memory();
-            if first_uncached.is_none() {
-                match if is_whole { memory } else { self.chunks.borrow_spare(part_bytes) } {
-                    Some(memory) => self
-                        .cached
-                        .push_back(CachedPart { position, encoded: KeptPart::new(&message, memory) }),
-                    None => first_uncached = Some(position),
-                }
-            }
-        }
-
-        if let Some(position) = first_uncached {
-            self.chunks.seek(position);
-        }
-        slow_log::note_records(records as i64);
-        self.sent_at = Instant::now();
-        Ok(bytes)
-    }
-
-    async fn next(&mut self) -> Option<Result<Bytes, Error>> {
-        if let Some(cached) = self.cached.pop_front() {
-            let is_slow = std::mem::replace(&mut self.sent_at, Instant::now()).elapsed() > SLOW_AFTER;
-            if (is_slow || self.chunks.permit().others_wait())
-                && let Some(next) = self.cached.drain(..).next()
-            {
-                self.chunks.seek(next.position);
-            }
-            return Some(Ok(Bytes::from_owner(cached.encoded)));
-        }
-
-        let chunk = match self.chunks.next().await? {
-            Ok(chunk) => RangeChunk { end: chunk.end.and(self.end), ..chunk },
-            Err(error) => return Some(Err(error)),
+    form: ResponseForm,
+) -> BoxStream<'static, Result<Bytes, Status>> {
+    let parts = stream::unfold(chunks, move |mut chunks| async move {
+        let parts = match next_parts::<M>(&mut chunks, form).await? {
+            Ok(parts) => parts.into_iter().map(Ok).collect(),
+            Err(status) => vec![Err(status)],
         };
-        let memory = self.chunks.take_memory().unwrap_or_else(|| self.chunks.permit().borrow_anyway(0));
-        Some(Ok(Bytes::from_owner(KeptPart::new(&(self.part)(chunk), memory))))
-    }
+        Some((stream::iter(parts), chunks))
+    });
+    parts.flatten().boxed()
 }
 
-/// An encoded part, which counts against the budget until it is sent.
-struct KeptPart {
-    bytes: Vec<u8>,
-    _loan: Loan,
-}
+/// Returns the part with the next records and, after the last of those, the part with the rest.
+async fn next_parts<M: Response>(
+    chunks: &mut RangeStream,
+    form: ResponseForm,
+) -> Option<Result<Vec<Bytes>, Status>> {
+    let RangeChunk { kvs, end } = match chunks.next().await? {
+        Ok(chunk) => chunk,
+        Err(error) => return Some(Err(status::of(error))),
+    };
 
-impl KeptPart {
-    fn new(message: &impl Message, mut memory: Loan) -> KeptPart {
-        let bytes = message.encode_to_vec();
-        memory.shrink(bytes.len());
-        KeptPart { bytes, _loan: memory }
-    }
-}
+    let begin = if form == ResponseForm::Json { records::begin_message } else { Vec::with_capacity };
+    let mut wire = begin(records::length(&kvs));
+    records::put(&mut wire, M::RECORDS_FIELD, &kvs);
+    let mut parts = vec![Loan::attach(chunks.take_memory(), wire.into())];
 
-impl AsRef<[u8]> for KeptPart {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+    if let Some(end) = end {
+        let rest = M::of_rest(end.more, end.count);
+        let mut wire = begin(rest.encoded_len());
+        rest.encode_raw(&mut wire);
+        parts.push(wire.into());
     }
+    Some(Ok(parts))
 }

@@ -50,7 +50,12 @@ pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> 
 
 /// Returns a response with one message. It is encoded when the body is first polled.
 pub(super) fn one(message: impl Message + Unpin + 'static) -> Response<Body> {
-    response(Body::new(UnaryBody { message: Some(message), has_ended: false }))
+    one_encoded_by(move || framing::encoded(&message))
+}
+
+/// Like [`one`], with a function that returns the message and its length prefix.
+pub(super) fn one_encoded_by(encode: impl FnOnce() -> Bytes + Send + Unpin + 'static) -> Response<Body> {
+    response(Body::new(UnaryBody { encode: Some(encode), has_ended: false }))
 }
 
 /// Returns a response that streams the given encoded message bytes. The first error ends the stream.
@@ -80,12 +85,12 @@ fn success() -> Frame<Bytes> {
 }
 
 /// A response body with one message followed by the status.
-struct UnaryBody<M> {
-    message: Option<M>,
+struct UnaryBody<F> {
+    encode: Option<F>,
     has_ended: bool,
 }
 
-impl<M: Message + Unpin> http_body::Body for UnaryBody<M> {
+impl<F: FnOnce() -> Bytes + Unpin> http_body::Body for UnaryBody<F> {
     type Data = Bytes;
     type Error = Status;
 
@@ -93,8 +98,8 @@ impl<M: Message + Unpin> http_body::Body for UnaryBody<M> {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = match self.message.take() {
-            Some(message) => Some(Frame::data(framing::encoded(&message))),
+        let frame = match self.encode.take() {
+            Some(encode) => Some(Frame::data(encode())),
             None => (!std::mem::replace(&mut self.has_ended, true)).then(success),
         };
         Poll::Ready(frame.map(Ok))

@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use tonic::{Code, Status};
 
 use crate::rpc::framing::take_message;
-use crate::rpc::{Call, Front, ResponseBody};
+use crate::rpc::{Call, Front, InParts, ResponseBody};
 
 /// Starts an RPC with the given length-prefixed request messages.
 ///
@@ -30,12 +30,19 @@ where
     let response = rpc.answer(call, request).await;
     match Status::from_header_map(response.headers()) {
         Some(status) if status.code() != Code::Ok => Err(status),
-        _ => Ok(Answers { body: response.into_body(), buffer: BytesMut::new(), ended: false }),
+        _ => Ok(Answers {
+            is_in_parts: response.extensions().get::<InParts>().is_some(),
+            body: response.into_body(),
+            buffer: BytesMut::new(),
+            ended: false,
+        }),
     }
 }
 
 /// The stream of response messages. Dropping it cancels the RPC.
 pub(super) struct Answers {
+    /// Whether the messages are the parts of one response.
+    pub is_in_parts: bool,
     body: ResponseBody,
     buffer: BytesMut,
     /// Whether the trailers have arrived with status OK.

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::limits::budget::BudgetPermit;
-use crate::rpc::{Call, Remote, timeout};
+use crate::rpc::{Call, Remote, ResponseForm, timeout};
 
 /// A header with this prefix is passed on as metadata, without the prefix.
 const PREFIX: &str = "grpc-metadata-";
@@ -36,6 +36,7 @@ pub(super) struct Context {
     pub permit: Option<Arc<BudgetPermit>>,
     /// The deadline of the RPC.
     pub deadline: Option<Instant>,
+    form: ResponseForm,
 }
 
 impl Context {
@@ -43,17 +44,19 @@ impl Context {
     ///
     /// # Errors
     /// Fails if the timeout or binary metadata is malformed.
-    pub fn of(parts: &Parts) -> Result<Context, Status> {
+    pub fn of(parts: &Parts, form: ResponseForm) -> Result<Context, Status> {
         let metadata = metadata(&parts.headers)?;
         let timeout = requested_timeout(&parts.headers)?;
         let remote = parts.extensions.get().cloned();
         let permit = parts.extensions.get().cloned();
-        Ok(Context { metadata, remote, permit, deadline: timeout.map(timeout::deadline) })
+        Ok(Context { metadata, remote, permit, deadline: timeout.map(timeout::deadline), form })
     }
 
     /// Builds the RPC. The RPC enforces its own deadline, so that `/metrics` counts it as timed out.
     pub fn into_call(self, rpc: &str) -> Call {
-        let call = Call::read(rpc, &self.metadata).with_source(self.remote, None).via_gateway(self.deadline);
+        let call = Call::read(rpc, &self.metadata)
+            .with_source(self.remote, None)
+            .via_gateway(self.form, self.deadline);
         match self.permit {
             Some(permit) => call.with_permit(permit),
             None => call,
@@ -199,7 +202,7 @@ mod tests {
         for text in ["9999999999999999999S", "18446744073709551615H", "99999999H"] {
             let mut request = http::Request::new(());
             request.headers_mut().insert("grpc-timeout", HeaderValue::from_static(text));
-            let context = Context::of(&request.into_parts().0).expect(text);
+            let context = Context::of(&request.into_parts().0, ResponseForm::Json).expect(text);
             assert!(
                 context.deadline > Some(Instant::now() + Duration::from_secs(50 * 365 * 24 * 3600)),
                 "{text}"

@@ -25,6 +25,7 @@ use super::{Gateway, error};
 use crate::http::connection_limits::{GRACE, OpenConnection};
 use crate::http::response_permit::PermitBody;
 use crate::limits::budget::{BudgetPermit, Loan};
+use crate::rpc::ResponseForm;
 
 /// Maximum size of a client's message or frame. Like the first bytes of a request body, these messages are not charged
 /// to the budget. A client must split a longer request into several messages.
@@ -69,7 +70,9 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, request: Request) -> Response
         *request.extensions_mut() = parts.extensions;
 
         let own = permit.clone();
-        let answer = async move { PermitBody::new(gateway.answer(request).await.into_body(), own) };
+        let answer = async move {
+            PermitBody::new(gateway.answer(request, ResponseForm::Whole).await.into_body(), own)
+        };
         let lines = pin!(stream::once(answer).flat_map(PermitBody::into_data_stream));
         let mut talk = pin!(converse(socket, pieces, lines, &permit));
         tokio::select! {
