@@ -182,3 +182,36 @@ fn the_table_of_methods_has_every_rpc_once_with_its_directions() {
     let rpcs = sources.iter().flatten().flat_map(|text| text.lines());
     assert_eq!(rpcs.filter(|line| line.trim_start().starts_with("rpc ")).count(), paths.len());
 }
+
+/// The server counts the elements of these requests before it decodes them: see `server/src/rpc/elements.rs`.
+#[test]
+fn no_further_request_has_a_list() {
+    let descriptors =
+        protox::compile(PROTOS, [package_dir().join("proto")]).expect("the .proto files compile");
+    let files = || descriptors.file.iter().filter(|file| file.name() != BETWEEN_MEMBERS);
+    let mut messages = BTreeMap::new();
+    for file in files() {
+        messages.extend(
+            file.message_type
+                .iter()
+                .map(|message| (format!(".{}.{}", file.package(), message.name()), message)),
+        );
+    }
+
+    let methods = files().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let mut unvisited: Vec<_> = methods.map(|method| method.input_type()).collect();
+    let mut lists = Vec::new();
+    while let Some(name) = unvisited.pop() {
+        let Some(message) = messages.remove(name) else { continue };
+        for field in &message.field {
+            unvisited.push(field.type_name());
+            if field.label() == prost_types::field_descriptor_proto::Label::Repeated {
+                lists.push(format!("{}.{}", message.name(), field.number()));
+            }
+        }
+    }
+
+    lists.sort();
+    let counted = "MemberAddRequest.1 MemberUpdateRequest.2 TxnRequest.1 TxnRequest.2 TxnRequest.3 WatchCreateRequest.5";
+    assert_eq!(lists.join(" "), counted);
+}

@@ -12,6 +12,7 @@
 mod connection_limits;
 mod error_texts;
 mod malformed;
+mod memory_limit;
 mod messages;
 mod normal_client;
 mod process_stats;
@@ -20,3 +21,4 @@ mod readers;
 mod slow;
 mod stress;
 mod watches;
+mod windows;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::{Request, Response};
-use http_body_util::{BodyExt, BodyStream, StreamBody};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -29,13 +29,14 @@ use tower::Service;
 use super::call::Call;
 use super::kv::{self, HealthProbe, KvService};
 use super::large_range::InParts;
+use super::messages::Handled;
 use super::request_body::{RequestBody, Terms};
 use super::response_body::{CallCount, ResponseBody};
 use super::slow_log::{self, SlowCallReport};
-use super::{RpcLimits, messages, others, status, timeout, watch};
+use super::{RpcLimits, elements, framing, messages, others, status, timeout, watch};
 use crate::client::Client;
 use crate::limits::blocking_pool::BlockingPool;
-use crate::limits::budget::{BudgetPermit, Kind};
+use crate::limits::budget::{BudgetPermit, ElementMemory, Kind};
 
 /// If at least this many bytes are charged to the memory budget for a response, its source data is released as soon as
 /// the response is encoded.
@@ -187,29 +188,46 @@ impl Member {
             meter: call.rpc.map(|rpc| (self.client.metrics().calls.clone(), rpc.id)),
         };
 
-        if let Some(rpc) = call.rpc.filter(|rpc| rpc.method.service == kv::SERVICE) {
-            let message = messages::read_one(&mut RequestBody::new(request.into_body(), terms)).await;
-            let handled = match message {
-                Ok(message) => self.keys.answer(rpc.method.method, call, message).await,
-                Err(refusal) => Err(refusal),
-            };
-            return handled.unwrap_or_else(Status::into_http);
-        }
-
-        if call.rpc.is_some_and(|rpc| rpc.method.service == watch::SERVICE) {
-            let requests = Body::new(RequestBody::new(request.into_body(), terms));
-            return Box::pin(watch::answer(&self.client, call, requests))
-                .await
-                .unwrap_or_else(Status::into_http);
-        }
-
         let mut request = request.map(|body| RequestBody::new(body, terms));
+        let handled = match call.rpc {
+            Some(rpc) if rpc.method.service == watch::SERVICE => {
+                Box::pin(watch::answer(&self.client, call, Body::new(request.into_body()))).await
+            }
+            Some(rpc) if rpc.method.service == kv::SERVICE => {
+                match read_message(call, request.body_mut()).await {
+                    Ok((message, _elements)) => {
+                        drop(request);
+                        self.keys.answer(rpc.method.method, call, message).await
+                    }
+                    Err(refusal) => Err(refusal),
+                }
+            }
+            Some(rpc) if rpc.shape.is_some() => Box::pin(self.route_counted(call, request)).await,
+            Some(_) | None => Ok(Box::pin(self.route(call, request)).await),
+        };
+        handled.unwrap_or_else(Status::into_http)
+    }
+
+    /// Routes a unary call once the elements of its message have their memory.
+    async fn route_counted<B>(&self, call: &Call, mut request: Request<B>) -> Handled
+    where
+        B: http_body::Body<Data = Bytes, Error = Status> + Unpin,
+    {
+        let (message, _elements) = read_message(call, request.body_mut()).await?;
+        Ok(self.route(call, request.map(|_| Full::new(framing::framed(&message)))).await)
+    }
+
+    async fn route<B>(&self, call: &Call, mut request: Request<B>) -> Response<Body>
+    where
+        B: http_body::Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
         if call.is_gzip {
             // Messages are decompressed before they reach tonic.
             request.headers_mut().remove("grpc-encoding");
         }
         request.extensions_mut().insert(call.caller.clone());
-        Box::pin(routed(&self.others, request)).await
+        routed(&self.others, request).await
     }
 
     async fn authorize(&self, call: &Call) -> Result<(), Status> {
@@ -223,6 +241,16 @@ impl Member {
             Some(need) => self.client.admits(&call.caller, &[need]).await.map_err(status::of),
         }
     }
+}
+
+/// Reads the message of a unary call, and waits for the memory to decode it.
+async fn read_message<B>(call: &Call, body: &mut B) -> Result<(Bytes, Option<ElementMemory>), Status>
+where
+    B: http_body::Body<Data = Bytes, Error = Status> + Unpin,
+{
+    let message = messages::read_one(body).await?;
+    let memory = elements::reserve_for(call.rpc, call.caller.place.as_ref(), &message).await?;
+    Ok((message, memory))
 }
 
 /// Wraps the response in a body that records metrics, enforces the deadline and logs a slow call.

@@ -10,6 +10,7 @@ use bramble_setup::credentials::CertificateRole;
 use bramble_store::auth::Need;
 use tonic::Status;
 
+use super::elements::Shape;
 use crate::limits::budget::{CallClass, Kind};
 use crate::metrics::MethodId;
 use crate::tls::pki::ClientSession;
@@ -145,6 +146,8 @@ pub(super) struct Rpc {
     scope: Scope,
     /// Whether a learner serves this RPC.
     pub(super) is_for_learners: bool,
+    /// Where its request has lists.
+    pub(super) shape: Option<&'static Shape>,
 }
 
 impl Rpc {
@@ -159,6 +162,7 @@ impl Rpc {
                     access: access.map_or(Root, |(_, access, _)| *access),
                     scope: access.map_or(Scope::Trust, |(.., scope)| *scope),
                     is_for_learners: SERVED_BY_LEARNERS.contains(&method.path),
+                    shape: Shape::of(method.path),
                 };
                 (method.path, rpc)
             };

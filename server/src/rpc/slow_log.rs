@@ -70,8 +70,46 @@ enum What {
     Range { key: Bytes, range_end: Bytes, limit: i64, revision: i64, serializable: bool },
     Put { key: Bytes, value_bytes: usize, lease: i64 },
     Delete { key: Bytes, range_end: Bytes },
-    Txn(Box<pb::TxnRequest>, bool),
+    Txn(Box<TxnSummary>, bool),
     Other,
+}
+
+/// What the log shows of a transaction.
+#[derive(Clone, Debug)]
+pub(super) struct TxnSummary {
+    bytes: usize,
+    compare: Shown<pb::Compare>,
+    success: Shown<pb::RequestOp>,
+    failure: Shown<pb::RequestOp>,
+}
+
+/// The beginning of a list.
+#[derive(Clone, Debug)]
+struct Shown<T> {
+    first: Vec<T>,
+    count: usize,
+}
+
+impl<T> Shown<T> {
+    fn of(all: &[T], copy: impl Fn(&T) -> T) -> Shown<T> {
+        Shown { first: all.iter().take(OPS_SHOWN).map(copy).collect(), count: all.len() }
+    }
+}
+
+impl TxnSummary {
+    pub(super) fn of(txn: &pb::TxnRequest) -> TxnSummary {
+        use pb::request_op::Request::RequestTxn;
+        let without_nested = |op: &pb::RequestOp| match op.request {
+            Some(RequestTxn(_)) => pb::RequestOp { request: Some(RequestTxn(pb::TxnRequest::default())) },
+            _ => op.clone(),
+        };
+        TxnSummary {
+            bytes: txn.encoded_len(),
+            compare: Shown::of(&txn.compare, Clone::clone),
+            success: Shown::of(&txn.success, without_nested),
+            failure: Shown::of(&txn.failure, without_nested),
+        }
+    }
 }
 
 /// Records that the current request is a range request.
@@ -98,8 +136,8 @@ pub(super) fn note_delete(request: &pb::DeleteRangeRequest) {
 }
 
 /// Records that the current request is a transaction.
-pub(super) fn note_txn(request: pb::TxnRequest, read_only: bool) {
-    note(request.encoded_len(), || What::Txn(Box::new(request), read_only));
+pub(super) fn note_txn(summary: TxnSummary, read_only: bool) {
+    note(summary.bytes, || What::Txn(Box::new(summary), read_only));
 }
 
 fn note(bytes: usize, what: impl FnOnce() -> What) {
@@ -143,7 +181,7 @@ impl What {
         match self {
             What::Range { .. } | What::Delete { .. } => 0,
             What::Put { .. } => 1,
-            What::Txn(txn, _) => txn.success.len().max(txn.failure.len()) as i64,
+            What::Txn(txn, _) => txn.success.count.max(txn.failure.count) as i64,
             What::Other => -1,
         }
     }
@@ -195,17 +233,17 @@ fn write_unless_zero(f: &mut impl fmt::Write, name: &str, number: i64) -> fmt::R
 
 /// Formats a transaction. Shows the keys of comparisons and the keys and sizes of operations, but omits the contents of
 /// nested transactions.
-fn write_txn(f: &mut impl fmt::Write, txn: &pb::TxnRequest) -> fmt::Result {
+fn write_txn(f: &mut impl fmt::Write, txn: &TxnSummary) -> fmt::Result {
     f.write_str("compare:<")?;
-    for compare in txn.compare.iter().take(OPS_SHOWN) {
+    for compare in &txn.compare.first {
         write_keys(f, &compare.key, &compare.range_end)?;
     }
 
-    write_rest(f, txn.compare.len())?;
+    write_rest(f, txn.compare.count)?;
     for (branch, ops) in [("success", &txn.success), ("failure", &txn.failure)] {
         write!(f, "> {branch}:<")?;
-        ops.iter().take(OPS_SHOWN).try_for_each(|op| write_op(f, op))?;
-        write_rest(f, ops.len())?;
+        ops.first.iter().try_for_each(|op| write_op(f, op))?;
+        write_rest(f, ops.count)?;
     }
     f.write_str(">")
 }
@@ -359,7 +397,7 @@ mod tests {
             failure: vec![op; 17],
         };
 
-        let written = What::Txn(Box::new(txn), false).to_string();
+        let written = What::Txn(Box::new(TxnSummary::of(&txn)), false).to_string();
         let keys_shown = 4 * OPS_SHOWN;
         assert!(written.len() < keys_shown * (shown.len() + 100), "{} bytes", written.len());
         assert_eq!(written.matches("and 984 more ").count(), 2, "compares and operations");

@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
 use prost::Message;
 use tonic::body::Body;
-use tonic::codec::BufferSettings;
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
-use tonic_prost::ProstDecoder;
 
-use super::call::Call;
+use super::call::{Call, ResponseForm};
 use super::framing::{PREFIX_BYTES, Prefix};
 use super::large_range::MESSAGE_BYTES_MAX;
 use super::messages::{self, Handled};
-use super::{convert, leaderless, next_of, status};
+use super::methods::Rpc;
+use super::{convert, elements, leaderless, next_of, status};
 use crate::client::{Client, Piece, WatchRequests, WatchResponses};
 use crate::error::{Error, NotNow};
 use crate::limits::budget::BudgetPermit;
@@ -34,12 +34,11 @@ const GATHERED_BYTES: usize = 32 << 10;
 /// Serves an RPC whose requests arrive in `body`.
 pub(super) async fn answer(client: &Client, call: &Call, body: Body) -> Handled {
     // `request_body` limits the size of messages, with gRPC's code and text.
-    let decoder = ProstDecoder::new(BufferSettings::new(256, GATHERED_BYTES));
-    let asked = Streaming::new_request(decoder, body, None, Some(usize::MAX));
+    let asked = Streaming::new_request(Undecoded, body, None, Some(usize::MAX));
     let (requests, mut responses) = client.watch(&call.caller).await.map_err(status::of)?.split();
-    responses.for_network(call.needs_whole_response);
+    responses.for_network(call.form != ResponseForm::Grpc);
 
-    let reading = pass_on(asked, requests, client.clone()).boxed();
+    let reading = pass_on(asked, requests, client.clone(), call.rpc, call.caller.place.clone()).boxed();
     let leaderless = leaderless(client, &call.caller).map(|()| Err(status::no_leader())).boxed();
     let session = Session {
         beside: [reading, leaderless].into_iter().collect(),
@@ -157,13 +156,36 @@ fn end_of_stream(why: Error) -> Status {
     }
 }
 
+/// Yields the bytes of each request.
+struct Undecoded;
+
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(256, GATHERED_BYTES)
+    }
+}
+
 /// Forwards the client's requests until the client stops sending.
 async fn pass_on(
-    mut asked: Streaming<pb::WatchRequest>,
+    mut asked: Streaming<Bytes>,
     requests: WatchRequests,
     client: Client,
+    rpc: Option<&'static Rpc>,
+    permit: Option<Arc<BudgetPermit>>,
 ) -> Result<(), Status> {
-    while let Some(request) = next_of(&mut asked, &client, "watch").await? {
+    while let Some(message) = next_of(&mut asked, &client, "watch").await? {
+        // A client that does not read its responses must not keep the memory of the elements.
+        let request: pb::WatchRequest = {
+            let _elements = elements::reserve_for(rpc, permit.as_ref(), &message).await?;
+            messages::decode(message).inspect_err(|_| client.metrics().calls.stream_failed("watch"))?
+        };
         let sent = match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => requests.create(convert::watch_create(create)).await,
             Some(RequestUnion::CancelRequest(cancel)) => requests.cancel(cancel.watch_id).await,

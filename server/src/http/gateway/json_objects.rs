@@ -8,6 +8,7 @@
 //! ```
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -25,6 +26,18 @@ use crate::limits::stall::{PROGRESS_BYTES, PROGRESS_TIMEOUT, StallTimer};
 
 /// The number of bytes that each body may buffer without drawing on the memory pool.
 const FREE_BYTES: usize = 16 << 10;
+
+/// How much of a refused body is read, and how long it may take for each [`PROGRESS_BYTES`].
+const DISCARDED_BYTES_MAX: usize = 1 << 30;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An object of a body.
+#[derive(Debug, Default)]
+pub(super) struct JsonObject {
+    pub text: Bytes,
+    /// An upper bound on the elements of all its arrays.
+    pub elements: usize,
+}
 
 /// The memory pool shared by all request bodies that are being read.
 #[derive(Clone)]
@@ -50,6 +63,13 @@ impl BodyMemory {
     async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
         let kib = bytes.div_ceil(1024).min(self.kib_max) as u32;
         self.kib.clone().acquire_many_owned(kib).await.expect("the semaphore is never closed")
+    }
+
+    /// Lets the client send so many bytes at once.
+    fn expect(&self, bytes: usize) {
+        if let Some(permit) = &self.permit {
+            permit.awaited_bytes.store(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Completes when the call has stood still for too long while others wait for the pool.
@@ -132,8 +152,36 @@ impl JsonObjects {
         }
     }
 
+    /// Like [`JsonObjects::next`], but reads the rest of a body that it refuses. Most clients look for a response only
+    /// when they have sent all, and would see a broken connection.
+    pub async fn first(&mut self) -> Result<Option<JsonObject>, End> {
+        let first = self.next().await;
+        if matches!(first, Err(End::TooLong { .. } | End::Malformed(_))) {
+            self.discard_rest().await;
+        }
+        first
+    }
+
+    async fn discard_rest(&mut self) {
+        self.buffer = BytesMut::new();
+        self.taken = None;
+        self.memory.expect(0);
+
+        let mut discarded = 0;
+        let mut due = Instant::now() + DISCARD_TIMEOUT;
+        while discarded < DISCARDED_BYTES_MAX
+            && let Ok(Some(Ok(frame))) = tokio::time::timeout_at(due, self.body.frame()).await
+        {
+            let before = discarded;
+            discarded += frame.data_ref().map_or(0, Bytes::len);
+            if discarded / PROGRESS_BYTES > before / PROGRESS_BYTES {
+                due = Instant::now() + DISCARD_TIMEOUT;
+            }
+        }
+    }
+
     /// Returns the next object, or `None` after the last. Releases the memory of the previous object.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, End> {
+    pub async fn next(&mut self) -> Result<Option<JsonObject>, End> {
         if self.seen == 0 {
             self.taken = None;
         }
@@ -141,7 +189,7 @@ impl JsonObjects {
         loop {
             if let Some(value) = self.complete()? {
                 if let Some(taken) = &mut self.taken {
-                    let needed_kib = value.len().saturating_sub(FREE_BYTES).div_ceil(1024);
+                    let needed_kib = value.text.len().saturating_sub(FREE_BYTES).div_ceil(1024);
                     drop(taken.split(taken.num_permits().saturating_sub(needed_kib)));
                 }
                 return Ok(Some(value));
@@ -184,11 +232,16 @@ impl JsonObjects {
     /// they hold some could wait for each other.
     async fn keep(&mut self, data: &[u8]) {
         let received = self.buffer.len() + data.len();
-        if received > FREE_BYTES && self.taken.is_none() {
+        if received > FREE_BYTES {
             let to_come =
                 http_body::Body::size_hint(&self.body).upper().map_or(usize::MAX, |bytes| bytes as usize);
-            self.taken = Some(self.memory.take(received.saturating_add(to_come).min(self.bytes_max)).await);
-            self.progress_due = None;
+            let needed = received.saturating_add(to_come).min(self.bytes_max);
+            if self.taken.is_none() {
+                self.taken = Some(self.memory.take(needed).await);
+                self.progress_due = None;
+            }
+            // Without a length, the rest of the body may be other objects.
+            self.memory.expect(if to_come == usize::MAX { 0 } else { needed.saturating_sub(received) });
         }
         if received / PROGRESS_BYTES > self.buffer.len() / PROGRESS_BYTES {
             self.progress_due = None;
@@ -196,7 +249,7 @@ impl JsonObjects {
         self.buffer.extend_from_slice(data);
     }
 
-    fn complete(&mut self) -> Result<Option<Bytes>, End> {
+    fn complete(&mut self) -> Result<Option<JsonObject>, End> {
         if self.scan.depth == 0 {
             let blanks = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
             self.buffer.advance(blanks);
@@ -214,10 +267,12 @@ impl JsonObjects {
             self.seen = self.buffer.len();
             return Ok(None);
         };
-        let value = self.buffer.split_to(self.seen + end).freeze();
+        let text = self.buffer.split_to(self.seen + end).freeze();
+        let elements = std::mem::take(&mut self.scan).elements;
         self.seen = 0;
         self.progress_due = None;
-        Ok(Some(value))
+        self.memory.expect(0);
+        Ok(Some(JsonObject { text, elements }))
     }
 }
 
@@ -227,6 +282,11 @@ struct Scan {
     depth: usize,
     in_text: bool,
     escaped: bool,
+    /// A bit for each open bracket, the innermost one lowest: whether it begins an array.
+    arrays: u128,
+    /// Whether bits were lost. Every comma then counts as an element.
+    is_too_deep: bool,
+    elements: usize,
 }
 
 impl Scan {
@@ -238,8 +298,15 @@ impl Scan {
                 (true, b'\\') => self.escaped = true,
                 (true, b'"') => self.in_text = false,
                 (false, b'"') => self.in_text = true,
-                (false, b'{' | b'[') => self.depth += 1,
+                (false, b'{' | b'[') => {
+                    self.depth += 1;
+                    self.arrays = self.arrays << 1 | u128::from(*byte == b'[');
+                    self.elements += usize::from(*byte == b'[');
+                }
+                (false, b',') if self.arrays & 1 == 1 || self.is_too_deep => self.elements += 1,
                 (false, b'}' | b']') => {
+                    self.is_too_deep |= self.depth > u128::BITS as usize;
+                    self.arrays >>= 1;
                     self.depth = self.depth.saturating_sub(1);
                     if self.depth == 0 {
                         return Some(at + 1);
@@ -267,7 +334,7 @@ mod tests {
         let mut found = Vec::new();
         loop {
             match objects.next().await {
-                Ok(Some(value)) => found.push(String::from_utf8_lossy(&value).into_owned()),
+                Ok(Some(value)) => found.push(String::from_utf8_lossy(&value.text).into_owned()),
                 Ok(None) => return (found, None),
                 Err(end) => return (found, Some(end)),
             }
@@ -284,6 +351,22 @@ mod tests {
                 assert_eq!(found, objects, "pieces of {piece}");
                 assert!(end.is_none());
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_elements_of_arrays_are_counted() {
+        let deep =
+            format!(r#"{{"a":[{{"unknown":{}1{}}},{{}},{{}}]}}"#, r#"{"b":"#.repeat(200), "}".repeat(200));
+        for (text, elements) in
+            [(r#"{"a":1,"b":"[,]"}"#, 0), (r#"{"a":[{"b":1,"c":[1,2]},{}],"d":3}"#, 4), (&deep, 3)]
+        {
+            let mut objects = JsonObjects::new(cut(text, 7), 1 << 20, None, BodyMemory::new(64));
+            assert_eq!(
+                objects.next().await.expect("no end").expect("an object").elements,
+                elements,
+                "{text}"
+            );
         }
     }
 
@@ -335,7 +418,7 @@ mod tests {
             "it waits for memory"
         );
         drop(slow);
-        assert_eq!(large.await.expect("there is memory again"), Some(long.into()));
+        assert_eq!(large.await.expect("there is memory again").map(|object| object.text), Some(long.into()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ mod call;
 pub(super) mod error;
 mod json_codec;
 mod json_objects;
+mod json_parts;
 mod metadata;
 mod routes;
 mod websocket;
@@ -37,12 +38,13 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::limits::blocking_pool::BlockingPool;
-use crate::limits::budget::Kind;
+use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::rpc::framing::take_message;
-use crate::rpc::{Front, status, timeout};
+use crate::rpc::{Front, ResponseForm, elements, status, timeout};
 use call::Answers;
 pub use json_codec::Malformed;
-use json_objects::{BodyMemory, End, JsonObjects};
+use json_objects::{BodyMemory, End, JsonObject, JsonObjects};
+use json_parts::JoinedObject;
 use metadata::Context;
 use routes::{ROUTES, Route};
 
@@ -143,24 +145,24 @@ impl Gateway {
         if websocket::asked(request.headers()) {
             websocket::upgrade(self, request).await
         } else {
-            self.answer(request).await
+            self.answer(request, ResponseForm::Json).await
         }
     }
 
-    async fn answer(&self, request: Request) -> Response {
+    async fn answer(&self, request: Request, form: ResponseForm) -> Response {
         let Some(target) = self.by_path.get(of_today(request.uri().path()).as_ref()) else {
             return error::alone(&Status::not_found("Not Found"));
         };
         if request.method() != Method::POST {
             return error::alone(&Status::unimplemented("Method Not Allowed"));
         }
-        self.begin(*target, request).await.unwrap_or_else(|status| error::alone(&status))
+        self.begin(*target, request, form).await.unwrap_or_else(|status| error::alone(&status))
     }
 
     /// The deadline covers everything up to the first byte of the response, including reading the request body.
-    async fn begin(&self, target: Target, request: Request) -> Result<Response, Status> {
+    async fn begin(&self, target: Target, request: Request, form: ResponseForm) -> Result<Response, Status> {
         let (parts, body) = request.into_parts();
-        let context = Context::of(&parts)?;
+        let context = Context::of(&parts, form)?;
         let deadline = context.deadline;
         if target.streams.of_answers {
             until(deadline, self.stream(target, context, body)).await
@@ -174,6 +176,12 @@ impl Gateway {
         let message = self.message(route, &context, body).await?;
         let permit = context.permit.clone();
         let mut answers = self.call(route, context, stream::iter([Ok(message)])).await?;
+        if answers.is_in_parts {
+            let parts =
+                Parts { route, answers, permit, pool: self.pool.clone(), object: JoinedObject::default() };
+            return Ok(json_response(Body::from_stream(parts.into_stream())));
+        }
+
         let message = answers.next().await?.ok_or_else(|| Status::internal("empty response"))?;
         answers.next().await?;
 
@@ -229,8 +237,12 @@ impl Gateway {
             Some(BODY_SILENCE),
             self.memory.of_call(context.permit.clone()),
         );
-        let json = objects.next().await.map_err(|end| end.status(self.message_bytes_max))?;
-        from_json(route, json.unwrap_or_default(), &self.pool).await?.map_err(refused)
+        let json = objects.first().await.map_err(|end| end.status(self.message_bytes_max))?;
+        self.parser(route, context).parse(json.unwrap_or_default()).await?.map_err(refused)
+    }
+
+    fn parser(&self, route: &'static Route, context: &Context) -> Parser {
+        Parser { route, permit: context.permit.clone(), pool: self.pool.clone() }
     }
 
     /// Returns the request stream of an RPC. If the first request is malformed, the RPC fails. A later malformed
@@ -244,18 +256,18 @@ impl Gateway {
         let bytes_max = self.message_bytes_max;
         let mut objects =
             JsonObjects::new(body, self.body_bytes_max, None, self.memory.of_call(context.permit.clone()));
-        let pool = self.pool.clone();
-        let first = match objects.next().await.map_err(|end| end.status(bytes_max))? {
-            Some(json) => Some(from_json(route, json, &pool).await?.map_err(refused)?),
+        let parser = self.parser(route, context);
+        let first = match objects.first().await.map_err(|end| end.status(bytes_max))? {
+            Some(json) => Some(parser.parse(json).await?.map_err(refused)?),
             None => None,
         };
 
         let rest = stream::unfold(Some(objects), move |objects| {
-            let pool = pool.clone();
+            let parser = parser.clone();
             async move {
                 let mut objects = objects?;
                 match objects.next().await {
-                    Ok(Some(json)) => match from_json(route, json, &pool).await {
+                    Ok(Some(json)) => match parser.parse(json).await {
                         Ok(message) => message.ok().map(|message| (Ok(message), Some(objects))),
                         Err(stopped) => Some((Err(stopped), None)),
                     },
@@ -302,16 +314,58 @@ async fn to_json(route: &'static Route, message: Bytes, pool: &BlockingPool) -> 
     }
 }
 
-/// The outer error is a server failure; the inner error means that the request is malformed.
-async fn from_json(
+/// The parts of one response.
+struct Parts {
     route: &'static Route,
-    json: Bytes,
-    pool: &BlockingPool,
-) -> Result<Result<Bytes, Malformed>, Status> {
-    if json.len() <= LARGE_BYTES {
-        Ok((route.request)(&json))
-    } else {
-        aside(pool, move || (route.request)(&json)).await
+    answers: Answers,
+    permit: Option<Arc<BudgetPermit>>,
+    pool: BlockingPool,
+    object: JoinedObject,
+}
+
+impl Parts {
+    /// An error cuts the response off, because its status has been sent.
+    fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
+        stream::try_unfold(Some(self), |parts| async move {
+            let Some(mut parts) = parts else { return Ok(None) };
+            let Some(message) = parts.answers.next().await? else {
+                return Ok(Some((Bytes::from_static(parts.object.end()), None)));
+            };
+
+            // The message has left the budget. It and its JSON count until that is sent.
+            let memory =
+                parts.permit.as_ref().map(|permit| permit.borrow_anyway(JSON_PER_MESSAGE * message.len()));
+            let json = parts.object.add(&to_json(parts.route, message, &parts.pool).await?);
+            Ok(Some((Loan::attach(memory, json.into()), Some(parts))))
+        })
+    }
+}
+
+/// Converts the requests of one call.
+#[derive(Clone)]
+struct Parser {
+    route: &'static Route,
+    permit: Option<Arc<BudgetPermit>>,
+    pool: BlockingPool,
+}
+
+impl Parser {
+    /// The outer error is a server failure or a limit; the inner error means that the request is malformed.
+    async fn parse(
+        &self,
+        JsonObject { text, elements }: JsonObject,
+    ) -> Result<Result<Bytes, Malformed>, Status> {
+        let convert = self.route.request;
+        let memory = elements::reserve(self.permit.as_ref(), self.route.rpc, elements).await?;
+        if text.len() <= LARGE_BYTES {
+            return Ok(convert(&text));
+        }
+
+        let work = move || {
+            let _memory = memory;
+            convert(&text)
+        };
+        aside(&self.pool, work).await
     }
 }
 
