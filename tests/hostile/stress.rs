@@ -27,7 +27,8 @@ const ATTACK_FOR: Duration = Duration::from_millis(2500);
 const TRIES: usize = 3;
 /// The percentage of processor time that other programs may take while a p99 is measured.
 const ELSEWHERE_MAX: u64 = 10;
-/// The time within which the server has to free everything after the clients have gone.
+/// After the clients have gone, the server has to end one of their requests within this time, until all is free. It
+/// notices that a client of HTTP/1.1 with pipelined requests is gone only when it responds.
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(15);
 
 /// Only one test runs at a time, so that it has the machine to itself.
@@ -175,12 +176,19 @@ impl StressTest {
 
     /// Waits until nothing of the server's budgets is taken, except by the request that asks for them.
     fn all_given_back(&self, name: &str) {
-        let deadline = Instant::now() + times::promised(GIVEN_BACK_WITHIN);
+        let mut deadline = Instant::now();
+        let mut fewest_requests = u64::MAX;
         loop {
             let mut taken = self.attackers.block_on(budgets(self.server.address()));
             taken.retain(|_, used| *used > 0);
             if taken == ["connections", "requests"].map(|kind| (kind.to_owned(), 1)).into() {
                 return;
+            }
+
+            let requests = taken.get("requests").copied().unwrap_or(0);
+            if requests < fewest_requests {
+                fewest_requests = requests;
+                deadline = Instant::now() + times::promised(GIVEN_BACK_WITHIN);
             }
             assert!(Instant::now() < deadline, "{name}: {taken:?} is still taken");
             std::thread::sleep(Duration::from_millis(20));
