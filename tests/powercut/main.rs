@@ -85,7 +85,8 @@ async fn nothing_acknowledged_is_lost(options: CardOptions, mounts: &[&str], usu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cuts_on_ext4_lose_nothing_acknowledged() {
-    let mounts = ["", "data=writeback", "", "commit=1", "data=writeback,commit=1"];
+    let mounts =
+        ["", "lazytime", "data=writeback", "commit=1", "lazytime,data=writeback", "data=writeback,commit=1"];
     nothing_acknowledged_is_lost(CardOptions::ext4(), &mounts, 80).await;
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bramble_health::DeviceSetting;
+use bramble_machine::media::mounts::Mount;
 use bramble_machine::media::others::MINUTE_BYTES;
 use bramble_machine::media::warnings::{conclusive_checks, unknown_flushes};
 use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, choose};
@@ -23,6 +24,7 @@ use bramble_store::snapshot::image::open_image;
 use super::BACKUP_AGE_S;
 use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
+use super::lazytime;
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
 use crate::commands::migrate::TokenBackup;
@@ -130,7 +132,19 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
     if let Some(mount) = &mount {
         facts.ok("mount", format!("{} is {} with {}", mount.point, mount.file_system, mount.options()));
     }
+    if let (Some(mount), Some(device)) = (&mount, device) {
+        advise_lazytime(facts, choice.kind, mount, device);
+    }
     choice.kind
+}
+
+/// This is no warning, so the advice is part of the value.
+fn advise_lazytime(facts: &mut Facts<'_>, kind: Media, mount: &Mount, device: &BlockDevice) {
+    let name = device.partition.as_ref().map_or(&device.name, |(partition, _)| partition);
+    let fstab = String::from_utf8_lossy(&fs::read("/etc/fstab").unwrap_or_default()).into_owned();
+    if let Some(advice) = lazytime::advice(kind, mount, name, &fstab) {
+        facts.ok("lazytime", advice);
+    }
 }
 
 fn space(facts: &mut Facts<'_>, folder: &Path) {

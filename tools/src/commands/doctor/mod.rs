@@ -9,6 +9,7 @@ mod client_urls;
 mod cluster;
 mod fact;
 mod flush_time;
+mod lazytime;
 mod machine;
 
 use std::path::{Path, PathBuf};
