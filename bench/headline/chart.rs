@@ -21,7 +21,7 @@ struct Panel {
 const PANELS: [Panel; 3] = [
     Panel { title: "updates per second", figure: "per s", divisor: 1.0 },
     Panel { title: "p99 latency, ms", figure: "p99 µs", divisor: 1e3 },
-    Panel { title: "kB written per update", figure: "device B/op", divisor: 1e3 },
+    Panel { title: "kB programmed per update", figure: "programmed B/op", divisor: 1e3 },
 ];
 
 pub fn svg(report: &Report) -> String {

@@ -1,10 +1,11 @@
 //! The goals for the scenes of this program.
-use bramble_bench::versus::Rival;
 use bramble_bench::versus::goals::{Bound, COMMON, ETCD, Goal, goal};
+use bramble_bench::versus::{Column, Rival};
 
 use crate::idle::IDLE;
 use crate::session::{AFTER_SCENES, THREE_IDLE, THREE_MEMBERS, UPDATES};
-use crate::{card, fixed_rate};
+use crate::waits::{self, SceneNames, ValueKind};
+use crate::{CommandLine, Part, card, fixed_rate};
 
 const KINE: &[Rival] = &[Rival::Kine];
 
@@ -31,6 +32,26 @@ const OWN: &[Goal] = &[
     goal(card::CHEAP.with_image, "p99 µs", ETCD, Bound::AtMost(0.5)),
 ];
 
-pub fn all() -> Vec<Goal> {
-    [&COMMON, OWN].concat()
+/// Returns the columns of one binary of Bramble, each with its goals.
+pub fn of(bramble: &Column, line: &CommandLine) -> Vec<(Column, Vec<Goal>)> {
+    let at_most = |scene: String, figure, ratio| goal(scene.leak(), figure, ETCD, Bound::AtMost(ratio));
+    let large_put = goal(waits::LARGE_PUT, waits::TIME, ETCD, Bound::AtMost(1.5));
+    let mut unlimited = [&COMMON, OWN, &[large_put]].concat();
+    let mut limited = vec![large_put];
+
+    for keys in line.list_keys.iter().copied() {
+        for (goals, ratio) in [(&mut unlimited, 0.8), (&mut limited, 1.0)] {
+            let pods = SceneNames::of(keys, ValueKind::Pods);
+            goals.extend([pods.stream, pods.pages].map(|scene| at_most(scene, waits::CPU, ratio)));
+            goals.push(at_most(SceneNames::of(keys, ValueKind::Small).cold, waits::CPU, 1.5));
+        }
+        let catch_up = SceneNames::of(keys, ValueKind::Pods).catch_up;
+        unlimited.extend([at_most(catch_up.clone(), waits::CPU, 2.0), at_most(catch_up, waits::SENT, 1.0)]);
+    }
+
+    let mut columns = vec![(bramble.clone(), unlimited)];
+    if line.parts.contains(&Part::Waits) {
+        columns.push((waits::limited_column(bramble), limited));
+    }
+    columns
 }

@@ -16,7 +16,7 @@ pub const IDLE: &str = "under an idle control plane";
 const WITH_ELECTIONS: &str = "with elections";
 
 /// The API server renews its endpoint in the store, which must not be loopback. Nothing connects to it.
-const API_SERVER_FLAGS: &str = "--advertise-address=192.0.2.1 --authorization-mode=Node,RBAC";
+pub const API_SERVER_FLAGS: &str = "--advertise-address=192.0.2.1 --authorization-mode=Node,RBAC";
 /// What kubeadm and k3s set, and kine's default.
 const PROGRESS: &str = "--watch-progress-notify-interval=5s";
 /// The controller manager creates this object once its controllers run.

@@ -9,8 +9,10 @@ mod chart;
 mod fixed_rate;
 mod goals;
 mod idle;
+mod objects;
 mod report;
 mod session;
+mod waits;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -49,7 +51,7 @@ struct CommandLine {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "kubernetes,members,card,cpu,single,million,idle"
+        default_value = "kubernetes,members,card,cpu,single,waits,million,idle"
     )]
     parts: Vec<Part>,
     /// Runs only the scenes of the parts `cpu` and `single` whose name contains this; may be repeated
@@ -79,6 +81,9 @@ struct CommandLine {
     /// Seconds under idle control planes, after they have settled
     #[arg(long, default_value = "600", value_parser = seconds)]
     idle_seconds: Duration,
+    /// Numbers of keys in the part `waits`
+    #[arg(long, value_delimiter = ',', default_value = "10000,100000", value_parser = value_parser!(u64).range(1..))]
+    list_keys: Vec<u64>,
     /// Number of keys in the part `million`
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..))]
     keys: u64,
@@ -111,6 +116,8 @@ enum Part {
     Cpu,
     /// Puts, gets, pages, updates and watchers on one member, without TLS
     Single,
+    /// Whole lists, a new member and a large put, with real Kubernetes objects and also with a memory limit
+    Waits,
     /// Memory, files and restart time with a million keys
     Million,
     /// Writes, CPU time and memory under real, idle control planes
@@ -152,7 +159,8 @@ impl CommandLine {
             }
         }
 
-        if self.parts.contains(&Part::Idle) && !self.control_plane.exists() {
+        let needs_plane = self.parts.contains(&Part::Idle) || self.parts.contains(&Part::Waits);
+        if needs_plane && !self.control_plane.exists() {
             let path = self.control_plane.display();
             let remedy = "build it with bench/rivals, or set its path with --control-plane";
             return Err(format!("the control plane is not at {path}; {remedy}").into());

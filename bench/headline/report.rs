@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::goals;
 use crate::session::{MANY_CREATORS, Session};
-use crate::{CommandLine, Entrant, Part, card};
+use crate::{CommandLine, Entrant, Part, card, waits};
 
 /// When, where and on what the run took place.
 pub struct Setup {
@@ -70,8 +70,9 @@ impl Setup {
 
         let _ = writeln!(text, "{DURABILITY}\n");
         for bramble in binaries(session).filter(|_| session.line.goals) {
-            let _ =
-                writeln!(text, "## Goals of {bramble}\n\n{}", table(&goals::all(), &session.report, bramble));
+            for (column, goals) in goals::of(bramble, session.line) {
+                let _ = writeln!(text, "## Goals of {column}\n\n{}", table(&goals, &session.report, &column));
+            }
         }
 
         let _ = write!(text, "## Figures\n\n{}## Method\n\n", session.report.markdown_of("", main_figures));
@@ -87,14 +88,10 @@ impl Setup {
     pub fn save(&self, session: &Session<'_>) -> Result<(), BenchError> {
         let Some(path) = &session.line.json else { return Ok(()) };
         let setup: Map<_, _> = self.facts.iter().map(|(name, fact)| (name.clone(), json!(fact))).collect();
-        let goals = binaries(session).map(|bramble| {
-            (
-                bramble.to_string(),
-                outcomes(&goals::all(), &session.report, bramble)
-                    .iter()
-                    .map(Outcome::json)
-                    .collect::<Value>(),
-            )
+        let goals = binaries(session).flat_map(|bramble| goals::of(bramble, session.line));
+        let goals = goals.map(|(column, goals)| {
+            let outcomes = outcomes(&goals, &session.report, &column);
+            (column.to_string(), outcomes.iter().map(Outcome::json).collect::<Value>())
         });
 
         let all = json!({
@@ -189,6 +186,16 @@ fn method(part: Part, line: &CommandLine) -> String {
              kine executes a plain put, which API servers do \
              not send, as a create, a get and an update, and acknowledges it even if a concurrent put prevents it.",
             KIB.keys
+        ),
+        Part::Waits => format!(
+            "**Lists, a new member and a large put:** Bramble runs with `--profile=pi`, and in the columns *{}* also with \
+             `{}`. The values are objects that a real API server has stored, copied with new UIDs and digests, and \
+             written in random order. In each turn the server is restarted with a warm page cache, and lists all keys \
+             three times, without TLS. The *sender* is a single member, from the request that adds a learner until that \
+             has all keys; its bytes are those of the loopback interface. The large put is the first on an open \
+             connection, through a proxy that delays the data.",
+            waits::LIMITED,
+            waits::MEMORY_LIMIT
         ),
         Part::Million => format!(
             "**{} keys:** {MANY_CREATORS} clients create them with an API server's transaction, for at most {:?}. The \

@@ -100,6 +100,17 @@ impl Plane {
         }
     }
 
+    /// Runs kubectl with this text as its standard input.
+    pub fn kubectl(&self, arguments: &str, input: &str) -> Result<(), BenchError> {
+        let file = self.dir.path().join("input");
+        fs::write(&file, input)?;
+        let output = self.command("kubectl").args(arguments.split(' ')).stdin(File::open(file)?).output()?;
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(format!("kubectl {arguments}: {}", String::from_utf8_lossy(&output.stderr)).into())
+    }
+
     fn command(&self, part: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.arg(part).current_dir(&self.dir).env("KUBECONFIG", "config").env("HOME", self.dir.path());

@@ -7,6 +7,7 @@ pub mod baselines;
 mod certificates;
 pub mod cluster;
 pub mod goals;
+mod learner;
 mod many;
 mod plots;
 pub mod programs;
@@ -18,6 +19,7 @@ pub mod scenes;
 mod usage;
 
 pub use certificates::Certificates;
+pub use learner::Learner;
 pub use many::ManyKeys;
 pub use plots::Plot;
 pub use programs::Programs;

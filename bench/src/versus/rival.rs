@@ -52,6 +52,18 @@ pub(super) struct Seat {
     pub dialled_port: u16,
 }
 
+impl Seat {
+    /// Returns a seat with ports that are not in use.
+    pub(super) fn free(name: &str) -> io::Result<Seat> {
+        let ports = free_ports(2)?;
+        Ok(Seat { name: name.to_owned(), client_port: ports[0], peer_port: ports[1], dialled_port: ports[1] })
+    }
+
+    pub(super) fn peer_url(&self, programs: &Programs) -> String {
+        url(programs, self.dialled_port)
+    }
+}
+
 fn url(programs: &Programs, port: u16) -> String {
     format!("{}://127.0.0.1:{port}", if programs.tls.is_some() { "https" } else { "http" })
 }
@@ -60,15 +72,14 @@ fn url(programs: &Programs, port: u16) -> String {
 fn member_flags(programs: &Programs, data: &Path, own: &Seat, all: &[Seat]) -> Vec<String> {
     let client = url(programs, own.client_port);
     let peer = url(programs, own.peer_port);
-    let peers: Vec<_> =
-        all.iter().map(|seat| format!("{}={}", seat.name, url(programs, seat.dialled_port))).collect();
+    let peers: Vec<_> = all.iter().map(|seat| format!("{}={}", seat.name, seat.peer_url(programs))).collect();
     let mut flags = vec![
         format!("--data-dir={}", data.display()),
         format!("--name={}", own.name),
         format!("--listen-client-urls={client}"),
         format!("--advertise-client-urls={client}"),
         format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={}", url(programs, own.dialled_port)),
+        format!("--initial-advertise-peer-urls={}", own.peer_url(programs)),
         format!("--initial-cluster={}", peers.join(",")),
         "--log-level=error".to_owned(),
     ];
@@ -153,9 +164,9 @@ pub struct Running {
     child: Child,
     /// The command line, for error messages.
     command: String,
-    programs: Programs,
+    pub(super) programs: Programs,
     data: PathBuf,
-    port: u16,
+    pub(super) seat: Seat,
     begun: Instant,
     /// The time from the start of the process to its first answer.
     pub started_in: Duration,
@@ -173,13 +184,7 @@ impl Running {
     /// # Errors
     /// The server cannot be started, ends at once, or does not answer in time.
     pub async fn start(rival: Rival, programs: &Programs, data: &Path) -> io::Result<Running> {
-        let ports = free_ports(2)?;
-        let seats = [Seat {
-            name: "bench".to_owned(),
-            client_port: ports[0],
-            peer_port: ports[1],
-            dialled_port: ports[1],
-        }];
+        let seats = [Seat::free("bench")?];
         let mut running = Running::spawn(rival, programs, data, &seats[0], &seats)?;
         running.ready().await?;
         Ok(running)
@@ -201,7 +206,7 @@ impl Running {
             command: format!("{command:?}"),
             programs: programs.clone(),
             data: data.to_owned(),
-            port: own.client_port,
+            seat: own.clone(),
             begun,
             started_in: Duration::ZERO,
         })
@@ -248,7 +253,7 @@ impl Running {
 
     /// Returns the client URL.
     pub fn url(&self) -> String {
-        url(&self.programs, self.port)
+        url(&self.programs, self.port())
     }
 
     /// Returns true if [`Running::counter`] can read Bramble's own counters. It speaks no TLS.
@@ -258,7 +263,7 @@ impl Running {
 
     /// Returns the client port.
     pub fn port(&self) -> u16 {
-        self.port
+        self.seat.client_port
     }
 
     /// Resets the kernel's record of the peak memory.
@@ -301,7 +306,7 @@ impl Running {
     /// The server does not answer.
     pub fn counter(&self, name: &str, labels: &str) -> io::Result<f64> {
         use io::{Read as _, Write as _};
-        let mut stream = std::net::TcpStream::connect(("127.0.0.1", self.port))?;
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", self.port()))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;

@@ -1,0 +1,276 @@
+//! Measures what an owner waits for: whole lists, a new member that catches up, and a large put over a long link.
+use std::time::{Duration, Instant};
+
+use bramble_bench::disk::Disk;
+use bramble_bench::versus::{Column, Figures, Rival, Running, at_rest};
+use bramble_bench::{BenchError, slow_link};
+use bramble_proto::etcdserverpb::kv_client::KvClient;
+use bramble_proto::etcdserverpb::{PutRequest, RangeRequest};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tonic::transport::Channel;
+
+use crate::Entrant;
+use crate::objects::{ObjectSets, Objects};
+use crate::session::{self, MANY_CREATORS, Session};
+
+pub const CPU: &str = "CPU ms";
+pub const SENT: &str = "sent MB";
+pub const TIME: &str = "ms";
+pub const LARGE_PUT: &str = "put of 1 MB over a round trip of 40 ms";
+
+pub const MEMORY_LIMIT: &str = "--memory-max=128MiB";
+/// The name of Bramble's column with that limit.
+pub const LIMITED: &str = "128 MiB";
+const PAGE_KEYS: i64 = 10_000;
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+const LARGE_PUT_BYTES: usize = 1_000_000;
+const PREFIX: &str = "/registry/pods/";
+const PREFIX_END: &str = "/registry/pods0";
+
+/// A server has finished its background work if it uses less than [`IDLE_CPU_S`] in this time.
+const QUIET: Duration = Duration::from_millis(500);
+const QUIET_WITHIN: Duration = Duration::from_secs(120);
+const IDLE_CPU_S: f64 = 0.01;
+
+/// The names of the scenes on one set of keys.
+pub struct SceneNames {
+    pub cold: String,
+    pub stream: String,
+    pub pages: String,
+    pub catch_up: String,
+}
+
+/// Which objects are stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ValueKind {
+    Pods,
+    Small,
+}
+
+impl SceneNames {
+    pub fn of(keys: u64, kind: ValueKind) -> SceneNames {
+        let what = format!("{keys} {}", if kind == ValueKind::Pods { "pods" } else { "small objects" });
+        SceneNames {
+            cold: format!("list of {what} after a restart"),
+            stream: format!("list of {what} as RangeStream"),
+            pages: format!("list of {what} in pages of {PAGE_KEYS}"),
+            catch_up: format!("sender of {what} to a new member"),
+        }
+    }
+}
+
+/// A server with its keys. The fields are dropped in this order.
+struct Filled {
+    server: Running,
+    entrant: Entrant,
+    disk: Disk,
+}
+
+/// Runs the part.
+pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
+    session.progress("Waits: collecting objects from an API server");
+    let objects = ObjectSets::collect(session).await?;
+
+    for keys in session.line.list_keys.clone() {
+        for (kind, objects) in [(ValueKind::Pods, &objects.pods), (ValueKind::Small, &objects.small)] {
+            let names = SceneNames::of(keys, kind);
+            let sizes = format!("the values have {} B on average", objects.mean_bytes());
+            session.report.note(&names.cold, Rival::Bramble, &sizes);
+
+            session.progress(&format!("Waits: {}", names.stream));
+            let mut servers = Vec::new();
+            for entrant in entrants(session) {
+                servers.push(Filled::create(entrant, session.disk()?, keys, objects).await?);
+            }
+            if kind == ValueKind::Pods {
+                catch_up(session, &servers, &names).await?;
+            }
+            lists(session, servers, keys, &names).await?;
+        }
+    }
+    large_puts(session).await
+}
+
+/// Returns etcd, and each Bramble with the profile that the manual recommends for a board.
+fn entrants(session: &Session<'_>) -> Vec<Entrant> {
+    let mut entrants = session.entrants.to_vec();
+    entrants.retain(|entrant| matches!(entrant.column.rival, Rival::Bramble | Rival::Etcd));
+    entrants.iter_mut().for_each(|entrant| entrant.programs.bramble_flags.push("--profile=pi".into()));
+    entrants
+}
+
+/// Returns the entrant as it is and, for Bramble, with the memory limit.
+fn variants(entrant: &Entrant) -> Vec<Entrant> {
+    let mut limited = entrant.clone();
+    limited.programs.bramble_flags.push(MEMORY_LIMIT.into());
+    limited.column = limited_column(&entrant.column);
+    if entrant.column.rival == Rival::Bramble {
+        vec![entrant.clone(), limited]
+    } else {
+        vec![entrant.clone()]
+    }
+}
+
+pub fn limited_column(bramble: &Column) -> Column {
+    Column { rival: bramble.rival, variant: format!("{} {LIMITED}", bramble.variant).trim().to_owned() }
+}
+
+impl Filled {
+    /// Starts a server, and writes its keys in random order.
+    async fn create(
+        entrant: Entrant,
+        disk: Disk,
+        keys: u64,
+        objects: &Objects,
+    ) -> Result<Filled, BenchError> {
+        let server = session::start(&entrant, &disk).await?;
+        let client = KvClient::new(server.connect().await?);
+        let mut numbers: Vec<u64> = (0..keys).collect();
+        numbers.sort_by_key(|number| scattered(*number));
+
+        let put = |number: u64| {
+            let key = format!("{PREFIX}namespace-{:03}/web-{number:012}", number * 100 / keys).into();
+            let request = PutRequest { key, value: objects.copy(number), ..Default::default() };
+            let mut client = client.clone();
+            async move { client.put(request).await.map(drop) }
+        };
+        stream::iter(numbers).map(Ok).try_for_each_concurrent(MANY_CREATORS as usize, put).await?;
+        settled(&server).await?;
+        Ok(Filled { server, entrant, disk })
+    }
+}
+
+/// The finalizer of SplitMix64.
+fn scattered(number: u64) -> u64 {
+    let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+async fn settled(server: &Running) -> std::io::Result<()> {
+    at_rest(|| Ok((server.process_usage()?.cpu_s / IDLE_CPU_S) as u64), QUIET, QUIET_WITHIN).await
+}
+
+/// Returns the CPU time that a server uses during `work`.
+async fn cpu_of(
+    server: &Running,
+    work: impl Future<Output = Result<(), BenchError>>,
+) -> Result<Figures, BenchError> {
+    let before = server.process_usage()?.cpu_s;
+    work.await?;
+    Ok(Figures::from([(CPU, (server.process_usage()?.cpu_s - before) * 1e3)]))
+}
+
+async fn catch_up(
+    session: &mut Session<'_>,
+    servers: &[Filled],
+    names: &SceneNames,
+) -> Result<(), BenchError> {
+    for turn in 0..session.line.turns {
+        for Filled { server, entrant, disk } in servers {
+            let folder = disk.files().join(format!("learner-{turn}"));
+            let bytes_before = loopback_bytes()?;
+            let mut learner = None;
+            let mut figures = cpu_of(server, async {
+                learner = Some(server.add_learner(&folder).await?);
+                Ok(())
+            })
+            .await?;
+            figures.insert(SENT, (loopback_bytes()? - bytes_before) as f64 / 1e6);
+            session.report.add(&names.catch_up, entrant.column.clone(), figures);
+
+            server.remove_learner(learner.ok_or("no learner")?).await?;
+            settled(server).await?;
+        }
+    }
+    Ok(())
+}
+
+fn loopback_bytes() -> Result<u64, BenchError> {
+    let interfaces = std::fs::read_to_string("/proc/net/dev")?;
+    let counters = interfaces.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
+    let received = counters.and_then(|counters| counters.split_whitespace().next()?.parse().ok());
+    received.ok_or_else(|| "/proc/net/dev has no counter for lo".into())
+}
+
+async fn lists(
+    session: &mut Session<'_>,
+    mut servers: Vec<Filled>,
+    keys: u64,
+    names: &SceneNames,
+) -> Result<(), BenchError> {
+    for _ in 0..session.line.turns {
+        for Filled { mut server, entrant, disk } in std::mem::take(&mut servers) {
+            for Entrant { column, programs } in variants(&entrant) {
+                server = server.restart(&programs).await?;
+                settled(&server).await?;
+                let client = KvClient::new(server.connect().await?).max_decoding_message_size(usize::MAX);
+
+                let cold = cpu_of(&server, list_as_stream(client.clone(), keys)).await?;
+                let warm = cpu_of(&server, list_as_stream(client.clone(), keys)).await?;
+                let paged = cpu_of(&server, list_in_pages(client, keys)).await?;
+                session.report.add(&names.cold, column.clone(), cold);
+                session.report.add(&names.stream, column.clone(), warm);
+                session.report.add(&names.pages, column, paged);
+            }
+            servers.push(Filled { server, entrant, disk });
+        }
+    }
+    Ok(())
+}
+
+fn whole_range() -> RangeRequest {
+    RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into(), ..Default::default() }
+}
+
+async fn list_as_stream(mut client: KvClient<Channel>, keys: u64) -> Result<(), BenchError> {
+    let mut chunks = client.range_stream(whole_range()).await?.into_inner();
+    let mut listed = 0;
+    while let Some(chunk) = chunks.message().await? {
+        listed += chunk.range_response.map_or(0, |range| range.kvs.len());
+    }
+    check_count(listed, keys)
+}
+
+async fn list_in_pages(mut client: KvClient<Channel>, keys: u64) -> Result<(), BenchError> {
+    let mut request = RangeRequest { limit: PAGE_KEYS, ..whole_range() };
+    let mut listed = 0;
+    loop {
+        let page = client.range(request.clone()).await?.into_inner();
+        listed += page.kvs.len();
+        let (Some(last), true) = (page.kvs.last(), page.more) else { return check_count(listed, keys) };
+        request.key = [&last.key[..], b"\0"].concat().into();
+        request.revision = page.header.map_or(0, |header| header.revision);
+    }
+}
+
+fn check_count(listed: usize, keys: u64) -> Result<(), BenchError> {
+    if listed as u64 == keys { Ok(()) } else { Err(format!("the list has {listed} of {keys} keys").into()) }
+}
+
+/// Times the first large put of a connection that is already open.
+async fn large_puts(session: &mut Session<'_>) -> Result<(), BenchError> {
+    session.progress(&format!("Waits: {LARGE_PUT}"));
+    let put = |value: Bytes| PutRequest { key: "large".into(), value, ..Default::default() };
+
+    for entrant in entrants(session).iter().flat_map(variants) {
+        let disk = session.disk()?;
+        let server = session::start(&entrant, &disk).await?;
+        let port = slow_link::port_before(server.port(), ROUND_TRIP).await;
+
+        for turn in 0..session.line.turns {
+            let url = format!("http://127.0.0.1:{port}");
+            let endpoint = Channel::from_shared(url).map_err(|why| why.to_string())?.tcp_nodelay(true);
+            let mut client = KvClient::new(endpoint.connect().await.map_err(|why| why.to_string())?);
+            client.put(put(Bytes::new())).await?;
+
+            let large = put(bramble_bench::value(turn.into(), LARGE_PUT_BYTES));
+            let begun = Instant::now();
+            client.put(large).await?;
+            let figures = Figures::from([(TIME, begun.elapsed().as_secs_f64() * 1e3)]);
+            session.report.add(LARGE_PUT, entrant.column.clone(), figures);
+        }
+    }
+    Ok(())
+}
