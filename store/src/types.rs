@@ -158,14 +158,18 @@ impl KeyRange {
         KeyRange::prefix(copied(prefix))
     }
 
-    /// Returns the range of all keys.
+    /// Returns the range of all keys. It starts at the lowest one, a zero byte, because requests refuse an empty key.
     pub fn all() -> Self {
-        KeyRange { start: Bytes::new(), end: RangeEnd::Open }
+        KeyRange { start: Bytes::from_static(b"\0"), end: RangeEnd::Open }
     }
 
     /// Returns the range of all keys that begin with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
+        if start.is_empty() {
+            return KeyRange::all();
+        }
+
         let mut end = start.to_vec();
         while end.last() == Some(&0xff) {
             end.pop();

@@ -67,13 +67,13 @@ impl Handle {
 
     /// Returns all keys that begin with `prefix`, in key order.
     pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, Error> {
-        self.read(RangeRequest::new(prefix_range(prefix))).await
+        self.read(RangeRequest::new(KeyRange::of_prefix(prefix))).await
     }
 
     /// Returns the first `limit` keys that begin with `prefix`, with the revision of the list. 0 is no limit, as in etcd.
     pub async fn list(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Result<KeyList, Error> {
         let limit = i64::try_from(limit).unwrap_or(0);
-        self.read_list(RangeRequest { limit, ..RangeRequest::new(prefix_range(prefix)) }).await
+        self.read_list(RangeRequest { limit, ..RangeRequest::new(KeyRange::of_prefix(prefix)) }).await
     }
 
     /// Continues a list at the same revision; `None` at its end. Fails if that revision has been compacted.
@@ -122,9 +122,9 @@ impl Handle {
         Ok(self.client.delete(&self.caller, request).await?.body.deleted > 0)
     }
 
-    /// Deletes all keys that begin with `prefix`, in one revision. Returns their number.
+    /// Deletes all keys that begin with `prefix`, in one revision, and all keys if it is empty. Returns their number.
     pub async fn remove_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<i64, Error> {
-        let request = DeleteRequest { range: prefix_range(prefix), prev_kv: false };
+        let request = DeleteRequest { range: KeyRange::of_prefix(prefix), prev_kv: false };
         Ok(self.client.delete(&self.caller, request).await?.body.deleted)
     }
 
@@ -154,14 +154,18 @@ impl Handle {
     /// Like [`Handle::watch_prefix`], beginning with the changes at `revision`. One revision may have several changes,
     /// so a reader that stops and resumes needs [`Handle::watch_revisions`].
     pub async fn watch_prefix_from(&self, prefix: impl AsRef<[u8]>, revision: i64) -> Result<Changes, Error> {
-        let create = WatchCreate { start_revision: revision, ..WatchCreate::new(prefix_range(prefix)) };
+        let create =
+            WatchCreate { start_revision: revision, ..WatchCreate::new(KeyRange::of_prefix(prefix)) };
         Changes::open(&self.client, &self.caller, create).await
     }
 
     /// Watches all keys that begin with `prefix`, one whole revision at a time, beginning at `revision`; 0 is the next
     /// one. Pass the revision after that of a [list](Handle::list), or after the last one that was received.
+    ///
+    /// A member that is cut off delivers nothing, and no error. [`Handle::watch_with_progress`] notices that.
     pub async fn watch_revisions(&self, prefix: impl AsRef<[u8]>, revision: i64) -> Result<Revisions, Error> {
-        let create = WatchCreate { start_revision: revision, ..WatchCreate::new(prefix_range(prefix)) };
+        let create =
+            WatchCreate { start_revision: revision, ..WatchCreate::new(KeyRange::of_prefix(prefix)) };
         Revisions::open(&self.client, &self.caller, create).await
     }
 
@@ -178,13 +182,5 @@ impl Handle {
 impl fmt::Debug for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").field("client", &self.client).finish_non_exhaustive()
-    }
-}
-
-/// etcd's API refuses an empty key, and writes "all keys" with two zero bytes.
-fn prefix_range(prefix: impl AsRef<[u8]>) -> KeyRange {
-    match prefix.as_ref() {
-        [] => KeyRange::from_wire("\0".into(), "\0".into()),
-        prefix => KeyRange::of_prefix(prefix),
     }
 }

@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_server::{Config, Error, Handle, NewPassword, NotNow, Refusal};
+use bramble_server::{Config, Consistency, DeleteRequest, Error, Handle, NewPassword, NotNow, Refusal};
 use bramble_store::disk::sim::{Fault, SimDisk};
 use bramble_store::engine::mem::Mem;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -216,5 +216,24 @@ async fn a_list_stays_at_its_revision_and_a_large_revision_stays_whole() {
     let revisions = store.watch_revisions("k/", first.revision + 1).await.expect("a watch");
     let sizes: Vec<_> = revisions.map_ok(|it| it.events.len()).take(2).try_collect().await.expect("events");
     assert_eq!(sizes, [100, 1]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_client_takes_the_range_of_all_keys() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = builder(dir.path()).build().await.expect("it starts");
+    node.ready(PATIENCE).await.expect("ready");
+    let store = node.handle();
+
+    for range in [KeyRange::all(), KeyRange::of_prefix("")] {
+        store.put("\0", "lowest").await.expect("written");
+        store.put("k", "v").await.expect("written");
+        let read =
+            store.client().range(store.caller(), RangeRequest::new(range.clone()), Consistency::Linearizable);
+        assert_eq!(read.await.expect("read").body.count, 2);
+        let deleted = store.client().delete(store.caller(), DeleteRequest { range, prev_kv: false }).await;
+        assert_eq!(deleted.expect("deleted").body.deleted, 2);
+    }
     node.shutdown().await;
 }

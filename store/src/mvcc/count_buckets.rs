@@ -117,7 +117,9 @@ impl CountBuckets {
             }
             Some(_) | None => {
                 each_stored(rows, |start, _| buckets.dirty.extend([start]))?;
-                buckets.build(rows, KeyRange::all(), Bucket::known_after(revision))?;
+                // The row of the first bucket has the empty key.
+                let all = KeyRange { start: Bytes::new(), ..KeyRange::all() };
+                buckets.build(rows, all, Bucket::known_after(revision))?;
             }
         }
         Ok(buckets)
