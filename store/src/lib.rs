@@ -80,7 +80,7 @@ pub use bytes::Bytes;
 #[doc(inline)]
 pub use crate::{
     data_dir::DataDirError,
-    embedded::{Embedded, EmbeddedError, EmbeddedOptions, Maintained, Watch},
+    embedded::{Embedded, EmbeddedError, EmbeddedOptions, KeyList, Maintained, Watch},
     engine::{EngineSize, Profile},
     error::{Fatal, Invalid, Refusal},
     log::LogOptions,

@@ -334,3 +334,22 @@ fn lease_ids_never_repeat() {
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(grant_and_revoke))));
     }
 }
+
+#[test]
+fn a_watch_after_a_list_misses_nothing() {
+    let store = store();
+    for key in ["a/1", "a/2", "a/3", "b"] {
+        store.write(key, "v").expect("written");
+    }
+
+    let first = store.list("a/", 2).expect("listed");
+    assert_eq!(store.remove_prefix("a/").expect("deleted"), 3);
+    let second = store.list_next(&first).expect("listed").expect("a second page");
+    assert_eq!((first.kvs.len(), &second.kvs[0].key[..], second.revision), (2, &b"a/3"[..], first.revision));
+    assert!(store.list_next(&second).expect("no error").is_none());
+
+    let events =
+        store.watch(KeyRange::prefix("a/"), first.revision + 1).next(Duration::ZERO).expect("events");
+    assert_eq!(events.iter().map(|event| event.kind).collect::<Vec<_>>(), [EventKind::Delete; 3]);
+    assert_eq!(store.remove_prefix("").expect("deleted"), 1);
+}

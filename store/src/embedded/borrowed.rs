@@ -1,6 +1,6 @@
 //! The calls that take borrowed keys. Their counterparts take `Into<Bytes>`, which saves a copy of owned data.
 use super::{Embedded, EmbeddedError, Watch};
-use crate::types::{KeyRange, KeyValue, RangeRequest, copied};
+use crate::types::{DeleteRequest, KeyRange, KeyValue, RangeRequest, copied};
 
 impl Embedded {
     /// Returns the record of one key.
@@ -33,6 +33,14 @@ impl Embedded {
     /// `Invalid` for an empty key; `Fatal`.
     pub fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool, EmbeddedError> {
         Ok(self.delete(copied(key))?.deleted > 0)
+    }
+
+    /// Deletes all keys that begin with `prefix`, in one revision, and all keys if it is empty. Returns their number.
+    ///
+    /// # Errors
+    /// `Fatal`.
+    pub fn remove_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<i64, EmbeddedError> {
+        Ok(self.delete_with(DeleteRequest { range: KeyRange::of_prefix(prefix), prev_kv: false })?.deleted)
     }
 
     /// Watches all keys that begin with `prefix` for future changes.

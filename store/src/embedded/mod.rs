@@ -13,6 +13,7 @@
 //! Recovery replays the log entries that the engine had not flushed.
 mod borrowed;
 mod commit;
+mod list;
 mod maintain;
 mod watch;
 
@@ -37,6 +38,7 @@ use crate::types::*;
 use crate::view::ReadView;
 
 use commit::{Commits, Core};
+pub use list::KeyList;
 pub use maintain::Maintained;
 use maintain::Upkeep;
 pub use watch::Watch;
