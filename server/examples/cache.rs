@@ -2,10 +2,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bramble_server::{Bytes, Error, EventKind, Handle, Node, Op, Refusal, TxnRequest};
+use bramble_server::{Bytes, Error, EventKind, Handle, Node, Op, Refusal, TxnRequest, Update};
 
 const PREFIX: &str = "lamp/";
 const PAGE_KEYS: usize = 4;
+/// How often an idle watch confirms that the cache is current.
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Cache {
@@ -18,14 +21,23 @@ impl Cache {
     /// Follows the store until the cache has a write. A service would pass `i64::MAX`, in a task of its own.
     async fn follow_until(&mut self, store: &Handle, revision: i64) -> Result<(), Error> {
         let mut result = self.watch_until(store, revision).await;
-        while let Err(Error::Refused(Refusal::Compacted { .. })) = result {
-            println!("the history after revision {} is compacted; listing again", self.revision);
-            result = self.list(store).await;
+        loop {
+            result = match result {
+                Err(Error::Refused(Refusal::Compacted { .. })) => {
+                    println!("the history after revision {} is compacted; listing again", self.revision);
+                    self.list(store).await
+                }
+                Err(error) if error.is_retryable() => {
+                    println!("the cache may be stale: {error}");
+                    tokio::time::sleep(RETRY_AFTER).await;
+                    Ok(())
+                }
+                done => return done,
+            };
             if result.is_ok() {
                 result = self.watch_until(store, revision).await;
             }
         }
-        result
     }
 
     async fn list(&mut self, store: &Handle) -> Result<(), Error> {
@@ -42,17 +54,19 @@ impl Cache {
     }
 
     async fn watch_until(&mut self, store: &Handle, revision: i64) -> Result<(), Error> {
-        let mut revisions = store.watch_revisions(PREFIX, self.revision + 1).await?;
+        let mut updates = store.watch_with_progress(PREFIX, self.revision + 1, PROGRESS_EVERY).await?;
         while self.revision < revision
-            && let Some(changed) = revisions.next().await.transpose()?
+            && let Some(update) = updates.next().await.transpose()?
         {
+            // Progress also keeps the cache ahead of compactions while its own keys do not change.
+            self.revision = update.revision();
+            let Update::Changed(changed) = update else { continue };
             for event in changed.events {
                 match event.kind {
                     EventKind::Put => self.values.insert(event.kv.key, event.kv.value),
                     EventKind::Delete => self.values.remove(&event.kv.key),
                 };
             }
-            self.revision = changed.revision;
         }
         Ok(())
     }

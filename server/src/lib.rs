@@ -93,8 +93,8 @@ pub use client::{
     Alarm, Answer, Blob, Caller, Changes, Client, Consistency, ContestError, Granted, Handle, HashKv, Header,
     Identity, KeyList, LeaderGuard, LeaderKey, LeaseGuard, LockGuard, Member, Myself, NewPassword, Observed,
     Put, RangeChunk, RangeEndOfStream, RangeStream, Remaining, RevisionEvents, Revisions, SnapshotStream,
-    Status, WatchCreate, WatchRequests, WatchResponse, WatchResponses, WatchStream, WitnessChange,
-    WitnessChangeError,
+    Status, Update, Updates, WatchCreate, WatchRequests, WatchResponse, WatchResponses, WatchStream,
+    WitnessChange, WitnessChangeError,
 };
 #[doc(no_inline)]
 pub use config::Config;

@@ -29,7 +29,7 @@ impl<T> UntilError<T> {
         UntilError { client, items: Mutex::new(Some(items.boxed())), reports_stop: true }
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
         let Some(items) = self.items.get_mut() else { return Poll::Ready(None) };
         let cause = match ready!(items.poll_next_unpin(context)).unwrap_or(Err(NotNow::Stopped.into())) {
             Ok(item) => return Poll::Ready(Some(Ok(item))),
@@ -70,16 +70,20 @@ impl Changes {
     }
 }
 
-struct EventReader {
+pub(super) struct EventReader {
     watch: WatchStream,
-    /// The revision after the last event.
+    /// The revision after the last event or progress notification.
     wanted: i64,
     unread: std::vec::IntoIter<Event>,
 }
 
 impl EventReader {
     /// Returns once the watch is confirmed, after which it sees every write.
-    async fn open(client: &Client, caller: &Caller, create: WatchCreate) -> Result<EventReader, Error> {
+    pub(super) async fn open(
+        client: &Client,
+        caller: &Caller,
+        create: WatchCreate,
+    ) -> Result<EventReader, Error> {
         let start = create.start_revision;
         let mut watch = client.watch(caller).await?;
         watch.create(create).await?;
@@ -93,7 +97,7 @@ impl EventReader {
     }
 
     /// Relies on the watch, which never splits a revision between responses unless it is asked for fragments.
-    async fn next_revision(&mut self) -> Result<RevisionEvents, Error> {
+    pub(super) async fn next_revision(&mut self) -> Result<RevisionEvents, Error> {
         let first = self.next().await?;
         let revision = first.kv.mod_revision;
 
@@ -108,12 +112,36 @@ impl EventReader {
                 self.wanted = event.kv.mod_revision + 1;
                 return Ok(event);
             }
-            let response = self.watch.next().await.ok_or(NotNow::Stopped)??;
-            if response.canceled {
-                return Err(cancel_cause(&response, self.wanted));
-            }
-            self.unread = response.events.into_iter();
+            self.receive().await?;
         }
+    }
+
+    /// Waits for the next response. Cancel safe.
+    pub(super) async fn receive(&mut self) -> Result<(), Error> {
+        debug_assert!(!self.has_unread());
+        let response = self.watch.next().await.ok_or(NotNow::Stopped)??;
+        if response.canceled {
+            return Err(cancel_cause(&response, self.wanted));
+        }
+        if response.events.is_empty() {
+            self.wanted = self.wanted.max(response.header.revision + 1);
+        }
+        self.unread = response.events.into_iter();
+        Ok(())
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        !self.unread.as_slice().is_empty()
+    }
+
+    /// Returns the revision up to which no event is outstanding, unless there are unread ones.
+    pub(super) fn delivered(&self) -> i64 {
+        self.wanted - 1
+    }
+
+    /// Asks for a progress notification. A watcher that is behind gets none.
+    pub(super) async fn request_progress(&self) -> Result<(), Error> {
+        self.watch.progress().await
     }
 }
 

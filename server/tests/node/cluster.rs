@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use bramble_server::Update;
 use bramble_server::config::{ClusterSettings, Config, InitialMember, ListenUrl, Media};
 use bramble_store::disk::sim::SimDisk;
 use bramble_store::engine::mem::Mem;
@@ -104,6 +105,28 @@ async fn write(node: &Node, numbers: Range<u64>) {
 pub(super) fn noise(seed: u64) -> String {
     let mut rng = Rng::from_seed(seed);
     (0..1024).map(|_| format!("{:016x}", rng.next_u64())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cache_learns_that_it_is_current_and_that_its_member_is_cut_off() {
+    let machines = machines();
+    let [first, second, third] = start_cluster(&machines).await;
+    let listed = third.handle().list("k/", 0).await.expect("listed").revision;
+    let updates = third.handle().watch_with_progress("k/", listed + 1, SECOND / 20).await;
+    let mut updates = updates.expect("a watch");
+    let mut next = async || within("an update", updates.next()).await.expect("no end");
+    assert!(matches!(next().await, Ok(Update::Progress(revision)) if revision == listed));
+
+    let watched = first.handle().put("k/1", "v").await.expect("written");
+    let other = first.handle().put("other", "v").await.expect("written");
+    assert!(matches!(next().await, Ok(Update::Changed(changed)) if changed.revision == watched));
+    assert!(matches!(next().await, Ok(Update::Progress(revision)) if revision == other));
+
+    tokio::join!(first.shutdown(), second.shutdown());
+    let cut_off = next().await.expect_err("no quorum confirms anything");
+    assert!(cut_off.is_retryable(), "{cut_off}");
+    assert!(updates.next().await.is_none());
+    third.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
