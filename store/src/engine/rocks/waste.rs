@@ -142,7 +142,7 @@ impl Rocks {
         let released = self.released_files(Family::Rev, &rev);
         parts.extend(released.into_iter().filter_map(|file| pinned::part_of(Family::Rev, file)));
         if self.is_index_wasteful(&idx) {
-            let Span { family, start, end } = Span::whole(Family::Idx);
+            let Span { family, start, end, .. } = Span::whole(Family::Idx);
             parts.push(Part { family, first: start.into(), last: end.into() });
         }
         Ok(parts)
