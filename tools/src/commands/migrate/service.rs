@@ -66,8 +66,8 @@ impl BrambleService {
     pub(super) async fn gather(supervisor: &Supervisor) -> Result<BrambleService, Failure> {
         let Some(settings) = ServiceSettings::read()?.filter(|_| Unit::is_installed(UNIT)) else {
             return Err(Failure::new(
-                "bramble.service is not installed: install the Bramble package, or the unit as described under \"As \
-                 a service\" in the manual",
+                "bramble.service is not installed: install the Bramble package, or the unit as described under \"The \
+                 service\" in the manual",
             ));
         };
         Ok(BrambleService {
