@@ -34,6 +34,7 @@ fn broken() -> Vec<(&'static str, Vec<u8>, u32)> {
         frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.Lease/LeaseKeepAlive")),
     ]
     .concat();
+    let beyond_window = [unread, frame(DATA, 0, 1, &[0; PAYLOAD_MAX]).repeat(600)].concat();
 
     let filler = frame(CONTINUATION, 0, 1, &block(&[("x", &"y".repeat(16_000))]));
     vec![
@@ -68,9 +69,10 @@ fn broken() -> Vec<(&'static str, Vec<u8>, u32)> {
         ),
         ("long headers without end", [begun, filler.repeat(500)].concat(), ENHANCE_YOUR_CALM),
         ("nothing, often", [open, frame(DATA, 0, 1, b"").repeat(1000)].concat(), ENHANCE_YOUR_CALM),
+        ("more data than the default window", beyond_window.clone(), FLOW_CONTROL_ERROR),
         (
-            "more data than the window",
-            [unread, frame(DATA, 0, 1, &[0; PAYLOAD_MAX]).repeat(600)].concat(),
+            "more data than the acknowledged window",
+            [frame(SETTINGS, ACK, 0, &[]), beyond_window].concat(),
             FLOW_CONTROL_ERROR,
         ),
         ("pings", frame(PING, 0, 0, &[0; 8]).repeat(100), ENHANCE_YOUR_CALM),

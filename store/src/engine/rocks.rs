@@ -586,7 +586,7 @@ mod tests {
             |view, key| view.get(Family::Idx, key).ok()?,
             |view, key| view.get_many(Family::Idx, &[key, b"other"]).ok()?.remove(0),
             |view, key| {
-                let mut cursor = view.cursor_in(Span { family: Family::Idx, start: vec![0], end: vec![1] });
+                let mut cursor = view.cursor_in(Span::new(Family::Idx, [0], [1]));
                 cursor.seek(key).ok()?;
                 cursor.row().map(|(_, value)| Bytes::copy_from_slice(value))
             },

@@ -37,8 +37,10 @@ pub(super) enum Aborted {
 }
 
 impl From<h2::Error> for Aborted {
-    fn from(_: h2::Error) -> Aborted {
-        Aborted::Gone
+    /// h2 enforces the default window until the client has acknowledged the settings.
+    fn from(error: h2::Error) -> Aborted {
+        let has_ignored_window = error.is_library() && error.reason() == Some(h2::Reason::FLOW_CONTROL_ERROR);
+        if has_ignored_window { Aborted::WindowIgnored } else { Aborted::Gone }
     }
 }
 
