@@ -52,7 +52,7 @@ impl Handle {
         let create = WatchCreate { start_revision: revision, ..WatchCreate::new(range.clone()) };
         let events = EventReader::open(&handle.client, &handle.caller, create).await?;
 
-        let reader = UpdateReader { events, source: Source { handle, range, interval } };
+        let reader = UpdateReader { events, quorum: QuorumCheck { handle, range, interval } };
         let updates = stream::unfold(reader, |mut reader| async { Some((reader.next().await, reader)) });
         Ok(Updates(UntilError::new(self.client.clone(), updates)))
     }
@@ -60,16 +60,16 @@ impl Handle {
 
 struct UpdateReader {
     events: EventReader,
-    source: Source,
+    quorum: QuorumCheck,
 }
 
-struct Source {
+struct QuorumCheck {
     handle: Handle,
     range: KeyRange,
     interval: Duration,
 }
 
-impl Source {
+impl QuorumCheck {
     /// Waits for the interval, and returns the cluster's revision.
     async fn confirm(&self) -> Result<i64, Error> {
         tokio::time::sleep(self.interval).await;
@@ -81,8 +81,8 @@ impl Source {
 
 impl UpdateReader {
     async fn next(&mut self) -> Result<Update, Error> {
-        let UpdateReader { events, source } = self;
-        let client = &source.handle.client;
+        let UpdateReader { events, quorum } = self;
+        let client = &quorum.handle.client;
         let mut leader_lost = pin!(client.leader_lost());
         let mut confirmed = None;
 
@@ -92,7 +92,7 @@ impl UpdateReader {
                 received = events.receive() => received?,
                 () = client.stopped() => return Err(NotNow::Stopped.into()),
                 () = &mut leader_lost => return Err(NotNow::NoLeader.into()),
-                revision = source.confirm() => {
+                revision = quorum.confirm() => {
                     confirmed = Some(revision?);
                     events.request_progress().await?;
                 }

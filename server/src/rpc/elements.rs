@@ -16,10 +16,10 @@ const DEPTH_MAX: usize = 100;
 
 /// The fields of a message type that are lists or lead to lists, by their numbers.
 #[derive(Debug)]
-pub(super) struct Shape(&'static [(u32, Field)]);
+pub(super) struct Shape(&'static [(u32, ElementField)]);
 
 #[derive(Debug)]
-enum Field {
+enum ElementField {
     /// A list of strings or messages.
     List(&'static Shape),
     /// A list of numbers, which may be packed.
@@ -28,12 +28,13 @@ enum Field {
 }
 
 static FLAT: Shape = Shape(&[]);
-static TXN: Shape = Shape(&[(1, Field::List(&FLAT)), (2, Field::List(&OP)), (3, Field::List(&OP))]);
-static OP: Shape = Shape(&[(4, Field::Message(&TXN))]);
-static WATCH: Shape = Shape(&[(1, Field::Message(&WATCH_CREATE))]);
-static WATCH_CREATE: Shape = Shape(&[(5, Field::Numbers)]);
-static MEMBER_ADD: Shape = Shape(&[(1, Field::List(&FLAT))]);
-static MEMBER_UPDATE: Shape = Shape(&[(2, Field::List(&FLAT))]);
+static TXN: Shape =
+    Shape(&[(1, ElementField::List(&FLAT)), (2, ElementField::List(&OP)), (3, ElementField::List(&OP))]);
+static OP: Shape = Shape(&[(4, ElementField::Message(&TXN))]);
+static WATCH: Shape = Shape(&[(1, ElementField::Message(&WATCH_CREATE))]);
+static WATCH_CREATE: Shape = Shape(&[(5, ElementField::Numbers)]);
+static MEMBER_ADD: Shape = Shape(&[(1, ElementField::List(&FLAT))]);
+static MEMBER_UPDATE: Shape = Shape(&[(2, ElementField::List(&FLAT))]);
 
 impl Shape {
     /// Returns the shape of an RPC's request; `None` if that has no list.
@@ -67,10 +68,10 @@ impl Shape {
             let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
             let content = message.split_off(..length)?;
             elements += match field {
-                Field::List(Shape([])) => 1,
-                Field::List(shape) => 1 + shape.count(content, depth_left)?,
-                Field::Numbers => content.len(),
-                Field::Message(shape) => shape.count(content, depth_left)?,
+                ElementField::List(Shape([])) => 1,
+                ElementField::List(shape) => 1 + shape.count(content, depth_left)?,
+                ElementField::Numbers => content.len(),
+                ElementField::Message(shape) => shape.count(content, depth_left)?,
             };
         }
         Some(elements)

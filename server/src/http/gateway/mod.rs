@@ -177,8 +177,13 @@ impl Gateway {
         let permit = context.permit.clone();
         let mut answers = self.call(route, context, stream::iter([Ok(message)])).await?;
         if answers.is_in_parts {
-            let parts =
-                Parts { route, answers, permit, pool: self.pool.clone(), object: JoinedObject::default() };
+            let parts = ResponseParts {
+                route,
+                answers,
+                permit,
+                pool: self.pool.clone(),
+                object: JoinedObject::default(),
+            };
             return Ok(json_response(Body::from_stream(parts.into_stream())));
         }
 
@@ -315,7 +320,7 @@ async fn to_json(route: &'static Route, message: Bytes, pool: &BlockingPool) -> 
 }
 
 /// The parts of one response.
-struct Parts {
+struct ResponseParts {
     route: &'static Route,
     answers: Answers,
     permit: Option<Arc<BudgetPermit>>,
@@ -323,7 +328,7 @@ struct Parts {
     object: JoinedObject,
 }
 
-impl Parts {
+impl ResponseParts {
     /// An error cuts the response off, because its status has been sent.
     fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
         stream::try_unfold(Some(self), |parts| async move {
