@@ -69,6 +69,9 @@ struct CommandLine {
     /// Cards of the part `card`
     #[arg(long, value_delimiter = ',', default_value = "a1,cheap", value_parser = card::CARDS.map(|card| card.preset))]
     cards: Vec<String>,
+    /// Those of the rivals that take part in `card`
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "bramble,etcd,kine")]
+    card_rivals: Vec<Rival>,
     /// Also draws the part `card` into this SVG file
     #[arg(long)]
     chart: Option<PathBuf>,

@@ -76,7 +76,13 @@ impl<'a> Session<'a> {
             _ => self.line.turns,
         };
 
-        let takes_part = |entrant: &&Entrant| part == Part::Single || entrant.column.rival != Rival::Echo;
+        let card_rivals = &self.line.card_rivals;
+        let takes_part = |entrant: &&Entrant| match (part, entrant.column.rival) {
+            (Part::Single, _) => true,
+            (_, Rival::Echo) => false,
+            (Part::Card, rival) => card_rivals.contains(&rival),
+            _ => true,
+        };
         let mut order: Vec<_> = self.entrants.iter().filter(takes_part).collect();
         for turn in 1..=turns {
             for entrant in &order {
