@@ -192,7 +192,7 @@ fn method(part: Part, line: &CommandLine) -> String {
              `{}`. The values are objects that a real API server has stored, copied with new UIDs and digests, and \
              written in random order. In each turn the server is restarted with a warm page cache, and lists all keys \
              three times, without TLS. The *sender* is a single member, from the request that adds a learner until that \
-             has all keys; its bytes are those of the loopback interface. The large put is the first on an open \
+             has all keys, in one turn; its bytes are those of the loopback interface. The large put is the first on an open \
              connection, through a proxy that delays the data.",
             waits::LIMITED,
             waits::MEMORY_LIMIT

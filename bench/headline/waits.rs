@@ -162,27 +162,26 @@ async fn cpu_of(
     Ok(Figures::from([(CPU, (server.process_usage()?.cpu_s - before) * 1e3)]))
 }
 
+/// Has one turn, because a second learner would also replay the membership changes of the first.
 async fn catch_up(
     session: &mut Session<'_>,
     servers: &[Filled],
     names: &SceneNames,
 ) -> Result<(), BenchError> {
-    for turn in 0..session.line.turns {
-        for Filled { server, entrant, disk } in servers {
-            let folder = disk.files().join(format!("learner-{turn}"));
-            let bytes_before = loopback_bytes()?;
-            let mut learner = None;
-            let mut figures = cpu_of(server, async {
-                learner = Some(server.add_learner(&folder).await?);
-                Ok(())
-            })
-            .await?;
-            figures.insert(SENT, (loopback_bytes()? - bytes_before) as f64 / 1e6);
-            session.report.add(&names.catch_up, entrant.column.clone(), figures);
+    for Filled { server, entrant, disk } in servers {
+        let folder = disk.files().join("learner");
+        let bytes_before = loopback_bytes()?;
+        let mut learner = None;
+        let mut figures = cpu_of(server, async {
+            learner = Some(server.add_learner(&folder).await?);
+            Ok(())
+        })
+        .await?;
+        figures.insert(SENT, (loopback_bytes()? - bytes_before) as f64 / 1e6);
+        session.report.add(&names.catch_up, entrant.column.clone(), figures);
 
-            server.remove_learner(learner.ok_or("no learner")?).await?;
-            settled(server).await?;
-        }
+        server.remove_learner(learner.ok_or("no learner")?).await?;
+        settled(server).await?;
     }
     Ok(())
 }
