@@ -165,10 +165,15 @@ async fn an_idle_node_writes_nothing_for_its_account() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    assert_eq!(disk.counts(), before);
+    // The log's thread seals the log when it next wakes up, which is at the shutdown at the latest.
     node.shutdown().await;
     let stopped = disk.counts();
-    assert_eq!(stopped.writes, before.writes + 1, "the seal, with the note in it");
+    assert_eq!(stopped.writes, before.writes + 1, "only the seal, with the note in it");
+    assert_eq!((stopped.dir_changes, stopped.dir_syncs), (before.dir_changes, before.dir_syncs));
+    assert!(
+        stopped.syncs <= before.syncs + 2,
+        "only the last fill and the seal: {before:?}, then {stopped:?}"
+    );
 
     let again = ready(simulated(&disk, &engine), &clock).await;
     assert_eq!((count(&again, "today", "writes"), count(&again, "all", "writes")), (0, 20));
