@@ -291,6 +291,18 @@ impl RangeRequest {
             filter: RevisionFilter::default(),
         }
     }
+
+    /// Returns the request for the page after `reply`, at the same revision. The keys must be in ascending order.
+    #[must_use]
+    pub fn next_page(mut self, reply: &RangeReply) -> Self {
+        if self.revision == 0 {
+            self.revision = reply.revision;
+        }
+        if let Some(last) = reply.kvs.last() {
+            self.range = self.range.rest_behind(&last.key);
+        }
+        self
+    }
 }
 
 /// Inclusive bounds on revisions; 0 = no bound.

@@ -84,16 +84,10 @@ impl Handle {
         self.read_list(previous.continuation.clone()).await.map(Some)
     }
 
-    async fn read_list(&self, mut request: RangeRequest) -> Result<KeyList, Error> {
+    async fn read_list(&self, request: RangeRequest) -> Result<KeyList, Error> {
         let reply = self.client.range(&self.caller, request.clone(), Consistency::Linearizable).await?.body;
-
-        if request.revision == 0 {
-            request.revision = reply.revision;
-        }
-        if let Some(last) = reply.kvs.last() {
-            request.range.start = [&last.key[..], b"\0"].concat().into();
-        }
-        Ok(KeyList { kvs: reply.kvs, revision: request.revision, more: reply.more, continuation: request })
+        let continuation = request.next_page(&reply);
+        Ok(KeyList { kvs: reply.kvs, revision: continuation.revision, more: reply.more, continuation })
     }
 
     pub(super) async fn read(&self, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {

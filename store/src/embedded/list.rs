@@ -36,15 +36,9 @@ impl Embedded {
         self.read_list(previous.continuation.clone()).map(Some)
     }
 
-    fn read_list(&self, mut request: RangeRequest) -> Result<KeyList, EmbeddedError> {
+    fn read_list(&self, request: RangeRequest) -> Result<KeyList, EmbeddedError> {
         let reply = self.range(&request)?;
-
-        if request.revision == 0 {
-            request.revision = reply.revision;
-        }
-        if let Some(last) = reply.kvs.last() {
-            request.range = request.range.rest_behind(&last.key);
-        }
-        Ok(KeyList { kvs: reply.kvs, revision: request.revision, more: reply.more, continuation: request })
+        let continuation = request.next_page(&reply);
+        Ok(KeyList { kvs: reply.kvs, revision: continuation.revision, more: reply.more, continuation })
     }
 }
