@@ -16,7 +16,8 @@ use std::collections::{HashMap, HashSet};
 
 use scenes::Runbook;
 use steps::{Checked, SearchRules, require};
-use weakening::{WEAKENINGS, Weakening};
+use strum::VariantArray;
+use weakening::Weakening;
 use world::{BoardSet, BoardState, Boards, Intent, ORIGINAL, Operation, ProcessPhase, StoreKind};
 
 /// Searches breadth first, and adds the shortest trace to a violation.
@@ -238,7 +239,7 @@ fn one_store_serves_in_every_run() {
 
 #[test]
 fn every_rule_is_needed() {
-    for weakening in WEAKENINGS {
+    for &weakening in Weakening::VARIANTS {
         let Err(violation) = check_all(Some(weakening), 1) else {
             panic!("all properties hold with {weakening:?}")
         };

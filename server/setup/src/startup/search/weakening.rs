@@ -5,7 +5,7 @@ use bramble_store::members::{Incarnation, Roster};
 
 use crate::startup::{PeerPhase, Situation, TokenState};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 pub(super) enum Weakening {
     EveryStoreIsARival,
     ClaimsAreNotInherited,
@@ -35,34 +35,6 @@ pub(super) enum Weakening {
 }
 
 use Weakening::*;
-
-pub(super) const WEAKENINGS: [Weakening; 25] = [
-    EveryStoreIsARival,
-    ClaimsAreNotInherited,
-    NewStoresDisplaceOthers,
-    BlankCardsClaimNothing,
-    RecordIsNotDurable,
-    LeaderlessMembersStay,
-    YieldedStoresBlock,
-    SilenceReleases,
-    NothingReleases,
-    AnyDataReleases,
-    NoAnnouncement,
-    NoPauseForQuorum,
-    WitnessDoesNotCount,
-    NoPauseForSuccessor,
-    NoPauseForCofounder,
-    FlagAlwaysActs,
-    FlagActsOnAnySilence,
-    SetAsideIsUnconditional,
-    StrangersAreBelieved,
-    JoinsAreForgotten,
-    ClonesAreMembers,
-    StandaloneStoresAreMembers,
-    NewCardsWait,
-    BackupsListNobody,
-    LivingClustersAreForgotten,
-];
 
 impl Weakening {
     pub(super) fn distort(self, own: &mut Situation) {
