@@ -88,11 +88,17 @@ pub fn is_missing(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
+/// Returns the addresses of a URL's host; `None` if it cannot be resolved. May look up a host name.
+pub fn of_url(url: &str) -> Option<Vec<IpAddr>> {
+    let (_, host_and_port) = url.split_once("://")?;
+    let resolved = host_and_port.to_socket_addrs().ok()?;
+    Some(resolved.map(|address| address.ip()).collect())
+}
+
 /// Returns whether a URL names one of the addresses of [`all`]. May look up a host name.
 pub fn is_own_url(url: &str) -> bool {
-    let resolved = url.split_once("://").and_then(|(_, address)| address.to_socket_addrs().ok());
     let own = all().unwrap_or_default();
-    resolved.into_iter().flatten().any(|named| own.iter().any(|it| it.ip == named.ip()))
+    of_url(url).is_some_and(|named| own.iter().any(|it| named.contains(&it.ip)))
 }
 
 /// Returns the source address that this machine uses to reach `other`.

@@ -1,7 +1,6 @@
 //! The witness of a stopped member whose data is about to be recovered, repaired or replaced. It knows what a recovery
 //! would lose. Afterwards it must stop voting: it could elect the other member, or this one without the writes it lost.
 use std::collections::BTreeSet;
-use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -111,8 +110,7 @@ fn left_alone(former: &PeerNote, witness: &Witness) -> Option<String> {
 }
 
 fn is_of_another_machine(url: &str) -> bool {
-    let resolved = url.split_once("://").and_then(|(_, address)| address.to_socket_addrs().ok());
-    resolved.is_some_and(|mut all| all.all(|address| addresses::is_missing(address.ip())))
+    addresses::of_url(url).is_some_and(|all| all.into_iter().all(addresses::is_missing))
 }
 
 /// Returns advice if the member in `data_dir` has had a witness whose address is not on record. Damage can hide it in a

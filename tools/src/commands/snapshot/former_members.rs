@@ -1,6 +1,6 @@
 //! Asks the members that a backup lists, and says what a restore onto a new card will lead to. The member decides for
 //! itself when it starts.
-use std::net::ToSocketAddrs;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -120,8 +120,7 @@ fn is_on_this_machine(member: &RosterMember) -> bool {
 }
 
 fn is_loopback(url: &str) -> bool {
-    let resolved = url.split_once("://").and_then(|(_, address)| address.to_socket_addrs().ok());
-    url.starts_with("unix") || resolved.is_some_and(|mut all| all.all(|address| address.ip().is_loopback()))
+    url.starts_with("unix") || addresses::of_url(url).is_some_and(|all| all.iter().all(IpAddr::is_loopback))
 }
 
 fn describe(member: &RosterMember) -> String {
