@@ -169,6 +169,11 @@ pub fn uses(dir: &Path) -> bool {
     matches!(ServiceSettings::read(), Ok(Some(settings)) if settings.data_dir() == dir)
 }
 
+/// Returns whether a member's name is the unit's default, which is the machine ID.
+pub fn is_default_name(name: &str) -> bool {
+    std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim() == name
+}
+
 /// Returns the name of a flag's variable.
 pub fn variable_of(flag: &str) -> String {
     format!("ETCD_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase())

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bramble_setup::layout;
-use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings};
+use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, is_default_name};
 use bramble_setup::startup::set_aside;
 use bramble_setup::systemd::UnitError;
 use bramble_store::shell;
@@ -168,8 +168,5 @@ pub(super) fn lay_under(
 
 /// Returns whether `--name` has the default of the systemd unit, which is the machine ID.
 pub(super) fn has_name_of_unit(sources: &Sources) -> bool {
-    let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    sources
-        .get("name")
-        .is_some_and(|name| name.origin.source == Source::Env && name.text == machine_id.trim())
+    sources.get("name").is_some_and(|name| name.origin.source == Source::Env && is_default_name(&name.text))
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, is_default_name, variable_of};
 use bramble_setup::{layout, portable};
 use bramble_store::members::RosterMember;
 
@@ -81,8 +81,7 @@ fn address_variables(service: &ServiceSettings, own: &RosterMember) -> Variables
     }
 
     // The unit's default name is the machine ID, which a new card has changed.
-    let machine_id = fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    let has_default_name = service.value("name").is_none_or(|name| name == machine_id.trim());
+    let has_default_name = service.value("name").is_none_or(|name| is_default_name(&name));
     let name = has_default_name.then(|| ("name", own.name.clone()));
 
     let all = flags.into_iter().chain(name).filter(|(_, value)| !value.is_empty());
