@@ -5,6 +5,7 @@ use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::START;
 use bramble_store::data_dir::{DataDirError, create_directory, note};
 use bramble_store::disk::Disk;
+use bramble_store::members::RosterMember;
 
 /// What a directory's markers say about its past. Unless stated otherwise, a damaged file counts as missing.
 #[derive(Clone, Debug, Default)]
@@ -34,18 +35,8 @@ pub struct Markers {
 pub struct Belongs {
     /// The instance ID of a store that the cluster has found stale.
     pub stale_instance: Option<u64>,
-    /// The other members.
-    pub members: Vec<NamedMachine>,
-}
-
-/// Another member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NamedMachine {
-    /// Its name.
-    pub name: String,
-    /// Its peer URLs.
-    pub peer_urls: Vec<String>,
+    /// The other members, without their client URLs.
+    pub members: Vec<RosterMember>,
 }
 
 impl Markers {
@@ -76,8 +67,8 @@ impl Belongs {
             } else if let Some((name, urls)) =
                 line.strip_prefix("member ").and_then(|rest| rest.split_once(' '))
             {
-                let peer_urls = urls.split(',').map(str::to_owned).collect();
-                belongs.members.push(NamedMachine { name: name.to_owned(), peer_urls });
+                let peer_urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
+                belongs.members.push(RosterMember::new(name, &peer_urls, &[]));
             }
         }
         belongs

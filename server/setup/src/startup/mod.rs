@@ -25,7 +25,7 @@ pub use claims::{is_rival, replaces, shares_url};
 pub use facts::{
     Foundation, IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
 };
-pub use markers::{Belongs, Markers, NamedMachine, record_join};
+pub use markers::{Belongs, Markers, record_join};
 pub use new_card::restored_roster;
 pub use records::{YieldRecord, allow_set_aside, clear_records};
 pub use summary::StoreSummary;
