@@ -3,14 +3,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::machine::Machine;
-use crate::recovery::printed;
+use crate::recovery::{START_NAS, printed};
 use crate::{package, prepared, processor};
 
 const URL: &str = "sftp://nas@10.9.0.9/srv/nas/backups";
-const NAS: &str = "set -e
-    useradd --create-home --home-dir /srv/nas --password '*' nas
-    mkdir -p /run/sshd /srv/nas/.ssh && systemd-run /usr/sbin/sshd -D -o UsePAM=no
-    ssh-keygen -q -t ed25519 -N '' -f /owner && cp /owner.pub /srv/nas/.ssh/authorized_keys && chown -R nas /srv/nas";
+const ADMIT_OWNER: &str =
+    "ssh-keygen -q -t ed25519 -N '' -f /owner && cat /owner.pub >>/srv/nas/.ssh/authorized_keys";
 const SETTINGS: &str = "cat >>/etc/default/bramble <<'END'
 ETCD_BACKUP_SCHEDULE=@hourly
 ETCD_BACKUP_TO=sftp://nas@10.9.0.9/srv/nas/backups
@@ -103,7 +101,8 @@ fn one_command_replaces_one_card_or_all_and_the_client_never_sees_two_stores() {
     let site = Site { debian: &debian, packages, nas: Machine::boot(&debian, packages) };
     site.nas.become_switch("10.9.0.9/24");
     site.install(&site.nas);
-    site.nas.sh(NAS);
+    site.nas.sh(START_NAS);
+    site.nas.sh(ADMIT_OWNER);
 
     let mut boards = vec![site.first_card(1, "init")];
     for number in [2, 3] {

@@ -2,12 +2,16 @@
 use crate::machine::Machine;
 use crate::{package, prepared, processor};
 
-/// An SFTP server that only the service's user can log in to.
-const NAS: &str = "set -e
+/// Starts an SFTP server with the account `nas`.
+pub(crate) const START_NAS: &str = "set -e
     useradd --create-home --home-dir /srv/nas --password '*' nas
-    mkdir -p /run/sshd /srv/nas/.ssh && systemd-run /usr/sbin/sshd -D -o UsePAM=no -o ListenAddress=127.0.0.1
+    install -d -o nas /srv/nas/.ssh && install -o nas -m 600 /dev/null /srv/nas/.ssh/authorized_keys
+    mkdir -p /run/sshd && systemd-run /usr/sbin/sshd -D -o UsePAM=no";
+
+const ADMIT_SERVICE: &str = "set -e
+    install -d -o bramble -m 700 /var/lib/bramble/.ssh
     runuser -u bramble -- ssh-keygen -q -t ed25519 -N '' -f /var/lib/bramble/.ssh/id_ed25519
-    cp /var/lib/bramble/.ssh/id_ed25519.pub /srv/nas/.ssh/authorized_keys && chown -R nas /srv/nas";
+    cat /var/lib/bramble/.ssh/id_ed25519.pub >>/srv/nas/.ssh/authorized_keys";
 
 const SETTINGS: &str = "cat >>/etc/default/bramble <<END
 ETCD_BACKUP_SCHEDULE=@hourly
@@ -42,8 +46,8 @@ fn printed_commands_lead_from_a_blank_card_to_the_secure_cluster() {
     machine.sh("bramblectl cert issue app --dir /app");
     machine.sh(&format!("{CLIENT} put lamp on"));
 
-    machine.sh("install -d -o bramble -m 700 /var/lib/bramble/.ssh");
-    machine.sh(NAS);
+    machine.sh(START_NAS);
+    machine.sh(ADMIT_SERVICE);
     machine.until("runuser -u bramble -- ssh -o StrictHostKeyChecking=accept-new nas@127.0.0.1 true");
     machine.sh(SETTINGS);
     machine.sh("systemctl restart bramble");
