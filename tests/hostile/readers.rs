@@ -20,6 +20,8 @@ const ENHANCE_YOUR_CALM: u32 = 11;
 /// The number of keys in the requested range, and the size of each value: an answer has 4 MiB.
 const RECORDS: usize = 64;
 const RECORD_BYTES: usize = 64 << 10;
+/// The calls that a busy client cancels before the server has seen them.
+const HONEST_BURST: u32 = 10_000;
 /// The clients that cancel: their number, how often they do, and their pause after the server has ended a
 /// connection.
 const RESETTERS: usize = 3;
@@ -134,14 +136,27 @@ fn a_client_that_cancels_its_requests_makes_little_work() {
     let server = test.address();
     let ended = test.meanwhile(async move {
         let mut raw = Raw::connect(2, server, &[]).await.expect("a connection");
-        // Cancels hundreds of requests before the server has looked at them.
-        raw.stream.write_all(&asked_and_taken_back(1, 2000)).await.ok();
+        raw.stream.write_all(&asked_and_taken_back(1, 4 * HONEST_BURST)).await.ok();
         raw.goaway().await
     });
 
     assert_eq!(ended.map(|(code, _)| code), Some(ENHANCE_YOUR_CALM));
     test.attack("rapid resets", 32, async |target| resets(target, 2000).await);
     test.attack("resets a few at a time", 64, async |target| resets(target, 30).await);
+}
+
+#[test]
+fn a_client_whose_calls_all_time_out_at_once_keeps_its_connection() {
+    let mut test = test();
+    let server = test.address();
+    test.meanwhile(async move {
+        let mut raw = Raw::connect(2, server, &[]).await.expect("a connection");
+        raw.stream.write_all(&asked_and_taken_back(1, HONEST_BURST)).await.expect("the connection is open");
+
+        let next_call = 2 * HONEST_BURST + 1;
+        raw.ask(next_call, RANGE, &all()).await.expect("the connection is open");
+        while raw.next().await.expect("the connection is open").stream != next_call {}
+    });
 }
 
 /// Returns calls on `count` streams from `first` on, each followed by its cancellation.

@@ -27,9 +27,12 @@ const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// The window of a stream as h2 knows it. The real windows are those of [`super::inbound`].
 const NOMINAL_WINDOW: u32 = 1 << 30;
 /// A connection is closed when this many calls were cancelled before they started. Each other call makes up for
-/// [`ABANDONED_PER_CALL`] of them.
-const ABANDONED_MAX: usize = 1024;
+/// [`ABANDONED_PER_CALL`] of them. A client that is short of CPU time cancels thousands of calls in this way, when their
+/// deadlines pass together.
+const ABANDONED_MAX: usize = 16_384;
 const ABANDONED_PER_CALL: usize = 8;
+/// The cancelled calls that h2 may hold until they are accepted.
+const UNACCEPTED_RESETS_MAX: usize = 1024;
 
 /// Settings for HTTP/2 connections.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +58,7 @@ impl Http2Settings {
             .max_send_buffer_size(SEND_BUFFER)
             .max_header_list_size(HEADER_LIST)
             // A turn ends long before this, and before h2's limit on unread frames, which follows the connection's window.
-            .max_pending_accept_reset_streams(ABANDONED_MAX)
+            .max_pending_accept_reset_streams(UNACCEPTED_RESETS_MAX)
             // h2 counts over the whole life of a connection, and includes data that crosses the response to an expired
             // call.
             .max_local_error_reset_streams(None);
