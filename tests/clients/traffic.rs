@@ -55,7 +55,16 @@ fn play(setup: Setup, deployment: Deployment, seed_offset: u64) -> Option<Result
             generator.arg("-endpoints").arg(cluster.endpoints().join(",")).output().expect("it runs");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         println!("{deployment:?}\n{text}");
-        if output.status.success() { Ok(()) } else { Err(text) }
+        if output.status.success() {
+            return Ok(());
+        }
+
+        for at in cluster.up() {
+            let log = cluster.log(at);
+            let refusals: Vec<_> = log.lines().filter(|line| line.contains("refusals.rs")).collect();
+            println!("refusals of member {at}: {refusals:#?}");
+        }
+        Err(text)
     };
     if !deployment.pi {
         return Some(run(&Cluster::start(&setup, deployment.members)));
