@@ -147,7 +147,7 @@ fn a_client_that_cancels_its_requests_makes_little_work() {
 
 #[test]
 fn a_client_whose_calls_all_time_out_at_once_keeps_its_connection() {
-    let mut test = test();
+    let test = test();
     let server = test.address();
     test.meanwhile(async move {
         let mut raw = Raw::connect(2, server, &[]).await.expect("a connection");
