@@ -1,4 +1,5 @@
 //! Measures what an owner waits for: whole lists, a new member that catches up, and a large put over a long link.
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble_bench::disk::Disk;
@@ -169,21 +170,27 @@ async fn catch_up(
     names: &SceneNames,
 ) -> Result<(), BenchError> {
     for Filled { server, entrant, disk } in servers {
-        let folder = disk.files().join("learner");
-        let bytes_before = loopback_bytes()?;
-        let mut learner = None;
-        let mut figures = cpu_of(server, async {
-            learner = Some(server.add_learner(&folder).await?);
-            Ok(())
-        })
-        .await?;
-        figures.insert(SENT, (loopback_bytes()? - bytes_before) as f64 / 1e6);
-        session.report.add(&names.catch_up, entrant.column.clone(), figures);
-
-        server.remove_learner(learner.ok_or("no learner")?).await?;
+        match sender_figures(server, &disk.files().join("learner")).await {
+            Ok(figures) => session.report.add(&names.catch_up, entrant.column.clone(), figures),
+            Err(why) => session.failed(&names.catch_up, &entrant.column, &why),
+        }
         settled(server).await?;
     }
     Ok(())
+}
+
+async fn sender_figures(server: &Running, learner_dir: &Path) -> Result<Figures, BenchError> {
+    let bytes_before = loopback_bytes()?;
+    let mut learner = None;
+    let mut figures = cpu_of(server, async {
+        learner = Some(server.add_learner(learner_dir).await?);
+        Ok(())
+    })
+    .await?;
+    figures.insert(SENT, (loopback_bytes()? - bytes_before) as f64 / 1e6);
+
+    server.remove_learner(learner.ok_or("no learner")?).await?;
+    Ok(figures)
 }
 
 fn loopback_bytes() -> Result<u64, BenchError> {

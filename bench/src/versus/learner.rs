@@ -10,7 +10,7 @@ use super::Running;
 use super::rival::Seat;
 use crate::BenchError;
 
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(600);
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(120);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// A running learner.
@@ -36,15 +36,17 @@ impl Running {
             flags.push("--initial-cluster-state=existing".into());
         }
         let server = Running::spawn(self.rival, &programs, data, &seat, &[self.seat.clone(), seat.clone()])?;
+        let learner = Learner { id, server };
 
         let begun = Instant::now();
-        while server.revision().await < Some(revision) {
+        while learner.server.revision().await < Some(revision) {
             if begun.elapsed() > CAUGHT_UP_WITHIN {
+                self.remove_learner(learner).await?;
                 return Err(format!("the learner did not catch up within {CAUGHT_UP_WITHIN:?}").into());
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
-        Ok(Learner { id, server })
+        Ok(learner)
     }
 
     /// Removes a learner, and deletes its data.
