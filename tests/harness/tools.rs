@@ -122,8 +122,10 @@ impl Release {
     pub const THIRD: Release = Release { commit: "4ee9946" };
     /// The release 0.1.1, which added the directory's markers and the rotation of CAs.
     pub const FOURTH: Release = Release { commit: "42117901" };
-    /// The most recent release, 0.1.2, which added `YIELDED` and the `outlived-` markers of backups.
-    pub const LAST: Release = Release { commit: "e08d4c8b" };
+    /// The release 0.1.2, which added `YIELDED` and the `outlived-` markers of backups.
+    pub const FIFTH: Release = Release { commit: "e08d4c8b" };
+    /// The most recent release, 0.1.3, which added `ROLLBACK`, and the roster, settings and token to backups.
+    pub const LAST: Release = Release { commit: "04ac37e9" };
 
     /// Returns its server.
     pub fn server(self) -> Option<PathBuf> {

@@ -96,7 +96,16 @@ fn a_leaderless_member_yields_to_a_restore_on_a_blank_card() {
 
 #[test]
 fn a_store_that_yielded_under_the_last_release_keeps_waiting() {
-    let Some(released) = tools::Release::LAST.server() else { return };
+    keeps_waiting_after_the_upgrade(tools::Release::LAST);
+}
+
+#[test]
+fn a_store_that_yielded_under_earlier_releases_keeps_waiting() {
+    keeps_waiting_after_the_upgrade(tools::Release::FIFTH);
+}
+
+fn keeps_waiting_after_the_upgrade(release: tools::Release) {
+    let Some(released) = release.server() else { return };
     let Some(mut machines) = founded(3) else { return };
     machines.set_setup(&Setup::bramble_at(&released));
     restore_alone(&mut machines, 2);

@@ -85,6 +85,7 @@ async fn members_of_earlier_releases_are_upgraded_and_go_back() {
     upgrade_and_go_back(Release::SECOND).await;
     upgrade_and_go_back(Release::THIRD).await;
     upgrade_and_go_back(Release::FOURTH).await;
+    upgrade_and_go_back(Release::FIFTH).await;
 }
 
 async fn upgrade_and_go_back(release: Release) {
@@ -122,6 +123,7 @@ fn a_cluster_from_init_with_a_witness_is_upgraded() {
 fn clusters_from_init_of_earlier_releases_are_upgraded() {
     upgrade_with_a_witness(Release::THIRD);
     upgrade_with_a_witness(Release::FOURTH);
+    upgrade_with_a_witness(Release::FIFTH);
 }
 
 /// The release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
