@@ -18,6 +18,7 @@ mod peers;
 mod pins;
 mod range_stream;
 mod scrub;
+mod sleeping_thread;
 mod space;
 mod stalls;
 mod start_stop;

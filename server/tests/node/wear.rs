@@ -11,6 +11,7 @@ use bramble_store::log::LogOptions;
 use bramble_store::seams::Clock;
 use serde_json::Value;
 
+use super::sleeping_thread::SleepingThread;
 use super::*;
 
 /// A day after 2026-01-01, so the node accepts the clock as set.
@@ -140,40 +141,48 @@ async fn a_crash_loses_only_the_latest_statistics() {
     node.shutdown().await;
 }
 
+/// Lets this many days pass, and asks for the statistics on each.
+fn idle(node: &Node, clock: &ManualClock, days: u32) {
+    for _ in 0..days {
+        clock.forward(86_400);
+        clock.next_day();
+        assert!(wear(node).is_object() && node.metrics_text().contains("bramble_wear_"));
+    }
+}
+
 #[tokio::test]
 async fn an_idle_node_writes_nothing_for_its_account() {
     let disk = SimDisk::new(8);
     let engine = Mem::new();
     let clock = Arc::new(ManualClock::default());
-    let node = ready(simulated(&disk, &engine), &clock).await;
+    let log_thread = SleepingThread::named("log");
+    let node = ready(simulated(&disk, &engine).threads(Arc::new(log_thread.clone())), &clock).await;
     put_pods(&node).await;
 
-    // The node fills the second half of the ring while it is idle.
-    let filled = || disk.files().iter().filter(|(_, bytes)| *bytes >= 1 << 20).count() == 2;
-    within("the ring", async {
-        while !filled() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    // The thread takes only short pauses until it has filled the ring.
+    within("the ring", log_thread.until_asleep()).await;
+    let filled = disk.counts();
+    idle(&node, &clock, 40);
+    assert_eq!(disk.counts(), filled, "nothing before the seal");
 
-    let before = disk.counts();
+    within("the seal", log_thread.wake()).await;
+    let sealed = disk.counts();
+    assert_eq!(
+        (sealed.writes, sealed.syncs),
+        (filled.writes + 1, filled.syncs + 1),
+        "the seal, with the note in it"
+    );
+
     for _ in 0..40 {
-        clock.forward(86_400);
-        clock.next_day();
-        assert!(wear(&node).is_object() && node.metrics_text().contains("bramble_wear_"));
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        idle(&node, &clock, 1);
+        within("a look at the log", log_thread.wake()).await;
     }
+    assert_eq!(disk.counts(), sealed, "nothing after the seal");
 
-    // The log's thread seals the log when it next wakes up, which is at the shutdown at the latest.
     node.shutdown().await;
     let stopped = disk.counts();
-    assert_eq!(stopped.writes, before.writes + 1, "only the seal, with the note in it");
-    assert_eq!((stopped.dir_changes, stopped.dir_syncs), (before.dir_changes, before.dir_syncs));
-    assert!(
-        stopped.syncs <= before.syncs + 2,
-        "only the last fill and the seal: {before:?}, then {stopped:?}"
-    );
+    assert_eq!((stopped.writes, stopped.syncs), (sealed.writes + 1, sealed.syncs + 1), "the running time");
+    assert_eq!((stopped.dir_changes, stopped.dir_syncs), (filled.dir_changes, filled.dir_syncs));
 
     let again = ready(simulated(&disk, &engine), &clock).await;
     assert_eq!((count(&again, "today", "writes"), count(&again, "all", "writes")), (0, 20));
