@@ -1,5 +1,7 @@
 //! The listeners on real sockets, with a very small app.
 mod common;
+#[path = "../../tests/harness/skip.rs"]
+mod skip;
 
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -78,10 +80,19 @@ async fn localhost_is_both_loopbacks() {
 
 #[tokio::test]
 async fn all_addresses_are_those_of_both_families() {
-    for url in ["http://0.0.0.0:0", "http://[::]:0"] {
+    let mut urls = vec!["http://0.0.0.0:0"];
+    let mut hosts = vec!["127.0.0.1"];
+    if std::net::TcpListener::bind("[::1]:0").is_ok() {
+        urls.push("http://[::]:0");
+        hosts.push("[::1]");
+    } else {
+        skip::skip("this machine has no address ::1", "enable IPv6 on the loopback device");
+    }
+
+    for url in urls {
         let served = serve(&listening(url));
         let port = served.addrs[0].port();
-        for host in ["127.0.0.1", "[::1]"] {
+        for host in &hosts {
             let stream = TcpStream::connect(format!("{host}:{port}")).await;
             let stream = stream.unwrap_or_else(|error| panic!("{host} of {url}: {error}"));
             assert!(ask(stream, "/hello").await.ends_with("http says hello"));
