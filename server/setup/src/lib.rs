@@ -8,6 +8,8 @@
 //! | Does it serve, join, wait or refuse? | [`startup`] |
 //! | Is its store older than its own backup? | [`rollback`] |
 pub mod credentials;
+#[doc(hidden)]
+pub mod internal;
 pub mod layout;
 pub mod pasted;
 pub mod portable;

@@ -1,4 +1,5 @@
 //! Reads the command line and the environment of the `bramble` program.
+use bramble_setup::internal::installation::{self, Installation};
 use bramble_setup::portable;
 use bramble_setup::service::variable_of;
 
@@ -96,15 +97,26 @@ impl ServerCommand {
     /// # Errors
     /// Returns every invalid value, or else the first conflict between settings.
     pub fn settings(&self) -> Result<Settings, InvalidSettings> {
+        self.settings_beside(&self.read_installation())
+    }
+
+    /// Like [`ServerCommand::settings`], for the program, which needs the installation again later. Unstable.
+    #[doc(hidden)]
+    pub fn settings_beside(&self, installation: &Installation) -> Result<Settings, InvalidSettings> {
         let invalid = |error| InvalidSettings { errors: vec![error], logs_json: self.logs_json };
-        self.resolve(&self.sources().map_err(invalid)?)
+        self.resolve(&self.sources(installation).map_err(invalid)?)
+    }
+
+    pub(super) fn read_installation(&self) -> Installation {
+        let switch = self.variables.iter().find(|(name, _)| name == installation::SWITCH);
+        Installation::read(switch.map(|(_, value)| value.as_str()))
     }
 
     /// Combines the file, the environment, the flags, and the settings that `init` and `join` imply.
-    pub(super) fn sources(&self) -> Result<Sources, ConfigError> {
+    pub(super) fn sources(&self, installation: &Installation) -> Result<Sources, ConfigError> {
         let mut sources = file::with_overrides(&self.flags, &self.variables)?;
         let names_directory = sources.text("data-dir").is_some();
-        let service = Service::read();
+        let service = Service(installation);
         secure::complete(&mut sources, &self.command, &service, self.called_etcd)?;
         if let Subcommand::Join { invitation, .. } = &self.command {
             invited::complete(&mut sources, invitation, self.called_etcd)?;

@@ -83,7 +83,7 @@ pub fn read_to_check_with_extras(
 }
 
 fn checked(line: &ServerCommand, extras: &mut ConfigExtras) -> Checked {
-    let sources = line.sources().map_err(|error| vec![error])?;
+    let sources = line.sources(&line.read_installation()).map_err(|error| vec![error])?;
     *extras = ConfigExtras {
         etcd_wal_dir: sources.text("wal-dir").map(PathBuf::from),
         logs_json: sources.logs_json(),

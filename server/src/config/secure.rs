@@ -97,7 +97,7 @@ impl SavedSettings {
 pub(super) fn complete(
     sources: &mut Sources,
     command: &Subcommand,
-    service: &Service,
+    service: &Service<'_>,
     called_etcd: bool,
 ) -> Result<(), ConfigError> {
     let is_asked = matches!(command, Subcommand::Init | Subcommand::Join { client_tls: true, .. });
@@ -203,7 +203,7 @@ fn lay_under(sources: &mut Sources, saved: &SavedSettings, dir: &Path) -> Result
 /// Returns the data directory. Without `--data-dir`, a restart finds the directory that `init` or `join` used.
 fn data_dir(
     sources: &Sources,
-    service: &Service,
+    service: &Service<'_>,
     is_asked: bool,
     called_etcd: bool,
 ) -> Result<PathBuf, ConfigError> {

@@ -2,6 +2,7 @@
 //! so they use the service's settings.
 use std::path::Path;
 
+use bramble_setup::internal::installation::Installation;
 use bramble_setup::layout;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, is_default_name};
 use bramble_setup::startup::set_aside;
@@ -15,29 +16,25 @@ use super::sources::{self, Notice, Sources};
 use super::{earlier_data, file, table};
 
 /// The service of this machine, as far as this process can read its settings.
-pub(super) struct Service(Result<Option<ServiceSettings>, UnitError>);
+pub(super) struct Service<'a>(pub(super) &'a Installation);
 
-impl Service {
-    pub(super) fn read() -> Service {
-        Service(ServiceSettings::read())
-    }
-
+impl Service<'_> {
     /// Returns the settings if this process may act for the service, which only root may.
     ///
     /// # Errors
     /// They cannot be read.
     pub(super) fn for_root(&self) -> Result<Option<&ServiceSettings>, ConfigError> {
-        match &self.0 {
+        match self.0.settings() {
             _ if !is_root() => Ok(None),
-            Ok(settings) => Ok(settings.as_ref()),
+            Ok(settings) => Ok(settings),
             Err(error) => Err(ConfigError::Contradiction(error.to_string())),
         }
     }
 
     /// Returns whether a member with this data directory is the service's.
     fn uses(&self, dir: &Path) -> bool {
-        match &self.0 {
-            Ok(settings) => settings.as_ref().is_some_and(|settings| settings.data_dir() == dir),
+        match self.0.settings() {
+            Ok(_) => self.0.uses(dir),
             // A file with secrets is closed to the service itself.
             Err(_) => std::env::var_os("STATE_DIRECTORY").is_some_and(|own| own == layout::SERVICE_DIR),
         }
@@ -68,14 +65,14 @@ impl Service {
             return Ok(());
         }
 
-        match &self.0 {
+        match self.0.settings() {
             Err(error @ UnitError::Encoding { .. }) => Err(ConfigError::Contradiction(error.to_string())),
             _ => refuse_beside_packaged_store(dir),
         }
     }
 
     fn warnings(&self) -> Vec<String> {
-        match &self.0 {
+        match self.0.settings() {
             Ok(settings) => settings.iter().flat_map(|it| it.warnings()).map(|it| it.to_string()).collect(),
             Err(error) if !error.needs_sudo() => vec![error.to_string()],
             // Without the file, only the value can show that it has swallowed a comment.
@@ -87,7 +84,7 @@ impl Service {
     }
 
     fn warn_of_other_directory(&self, sources: &mut Sources, dir: &Path, is_named: bool) {
-        if matches!(self.0, Ok(None)) {
+        if !self.0.exists() {
             return;
         }
         let own = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());

@@ -17,7 +17,8 @@ type Env<'a> = &'a [(&'a str, &'a str)];
 
 fn invoke(argv: &[&str], env: Env) -> Result<Invocation, ConfigError> {
     let argv: Vec<String> = argv.iter().map(|word| (*word).to_owned()).collect();
-    config::read(&argv, env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
+    let env = env.iter().chain(&[("BRAMBLE_SERVICE", "off")]);
+    config::read(&argv, env.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
 }
 
 fn run(argv: &[&str], env: Env) -> (Config, Vec<Notice>) {

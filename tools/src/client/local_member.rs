@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_setup::layout;
-use bramble_setup::service::ServiceSettings;
 use bramble_store::shell;
 
 use crate::client::Connection;
 use crate::files::account::read_found;
+use crate::files::installation;
 
 /// The socket that `bramblectl migrate` configures for the service.
 const SOCKET: &str = "/run/bramble/bramble.sock";
@@ -89,16 +89,7 @@ pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
         let variable = shell::command("ETCD_DATA_DIR={}", &[dir]);
         eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}");
     }
-    named.into_iter().chain(own).chain([service_dir()])
-}
-
-/// Returns the service's data directory. If its settings are closed to this user, the package's directory is too, and
-/// leads to the advice to use sudo. If systemd ignores them, the service uses that directory.
-pub(crate) fn service_dir() -> PathBuf {
-    match ServiceSettings::read() {
-        Ok(Some(settings)) => settings.data_dir().to_owned(),
-        _ => layout::SERVICE_DIR.into(),
-    }
+    named.into_iter().chain(own).chain(installation::get().data_dir().map(Path::to_owned))
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,
@@ -154,6 +145,10 @@ fn is_running(dir: &Path) -> bool {
 }
 
 fn at_socket() -> Option<LocalMember> {
+    if installation::get().is_ignored() {
+        return None;
+    }
+
     match fs::metadata(SOCKET) {
         Ok(_) => Some(LocalMember::Socket),
         Err(error) => (error.kind() == ErrorKind::PermissionDenied).then_some(LocalMember::ClosedSocket),

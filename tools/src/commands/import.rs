@@ -311,11 +311,7 @@ pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
     let moved = |old: &PathBuf| {
         format!("  the previous data was moved to {}; remove it once the restore is verified", old.display())
     };
-    let is_of_service = {
-        let _root = crate::files::account::as_root();
-        bramble_setup::service::uses(data_dir)
-    };
-    let start = if is_of_service {
+    let start = if crate::files::installation::get().uses(data_dir) {
         "sudo systemctl enable --now bramble".to_owned()
     } else {
         layout::sudo(data_dir).to_owned() + &shell::command("bramble --data-dir {}", &[&data_dir])

@@ -29,6 +29,7 @@ pub(crate) fn append(comment: &str, variables: &Variables) -> Result<(), Failure
     file.write_all(&text)?;
     file.finish()?;
 
+    // The settings that the program began with do not have these lines.
     let read = ServiceSettings::read()?.map(|service| service.variables()).unwrap_or_default();
     match variables.iter().find(|(name, value)| read.get(*name) != Some(value)) {
         Some((name, _)) => Err(Failure::new(format!(

@@ -5,6 +5,7 @@ pub mod cluster_record;
 pub(crate) mod control;
 pub mod fixtures;
 pub(crate) mod former_witness;
+pub(crate) mod installation;
 pub mod owner;
 pub mod scratch_file;
 pub(crate) mod unpack;

@@ -2,13 +2,13 @@
 //! therefore encrypted to a key pair whose private key is protected by the passphrase. Each backup contains a copy of
 //! the protected private key.
 use age::secrecy::{ExposeSecret, SecretString};
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::systemd;
 use bytes::Bytes;
 
 use super::{ClusterFolder, Identities, Recipients};
 use crate::cli::report::Failure;
-use crate::files::account;
+use crate::files::installation;
 
 /// The environment variable that holds the passphrase for backups or for a private key.
 pub(super) const VARIABLE: &str = bramble_setup::service::PASSPHRASE;
@@ -93,8 +93,7 @@ fn readings(passphrase: &str) -> Vec<String> {
     let mut readings = vec![passphrase.to_owned()];
     readings.extend(systemd::value_of(passphrase));
 
-    let _root = account::as_root();
-    if let Ok(Some(settings)) = ServiceSettings::read()
+    if let Ok(Some(settings)) = installation::get().settings()
         && settings.unit().variable(VARIABLE) == Some(passphrase)
     {
         let own = settings.unit().surprises().iter().filter(|surprise| surprise.variable() == VARIABLE);

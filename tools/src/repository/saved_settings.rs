@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::attachments::Attachment;
 use super::{ClusterFolder, Identities, Recipients};
 use crate::cli::report::Failure;
+use crate::files::installation;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -94,7 +95,7 @@ impl SavedSettings {
 /// The keys of any other account may open more than the backup storage.
 fn ssh_files_of_service() -> BTreeMap<String, String> {
     let own_user = rustix::process::geteuid().as_raw();
-    if layout::service_account().is_none_or(|account| account.user != own_user) {
+    if installation::get().account().is_none_or(|account| account.user != own_user) {
         return BTreeMap::new();
     }
 

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use super::backup_url::BackupUrl;
 use crate::cli::report::Failure;
-use crate::files::{account, control};
+use crate::files::{account, control, installation};
 
 const RUNNING: &str = "the running member";
 const URL: &str = "ETCD_BACKUP_TO";
@@ -94,9 +94,9 @@ impl ServiceBackups {
     /// None has one, and the settings of the service cannot be read.
     pub(crate) fn find(
         data_dirs: impl Iterator<Item = PathBuf>,
-    ) -> Result<Option<ServiceBackups>, UnitError> {
-        let service = ServiceSettings::read();
-        let readable = service.as_ref().ok().and_then(Option::as_ref);
+    ) -> Result<Option<ServiceBackups>, &'static UnitError> {
+        let service = installation::get().settings();
+        let readable = service.ok().flatten();
 
         let mut members = data_dirs.map(|dir| ServiceBackups::read(dir, readable));
         match members.find(|member| member.destination().is_some()) {
@@ -236,7 +236,7 @@ pub(crate) fn account() -> Option<layout::Account> {
     let is_its_dir = |account: &layout::Account| {
         dir == Path::new(layout::SERVICE_DIR) || dir.metadata().is_ok_and(|dir| dir.uid() == account.user)
     };
-    layout::service_account().filter(is_its_dir)
+    installation::get().account().filter(is_its_dir)
 }
 
 /// JSON is YAML too.

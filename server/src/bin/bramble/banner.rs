@@ -7,6 +7,7 @@ use bramble_server::config::{Config, ListenAddr, SecureSetup};
 use bramble_server::media::Choice;
 use bramble_server::node::Node;
 use bramble_server::version;
+use bramble_setup::internal::installation::Installation;
 use bramble_setup::layout;
 use bramble_store::shell;
 
@@ -37,13 +38,13 @@ pub fn text(config: &Config, addrs: &[SocketAddr], media: Choice) -> String {
 }
 
 /// Returns the banner for a member of a cluster created with `bramble init`.
-pub fn secure(config: &Config, setup: &SecureSetup, node: &Node) -> String {
+pub fn secure(config: &Config, setup: &SecureSetup, node: &Node, installation: &Installation) -> String {
     // A service's output goes to the journal, which must not contain the token.
     let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
     let sudo = if setup.runs_as_service || is_service { "sudo " } else { layout::sudo(&config.data_dir) };
     let dir = &config.data_dir;
     let is_here = layout::in_working_directory().contains(dir) && layout::may_be_found(dir);
-    let is_found = is_here || setup.runs_as_service || is_service || bramble_setup::service::uses(dir);
+    let is_found = is_here || setup.runs_as_service || is_service || installation.uses(dir);
     let variable = if is_found { String::new() } else { shell::command("ETCD_DATA_DIR={} ", &[dir]) };
     let ctl = format!("{sudo}{variable}bramblectl");
     let client = if layout::has_authority(dir) {

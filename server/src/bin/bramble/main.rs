@@ -14,6 +14,7 @@ use bramble_server::config::{
 };
 use bramble_server::node::{Node, StartError};
 use bramble_server::version;
+use bramble_setup::internal::installation::Installation;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -48,17 +49,23 @@ fn main() -> ExitCode {
     bramble_server::enable_heap_trimming();
 
     let for_service = hand_over::take_flag(&mut argv).then_some(&argv[..]);
-    ServerCommand::parse(&argv, env).and_then(|line| execute(&line, for_service)).unwrap_or_else(|invalid| {
+    let installation = Installation::of_process();
+    let result = ServerCommand::parse(&argv, env).and_then(|line| execute(&line, for_service, &installation));
+    result.unwrap_or_else(|invalid| {
         let log =
             LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
         eprint!("{}", logging::error_line(&log, &invalid.first().to_string()));
-        service_user::record_failed_join(&argv);
+        service_user::record_failed_join(&argv, &installation);
         ExitCode::from(invalid.first().exit_code())
     })
 }
 
 /// `for_service` is the command line, if it had `--service`.
-fn execute(line: &ServerCommand, for_service: Option<&[String]>) -> Result<ExitCode, InvalidSettings> {
+fn execute(
+    line: &ServerCommand,
+    for_service: Option<&[String]>,
+    installation: &Installation,
+) -> Result<ExitCode, InvalidSettings> {
     if let Some(text) = line.text() {
         // A closed pipe (`bramble --help | head`) is not an error.
         let _ = std::io::stdout().write_all(text.as_bytes());
@@ -68,10 +75,10 @@ fn execute(line: &ServerCommand, for_service: Option<&[String]>) -> Result<ExitC
         return Ok(ExitCode::SUCCESS);
     }
     if line.only_checks() {
-        return Ok(check_config::run(line.settings()));
+        return Ok(check_config::run(line.settings_beside(installation)));
     }
 
-    let mut settings = line.settings()?;
+    let mut settings = line.settings_beside(installation)?;
     if let Some(argv) = for_service {
         return Ok(hand_over::run(argv, &settings));
     }
@@ -81,7 +88,7 @@ fn execute(line: &ServerCommand, for_service: Option<&[String]>) -> Result<ExitC
 
     let mut notices = settings.take_notices();
     notices.extend(cgroup::apply(&mut settings));
-    Ok(run(&settings, &notices))
+    Ok(run(&settings, &notices, installation))
 }
 
 /// Prints a warning. Asks whether to go on, unless a script has started the program.
@@ -143,9 +150,9 @@ fn fail_without_threads(config: &Config) {
     }));
 }
 
-fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
+fn run(config: &Settings, notices: &[Notice], installation: &Installation) -> ExitCode {
     if config.secure().is_some_and(|setup| setup.runs_as_service)
-        && let Err(why) = service_user::become_service(&config.data_dir)
+        && let Err(why) = service_user::become_service(&config.data_dir, installation)
     {
         let why =
             format!("cannot run as the owner of {}: {why}; start it as that user", config.data_dir.display());
@@ -168,7 +175,7 @@ fn run(config: &Settings, notices: &[Notice]) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => fail(config, &StartError::Thread(error).to_string(), FAILED),
     };
-    let ended = runtime.block_on(live(config));
+    let ended = runtime.block_on(live(config, installation));
 
     // The remaining tasks need not finish.
     runtime.shutdown_background();
@@ -223,7 +230,7 @@ enum LaunchError {
 }
 
 /// Starts a member and runs it until a signal arrives or the member fails.
-async fn live(config: &Settings) -> Result<Stop, LaunchError> {
+async fn live(config: &Settings, installation: &Installation) -> Result<Stop, LaunchError> {
     let mut stops = Stops::new().map_err(LaunchError::Signals)?;
 
     loop {
@@ -235,7 +242,7 @@ async fn live(config: &Settings) -> Result<Stop, LaunchError> {
         let why = tokio::select! {
             why = node.failure() => why,
             stop = stops.next() => return Ok(shut_down(node, stop, stops).await),
-            never = serve(config, &node) => match never {},
+            never = serve(config, &node, installation) => match never {},
         };
 
         // Exit the process here. Returning would close the engine, which waits for its threads.
@@ -260,7 +267,7 @@ async fn shut_down(node: Node, stop: Stop, mut stops: Stops) -> Stop {
 }
 
 /// Waits until the member is ready and reports that to the log, systemd and the terminal. Never returns.
-async fn serve(config: &Settings, node: &Node) -> std::convert::Infallible {
+async fn serve(config: &Settings, node: &Node, installation: &Installation) -> std::convert::Infallible {
     while node.ready(Duration::from_secs(10)).await.is_err() {
         warn!(reason = node.waits_for(), "not ready yet");
         // `ready` returns immediately on a failed member, so yield to let the caller exit the process.
@@ -275,7 +282,7 @@ async fn serve(config: &Settings, node: &Node) -> std::convert::Infallible {
     let is_watched = std::io::stdout().is_terminal() && config.log.format != Some(LogFormat::Json);
     match config.secure() {
         Some(setup) if is_watched || setup.is_init => {
-            logging::say(std::io::stdout(), banner::secure(config, setup, node))
+            logging::say(std::io::stdout(), banner::secure(config, setup, node, installation))
         }
         None if is_watched => logging::say(std::io::stdout(), banner::text(config, &addrs, node.media())),
         _ => {}

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 
+use bramble_setup::internal::installation::Installation;
 use bramble_setup::layout::{self, Account};
 use bramble_setup::service::ServiceSettings;
 use bramble_setup::startup::record_join;
@@ -12,14 +13,15 @@ use bramble_store::data_dir::{DirectoryState, is_ours};
 use bramble_store::disk::real::RealDisk;
 
 /// Takes the service's variables, user and group. Call it before any thread starts.
-pub fn become_service(dir: &Path) -> io::Result<()> {
-    let settings = ServiceSettings::read().map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-    set_credentials(&settings);
+pub fn become_service(dir: &Path, installation: &Installation) -> io::Result<()> {
+    let settings = installation.settings().map_err(|error| io::Error::other(error.to_string()))?;
+    let settings = settings.ok_or(io::ErrorKind::NotFound)?;
+    set_credentials(settings);
     settings.account().map_or(Ok(()), |owner| become_owner_of(dir, owner))
 }
 
 /// A `join` that fails before the member starts must not leave the service to begin an empty store.
-pub fn record_failed_join(argv: &[String]) {
+pub fn record_failed_join(argv: &[String], installation: &Installation) {
     let has_word = |part: &str| argv.iter().any(|word| word.contains(part));
     let is_join =
         argv.get(1).is_some_and(|word| word == "join") && has_word("--token") && !has_word("-check-config");
@@ -28,10 +30,10 @@ pub fn record_failed_join(argv: &[String]) {
     if is_join
         && !names_directory
         && rustix::process::geteuid().is_root()
-        && let Ok(Some(settings)) = ServiceSettings::read()
+        && let Ok(Some(settings)) = installation.settings()
         && let dir = settings.data_dir()
         && matches!(DirectoryState::inspect(&RealDisk, dir), Ok(DirectoryState::Blank))
-        && become_service(dir).is_ok()
+        && become_service(dir, installation).is_ok()
     {
         // The command reports its own error, which matters more.
         let _ = record_join(&RealDisk, dir);

@@ -1,5 +1,7 @@
 use std::time::Duration;
 
+use bramble_setup::internal::installation::Installation;
+
 use super::*;
 use crate::config::ServerCommand;
 use crate::config::table::{FLAGS, Flag, ValueKind};
@@ -23,7 +25,8 @@ const EVERYTHING: &str = "name=a listen-client-urls=https://127.0.0.1:1 advertis
 fn by_command_line(flags: &str) -> Result<Config, ConfigError> {
     let mut argv = vec!["bramble".to_owned(), format!("--data-dir={DATA_DIR}")];
     argv.extend(flags.split_whitespace().map(|flag| format!("--{flag}")));
-    let read = ServerCommand::parse(&argv, std::iter::empty()).and_then(|line| line.settings());
+    let read = ServerCommand::parse(&argv, std::iter::empty())
+        .and_then(|line| line.settings_beside(&Installation::ignored()));
     read.map(|settings| settings.config).map_err(|invalid| invalid.first().clone())
 }
 

@@ -12,7 +12,8 @@ use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, cho
 use bramble_machine::throttling::Throttling;
 use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_setup::internal::installation::Installation;
+use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::startup::{Situation, StartVerdict, decide};
 use bramble_store::data_dir::{DataDirError, DirectoryState, is_read_only, note};
 use bramble_store::disk::Disk;
@@ -55,7 +56,7 @@ pub(super) struct Place {
 }
 
 /// Runs all checks. The total duration is twice `place.time`.
-pub(super) fn check(place: &Place) -> Vec<Fact> {
+pub(super) fn check(place: &Place, installation: &Installation) -> Vec<Fact> {
     let mut all = Vec::new();
     let kernel = Kernel::default();
     let folder = existing(&place.data_dir);
@@ -83,7 +84,7 @@ pub(super) fn check(place: &Place) -> Vec<Fact> {
 
     life(&mut facts, device.as_ref());
     machine(&mut facts);
-    settings(&mut facts);
+    settings(&mut facts, installation);
     data(&mut facts, &place.data_dir);
     k3s_token(&mut facts);
     if place.backup_dir.is_some() || !place.has_member {
@@ -374,8 +375,8 @@ fn store(facts: &mut Facts<'_>, dir: &Path) {
 }
 
 /// Reports whether systemd reads the service's settings as their author expects.
-fn settings(facts: &mut Facts<'_>) {
-    match ServiceSettings::read() {
+fn settings(facts: &mut Facts<'_>, installation: &Installation) {
+    match installation.settings() {
         Ok(None) => {}
         Ok(Some(settings)) if settings.warnings().is_empty() => facts.ok("settings", SETTINGS_FILE),
         Ok(Some(settings)) => {

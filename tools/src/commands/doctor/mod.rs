@@ -23,8 +23,8 @@ use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Cause;
 use crate::client::Connection;
-use crate::client::local_member::service_dir;
 use crate::client::survey::{survey, with_password};
+use crate::files::installation;
 pub use fact::{Checkup, Fact, Verdict};
 use machine::Place;
 
@@ -61,15 +61,19 @@ impl Doctor {
             return done(Checkup { facts: cluster::check(&survey(connection).await, connection).await });
         }
 
+        let installation = installation::get();
         let data_dir = self.data_dir.unwrap_or_else(|| {
             let here = Path::new(DEFAULT_DIR);
-            if !here.exists() && bramble_setup::service::is_installed() { service_dir() } else { here.into() }
+            match installation.data_dir() {
+                Some(dir) if installation.exists() && !here.exists() => dir.to_owned(),
+                _ => here.to_owned(),
+            }
         });
         let checks_cluster = !self.is_machine_only && expects_member(&data_dir, connection).await;
         let survey = if checks_cluster { Some(survey(connection).await) } else { None };
         let has_member = survey.as_ref().is_some_and(|survey| survey.facts.is_some());
         let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member };
-        let checked = tokio::task::spawn_blocking(move || machine::check(&place)).await;
+        let checked = tokio::task::spawn_blocking(move || machine::check(&place, installation)).await;
         let mut facts = checked.map_err(|error| Failure::new(error.to_string()))?;
         if let Some(survey) = &survey {
             facts.extend(cluster::check(survey, connection).await);

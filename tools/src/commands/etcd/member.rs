@@ -154,7 +154,8 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
     println!("Run this on the new machine within {ttl}; the token can be used once:\n");
 
     // The new machine is most likely set up like this one.
-    let sudo = if layout::has_settings(&crate::client::local_member::service_dir()) { "sudo " } else { "" };
+    let service_dir = crate::files::installation::get().data_dir();
+    let sudo = if service_dir.is_some_and(layout::has_settings) { "sudo " } else { "" };
     let join = |url| shell::command("bramble join {} --token {}", &[url, &token]);
     let lines = peer_urls.iter().map(|url| format!("  {sudo}{}\n", join(url)));
     println!("{}", lines.collect::<Vec<_>>().join("\nor, to reach this member at another address:\n\n"));

@@ -20,6 +20,7 @@ use crate::client::session::Session;
 use crate::commands::cert::issue_for_kubernetes;
 use crate::commands::etcd::CallFailure;
 use crate::commands::settings_file;
+use crate::files::installation;
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -132,7 +133,7 @@ async fn refuse_other_data(
 
 /// Returns the steps that are not done yet. k3s's configuration comes last, because it needs all others.
 async fn plan(config: &K3sConfig, connection: &Connection) -> Result<Vec<ConnectStep>, Failure> {
-    let service = ServiceSettings::read()?.filter(|_| connection.cert.is_some()).ok_or_else(|| {
+    let service = installation::settings()?.filter(|_| connection.cert.is_some()).ok_or_else(|| {
         Failure::new(
             "this machine's service is no member of a cluster with TLS: stop it, and run `sudo bramble init --service`, \
              or the `join` command that `member invite` prints",
@@ -144,7 +145,7 @@ async fn plan(config: &K3sConfig, connection: &Connection) -> Result<Vec<Connect
     if !Path::new(CERTIFICATE_DIR).join("client.crt").exists() {
         steps.push(ConnectStep::IssueCertificate);
     }
-    let settings = missing_settings(&service);
+    let settings = missing_settings(service);
     if !settings.is_empty() {
         steps.push(ConnectStep::AddSettings(settings));
     }

@@ -1,7 +1,7 @@
 //! The actions on Bramble's own service, which are the same for all distributions.
 use std::path::{Path, PathBuf};
 
-use bramble_setup::service::{SETTINGS_FILE as SETTINGS, ServiceSettings, variable_of};
+use bramble_setup::service::{SETTINGS_FILE as SETTINGS, variable_of};
 use bramble_setup::systemd::Unit;
 
 use super::action::{Action, OldStore};
@@ -9,6 +9,7 @@ use super::files;
 use super::program::Supervisor;
 use super::unit;
 use crate::cli::report::Failure;
+use crate::files::installation;
 
 pub(super) const UNIT: &str = "bramble";
 pub(super) const ENDPOINT: &str = "unix:///run/bramble/bramble.sock";
@@ -64,7 +65,7 @@ pub(super) struct BrambleService {
 
 impl BrambleService {
     pub(super) async fn gather(supervisor: &Supervisor) -> Result<BrambleService, Failure> {
-        let Some(settings) = ServiceSettings::read()?.filter(|_| Unit::is_installed(UNIT)) else {
+        let Some(settings) = installation::settings()?.filter(|_| Unit::is_installed(UNIT)) else {
             return Err(Failure::new(
                 "bramble.service is not installed: install the Bramble package, or the unit as described under \"The \
                  service\" in the manual",

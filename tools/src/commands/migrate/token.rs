@@ -3,15 +3,14 @@ use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use bramble_setup::internal::installation::SWITCH;
 use bramble_setup::layout;
-use bramble_setup::service::ServiceSettings;
 
 use super::files;
 use super::k3s::K3sConfig;
 use crate::cli::report::Failure;
-use crate::client::local_member;
-use crate::files::account;
 use crate::files::atomic_file::AtomicFile;
+use crate::files::{account, installation};
 
 /// The token's two places, and what they hold.
 pub(super) struct K3sToken {
@@ -37,6 +36,7 @@ pub(crate) enum TokenBackup {
 impl TokenBackup {
     /// Returns `None` unless this machine has a k3s with a token that uses Bramble, and this user can read that.
     pub(crate) fn of_this_machine() -> Option<TokenBackup> {
+        installation::get().data_dir()?;
         let config = K3sConfig::read().ok().filter(K3sConfig::uses_bramble)?;
         let token = K3sToken::read(&config).ok()?;
         Some(match (token.of_k3s?, token.kept) {
@@ -49,7 +49,7 @@ impl TokenBackup {
 }
 
 fn has_encrypted_backups() -> bool {
-    let Ok(Some(service)) = ServiceSettings::read() else { return false };
+    let Ok(Some(service)) = installation::get().settings() else { return false };
     ["backup-schedule", "backup-to", "backup-encrypt-to"].iter().all(|flag| service.value(flag).is_some())
 }
 
@@ -75,7 +75,9 @@ pub(super) fn unit_line() -> String {
 impl K3sToken {
     pub(super) fn read(config: &K3sConfig) -> Result<K3sToken, Failure> {
         let path = config.token_file();
-        let data_dir = local_member::service_dir();
+        let data_dir = installation::get().data_dir().map(Path::to_owned);
+        let data_dir =
+            data_dir.ok_or_else(|| Failure::new(format!("k3s uses the service: unset {SWITCH}")))?;
         let kept = account::read_found(&data_dir.join(layout::K3S_TOKEN)).ok();
         Ok(K3sToken { of_k3s: files::read(&path)?, path, data_dir, kept })
     }

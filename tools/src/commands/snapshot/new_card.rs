@@ -74,7 +74,7 @@ impl NewCard {
 
         let mut lines = match restored_settings::service_of(data_dir)? {
             Some(service) => {
-                restored_settings::put_back(&service, &self.settings, self.own_entry().filter(|_| !self.has_tls))?
+                restored_settings::put_back(service, &self.settings, self.own_entry().filter(|_| !self.has_tls))?
             }
             None if self.settings.variables.is_empty() => Vec::new(),
             None => vec![

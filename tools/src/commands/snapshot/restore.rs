@@ -34,7 +34,7 @@ use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::{self, RAISE};
 use crate::commands::migrate::keep_k3s_token;
-use crate::files::{account, former_witness};
+use crate::files::{account, former_witness, installation};
 use crate::repository::LocalImage;
 use crate::repository::{ImageOrigin, InheritedHistory};
 
@@ -107,15 +107,17 @@ impl Restore {
         (!self.live).then(|| self.data_dir.as_deref().unwrap_or_else(default))
     }
 
+    /// Returns the service if a restore that names no directory is meant for it.
+    fn default_service(&self) -> Result<Option<&'static ServiceSettings>, Failure> {
+        let names_none = self.data_dir.is_none() && self.etcdutl.default_dir() == Path::new("default.etcd");
+        let is_plain = names_none && !stands_in_for_etcd() && !self.keep_revisions;
+        if is_plain && rustix::process::getuid().is_root() { installation::settings() } else { Ok(None) }
+    }
+
     /// Only a service that has no data is given any without being named.
     fn choose_default_dir(&self) -> PathBuf {
         let as_in_etcd = self.etcdutl.default_dir();
-        let is_plain =
-            as_in_etcd == Path::new("default.etcd") && !stands_in_for_etcd() && !self.keep_revisions;
-        let service = ServiceSettings::read().ok().flatten();
-        let Some(service) = service.filter(|_| is_plain && rustix::process::geteuid().is_root()) else {
-            return as_in_etcd;
-        };
+        let Ok(Some(service)) = self.default_service() else { return as_in_etcd };
 
         let dir = service.data_dir();
         match DirectoryState::inspect(&RealDisk, dir) {
@@ -145,6 +147,9 @@ impl Restore {
                 Interruption::catch("the keys written so far remain; run the command again to finish")?;
             return interruption.run(self.live(connection)).await;
         };
+
+        // Settings that cannot be read must not divert the restore to ./default.etcd.
+        self.default_service()?;
         let raise = if self.keep_revisions { 0 } else { self.bump_revision };
         self.etcdutl.check(raise, &data_dir)?;
 

@@ -11,17 +11,17 @@ use bramble_store::members::RosterMember;
 
 use crate::cli::report::Failure;
 use crate::commands::settings_file::{self, Variables};
-use crate::files::account;
 use crate::files::atomic_file::AtomicFile;
+use crate::files::{account, installation};
 use crate::repository::SavedSettings;
 
 /// Returns the service's settings if this process is root's, and restores into the service's directory.
-pub(super) fn service_of(data_dir: &Path) -> Result<Option<ServiceSettings>, Failure> {
+pub(super) fn service_of(data_dir: &Path) -> Result<Option<&'static ServiceSettings>, Failure> {
     let _root = account::as_root()?;
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
-    Ok(ServiceSettings::read()?.filter(|service| service.data_dir() == data_dir))
+    Ok(installation::settings()?.filter(|service| service.data_dir() == data_dir))
 }
 
 /// Writes what is missing, and returns the lines that report it. `own` is set for a member whose flags give its URLs.
