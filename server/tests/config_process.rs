@@ -7,14 +7,12 @@ use std::path::Path;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::child;
 use crate::times::{PATIENCE, promised};
 
 fn bramble() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bramble"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
-        command.env_remove(name);
-    }
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    let mut command = child::command(env!("CARGO_BIN_EXE_bramble"));
+    command.stdin(Stdio::null());
     command
 }
 
@@ -56,7 +54,8 @@ impl Running {
     }
 
     fn signal(&self, name: &str) {
-        let killed = Command::new("kill").arg(name).arg(self.child.id().to_string()).status().expect("kill");
+        let killed =
+            child::command("kill").arg(name).arg(self.child.id().to_string()).status().expect("kill");
         assert!(killed.success());
     }
 
@@ -152,7 +151,7 @@ fn a_terminal_gets_only_json_if_that_is_the_format() {
          {program} --log-format=json --log-outputs=stderr,log {urls} & \
          until grep -qs 'ready to serve' log || ! kill -0 $!; do sleep 0.1; done; sleep 0.2; kill $!; wait $! 2>/dev/null"
     );
-    let mut script = Command::new("script");
+    let mut script = child::command("script");
     script.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").current_dir(dir.path());
 
     let Ok(output) = script.stdin(Stdio::null()).output() else {
@@ -347,7 +346,7 @@ fn the_name_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
     let etcd = dir.path().join("etcd");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_bramble"), &etcd).expect("linked");
-    let output = Command::new(&etcd).arg("--version").output().expect("run");
+    let output = child::command(&etcd).arg("--version").output().expect("run");
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("etcd Version: 3.7.4\n"));
     let output = bramble().arg("-version").output().expect("run");
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("bramble 0.1.3\n"));
@@ -383,7 +382,8 @@ fn the_unit_of_the_packages_is_right() {
     let path = dir.path().join("bramble.service");
     std::fs::write(&path, unit.replace("/usr/bin/bramble", env!("CARGO_BIN_EXE_bramble"))).expect("written");
 
-    let Ok(output) = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&path).output() else {
+    let Ok(output) = child::command("systemd-analyze").args(["verify", "--man=no"]).arg(&path).output()
+    else {
         return crate::skip::skip("systemd-analyze is missing", "sudo apt install systemd");
     };
     let errors = String::from_utf8_lossy(&output.stderr);

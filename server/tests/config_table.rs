@@ -1,8 +1,9 @@
 //! Checks the table of flags, and that the manual has the same one.
 use std::collections::HashSet;
-use std::process::Command;
 
 use bramble_server::config::{self, Invocation, help, table};
+
+use crate::child;
 
 #[test]
 fn names_are_unique_and_have_variables() {
@@ -61,7 +62,7 @@ fn bash_completes_flags_and_their_values() {
             "{script}\nCOMP_WORDS=({line}) COMP_CWORD={}; _bramble; echo ${{COMPREPLY[@]}}",
             words - 1
         );
-        let output = Command::new("bash").args(["-c", &call]).output().expect("bash runs");
+        let output = child::command("bash").args(["-c", &call]).output().expect("bash runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };

@@ -1,12 +1,13 @@
 //! A member leaves the process-wide state of its host alone.
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_server::config::{Config, JwtSettings, SignMethod, TokenKind};
 use bramble_server::{Caller, Node};
 use jsonwebtoken::crypto::{CryptoProvider, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;
+
+use crate::child;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -77,7 +78,7 @@ fn thread_of_a_member() -> Option<String> {
 fn a_member_changes_nothing_process_wide() {
     if std::env::var_os(IS_CHILD).is_none() {
         let module = module_path!().split_once("::").expect("a module of a crate").1;
-        let mut child = Command::new(std::env::current_exe().expect("this program"));
+        let mut child = child::command(std::env::current_exe().expect("this program"));
         child.args(["--exact", &format!("{module}::a_member_changes_nothing_process_wide")]);
         let output = child.env(IS_CHILD, "1").output().expect("the child runs");
         let text = String::from_utf8_lossy(&output.stdout);

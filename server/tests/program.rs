@@ -1,6 +1,8 @@
 //! The tests that start other processes: the `bramble` program, a shell for its completions, and this program again.
 #[path = "common/address.rs"]
 mod address;
+#[path = "../../tests/harness/child.rs"]
+mod child;
 mod config_process;
 mod config_table;
 mod process_state;

@@ -6,6 +6,9 @@
 use bramble_store::engine::{Batch, Change, Cursor, Engine, Family, Read, Span, mem::Mem};
 use bytes::Bytes;
 
+#[cfg(feature = "rocks")]
+#[path = "../../tests/harness/child.rs"]
+mod child;
 mod common;
 
 const APPLIED: &[u8] = b"applied";
@@ -90,7 +93,7 @@ mod rocks {
     use super::*;
     use std::io::{BufRead, BufReader, Write};
     use std::path::Path;
-    use std::process::{Child, Command, Stdio};
+    use std::process::{Child, Stdio};
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use bramble_store::engine::rocks::{Rocks, RocksOptions};
@@ -150,7 +153,7 @@ mod rocks {
     impl Writer {
         fn start(dir: &Path) -> Writer {
             let test = std::env::current_exe().expect("this test's own file");
-            let child = Command::new(test)
+            let child = crate::child::command(test)
                 .args(["--exact", "rocks::child_writes_until_killed", "--nocapture"])
                 .env(DIR, dir)
                 .stdout(Stdio::piped())

@@ -3,11 +3,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bramble_tests::child;
 use bramble_tests::process::free_port;
 use bramble_tests::tools;
 use bramble_tests::wait::retry_for;
@@ -44,7 +45,7 @@ impl Browser {
         let program = tools::chromedriver()?;
         let port = free_port();
         let profile = tempfile::tempdir().expect("a directory");
-        let mut command = Command::new(program);
+        let mut command = child::command(program);
         // The browser belongs to the same group, so both end together.
         command.arg(format!("--port={port}")).process_group(0);
 

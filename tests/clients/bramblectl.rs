@@ -14,9 +14,9 @@
 //! | the order of members and the width of their column, which depend on their ids | this file |
 //! | sizes and hashes | steps marked `shape` |
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::tools;
 
@@ -89,7 +89,7 @@ fn certificates() {
 
     for (code, line) in lines {
         let run = |program: &Path| {
-            let output = Command::new(program).args(line.split(' ')).output().expect("it runs");
+            let output = child::command(program).args(line.split(' ')).output().expect("it runs");
             (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
         };
         let expected = run(&model);

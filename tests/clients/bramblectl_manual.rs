@@ -1,8 +1,9 @@
 //! Runs the commands that bramblectl shares with etcdctl on a real server. `tools/tests/expected-output.txt` must
 //! show the same output.
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::samples::in_the_manual;
 use bramble_tests::tools;
@@ -58,7 +59,7 @@ fn with_term(text: &str, name: &str) -> String {
 
 /// Returns a command and its output as a terminal shows them.
 fn shown(server: &Server, line: &str, input: &str) -> String {
-    let mut child = Command::new(tools::bramblectl())
+    let mut child = child::command(tools::bramblectl())
         .args(line.split(' '))
         .env("ETCDCTL_ENDPOINTS", &server.url)
         .stdin(Stdio::piped())

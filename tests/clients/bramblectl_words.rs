@@ -2,6 +2,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 
@@ -9,7 +10,7 @@ use bramble_tests::tools;
 const POLL: Duration = Duration::from_millis(50);
 
 fn ctl(server: &Server, words: &[&str]) -> Command {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.args(["--endpoints", &server.url]).args(words);
     command
 }
@@ -112,7 +113,7 @@ fn the_version_and_the_wrong_scheme() {
     status.env("ETCDCTL_WRITE_OUT", "table");
     assert!(done(status).contains("leader in term"), "it has no table, and says it in words");
 
-    let mut wrong = Command::new(tools::bramblectl());
+    let mut wrong = child::command(tools::bramblectl());
     wrong.args(["--endpoints", &server.url.replace("http://", "https://"), "--insecure-skip-tls-verify"]);
     let output = wrong
         .args(["--dial-timeout=15s", "--command-timeout=15s", "get", "k"])

@@ -1,7 +1,8 @@
 //! Under etcd's names, the program takes every command and flag that the help of etcd's tools lists.
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
 use tempfile::TempDir;
@@ -25,7 +26,7 @@ impl Renamed {
 }
 
 fn run(program: &Path, line: &str) -> Output {
-    Command::new(program).args(line.split_whitespace()).output().expect("it runs")
+    child::command(program).args(line.split_whitespace()).output().expect("it runs")
 }
 
 fn printed(program: &Path, line: &str) -> String {

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use rustix::process::{Pid, Signal, kill_process};
@@ -234,7 +235,7 @@ impl Session {
     }
 
     fn command(&self, arguments: &[String]) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = child::command(&self.program);
         let variables = arguments.iter().take_while(|word| word.starts_with("ETCDCTL_")).count();
         let (variables, arguments) = arguments.split_at(variables);
         // Commands with their own endpoints or timeouts may be meant to time out.

@@ -1,8 +1,8 @@
 //! A member that cannot serve costs a client with all endpoints nothing, and still says why.
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
@@ -33,7 +33,7 @@ impl Ward {
     }
 
     fn ctl(&self, at: usize, words: &str) -> Result<String, String> {
-        let mut command = Command::new(tools::bramblectl());
+        let mut command = child::command(tools::bramblectl());
         command.env("ETCD_DATA_DIR", self.cluster.dir(at)).current_dir(self.disks[0].path());
         command.args(["--endpoints", &self.cluster.all_endpoints()[at]]).args(words.split(' '));
 
@@ -73,7 +73,7 @@ impl Ward {
         let Some(generator) = tools::traffic() else { return };
         let endpoints = self.cluster.all_endpoints().join(",");
         let output =
-            Command::new(generator).args(["-balanced", "-scenes=locks", "-endpoints", &endpoints]).output();
+            child::command(generator).args(["-balanced", "-scenes=locks", "-endpoints", &endpoints]).output();
         let output = output.expect("it runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }

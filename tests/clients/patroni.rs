@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::http_get::fetch;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
@@ -56,7 +57,7 @@ fn patroni_stays_primary_when_bramble_takes_the_place_of_etcd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     // The cache may be closed to PostgreSQL's user.
     let installed = dir.path().join("installed");
-    assert!(Command::new("cp").arg("-r").args([&patroni, &installed]).status().expect("it runs").success());
+    assert!(child::command("cp").arg("-r").args([&patroni, &installed]).status().expect("it runs").success());
     programs.patroni = installed.join("run");
 
     let data = dir.path().join("etcd");
@@ -107,7 +108,7 @@ impl Programs {
     }
 
     fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new(program);
+        let mut command = child::command(program);
         command.env_clear().env("PATH", "/usr/bin:/bin").env("LC_ALL", "C.UTF-8");
         if let Some((user, group)) = self.user {
             command.uid(user).gid(group);

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 
 use crate::ours;
@@ -25,7 +26,7 @@ pub struct Program {
 impl Program {
     /// Runs this program on servers with cheap password hashes.
     pub fn new(program: &Path) -> Program {
-        Program { command: Command::new(program), flags: &["--bcrypt-cost=4"] }
+        Program { command: child::command(program), flags: &["--bcrypt-cost=4"] }
     }
 
     /// Starts the servers with these flags instead.

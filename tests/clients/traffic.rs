@@ -1,8 +1,8 @@
 //! Seeded, honest traffic from etcd's Go client (`go/traffic`): no request fails, no connection is closed, no lease is
 //! lost, and no member exceeds its memory limit. `BRAMBLE_ROUNDS` sets the length of a run.
-use std::process::Command;
 
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
@@ -24,7 +24,7 @@ const PLAIN_PI: Deployment = Deployment { members: 1, pi: true, tls: false, auth
 
 /// Returns the generator's output if it fails; `None` if the test is skipped.
 fn play(setup: Setup, deployment: Deployment, seed_offset: u64) -> Option<Result<(), String>> {
-    let mut generator = Command::new(tools::traffic()?);
+    let mut generator = child::command(tools::traffic()?);
     let rounds = Rng::number("BRAMBLE_ROUNDS").unwrap_or(1);
     let seed = Rng::number("BRAMBLE_SEED").unwrap_or(1) + seed_offset * rounds;
     generator.args([

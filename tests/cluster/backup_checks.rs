@@ -2,9 +2,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
@@ -23,7 +23,7 @@ fn with_passphrase(passphrase: &str, line: &str) -> Result<String, String> {
 
 /// Like [`with_passphrase`], on the machine of the member with this data directory.
 pub fn on_board(data_dir: &Path, passphrase: &str, line: &str) -> Result<String, String> {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.env("ETCD_DATA_DIR", data_dir);
     let output =
         command.args(line.split(' ')).env("BRAMBLE_BACKUP_PASSPHRASE", passphrase).output().expect("it runs");
@@ -206,7 +206,7 @@ fn secrets_in_flags_are_refused_and_not_repeated() {
         "--backup-to=webdav://pi:HUSH@127.0.0.1/x",
         "--backup-to=file:///x --backup-encrypt-to=AGE-SECRET-KEY-1HUSH",
     ] {
-        let mut server = Command::new(tools::bramble());
+        let mut server = child::command(tools::bramble());
         let output = server
             .args(["--check-config", "--backup-schedule=@daily"])
             .args(flags.split(' '))

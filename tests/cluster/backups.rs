@@ -1,12 +1,12 @@
 //! Scheduled backups by a real server, to a USB stick that is full and then gets space again.
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::CardOptions;
 use bramble_store::snapshot::image::{ImageError, open_image};
 use bramble_tests::cards;
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use bramble_tests::wait::until;
@@ -21,7 +21,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the output of `bramblectl status`.
 pub fn status(server: &Server, arguments: &[&str]) -> String {
-    let mut asked = Command::new(tools::bramblectl());
+    let mut asked = child::command(tools::bramblectl());
     asked.args(["status", "--endpoints", &server.url]).args(arguments);
     String::from_utf8(asked.output().expect("bramblectl runs").stdout).expect("text")
 }
@@ -98,7 +98,7 @@ struct FrozenStick<'a>(&'a Path);
 
 impl Drop for FrozenStick<'_> {
     fn drop(&mut self) {
-        Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status().ok();
+        child::command("fsfreeze").arg("--unfreeze").arg(self.0).status().ok();
     }
 }
 
@@ -115,7 +115,7 @@ async fn a_member_starts_although_its_stick_hangs() {
     // Declared first, because a process that waits for the stick cannot be killed.
     let server;
     let frozen = FrozenStick(&mount_point);
-    assert!(Command::new("fsfreeze").arg("--freeze").arg(frozen.0).status().expect("it runs").success());
+    assert!(child::command("fsfreeze").arg("--freeze").arg(frozen.0).status().expect("it runs").success());
     server = setup.spawn();
     until("it serves", || server.log().contains("ready to serve"));
     Wire::connect(&server.url).await.kv().put(noise(0)).await.expect("written");

@@ -2,9 +2,9 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wait::until;
 use bramble_tests::witness::{bramblectl, until_status_says};
@@ -51,7 +51,7 @@ fn a_blank_member_looks_for_its_backups() {
         lose_card();
         let said = refusal(member("refuse"));
         assert!(said.contains("(1 key), run `bramblectl snapshot restore "), "{said}");
-        let mut check = Command::new(tools::bramble());
+        let mut check = child::command(tools::bramble());
         check.args([
             "--check-config",
             "--backup-schedule=@hourly",
@@ -108,7 +108,7 @@ fn damage_is_reported_until_the_store_is_replaced() {
         .expect("written");
 
     assert!(refusal(member.clone().arg("--scrub-interval=1s")).contains("bramblectl repair"));
-    let doctor = Command::new(tools::bramblectl())
+    let doctor = child::command(tools::bramblectl())
         .args(["doctor", "--time=0s", "--data-dir"])
         .arg(&dir)
         .output()
@@ -171,6 +171,12 @@ fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
 #[test]
 fn the_last_release_marks_a_drill_so_that_this_one_knows_it() {
     let Some(released) = tools::Release::LAST.server() else { return };
+    drill_beside(&released);
+}
+
+#[test]
+fn earlier_releases_mark_a_drill_so_that_this_one_knows_it() {
+    let Some(released) = tools::Release::FIFTH.server() else { return };
     drill_beside(&released);
 }
 

@@ -1,6 +1,7 @@
 //! `bramblectl` with output that nobody reads.
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
 
@@ -13,7 +14,7 @@ fn a_closed_pipe_ends_output_quietly_and_no_other_work() {
     let server = Setup::bramble().start();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let command = |line: &str| {
-        let mut command = Command::new(tools::bramblectl());
+        let mut command = child::command(tools::bramblectl());
         command.current_dir(dir.path()).env("ETCDCTL_ENDPOINTS", &server.url).args(line.split(' '));
         command
     };

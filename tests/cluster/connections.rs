@@ -1,8 +1,9 @@
 //! `bramblectl` where a connection fails or stalls: it ends in time, and names the cause.
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::{slow_link, tools};
 use rcgen::{
@@ -18,7 +19,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(50);
 
 /// Starts `bramblectl` in `dir`.
 fn spawn(dir: &Path, line: &str) -> Child {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.current_dir(dir).args(line.split_whitespace());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs")
 }

@@ -2,10 +2,10 @@
 //! panic.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use bramble_tests::wait::{eventually, until};
@@ -164,12 +164,12 @@ impl<'a> Mount<'a> {
 
 impl Drop for Mount<'_> {
     fn drop(&mut self) {
-        Command::new("umount").arg("-l").arg(self.0).status().ok();
+        child::command("umount").arg("-l").arg(self.0).status().ok();
     }
 }
 
 fn mount(arguments: &[&str], at: &Path) -> bool {
-    Command::new("mount").args(arguments).arg(at).status().is_ok_and(|status| status.success())
+    child::command("mount").args(arguments).arg(at).status().is_ok_and(|status| status.success())
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_read_only_disk() {
 
 /// Runs `bramblectl` in `dir`, and returns its exit code and all that it has printed.
 fn bramblectl(dir: &Path, line: &str) -> (Option<i32>, String) {
-    let output = Command::new(tools::bramblectl()).current_dir(dir).args(line.split(' ')).output();
+    let output = child::command(tools::bramblectl()).current_dir(dir).args(line.split(' ')).output();
     let output = output.expect("bramblectl runs");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
@@ -221,7 +221,7 @@ async fn the_data_of_a_read_only_card_is_saved() {
     succeeds("import reader --data-dir imported");
     succeeds("snapshot restore reader --data-dir restored");
     assert!(
-        Command::new("cp")
+        child::command("cp")
             .arg("-a")
             .arg(&reader)
             .arg(dir.path().join("copied"))

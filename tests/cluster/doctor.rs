@@ -1,19 +1,15 @@
 //! `bramblectl doctor` on this machine, without a member.
 use std::path::Path;
-use std::process::Command;
 
 use bramble_bench::cardsim::CardOptions;
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::{cards, tools};
 use serde_json::Value;
 
 /// Runs the doctor, and returns its facts and its exit code.
 fn doctor(data_dir: &Path, more: &[&str]) -> (Vec<Value>, i32) {
-    let mut asked = Command::new(tools::bramblectl());
-    for name in ["ETCDCTL_ENDPOINTS", "ETCD_BACKUP_DIR"] {
-        asked.env_remove(name);
-    }
-
+    let mut asked = child::command(tools::bramblectl());
     let asked = asked.args(["doctor", "-o", "json", "--time=300ms", "--data-dir"]).arg(data_dir).args(more);
     let output = asked.output().expect("bramblectl runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -2,10 +2,11 @@
 use std::io::{BufRead, BufReader, PipeReader, pipe};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::process::free_port;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
@@ -28,7 +29,7 @@ fn unread(dir: &Path) -> (Child, String, PipeReader) {
     let (reader, writer) = pipe().expect("a pipe");
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
-    let server = Command::new(tools::bramble())
+    let server = child::command(tools::bramble())
         .args(["--warning-unary-request-duration=1ns", "--listen-client-urls", &url])
         .args(["--advertise-client-urls", &url, "--data-dir"])
         .arg(dir.join("data"))

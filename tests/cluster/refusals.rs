@@ -1,8 +1,8 @@
 //! TLS handshakes that the server refuses: its log names the client and the reason, once a minute.
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use serde_json::Value;
@@ -18,7 +18,7 @@ fn refusals(server: &Server) -> Vec<Value> {
 
 /// Asks for a key, and tries again for a second.
 fn ask(endpoint: &str, flags: &[String]) {
-    let mut asked = Command::new(tools::bramblectl());
+    let mut asked = child::command(tools::bramblectl());
     asked.args(["--endpoints", endpoint, "--command-timeout=1s", "get", "k"]).args(flags);
     assert!(!asked.output().expect("bramblectl runs").status.success(), "{endpoint} lets it in");
 }

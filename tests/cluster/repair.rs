@@ -1,9 +1,9 @@
 //! Damage in a data directory, from the server's message through the repair to the server that runs again.
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
@@ -71,7 +71,7 @@ fn flip(dir: &Path, revision: i64) -> PathBuf {
 
 /// Runs `bramblectl repair` and returns exit code, output and errors.
 pub fn repair(data: &Path, arguments: &[&str]) -> (i32, String, String) {
-    let output = Command::new(tools::bramblectl())
+    let output = child::command(tools::bramblectl())
         .args(["repair", "--data-dir"])
         .arg(data)
         .args(arguments)

@@ -1,11 +1,11 @@
 //! Start and stop: the first answer, a quick end in spite of open watches, kubeadm's arguments, and the name
 //! `etcd`.
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::http_get;
 use bramble_tests::process::Setup;
 use bramble_tests::times::promised;
@@ -140,7 +140,7 @@ fn it_answers_to_the_name_etcd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let name = dir.path().join("etcd");
     std::os::unix::fs::symlink(tools::bramble(), &name).expect("a link");
-    let output = Command::new(name).arg("--version").output().expect("it runs");
+    let output = child::command(name).arg("--version").output().expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success() && text.starts_with("etcd Version: 3."), "{text}");
 }
@@ -148,12 +148,12 @@ fn it_answers_to_the_name_etcd() {
 #[test]
 fn all_programs_print_their_version_and_commit() {
     let Some(git) = tools::git() else { return };
-    let mut head = Command::new(git);
+    let mut head = child::command(git);
     head.args(["--git-dir=.git", "rev-parse", "--short=7", "HEAD"]).current_dir(tools::workspace());
     let head = String::from_utf8(head.output().expect("git runs").stdout).expect("text");
 
     for name in ["bramble", "bramblectl", "bramble-witness"] {
-        let output = Command::new(tools::bramble().with_file_name(name)).arg("--version").output();
+        let output = child::command(tools::bramble().with_file_name(name)).arg("--version").output();
         let text = String::from_utf8(output.expect("it runs").stdout).expect("text");
         assert_eq!(text.lines().next(), Some(&*format!("{name} {}", env!("CARGO_PKG_VERSION"))));
         assert_eq!(text.lines().find_map(|line| line.strip_prefix("Git SHA: ")), head.lines().next());

@@ -1,10 +1,10 @@
 //! `bramblectl status` on real members: for Bramble it shows the bytes written to the card; etcd does not
 //! report them.
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Returns the output of a successful run.
 fn status(server: &Server, arguments: &[&str]) -> String {
-    let asked = Command::new(tools::bramblectl())
+    let asked = child::command(tools::bramblectl())
         .args(["status", "--endpoints", &server.url])
         .args(arguments)
         .output();
@@ -72,7 +72,7 @@ async fn counting_proxy(server: &Server) -> (String, Arc<AtomicUsize>) {
 async fn a_user_needs_one_connection() {
     let server = Setup::bramble().start();
     let (address, count) = counting_proxy(&server).await;
-    let mut ask = Command::new(tools::bramblectl());
+    let mut ask = child::command(tools::bramblectl());
     ask.args(["status", "--user", "root:secret", "--dial-timeout=60s", "--command-timeout=60s"]);
     let asked = ask.args(["--endpoints", &address]).output().expect("bramblectl runs");
     assert!(asked.status.success(), "{asked:?}");

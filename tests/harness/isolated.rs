@@ -1,6 +1,6 @@
 //! Runs a test in a network namespace of its own, where it may use any port and change the network.
-use std::process::Command;
 
+use crate::child;
 use crate::networks::Networks;
 use crate::tools;
 
@@ -28,7 +28,8 @@ pub fn isolated(test: impl AsyncFnOnce() + Send + 'static) {
 pub fn configure(line: &str) {
     let mut words = line.split(' ');
     let program = words.next().expect("a program");
-    let output = Command::new(program).args(words).output().expect("iproute2 (Debian: apt install iproute2)");
+    let output =
+        child::command(program).args(words).output().expect("iproute2 (Debian: apt install iproute2)");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 

@@ -1,10 +1,12 @@
 //! kine, as k3s runs it. Dropping a [`Kine`] kills that process.
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::child;
 
 /// How long kine may take to start or to stop on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -28,7 +30,7 @@ impl Kine {
     /// Like [`Kine::start`], with any of k3s's `datastore-endpoint`s.
     pub fn start_on(program: &Path, endpoint: &str, listen: &str, log: &Path) -> Kine {
         let output = File::create(log).expect("a log file");
-        let mut command = Command::new(program);
+        let mut command = child::command(program);
         command.args([
             "--listen-address",
             listen,

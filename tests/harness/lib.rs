@@ -8,6 +8,7 @@
 pub mod cards;
 pub mod certs;
 pub mod cgroup;
+pub mod child;
 pub mod cluster;
 pub mod daemon;
 pub mod history;

@@ -12,10 +12,11 @@ use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::child;
 
 /// Where `ip` keeps named namespaces.
 const NAMES: &str = "/run/netns";
@@ -149,7 +150,7 @@ impl Networks {
 impl Drop for Networks {
     fn drop(&mut self) {
         for name in self.members.iter().chain([&self.switch]) {
-            Command::new("ip").args(["netns", "del", name]).status().ok();
+            child::command("ip").args(["netns", "del", name]).status().ok();
         }
     }
 }
@@ -167,6 +168,6 @@ fn card(at: usize) -> String {
 }
 
 fn ip(words: &[&str]) {
-    let output = Command::new("ip").args(words).output().expect("`ip` (Debian: apt install iproute2)");
+    let output = child::command("ip").args(words).output().expect("`ip` (Debian: apt install iproute2)");
     assert!(output.status.success(), "ip {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr));
 }

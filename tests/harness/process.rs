@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::Signal;
 
+use crate::child;
 use crate::daemon::Daemon;
 use crate::tools;
 
@@ -156,19 +157,19 @@ impl Setup {
         let mut command = match (&self.cgroup, &self.net) {
             (None, None) => match self.wrapper.split_first() {
                 Some((wrapper, words)) => {
-                    let mut command = Command::new(wrapper);
+                    let mut command = child::command(wrapper);
                     command.args(words).arg(&self.program);
                     command
                 }
-                None => Command::new(&self.program),
+                None => child::command(&self.program),
             },
             (None, Some(net)) => {
-                let mut command = Command::new("nsenter");
+                let mut command = child::command("nsenter");
                 command.arg(format!("--net={}", net.display())).arg("--").arg(&self.program);
                 command
             }
             (Some(folder), _) => {
-                let mut command = Command::new("sh");
+                let mut command = child::command("sh");
                 command
                     .args(["-c", r#"echo 0 > "$0/cgroup.procs" && exec "$@""#])
                     .arg(folder)

@@ -1,6 +1,6 @@
 //! Runs a skipping test in a child process, with the test harness capturing its output as usual.
-use std::process::Command;
 
+use crate::child;
 use crate::skip::{is_listed, skip};
 
 const REASON: &str = "BRAMBLE_TEST_SKIP_REASON";
@@ -16,8 +16,8 @@ fn child_skips_for_the_given_reason() {
 
 /// Returns whether the child passed, and its output.
 fn run(reason: &str, require_all: &str) -> (bool, String) {
-    let mut child = Command::new(std::env::current_exe().expect("the path of this test program"));
-    child.args(["--exact", CHILD, "--test-threads=2"]).env_remove("RUST_TEST_NOCAPTURE");
+    let mut child = child::command(std::env::current_exe().expect("the path of this test program"));
+    child.args(["--exact", CHILD, "--test-threads=2"]);
     let output = child.env(REASON, reason).env("BRAMBLE_REQUIRE_ALL", require_all).output().expect("it runs");
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }

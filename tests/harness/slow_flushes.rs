@@ -1,7 +1,7 @@
 //! Delays every flush of a running process.
-use std::process::Command;
 use std::time::Duration;
 
+use crate::child;
 use crate::daemon::Daemon;
 use crate::tools;
 use crate::wait::until;
@@ -15,7 +15,7 @@ pub struct SlowFlushes {
 impl SlowFlushes {
     /// Returns `None`, and skips the test, if the process cannot be traced.
     pub fn of(pid: u32, delay: Duration) -> Option<SlowFlushes> {
-        let mut strace = Command::new(tools::strace()?);
+        let mut strace = child::command(tools::strace()?);
         if !tools::require_root("tracing a running process") {
             return None;
         }

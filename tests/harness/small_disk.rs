@@ -4,6 +4,8 @@ use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
+use crate::child;
+
 /// A mounted tmpfs. Dropping it unmounts it.
 #[derive(Debug)]
 pub struct SmallDisk(tempfile::TempDir);
@@ -13,7 +15,7 @@ impl SmallDisk {
     pub fn mount(bytes: u64) -> SmallDisk {
         let disk = SmallDisk(tempfile::tempdir().expect("a directory"));
         let size = format!("size={bytes}");
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(disk.path()));
+        run(child::command("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(disk.path()));
         disk
     }
 
@@ -38,7 +40,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        run(Command::new("umount").arg("--lazy").arg(self.path()));
+        run(child::command("umount").arg("--lazy").arg(self.path()));
     }
 }
 

@@ -1,10 +1,10 @@
 //! A real `bramble-witness` process, and the commands with which an operator adds it and looks at the cluster.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 
+use crate::child;
 use crate::daemon::Daemon;
 use crate::networks::Networks;
 use crate::process::free_port;
@@ -70,7 +70,7 @@ impl Witness {
     pub fn restart(&mut self) {
         self.kill();
         let mut command =
-            Command::new(if self.net.is_some() { Path::new("nsenter") } else { Path::new("env") });
+            child::command(if self.net.is_some() { Path::new("nsenter") } else { Path::new("env") });
         command.args(self.net.iter().map(|net| format!("--net={}", net.display())));
         command
             .arg(&self.program)
@@ -89,7 +89,7 @@ impl Witness {
 
     /// Runs one of its commands, and returns the output.
     pub fn run(&self, words: &[&str]) -> String {
-        let output = Command::new(&self.program).args(words).arg("--data-dir").arg(self.dir()).output();
+        let output = child::command(&self.program).args(words).arg("--data-dir").arg(self.dir()).output();
         let output = output.expect("it runs");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -110,7 +110,8 @@ impl Witness {
 
 /// Runs `bramblectl`, and returns its output, or everything that it has printed if it fails.
 pub fn bramblectl(url: &str, line: &str) -> Result<String, String> {
-    let output = Command::new(tools::bramblectl()).args(["--endpoints", url]).args(line.split(' ')).output();
+    let output =
+        child::command(tools::bramblectl()).args(["--endpoints", url]).args(line.split(' ')).output();
     let output = output.expect("it runs");
     let [text, errors] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());

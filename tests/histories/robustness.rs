@@ -1,7 +1,7 @@
 //! etcd's own robustness tests judge Bramble: their traffic and their checkers, with the faults of `robustness/`.
 use std::path::Path;
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::tools;
 
 #[derive(Debug, PartialEq)]
@@ -18,8 +18,12 @@ fn expect(expected: Verdict, server: &Path, arguments: &str) {
         return;
     }
 
-    let output =
-        Command::new(driver).arg("-server").arg(server).args(arguments.split(' ')).output().expect("it runs");
+    let output = child::command(driver)
+        .arg("-server")
+        .arg(server)
+        .args(arguments.split(' '))
+        .output()
+        .expect("it runs");
     println!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
     let verdict = match output.status.code() {
         Some(0) => Verdict::Correct,

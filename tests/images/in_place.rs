@@ -1,10 +1,10 @@
 //! Starts Bramble on the data directory of a stopped etcd, or on one that etcdutl has restored.
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
@@ -49,7 +49,7 @@ pub fn assert_logs(server: &Server, text: &str) {
 /// Runs `etcdutl snapshot restore` beside `dir`, and moves `member/` into it.
 fn restore_into(file: &Path, dir: &Path, arguments: &[&str]) {
     let beside = dir.with_extension("beside");
-    let mut command = Command::new(tools::etcdutl().expect("it was there"));
+    let mut command = child::command(tools::etcdutl().expect("it was there"));
     done(command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(&beside).args(arguments));
     fs::create_dir_all(dir).expect("a directory");
     fs::remove_dir_all(dir.join("member")).ok();
@@ -96,7 +96,9 @@ async fn a_single_etcd_is_continued_and_never_ignored() {
         assert!(fs::read(dir.join("member/snap/db")).is_err(), "a job that copies the database fails");
         assert_eq!(get(&bramble(&dir).start()), "bramble");
 
-        done(Command::new(tools::bramblectl()).args(["set-aside", "--restore-etcd", "--data-dir"]).arg(&dir));
+        done(
+            child::command(tools::bramblectl()).args(["set-aside", "--restore-etcd", "--data-dir"]).arg(&dir),
+        );
         assert!(contents(&dir.join("member")) == files, "etcd's files are unchanged");
         assert_eq!(get(&etcd.start()), "etcd");
 
@@ -119,7 +121,7 @@ fn the_log_of_etcd_is_read_in_its_wal_directory() {
     put(&running, "only in the log");
     drop(running);
     assert_refuses(&mut bramble(&dir).spawn(), "there is no etcd WAL");
-    done(Command::new(tools::bramble()).args(["--check-config", &flag, "--data-dir"]).arg(&dir));
+    done(child::command(tools::bramble()).args(["--check-config", &flag, "--data-dir"]).arg(&dir));
     assert_eq!(get(&bramble(&dir).arg(&flag).start()), "only in the log");
 
     restore_into(&file, &dir, &[]);
@@ -151,7 +153,7 @@ async fn each_restored_member_folder_replaces_the_store_once() {
 
     put(&server, "kept");
     drop(server);
-    done(Command::new("cp").arg("-a").arg(&dir).arg(&copy));
+    done(child::command("cp").arg("-a").arg(&dir).arg(&copy));
     assert_eq!(get(&bramble(&copy).start()), "kept", "a copy of the directory is no new restore");
 
     // A restore that cannot be imported leaves the store in place.
@@ -288,7 +290,7 @@ async fn a_majority_repeats_the_election_and_keeps_the_first_winner_out() {
     let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
     let (mut cluster, [elected, voter, third]) = elected_and_lost(&etcd).await;
     done(
-        Command::new(tools::bramblectl())
+        child::command(tools::bramblectl())
             .args(["set-aside", "--restore-etcd", "--data-dir"])
             .arg(cluster.dir(voter)),
     );
@@ -365,12 +367,12 @@ async fn members_restored_from_one_snapshot_begin_together() {
     // A later restore by bramblectl counts, although member/ and the notes of the election are still there.
     let image = scratch.path().join("later.image");
     put(cluster.server(1), "later");
-    let mut save = Command::new(tools::bramblectl());
+    let mut save = child::command(tools::bramblectl());
     done(save.args(["--endpoints", &cluster.server(1).url, "snapshot", "save"]).arg(&image));
     cluster.kill(1);
     cluster.kill(2);
     for at in 0..3 {
-        let mut restore = Command::new(tools::bramblectl());
+        let mut restore = child::command(tools::bramblectl());
         done(restore.args(["snapshot", "restore"]).arg(&image).arg("--data-dir").arg(cluster.dir(at)));
         cluster.restart(at);
     }

@@ -3,6 +3,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -70,7 +71,7 @@ async fn interrupted_work_leaves_nothing_behind() {
 
     let image = scratch.path().join("big.image");
     let snapshot = scratch.path().join("big.db");
-    let bramblectl = || Command::new(tools::bramblectl());
+    let bramblectl = || child::command(tools::bramblectl());
     let save = || {
         let mut command = bramblectl();
         command.args(["--endpoints", &server.url, "snapshot", "save"]);

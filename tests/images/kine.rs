@@ -5,13 +5,13 @@
 //!   kine ◄─ state.db ◄─ bramblectl export --format kine ◄─ an image ◄─ snapshot save ◄────────────────────────┘
 //! ```
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble_proto::etcdserverpb::request_op::Request;
 use bramble_proto::etcdserverpb::*;
 use bramble_proto::mvccpb::KeyValue;
+use bramble_tests::child;
 use bramble_tests::kine::Kine;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
@@ -280,8 +280,8 @@ async fn kine_goes_on_with_an_export() {
     let image = place.path("one.image");
     let database = place.path("state.db");
     let save = ["--endpoints", &bramble.url, "snapshot", "save"];
-    done(Command::new(tools::bramblectl()).args(save).arg(&image));
-    let mut export = Command::new(tools::bramblectl());
+    done(child::command(tools::bramblectl()).args(save).arg(&image));
+    let mut export = child::command(tools::bramblectl());
     export.arg("export").arg(&image).args(["--format", "kine", "--to"]).arg(&database);
     done(&mut export);
     let refused = export.output().expect("it runs");

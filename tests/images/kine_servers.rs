@@ -4,9 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use bramble_proto::etcdserverpb::RangeRequest;
+use bramble_tests::child;
 use bramble_tests::kine::Kine;
 use bramble_tests::tools;
 use bramble_tests::wait::until;
@@ -41,7 +42,7 @@ impl DatabaseServer {
         let command = |line: &str| {
             let line = line.replace("DIR", &dir.path().to_string_lossy());
             let mut words = line.split_whitespace();
-            let mut command = Command::new(words.next().expect("a program"));
+            let mut command = child::command(words.next().expect("a program"));
             command.args(words).current_dir(dir.path()).process_group(0);
             if tools::is_root() {
                 command.uid(NOBODY).gid(NOBODY);

@@ -31,6 +31,7 @@ mod snapshots;
 mod stand_in;
 mod tools;
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
 use bramble_tests::wire::Wire;
@@ -132,7 +133,7 @@ async fn snapshots_go_round_every_version_of_etcd() {
 
     let ours = Content::of(&wire).await;
     let file = scratch.path().join("ours.db");
-    let mut save = std::process::Command::new(bramble_tests::tools::bramblectl());
+    let mut save = child::command(bramble_tests::tools::bramblectl());
     tools::done(save.args(["--endpoints", &bramble.url, "snapshot", "save", "--format=etcd"]).arg(&file));
     new.status(&file, &ours);
 

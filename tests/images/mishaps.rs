@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use serde_json::Value;
@@ -39,7 +39,7 @@ impl Site {
 
     /// Runs a command line of a shell, in which `bramblectl` is this program and `$URL` the backups.
     fn run_with(&self, program: &Path, line: &str) -> Result<String, String> {
-        let mut shell = Command::new("sh");
+        let mut shell = child::command("sh");
         shell.args(["-c", &line.replace("bramblectl", "\"$0\"")]).arg(program);
         let output = shell.current_dir(self.0.path()).env("URL", self.url()).output().expect("it runs");
         let text = |bytes| String::from_utf8(bytes).expect("text");
@@ -87,7 +87,7 @@ fn says(text: impl ToString, part: &str) {
 fn report(server: &Server, place: &str) -> Value {
     let begun = Instant::now();
     loop {
-        let output = done(Command::new("curl").args(["-sS", &format!("{}/debug/backups", server.url)]));
+        let output = done(child::command("curl").args(["-sS", &format!("{}/debug/backups", server.url)]));
         let all: Value = serde_json::from_slice(&output.stdout).expect("JSON");
         let report = all.pointer(place).expect("a schedule").clone();
         if report["outcomes"].as_object().expect("counts").values().any(|count| count != 0) {

@@ -1,7 +1,7 @@
 //! `--namespace` on keys laid out as kube-apiserver does, with JSON values. `kubernetes/namespace.rs` has a real one.
-use std::process::Command;
 
 use bramble_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
@@ -77,7 +77,7 @@ impl Registry {
 
     /// Runs bramblectl, checks its exit code, and returns standard output, or standard error if there is none.
     fn text(&self, line: &str, code: i32) -> String {
-        let mut command = Command::new(tools::bramblectl());
+        let mut command = child::command(tools::bramblectl());
         command.current_dir(&self.dir).args(["--endpoints", &self.server.url]).args(PATIENT);
         let output = command.args(line.split(' ')).output().expect("it runs");
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");

@@ -1,9 +1,9 @@
 //! Gives a real etcd cluster a random past. Then etcd starts on one copy of its directories and Bramble on another, and
 //! both must show the same. `BRAMBLE_PASTS=N` runs N seeds for each version.
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -155,7 +155,7 @@ impl Past {
             self.members[at].is_learner = false;
             let Member { name, peer_url, .. } = &self.members[at];
 
-            let mut restore = Command::new(&etcdutl);
+            let mut restore = child::command(&etcdutl);
             restore.args(["snapshot", "restore", "--name", name, "--initial-advertise-peer-urls", peer_url]);
             done(restore.arg(self.initial_cluster()).arg(&file).arg("--data-dir").arg(self.dir(at)));
         }
@@ -185,7 +185,7 @@ impl Past {
     }
 
     fn http(&self, path: &str) -> Value {
-        let answer = done(Command::new("curl").args(["-s", &format!("{}{path}", self.url(0))]));
+        let answer = done(child::command("curl").args(["-s", &format!("{}{path}", self.url(0))]));
         serde_json::from_slice(&answer.stdout).expect("JSON")
     }
 
@@ -242,8 +242,9 @@ fn compare(versions: &[PathBuf], seed: u64) {
     let seen_by_clients = past.counters();
     past.stop_all();
 
-    let sh =
-        |past: &Past, script| done(Command::new("sh").current_dir(past.folder.path()).args(["-ec", script]));
+    let sh = |past: &Past, script| {
+        done(child::command("sh").current_dir(past.folder.path()).args(["-ec", script]))
+    };
     sh(&past, "cp -a --sparse=always data copy");
     past.start_all(&past.etcd());
     let expected = past.shown();

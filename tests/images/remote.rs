@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb::PutRequest;
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -72,7 +73,7 @@ impl Remote {
         let root = remote.dir.path().join("root");
         fs::create_dir_all(root.join("bucket")).expect("made");
 
-        let mut command = Command::new(program);
+        let mut command = child::command(program);
         command.args(["serve", kind, "--config", "/dev/null", "--addr", &format!("127.0.0.1:{port}")]);
         if let Err(said) = remote.serve(command.args(arguments).arg(&root), port) {
             // Debian's version has no S3.
@@ -111,7 +112,7 @@ impl Remote {
         let keys = tempfile::tempdir().expect("a directory");
         let path = |name: &str| keys.path().join(name).display().to_string();
         for name in ["host", "user"] {
-            done(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &path(name)]));
+            done(child::command("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &path(name)]));
         }
 
         let arguments = ["--key", &path("host"), "--authorized-keys", &path("user.pub")];
@@ -131,7 +132,7 @@ impl Remote {
     }
 
     pub fn bramblectl(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(tools::bramblectl());
+        let mut command = child::command(tools::bramblectl());
         command.args(arguments).envs(self.env.iter().map(|(name, value)| (name, value)));
         command.env("AWS_EC2_METADATA_DISABLED", "true").env("HOME", self.dir.path());
         command
@@ -280,7 +281,7 @@ async fn a_killed_save_leaves_nothing_that_looks_whole() {
 fn remote_status(server: &Server) -> Value {
     let begun = Instant::now();
     loop {
-        let output = done(Command::new("curl").args(["-sS", &format!("{}/debug/backups", server.url)]));
+        let output = done(child::command("curl").args(["-sS", &format!("{}/debug/backups", server.url)]));
         let status: Value = serde_json::from_slice(&output.stdout).expect("JSON");
         if !status["remote"]["last"].is_null() || !status["remote"]["error"].is_null() {
             return status["remote"].clone();
@@ -311,9 +312,9 @@ async fn a_member_sends_backups_by_itself() {
     let server = start(&place, &data);
     let status = remote_status(&server);
     assert!(status["outcomes"]["unchanged"] == 1 && status["last"]["bytes_sent"] == 0, "{status}");
-    done(Command::new(tools::bramblectl()).args(["--endpoints", &server.url, "snapshot", "save", &place]));
+    done(child::command(tools::bramblectl()).args(["--endpoints", &server.url, "snapshot", "save", &place]));
     let copy = scratch.path().join("copy");
-    let mut restore = Command::new(tools::bramblectl());
+    let mut restore = child::command(tools::bramblectl());
     done(restore.args(["snapshot", "restore", &place, "--keep-revisions", "--data-dir"]).arg(&copy));
     let copy = Setup::bramble().data_dir(&copy).arg("--bcrypt-cost=4").start();
     Content::of(&Wire::connect(&copy.url).await).await.assert_same(&content, "one place for both");

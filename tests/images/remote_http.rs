@@ -2,10 +2,10 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::process::Command;
 use std::sync::mpsc;
 
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::tools;
 
 use crate::remote::{Remote, filled_member};
@@ -20,7 +20,7 @@ fn a_self_signed_certificate_can_be_trusted() {
     let unrelated = Certs::make(dir.path()).authority;
 
     for names in [&["-addext", "subjectAltName=DNS:localhost"][..], &[]] {
-        let mut make = Command::new(&openssl);
+        let mut make = child::command(&openssl);
         make.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]).args(names);
         done(make.args(["-out", &certificate, "-keyout", &key]));
         let url = |port| format!("webdavs://localhost:{port}/backups");

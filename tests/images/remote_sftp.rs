@@ -1,8 +1,9 @@
 //! Backups over SFTP: OpenSSH's own server, the failures of the real `ssh`, and the end of its process.
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::tools;
 
 use crate::remote::{PATIENCE, Remote, filled_member, goes_there_and_back};
@@ -22,7 +23,7 @@ fn openssh(script: &str) -> Option<Remote> {
 async fn backups_go_to_openssh_and_back_and_are_private() {
     let Some(remote) = openssh("umask 022") else { return };
     goes_there_and_back(&remote).await;
-    let open = done(Command::new("find").arg(remote.dir.path().join("to")).args(["-perm", "/077"]));
+    let open = done(child::command("find").arg(remote.dir.path().join("to")).args(["-perm", "/077"]));
     assert_eq!(String::from_utf8_lossy(&open.stdout), "");
 }
 

@@ -1,8 +1,8 @@
 //! Backups in MinIO and Azurite. `.ci/search 1 storages` installs them and runs these tests.
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::process::free_port;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -30,7 +30,7 @@ impl Minio {
         let mut remote = Remote::at(url);
         remote.env = vec![("AWS_ACCESS_KEY_ID", "admin".into()), ("AWS_SECRET_ACCESS_KEY", SECRET.into())];
 
-        let mut command = Command::new(server);
+        let mut command = child::command(server);
         command
             .args(["server", "--address", &format!("127.0.0.1:{port}")])
             .arg(remote.dir.path().join("data"));
@@ -49,7 +49,7 @@ impl Minio {
     }
 
     fn mc(&self, arguments: &[&str]) {
-        let mut command = Command::new(&self.client);
+        let mut command = child::command(&self.client);
         command.env("MC_HOST_it", format!("http://admin:{SECRET}@127.0.0.1:{}", self.port));
         done(command.env("MC_UPDATE", "off").env("HOME", self.remote.dir.path()).args(arguments));
     }
@@ -116,7 +116,7 @@ async fn backups_go_to_azurite_and_back() {
     let endpoint = format!("http://127.0.0.1:{port}/account");
     let mut remote = Remote::at(format!("azblob://container/a%20b/pi?endpoint={endpoint}"));
     remote.env = vec![("AZURE_STORAGE_ACCOUNT", "account".into()), ("AZURE_STORAGE_KEY", key.into())];
-    let mut command = Command::new(server);
+    let mut command = child::command(server);
     command.args([
         "--blobHost",
         "127.0.0.1",
@@ -131,7 +131,7 @@ async fn backups_go_to_azurite_and_back() {
     let (member, wire) = filled_member().await;
     remote.assert_refused(&mut remote.list(), &["no such container"]);
     remote.assert_refused(&mut remote.save(&member), &["no such container"]);
-    let token = done(Command::new("node").args(["-e", AZURE_SETUP, key, &endpoint])).stdout;
+    let token = done(child::command("node").args(["-e", AZURE_SETUP, key, &endpoint])).stdout;
     remote.assert_refused(remote.list().env("AZURE_STORAGE_KEY", "d3Jvbmc="), &["access is denied"]);
     goes_there_and_back(&remote).await;
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bramble_store::embedded::{Embedded, EmbeddedOptions};
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
 use serde_json::Value;
@@ -14,8 +15,8 @@ use crate::tools::{done, etcdctl};
 
 /// Returns a command that runs in `dir`.
 fn command(program: &Path, dir: &Path, line: &str) -> Command {
-    let mut command = Command::new(program);
-    command.current_dir(dir).env_remove("ETCD_DATA_DIR").args(line.split_whitespace());
+    let mut command = child::command(program);
+    command.current_dir(dir).args(line.split_whitespace());
     command
 }
 
@@ -193,6 +194,6 @@ fn another_archive_beside_a_snapshot_is_ignored() {
     snapshot(dir);
 
     let pack = "echo key >ca.key && tar czf pki.tar.gz ca.key && tar cf all.tar pki.tar.gz snapshot.db";
-    done(std::process::Command::new("sh").args(["-c", pack]).current_dir(dir));
+    done(child::command("sh").args(["-c", pack]).current_dir(dir));
     assert_eq!(json(&mut bramblectl(dir, "snapshot status all.tar -w json"))["totalKey"], 200);
 }

@@ -1,8 +1,8 @@
 //! Imports from a running etcd, which must leave nothing but the new directory, whatever happens.
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -49,7 +49,7 @@ async fn an_etcd_that_runs_is_imported() {
     assert_eq!(names(scratch.path()), ["again", "kept"], "the snapshot is gone");
 
     for words in ["user add root:queen", "user grant-role root root", "auth enable"] {
-        done(Command::new(&etcdctl).args(["--endpoints", &etcd.url]).args(PATIENT).args(words.split(' ')));
+        done(child::command(&etcdctl).args(["--endpoints", &etcd.url]).args(PATIENT).args(words.split(' ')));
     }
     let new = scratch.path().join("new");
     let refused = import(url, &new, &[]).output().expect("it runs");

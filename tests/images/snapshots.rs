@@ -8,6 +8,7 @@ use bramble_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, DeleteRangeRequest, LeaseGrantRequest,
     PutRequest, RangeRequest,
 };
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -20,7 +21,7 @@ use crate::tools::done;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn bramblectl(arguments: &[&str]) -> Command {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.args(arguments);
     command
 }

@@ -3,6 +3,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
@@ -22,7 +23,7 @@ fn linked(program: &Path, dir: &Path, name: &str) -> PathBuf {
 /// Returns a command line that runs in `dir`, and whose first word is `etcdctl` or `etcdutl`.
 fn tool(dir: &Path, line: &str) -> Command {
     let mut words = line.split(' ');
-    let mut command = Command::new(linked(&tools::bramblectl(), dir, words.next().expect("a program")));
+    let mut command = child::command(linked(&tools::bramblectl(), dir, words.next().expect("a program")));
     command.current_dir(dir).args(words);
     command
 }
@@ -110,7 +111,7 @@ fn a_runbook_that_takes_member_for_the_data_fails() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let dir = scratch.path();
     let etcd = |name| Setup::bramble_at(&linked(&tools::bramble(), dir, "etcd")).data_dir(&dir.join(name));
-    let sh = |script| done(Command::new("sh").current_dir(dir).args(["-ec", script]));
+    let sh = |script| done(child::command("sh").current_dir(dir).args(["-ec", script]));
 
     put(&etcd("data").start(), "first");
     sh("mkdir new; cp -a data/member new; cp -r data whole");
@@ -122,7 +123,7 @@ fn a_runbook_that_takes_member_for_the_data_fails() {
     assert_refuses(&mut real.data_dir(&dir.join("data")).spawn(), "roxy");
     sh("cp -a new/member data");
     assert_refuses(&mut etcd("data").spawn(), "was removed or replaced");
-    done(Command::new(tools::bramblectl()).current_dir(dir).args(["set-aside", "--data-dir=data"]));
+    done(child::command(tools::bramblectl()).current_dir(dir).args(["set-aside", "--data-dir=data"]));
     assert_eq!(get(&etcd("data").start()), "");
 
     if tools::require_namespaces() {

@@ -2,6 +2,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use bramble_tests::child;
 use bramble_tests::process::Server;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -13,7 +14,7 @@ pub const PATIENT: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 
 /// Returns the command that runs the newest etcdctl against a server.
 pub fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new(tools::etcdctl_newest().expect("it was there"));
+    let mut command = child::command(tools::etcdctl_newest().expect("it was there"));
     command.args(["--endpoints", &server.url]).args(PATIENT).args(arguments);
     command
 }
@@ -40,14 +41,14 @@ impl Tools {
     /// Runs `etcdctl snapshot save` with a random version of etcdctl.
     pub fn save(&self, rng: &mut Rng, server: &Server, file: &Path) {
         let program = rng.pick(&self.etcdctls);
-        let mut command = Command::new(program);
+        let mut command = child::command(program);
         command.env("ETCDCTL_API", "3").args(["--endpoints", &server.url, "snapshot", "save"]).arg(file);
         done(&mut command);
     }
 
     /// Runs `etcdutl snapshot status`, which checks every page of the file.
     pub fn status(&self, file: &Path, content: &Content) {
-        let mut command = Command::new(&self.etcdutl);
+        let mut command = child::command(&self.etcdutl);
         command.args(["snapshot", "status", "-w", "json"]).arg(file);
         let printed: serde_json::Value = serde_json::from_slice(&done(&mut command).stdout).expect("JSON");
         assert_eq!(printed["totalKey"].as_u64(), Some(content.keys.len() as u64), "{printed}");
@@ -65,7 +66,7 @@ impl Tools {
     /// Runs `etcdutl snapshot restore` for a member with this peer port.
     pub fn restore(&self, file: &Path, dir: &Path, peer: u16) {
         let url = format!("http://127.0.0.1:{peer}");
-        let mut command = Command::new(&self.etcdutl);
+        let mut command = child::command(&self.etcdutl);
         command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(dir);
         command.args(["--name", "n1", "--initial-cluster", &format!("n1={url}")]);
         command.args(["--initial-advertise-peer-urls", &url]);
@@ -80,7 +81,7 @@ impl Tools {
 
 /// Returns a `bramblectl import` that is not run yet.
 pub fn import(file: &Path, dir: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.arg("import").arg(file).arg("--data-dir").arg(dir).args(arguments);
     command
 }

@@ -3,13 +3,13 @@
 //! on the compilers, so `counts` has lines for each set of them that is guarded.
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
 use bramble_bench::key;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_proto::etcdserverpb::{
     DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
 };
+use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
@@ -56,7 +56,7 @@ impl CountedServer {
 
     /// Returns the instructions of all threads since the last call.
     fn take_count(&mut self) -> u64 {
-        let asked = Command::new("vgdb").args([&format!("--pid={}", self.server.pid()), "dump"]).output();
+        let asked = child::command("vgdb").args([&format!("--pid={}", self.server.pid()), "dump"]).output();
         self.dumps += 1;
         let dump = fs::read_to_string(self.dir.path().join(format!("bramble.out.{}", self.dumps)));
         let dump = dump.unwrap_or_else(|error| panic!("{error}: {asked:?}"));
@@ -162,7 +162,7 @@ fn build() -> String {
 }
 
 fn output_of(program: &str, flag: &str) -> String {
-    let output = Command::new(program).arg(flag).output().map(|output| output.stdout).unwrap_or_default();
+    let output = child::command(program).arg(flag).output().map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&output).trim().to_owned()
 }
 

@@ -1,10 +1,10 @@
 //! Runs kube-apiserver, kube-controller-manager, kube-scheduler and a node without containers on Bramble. `plane/` has
 //! their program. `BRAMBLE_KILLS` sets how often the leader is killed, and adds a run on a single member.
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_bench::control_plane::Plane;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::networks;
 use bramble_tests::process::{Setup, free_port};
@@ -60,7 +60,7 @@ impl ControlPlane {
 
     /// Sends a request with these arguments of curl; `None` unless it succeeds.
     pub fn call(&self, path: &str, arguments: &[&str]) -> Option<Value> {
-        let mut curl = Command::new("curl");
+        let mut curl = child::command("curl");
         curl.args(["-fsk", "--max-time", "30", "--oauth2-bearer", &self.parts.token]).args(arguments);
         let output = curl.arg(format!("{}{path}", self.parts.url)).output().expect("curl runs");
         output.status.success().then(|| serde_json::from_slice(&output.stdout).unwrap_or_default())

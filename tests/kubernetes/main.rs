@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
 
@@ -30,7 +31,7 @@ fn secured(setup: Setup, certs: &Certs) -> Setup {
 
 /// Returns the command for the test with this name, on servers with these addresses.
 fn test(program: &Path, name: &str, endpoints: &str) -> Command {
-    let mut command = Command::new(program);
+    let mut command = child::command(program);
     command
         .current_dir(tools::workspace().join("tests/kubernetes"))
         .args([&format!("-test.run=^{name}$"), "-test.v", "-test.timeout=15m"])

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::kine::Kine;
 use bramble_tests::process::{Kind, Server, Setup, free_port};
 use bramble_tests::tools;
@@ -60,16 +61,16 @@ fn an_api_server_moves_from_kine_to_it_and_back() {
             kine.stop();
             let from = path("state.db");
             let to = path("bramble");
-            done(Command::new(tools::bramblectl()).arg("import").arg(from).arg("--data-dir").arg(&to));
+            done(child::command(tools::bramblectl()).arg("import").arg(from).arg("--data-dir").arg(&to));
             bramble = Some(Setup::bramble().data_dir(&to).start_on(ports));
         } else {
             let image = path("back.image");
             let database = path("back.db");
             let mut server = bramble.take().expect("one serves");
             let save = ["--endpoints", &server.url, "snapshot", "save"];
-            done(Command::new(tools::bramblectl()).args(save).arg(&image));
+            done(child::command(tools::bramblectl()).args(save).arg(&image));
             server.terminate(STOPS_WITHIN).expect("Bramble stops");
-            let mut export = Command::new(tools::bramblectl());
+            let mut export = child::command(tools::bramblectl());
             done(export.arg("export").arg(image).args(["--format", "kine", "--to"]).arg(&database));
             of_k3s = Some(started(&database));
         }
@@ -99,7 +100,7 @@ pub fn attend(mut command: Command, mut moves: impl FnMut()) {
 fn to_bramble(mut etcd: Server, dir: &Path, certs: &Certs) -> Server {
     etcd.terminate(STOPS_WITHIN).expect("etcd stops");
     let data = dir.join("bramble");
-    done(Command::new(tools::bramblectl()).arg("import").arg(&etcd.data_dir).arg("--data-dir").arg(&data));
+    done(child::command(tools::bramblectl()).arg("import").arg(&etcd.data_dir).arg("--data-dir").arg(&data));
     secured(Setup::bramble(), certs).data_dir(&data).start_on(etcd.ports)
 }
 
@@ -107,14 +108,14 @@ fn to_bramble(mut etcd: Server, dir: &Path, certs: &Certs) -> Server {
 fn to_etcd(mut bramble: Server, dir: &Path, certs: &Certs) -> Server {
     let file = dir.join("back.db");
     let data = dir.join("etcd-again");
-    let mut save = Command::new(tools::bramblectl());
+    let mut save = child::command(tools::bramblectl());
     save.args(["--endpoints", &bramble.url, "--cacert"]).arg(&certs.authority);
     save.arg("--cert").arg(&certs.client_cert).arg("--key").arg(&certs.client_key);
     done(save.args(["snapshot", "save", "--format", "etcd"]).arg(&file));
     bramble.terminate(STOPS_WITHIN).expect("Bramble stops");
 
     let peer = format!("http://127.0.0.1:{}", bramble.ports.1);
-    let mut restore = Command::new(tools::etcdutl().expect("it was there"));
+    let mut restore = child::command(tools::etcdutl().expect("it was there"));
     restore.args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(&data);
     restore.args(["--name", "n1", "--initial-cluster", &format!("n1={peer}")]);
     restore.args(["--initial-advertise-peer-urls", &peer]);

@@ -1,7 +1,7 @@
 //! Deletes a namespace under a real control plane and restores it. The API server has its own `--etcd-prefix`, stores
 //! custom resources as CBOR and encrypts Secrets. `images/namespaces.rs` has the cases that need no API server.
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
 use serde_json::{Value, json};
@@ -190,7 +190,7 @@ fn a_deleted_namespace_is_restored_and_its_deployment_runs_again() {
     );
     let plane = &mut ControlPlane::start(&program, &server.url, &flags);
     let bramblectl = |verb: &[&str], more: &[&str]| {
-        let mut command = Command::new(tools::bramblectl());
+        let mut command = child::command(tools::bramblectl());
         command.args(["--endpoints", &server.url, "--command-timeout=60s"]).args(verb).arg(&image).args(more);
         command.output().expect("it runs")
     };

@@ -3,10 +3,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::cluster::Member;
 use bramble_tests::process::DEVICE_PROFILE;
 use bramble_tests::tools;
@@ -49,7 +49,7 @@ impl Machine {
         self.service = service.unwrap_or_else(|| self.service.clone());
         let url = self.member.client_url();
 
-        let mut command = Command::new(tools::bramble());
+        let mut command = child::command(tools::bramble());
         command.args(&self.service).args(self.member.peer_flags()).arg(DEVICE_PROFILE);
         command
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--data-dir"])

@@ -1,10 +1,10 @@
 //! The machines, the clients that write to each of them, and the operators' commands.
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
 use rustix::process::Signal;
@@ -42,7 +42,7 @@ fn existing(mut flags: Vec<String>) -> Vec<String> {
 }
 
 fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").args(["-a"]).args([from, to]).status().expect("cp runs");
+    let copied = child::command("cp").args(["-a"]).args([from, to]).status().expect("cp runs");
     assert!(copied.success(), "{} is copied", from.display());
 }
 
@@ -203,7 +203,7 @@ impl World {
                 .iter()
                 .filter(|machine| machine.is_in_cluster && machine.member.is_up() && machine.has_all_data)
             {
-                let mut ctl = Command::new(tools::bramblectl());
+                let mut ctl = child::command(tools::bramblectl());
                 let ran = ctl
                     .args(["--endpoints", &machine.member.client_url()])
                     .args(words)
@@ -437,7 +437,7 @@ impl World {
 
     /// Runs a bramblectl command on a machine's data directory.
     fn on_disk(&self, at: usize, words: &[&str]) {
-        let mut ctl = Command::new(tools::bramblectl());
+        let mut ctl = child::command(tools::bramblectl());
         let ran =
             ctl.args(words).arg("--data-dir").arg(self.machines[at].member.dir()).output().expect("it runs");
         assert!(ran.status.success(), "{ran:?}");

@@ -1,10 +1,10 @@
 //! A member is its identity, not its address: the membership follows members that move, but never a clone.
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::wire::Wire;
@@ -82,7 +82,8 @@ async fn a_clone_does_not_displace_its_running_original() {
     let folder = tempfile::tempdir().expect("a directory");
     let expected = recorded(&urls[at]).await;
     cluster.server(at).pause();
-    let copied = Command::new("cp").arg("-a").arg(cluster.dir(at)).arg(folder.path().join("clone")).status();
+    let copied =
+        child::command("cp").arg("-a").arg(cluster.dir(at)).arg(folder.path().join("clone")).status();
     cluster.server(at).resume();
     assert!(copied.expect("cp runs").success());
 

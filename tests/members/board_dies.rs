@@ -1,8 +1,8 @@
 //! The rows of "When a board dies" in the manual, for clusters that make their own certificates.
 use std::fs;
 use std::net::IpAddr;
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::daemon::Signal;
 use bramble_tests::wait::until;
@@ -61,7 +61,7 @@ fn an_old_image_and_a_snapshot_of_a_card_are_put_back() {
         let copy = cluster.home(2).join("copy");
         for is_of_last_run in [true, false] {
             cluster.members[2].daemon().signal(Signal::STOP);
-            assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("it runs").success());
+            assert!(child::command("cp").arg("-a").args([&dir, &copy]).status().expect("it runs").success());
             if is_of_last_run {
                 cluster.members[2].daemon().signal(Signal::CONT);
             } else {

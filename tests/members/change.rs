@@ -1,6 +1,6 @@
 //! Members that join and leave.
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
@@ -8,6 +8,7 @@ use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::members::Incarnation;
 use bramble_store::repair::Examination;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
@@ -122,7 +123,7 @@ async fn a_member_leaves() {
     let leads = cluster.leader().await;
     let leave = |endpoints: &str| {
         let run =
-            Command::new(tools::bramblectl()).args(["--endpoints", endpoints, "member", "leave"]).output();
+            child::command(tools::bramblectl()).args(["--endpoints", endpoints, "member", "leave"]).output();
         run.expect("it runs")
     };
 
@@ -321,7 +322,7 @@ async fn a_survivor_continues_alone_on_request() {
 async fn a_survivor_is_recovered() {
     let mut cluster = three_that_died().await;
     for (typed, done) in [("n2", false), ("", false), ("n1", true)] {
-        let mut recover = Command::new(tools::bramblectl());
+        let mut recover = child::command(tools::bramblectl());
         recover.args(["recover", "--single", "--data-dir"]).arg(cluster.dir(0));
         let mut child = recover.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
         child.stdin.take().expect("piped").write_all(typed.as_bytes()).expect("it reads");

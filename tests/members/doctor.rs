@@ -1,6 +1,6 @@
 //! `bramblectl doctor` reports every member through one endpoint. `faults` has the faults that it must name.
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::tools;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::{eventually, patient};
 
 /// Runs the doctor with one endpoint, and returns its facts.
 pub fn doctor(endpoint: &str) -> Vec<Value> {
-    let output = Command::new(tools::bramblectl())
+    let output = child::command(tools::bramblectl())
         .args(["doctor", "-o", "json", "--time=1s", "--endpoints", endpoint])
         .output()
         .expect("bramblectl runs");

@@ -2,6 +2,7 @@
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::certs::Certs;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::wire::Wire;
@@ -88,7 +89,7 @@ async fn members_require_tls_and_refuse_strangers() {
             .expect("a write through any member");
     }
 
-    let plain = std::process::Command::new("curl")
+    let plain = child::command("curl")
         .args(["--silent", "--insecure", "--max-time", "5", "--http2", &cluster.peer_urls()[0]])
         .output();
     if let Ok(refused) = plain {

@@ -1,11 +1,11 @@
 //! Every metric of the manual leaves zero in the life of one cluster, or `unmoved.txt` says why it does not.
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
@@ -60,7 +60,7 @@ impl Moved {
 }
 
 fn ctl(cluster: &Cluster, at: usize, words: &str) -> Result<String, String> {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.args(["--endpoints", &cluster.all_endpoints()[at]]).args(words.split(' '));
     let output = command.current_dir(cluster.home(at)).output().expect("it runs");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

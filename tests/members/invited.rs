@@ -1,5 +1,4 @@
 //! A new machine joins with the command that `bramblectl member invite` prints.
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
@@ -8,6 +7,7 @@ use bramble_server::peer::invitation::Token;
 use bramble_server::peer::tls::PeerTls;
 use bramble_server::peer::wire::{Timing, Wire as PeerWire};
 use bramble_server::peer::{Address, Ask, Greeting, PeerNet, Question, Say, Trouble, words};
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
@@ -18,7 +18,7 @@ use super::{agree, eventually, here, put, status};
 
 /// Returns the arguments of `bramble` in that command.
 pub fn invited(url: &str) -> Vec<String> {
-    let output = Command::new(tools::bramblectl()).args(["--endpoints", url, "member", "invite"]).output();
+    let output = child::command(tools::bramblectl()).args(["--endpoints", url, "member", "invite"]).output();
     let output = output.expect("it runs");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{output:?}");

@@ -1,6 +1,6 @@
 //! What listeners serve besides their usual protocol and transport.
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::tools;
 
@@ -8,7 +8,7 @@ use super::dns::all_serve;
 
 /// Returns the body and the status code of a GET request.
 fn curl(words: &[&str]) -> String {
-    let mut curl = Command::new(tools::curl().expect("curl"));
+    let mut curl = child::command(tools::curl().expect("curl"));
     let output =
         curl.args(["-sSk", "--noproxy", "*", "-m", "20", "-w", " %{http_code}"]).args(words).output();
     let output = output.expect("curl runs");

@@ -1,6 +1,6 @@
 //! `bramblectl` finds members by their names.
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
@@ -10,7 +10,7 @@ use super::invited::invited;
 
 /// Returns the exit code, and all that the command has printed.
 fn ctl(endpoint: &str, line: &str) -> (Option<i32>, String) {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     let output = command.args(["--endpoints", endpoint]).args(line.split(' ')).output().expect("it runs");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }

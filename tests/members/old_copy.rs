@@ -1,7 +1,7 @@
 //! A copy of a running member's disk is put back, as after `dd` or a snapshot of a virtual machine. It has the member's
 //! newest start, so only its log shows that it is old.
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::wire::Wire;
 
@@ -18,7 +18,7 @@ async fn a_member_gets_again_what_its_disk_has_forgotten() {
     let dir = cluster.dir(follower);
     let copy = cluster.dir(follower).with_extension("copy");
     cluster.server(follower).pause();
-    assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+    assert!(child::command("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
 
     cluster.server(follower).resume();
     // Without the third member, the leader counts on this one's acknowledgement.

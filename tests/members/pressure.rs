@@ -1,8 +1,9 @@
 //! Members that are far behind, frozen or reading a cold disk keep their memory limit, their leases and their connections.
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::many_keys;
 use bramble_tests::process::Setup;
@@ -96,7 +97,7 @@ async fn connection_threads_never_read_the_disk() {
 
     let pid = cluster.server(0).pid();
     let output = tempfile::NamedTempFile::new().expect("a file");
-    let mut tracer = Command::new(strace);
+    let mut tracer = child::command(strace);
     tracer.args(["--follow-forks", "--decode-pids=comm", "--trace=pread64", &format!("--attach={pid}")]);
     let mut tracer =
         tracer.stdin(Stdio::null()).stderr(output.reopen().expect("a file")).spawn().expect("it runs");

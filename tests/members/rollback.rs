@@ -1,7 +1,7 @@
 //! A member that starts from an old copy of its card, beside its newer backups.
 use std::fs;
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::{retry, until};
 
@@ -38,7 +38,7 @@ fn rolled_back(flag: &str, place: impl Fn(&Cluster) -> String) -> Option<(Cluste
 
     board.found("--data-dir=card");
     board.kill(0);
-    let copied = Command::new("cp").args(["-a", "card", "ssd"]).current_dir(board.home(0)).status();
+    let copied = child::command("cp").args(["-a", "card", "ssd"]).current_dir(board.home(0)).status();
     assert!(copied.expect("cp runs").success());
 
     start(&mut board, "ssd", "--backup-dir=unused", 0)?;

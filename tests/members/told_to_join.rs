@@ -1,7 +1,7 @@
 //! A machine that was told to join a cluster joins, waits or refuses. It never serves a store of its own.
 use std::fs;
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::{retry, until};
 
@@ -31,7 +31,7 @@ fn waits(machines: &mut Cluster, at: usize, line: &str, why: &str) {
 fn clone_first(machines: &mut Cluster, to: usize) {
     machines.kill(0);
     let copied =
-        Command::new("cp").arg("-a").arg(machines.home(0).join("data")).arg(machines.home(to)).status();
+        child::command("cp").arg("-a").arg(machines.home(0).join("data")).arg(machines.home(to)).status();
     assert!(copied.expect("cp runs").success());
     machines.start_typed(0, "");
     machines.serves(&[0]);

@@ -4,12 +4,12 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::http_get;
 use bramble_tests::process::{Setup, free_port};
@@ -207,13 +207,13 @@ async fn a_drill_keeps_the_record_and_a_repaired_member_deletes_it() {
 
     let on_a_copy = |name: &str, damaged: Option<&str>, command: &[&str]| {
         let copy = dir.with_file_name(name);
-        assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+        assert!(child::command("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
         damaged.iter().for_each(|text| damage_log(&copy, text));
         if name == "early" {
             fs::remove_file(copy.join("PEERS")).expect("removed");
         }
 
-        let run = Command::new(tools::bramblectl()).args(command).arg("--data-dir").arg(&copy).output();
+        let run = child::command(tools::bramblectl()).args(command).arg("--data-dir").arg(&copy).output();
         let run = run.expect("bramblectl runs");
         let told = String::from_utf8_lossy(&run.stderr).into_owned();
         assert!(run.status.success(), "{told}");
@@ -257,7 +257,7 @@ fn a_repeated_drill_at_another_address_keeps_the_record() {
     until("it is recorded", || fs::read_to_string(dir.join("PEERS")).is_ok_and(|it| it.contains("witness")));
     cluster.kill(1);
     let copy = dir.with_file_name("drill");
-    assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+    assert!(child::command("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
     cluster.restart(1);
 
     let ports = (free_port(), free_port());

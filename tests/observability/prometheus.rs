@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::http_get;
 use bramble_tests::http_get::fetch;
 use bramble_tests::process::{Server, Setup, free_port};
@@ -104,7 +105,7 @@ fn observability() -> PathBuf {
 
 /// Runs promtool, and returns whether it succeeded, with its output.
 fn promtool(arguments: &[&str], stdin: &str) -> Option<(bool, String)> {
-    let mut child = Command::new(tools::promtool()?)
+    let mut child = child::command(tools::promtool()?)
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -174,7 +175,7 @@ impl Prometheus {
 
         let port = free_port();
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
-        let child = Command::new(program)
+        let child = child::command(program)
             .arg(format!("--config.file={}", dir.path().join("prometheus.yml").display()))
             .arg(format!("--storage.tsdb.path={}", dir.path().join("data").display()))
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))

@@ -2,11 +2,11 @@
 //! and name the file, or return exactly the old data.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use bramble_bench::cardsim::CardOptions;
 use bramble_tests::cards;
+use bramble_tests::child;
 use bramble_tests::rng::Rng;
 
 use crate::lab::{END_WITHIN, Lab};
@@ -166,7 +166,7 @@ fn pages(file: &Path) -> Vec<(PathBuf, u64, u64, usize)> {
 
 /// Returns where a file is stored: first page in the file, first page on the card, number of pages.
 fn extents(file: &Path) -> Vec<(u64, u64, u64)> {
-    let output = Command::new("filefrag").args(["-s", "-v", &format!("-b{PAGE}")]).arg(file).output();
+    let output = child::command("filefrag").args(["-s", "-v", &format!("-b{PAGE}")]).arg(file).output();
     let output = output.expect("filefrag comes with ext4's tools");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
 

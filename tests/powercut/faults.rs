@@ -1,10 +1,10 @@
 //! A disk call fails: the server must end with a message that names the reason and the file, and work again
 //! after the fault.
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::{Call, CardOptions, Errno, Fault};
 use bramble_tests::cards;
+use bramble_tests::child;
 use bramble_tests::process::Server;
 use bramble_tests::times;
 
@@ -42,7 +42,7 @@ async fn clean_again(lab: &mut Lab) {
 
 /// Writes everything that the kernel has buffered for the disk.
 fn sync(lab: &Lab) {
-    let synced = Command::new("sync").arg("--file-system").arg(lab.card.files()).status();
+    let synced = child::command("sync").arg("--file-system").arg(lab.card.files()).status();
     assert!(synced.is_ok_and(|status| status.success()), "sync is a part of coreutils");
 }
 

@@ -15,10 +15,11 @@ mod restore;
 mod stalls;
 
 use std::io::Read;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use bramble_bench::cardsim::{CardOptions, Cut};
 use bramble_tests::cards;
+use bramble_tests::child;
 use bramble_tests::rng::Rng;
 use lab::Lab;
 use ledger::Findings;
@@ -99,7 +100,7 @@ async fn cuts_on_xfs_lose_nothing_acknowledged() {
 #[test]
 fn a_cut_also_unmounts_the_card_in_other_namespaces() {
     let Some(mut card) = cards::card(CardOptions::xfs()) else { return };
-    let mut unshare = Command::new("unshare");
+    let mut unshare = child::command("unshare");
     unshare.args(["--mount", "sh", "-c", "echo && cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut bystander = unshare.spawn().expect("unshare runs");
     bystander.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has its namespace");

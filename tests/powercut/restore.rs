@@ -12,6 +12,7 @@ use bramble_store::snapshot::Export;
 use bramble_store::snapshot::etcd::EtcdExport;
 use bramble_store::snapshot::image::{ImageError, ImageExport, Label, open_image};
 use bramble_tests::cards;
+use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
@@ -98,7 +99,7 @@ impl Bench {
             return State::Nothing;
         }
 
-        let copied = Command::new("cp").args(["-a", "--sparse=always"]).arg(dir).arg(&copy).status();
+        let copied = child::command("cp").args(["-a", "--sparse=always"]).arg(dir).arg(&copy).status();
         assert!(copied.is_ok_and(|status| status.success()), "cp is a part of coreutils");
         let found = match Embedded::open(&copy, EmbeddedOptions::default()) {
             Ok(store) => state_of(&store),
@@ -183,7 +184,7 @@ fn state_of(store: &Embedded) -> State {
 }
 
 fn bramblectl(words: &[&str], file: &Path, data: &Path) -> Command {
-    let mut command = Command::new(tools::bramblectl());
+    let mut command = child::command(tools::bramblectl());
     command.args(words).arg(file).arg("--data-dir").arg(data);
     command
 }
@@ -260,7 +261,7 @@ fn a_cut_start_on_etcds_files_keeps_both_states() {
     let (Some(mut bench), Some(etcdutl)) = (Bench::new(), tools::etcdutl()) else { return };
     let restored = bench.elsewhere.path().join("etcd");
     let data = bench.data();
-    let mut restore = Command::new(etcdutl);
+    let mut restore = child::command(etcdutl);
     done(restore.args(["snapshot", "restore"]).arg(bench.snapshot(1)).arg("--data-dir").arg(&restored));
 
     let prepare = |bench: &Bench| {
@@ -295,7 +296,7 @@ fn a_cut_start_on_etcds_files_keeps_both_states() {
         bench.card.power_on().unwrap_or_else(|error| panic!("after call {after}: {error}"));
         let what = format!("cut {cut}, after call {after} of {calls}");
         let mut again = server().start();
-        let mut get = Command::new(tools::bramblectl());
+        let mut get = child::command(tools::bramblectl());
         let values =
             done(get.args(["--endpoints", &again.url, "get", "--prefix", "key/", "--print-value-only"]));
         let is_new = |line: &&[u8]| line.starts_with(b"1 ");
@@ -314,7 +315,7 @@ fn an_interrupted_save_leaves_the_old_or_the_new_snapshot() {
     let member = Setup::bramble().data_dir(&bench.elsewhere.path().join("member")).start();
     let file = bench.card.files().join("backup.image");
     let save = || {
-        let mut command = Command::new(tools::bramblectl());
+        let mut command = child::command(tools::bramblectl());
         command.args(["--endpoints", &member.url, "snapshot", "save"]).arg(&file);
         command
     };

@@ -163,6 +163,7 @@ fn planted_breaches_are_seen() {
         ("tools/src/main.rs", "use bramble_server::Node;"),
         ("server/src/lib.rs", "pub fn range() { todo!() }"),
         ("server/src/lib.rs", "#[ignore]"),
+        ("tools/tests/tool_output/log.rs", "let child = Command::new(program);"),
         ("server/src/lib.rs", "let x = y.unwrap();"),
         ("server/src/raft/tail.rs", "use crate::replica::Replica;"),
         ("server/src/limits/memory.rs", "use crate::{config::Profile, client::Client};"),

@@ -123,6 +123,21 @@ pub const NAMES: &[Names] = &[
         because: "a board may boot without the date: leases, elections and files use the monotonic clock",
     },
     Names {
+        under: &["tests/", "store/tests/", "server/tests/", "tools/tests/"],
+        // These start cargo, build scripts or the simulation itself, which need the developer's variables.
+        except: &[
+            "tests/harness/child.rs",
+            "tests/harness/tools.rs",
+            "tests/embed/outside.rs",
+            "tests/packages/",
+            "tests/planted/",
+            "tests/sim/runs.rs",
+            "tests/tidy/",
+        ],
+        never: &["Command::new"],
+        because: "`child::command` keeps the developer's variables and this machine's service out of a test",
+    },
+    Names {
         under: &["tools/", "bench/"],
         except: &[],
         never: &["bramble_server"],

@@ -1,8 +1,8 @@
 //! Finds the repository's files, and reads code without its comments and tests.
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
 
+use bramble_tests::child;
 use bramble_tests::tools::{self, workspace};
 
 use crate::rules::TOP_LEVEL;
@@ -30,7 +30,7 @@ pub fn sources() -> Vec<Source> {
 
 /// Returns the files that git tracks. In a source archive, they are those below the project's own top-level entries.
 fn project_files(root: &Path) -> Vec<String> {
-    let git = Command::new("git").args(["--git-dir=.git", "ls-files", "-z"]).current_dir(root).output();
+    let git = child::command("git").args(["--git-dir=.git", "ls-files", "-z"]).current_dir(root).output();
     if let Some(listed) = git.ok().filter(|output| output.status.success()) {
         return String::from_utf8_lossy(&listed.stdout).split_terminator('\0').map(str::to_owned).collect();
     }
@@ -59,7 +59,7 @@ fn stray_files_are_not_the_projects() {
     assert_eq!(project_files(root.path()), ["README.md"]);
 
     for words in ["init", "add README.md notes.md"] {
-        Command::new(&git).args(words.split(' ')).current_dir(&root).output().expect("git runs");
+        child::command(&git).args(words.split(' ')).current_dir(&root).output().expect("git runs");
     }
     assert_eq!(project_files(root.path()), ["README.md", "notes.md"]);
 }

@@ -5,6 +5,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use bramble_tests::child;
 use bramble_tests::tools;
 
 /// How long a line of a stream may take.
@@ -44,7 +45,7 @@ impl Curl {
     }
 
     fn command(&self, request: &Request) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = child::command(&self.program);
         command.args(["--silent", "--show-error", "--http1.1", "--no-buffer", "--include", "--path-as-is"]);
 
         // Without "100 Continue" and without curl's default content type.

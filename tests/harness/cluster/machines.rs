@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::Cluster;
+use crate::child;
 use crate::networks::Networks;
 use crate::process::Setup;
 use crate::tools;
@@ -110,12 +111,13 @@ impl Cluster {
         self.members[at].home.clone()
     }
 
-    /// Returns a command that runs a program on a machine.
+    /// Returns a command that runs a program on a machine. A machine with a folder `etc` or `lib/bramble` has the service.
     pub fn command(&self, at: usize, program: &Path, words: &str) -> Command {
-        let mut command = Command::new("nsenter");
+        let mut command = child::command("nsenter");
         command.arg(format!("--net={}", self.networks().file(at).display())).current_dir(self.home(at));
         let script = format!(
             r#"[ ! -d etc ] || mount --bind etc /etc
+            [ ! -d etc -a ! -d lib/bramble ] || unset BRAMBLE_SERVICE
             [ ! -f ../hosts ] || mount --bind ../hosts /etc/hosts
             mount --bind lib /var/lib && echo b{at} >/proc/sys/kernel/hostname && exec "$0" "$@""#
         );

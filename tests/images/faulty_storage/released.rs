@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use bramble_retention::Retention;
+use bramble_tests::child;
 use bramble_tests::tools;
 use bramble_tools::repository::ClockAndRandom;
 use bramble_tools::repository::backend::{Backend, BackendError, BackendErrorKind, Entry};
@@ -27,7 +28,7 @@ impl Released {
         let url = format!("webdav://{}/", listener.local_addr().expect("an address"));
         let served = axum::serve(listener, axum::Router::new().fallback(answer).with_state(client.clone()));
         let now_s = client.now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
-        let mut command = std::process::Command::new(&self.program);
+        let mut command = child::command(&self.program);
         command.args(["snapshot", verb, &url, "-o", "json"]).args(arguments).stderr(Stdio::null());
         command.env("LD_PRELOAD", &self.faketime).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         command.env("FAKETIME_FMT", "%s").env("FAKETIME", format!("@{now_s}"));

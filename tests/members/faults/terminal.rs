@@ -1,8 +1,9 @@
 //! What a user can do on one board: run `bramblectl` without flags, and load the status page.
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 
+use bramble_tests::child;
 use bramble_tests::http_get::fetch;
 use bramble_tests::{networks, tools};
 use serde_json::Value;
@@ -26,10 +27,10 @@ pub struct Terminal {
 impl Terminal {
     /// Runs `bramblectl`, which must end by itself.
     pub fn ctl(&self, words: &str) -> Output {
-        let mut command = Command::new("nsenter");
+        let mut command = child::command("nsenter");
         command.arg(format!("--net={}", self.namespace.display())).current_dir(&self.home);
         command.args(["timeout", &HANGS_AFTER.as_secs().to_string()]).arg(tools::bramblectl());
-        command.args(words.split(' ')).env_remove("ETCDCTL_ENDPOINTS").envs(self.variables.clone());
+        command.args(words.split(' ')).envs(self.variables.clone());
         let output = command.output().expect("it runs");
         assert_ne!(output.status.code(), Some(TIMED_OUT), "`bramblectl {words}` hangs");
         output

@@ -1,7 +1,9 @@
 //! Compares what `bramblectl` prints with the samples in its manual.
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+#[path = "../../../tests/harness/child.rs"]
+mod child;
 mod import;
 mod kine;
 mod log;
@@ -80,7 +82,7 @@ fn the_help_has_groups_with_one_line_for_each_command_and_connection_flag() {
 fn a_shell_reads_its_completion() {
     let output = manual::run(&["completion", "bash"]);
     assert_eq!(output.status.code(), Some(0));
-    let mut shell = Command::new("bash").args(["-n"]).stdin(Stdio::piped()).spawn().expect("bash runs");
+    let mut shell = child::command("bash").args(["-n"]).stdin(Stdio::piped()).spawn().expect("bash runs");
     shell.stdin.take().expect("it was asked for").write_all(&output.stdout).expect("bash reads");
     assert!(shell.wait().expect("bash ends").success());
     let script = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,5 +1,7 @@
 //! Compares terminal sessions with the samples in the manual.
-use std::process::{Command, Output};
+use std::process::Output;
+
+use crate::child;
 
 pub use shared::in_the_manual;
 
@@ -9,7 +11,7 @@ mod shared;
 
 /// Runs `bramblectl`.
 pub fn run(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_bramblectl")).args(arguments).output().expect("it runs")
+    child::command(env!("CARGO_BIN_EXE_bramblectl")).args(arguments).output().expect("it runs")
 }
 
 /// Runs a command and returns the terminal session, with `dir` replaced by the path that the manual shows.

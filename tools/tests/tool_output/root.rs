@@ -2,9 +2,11 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use bramble_store::embedded::{Embedded, EmbeddedOptions};
+
+use crate::child;
 
 const SERVICE: u32 = 4_711;
 const SECRET: &str = "only for root";
@@ -41,14 +43,9 @@ impl Machine {
 
     fn run(&self, line: &str) -> Output {
         let line = line.replace("URL", &format!("file://{}", self.path("backups").display()));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bramblectl"));
+        let mut command = child::command(env!("CARGO_BIN_EXE_bramblectl"));
         let line = line.replace("DATA", &self.path("data").to_string_lossy());
-        command
-            .args(line.split(' '))
-            .current_dir(self.0.path())
-            .env_remove("SUDO_UID")
-            .output()
-            .expect("it runs")
+        command.args(line.split(' ')).current_dir(self.0.path()).output().expect("it runs")
     }
 
     #[track_caller]
@@ -192,12 +189,12 @@ fn a_printed_command_works_for_a_directory_with_any_name() {
     let Some(machine) = Machine::new() else { return };
     fs::copy(machine.path("private/image"), machine.path("it's (1).image")).expect("copied");
 
-    let mut import = Command::new(env!("CARGO_BIN_EXE_bramblectl"));
+    let mut import = child::command(env!("CARGO_BIN_EXE_bramblectl"));
     import.args(["import", "it's (1).image", "--data-dir", "my $HOME"]).current_dir(machine.path(""));
     let refusal = String::from_utf8(import.output().expect("it runs").stderr).expect("text");
     let advice = refusal.split('`').nth(1).expect("a command").replacen("bramblectl", "\"$0\"", 1);
 
-    let mut shell = Command::new("sh");
+    let mut shell = child::command("sh");
     shell.args(["-c", &advice, env!("CARGO_BIN_EXE_bramblectl")]).current_dir(machine.path(""));
     assert!(shell.output().expect("it runs").status.success(), "{advice}");
     assert!(machine.path("my $HOME/IDENTITY").exists());

@@ -1,9 +1,10 @@
 //! Tests how `bramblectl` reads environment variables.
-use std::process::Command;
+
+use crate::child;
 
 /// Runs a command that needs no server, and returns its exit code and errors.
 fn with(variables: &[(&str, &str)], command: &str) -> (Option<i32>, String) {
-    let mut run = Command::new(env!("CARGO_BIN_EXE_bramblectl"));
+    let mut run = child::command(env!("CARGO_BIN_EXE_bramblectl"));
     let output = run.envs(variables.iter().copied()).args(command.split(' ')).output().expect("it runs");
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
