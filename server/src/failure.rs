@@ -173,7 +173,8 @@ mod tests {
         let failure = Failure::new("/data".as_ref());
         failure.trip_fatal(&Fatal::EngineDamaged("000007.sst".into()));
         let why = failure.wait().await.reason;
-        assert!(why.contains("000007.sst; `bramblectl repair --data-dir /data`"), "{why}");
+        let sudo = bramble_setup::layout::sudo("/data".as_ref());
+        assert!(why.contains(&format!("000007.sst; `{sudo}bramblectl repair --data-dir /data`")), "{why}");
         let failure = Failure::new("/data".as_ref());
         failure.trip_fatal(&Fatal::Engine("no space left".into()));
         assert!(!failure.wait().await.reason.contains("repair"));

@@ -496,7 +496,8 @@ mod tests {
                 "bramble --listen-peer-urls={listen} --initial-advertise-peer-urls={advertise} {more}"
             );
             let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-            let Ok(Invocation::Run(config, _)) = config::read(&words, std::iter::empty()) else {
+            let env = [("BRAMBLE_SERVICE".to_owned(), "off".to_owned())];
+            let Ok(Invocation::Run(config, _)) = config::read(&words, env.into_iter()) else {
                 panic!("{line}")
             };
             let found = literal(advertise).and_then(|addr| binding(&config, addr));

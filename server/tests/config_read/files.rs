@@ -23,7 +23,7 @@ client-transport-security:
   client-cert-auth: true
   key-file: /k3s/server-client.key
   trusted-ca-file: /k3s/server-ca.crt
-data-dir: /var/lib/rancher/k3s/server/db/etcd
+data-dir: /nowhere/rancher/k3s/server/db/etcd
 election-timeout: 5000
 experimental-initial-corrupt-check: true
 experimental-watch-progress-notify-interval: 5000000000
@@ -91,7 +91,7 @@ fn values_in_a_file() {
 #[test]
 fn files_of_guides() {
     let (_dir, path) = file(
-        "\u{feff}data-dir: /var/lib/etcd\r
+        "\u{feff}data-dir: /nowhere/etcd\r
 listen-client-urls: http://127.0.0.1:2379\r
 debug: false\r
 log-package-levels:\r
@@ -107,7 +107,7 @@ client-transport-security:\r
     );
 
     let config = parse(&["--config-file", &path]);
-    assert_eq!((config.data_dir, config.advertise_client), (PathBuf::from("/var/lib/etcd"), Vec::new()));
+    assert_eq!((config.data_dir, config.advertise_client), (PathBuf::from("/nowhere/etcd"), Vec::new()));
     let tls = config.client_tls.expect("TLS");
     let home = std::env::home_dir().expect("somebody runs this");
     assert_eq!((tls.cert_file, tls.key_file), (home.join("server.crt"), home.join("server.key")));

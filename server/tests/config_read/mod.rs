@@ -528,6 +528,9 @@ fn the_examples_of_the_help_are_right() {
     let mut count = 0;
     for (name, value) in examples.filter_map(|example| example.split_once('=')) {
         count += 1;
+        // That directory may hold this machine's store.
+        let value = value.replace("/var/lib/", "/nowhere/");
+        let value = value.as_str();
         let flag = table::find(name).unwrap_or_else(|| panic!("there is no --{name}"));
         let error = match invoke(&["bramble", &format!("--{name}={value}")], &[]) {
             // Some flags are only valid together with others.

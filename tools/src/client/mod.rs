@@ -301,34 +301,34 @@ fn read(path: &Path) -> Result<Vec<u8>, ConnectError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
+    use clap::{Args, FromArgMatches};
 
-    #[derive(clap::Parser)]
-    struct Line {
-        #[command(flatten)]
-        connection: Connection,
+    /// Parses flags, whatever variables the developer has set.
+    fn parse(flags: &[&str]) -> Result<Connection, clap::Error> {
+        let command = Connection::augment_args(clap::Command::new("x")).mut_args(|flag| flag.env(None));
+        Connection::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(flags)?)
     }
 
     #[test]
     fn the_scheme_follows_the_ca() {
-        let plain = Line::parse_from(["x", "--endpoints", "a:1,https://b:2"]).connection;
+        let plain = parse(&["--endpoints", "a:1,https://b:2"]).expect("valid");
         assert_eq!(
             plain.endpoints.iter().map(|e| plain.url(e)).collect::<Vec<_>>(),
             ["http://a:1", "https://b:2"]
         );
-        let tls = Line::parse_from(["x", "--endpoints", "a:1", "--cacert", "ca.pem"]).connection;
+        let tls = parse(&["--endpoints", "a:1", "--cacert", "ca.pem"]).expect("valid");
         assert_eq!(tls.url("a:1"), "https://a:1");
     }
 
     #[test]
     fn endpoints_as_people_write_them() {
-        let line = Line::parse_from(["x", "--endpoints", " HTTPS://a:1 , b:2"]).connection;
+        let line = parse(&["--endpoints", " HTTPS://a:1 , b:2"]).expect("valid");
         assert_eq!(line.endpoints, ["https://a:1", "b:2"]);
     }
 
     #[test]
     fn a_password_is_never_shown() {
-        let line = Line::parse_from(["x", "--user", "root:secret", "--password=hidden"]).connection;
+        let line = parse(&["--user", "root:secret", "--password=hidden"]).expect("valid");
         assert_eq!(line.user, Some(Secret("root:secret".into())));
         let shown = format!("{line:?}");
         assert!(!shown.contains("secret") && !shown.contains("hidden"), "{shown}");
@@ -336,12 +336,12 @@ mod tests {
 
     #[test]
     fn what_flags_say_by_default_is_the_default() {
-        assert_eq!(Line::parse_from(["x"]).connection, Connection::default());
+        assert_eq!(parse(&[]).expect("valid"), Connection::default());
     }
 
     #[test]
     fn a_certificate_needs_its_key() {
-        let without_key = Line::try_parse_from(["x", "--cert", "c.pem"]).err().map(|error| error.kind());
+        let without_key = parse(&["--cert", "c.pem"]).err().map(|error| error.kind());
         assert_eq!(without_key, Some(clap::error::ErrorKind::MissingRequiredArgument));
     }
 }
