@@ -17,6 +17,8 @@
 //! `BRAMBLE_LIFE="begin1 add2 wipe1" cargo test --profile long --workspace --test lives` runs another one.
 mod combinations;
 mod machine;
+mod new_cards;
+mod parallel;
 mod world;
 
 use std::time::Instant;

@@ -1,9 +1,10 @@
 //! Machines on one switch, each with its own network namespace, working directory and `/var/lib`. Programs get exactly
 //! the command lines of the manual.
 use std::fs;
+use std::io::Write;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use super::Cluster;
 use crate::child;
@@ -22,7 +23,8 @@ impl Cluster {
         let mut cluster = Cluster::new(&Setup::bramble(), count, "http", Some(Networks::create(count)));
         cluster.is_typed = true;
 
-        for member in &mut cluster.members {
+        for (at, member) in cluster.members.iter_mut().enumerate() {
+            member.host_name = format!("b{at}");
             fs::create_dir(member.home.join("lib")).expect("a directory");
             member.dir = None;
             member.client_port = 2379;
@@ -115,11 +117,12 @@ impl Cluster {
     pub fn command(&self, at: usize, program: &Path, words: &str) -> Command {
         let mut command = child::command("nsenter");
         command.arg(format!("--net={}", self.networks().file(at).display())).current_dir(self.home(at));
+        let host_name = &self.members[at].host_name;
         let script = format!(
             r#"[ ! -d etc ] || mount --bind etc /etc
             [ ! -d etc -a ! -d lib/bramble ] || unset BRAMBLE_SERVICE
             [ ! -f ../hosts ] || mount --bind ../hosts /etc/hosts
-            mount --bind lib /var/lib && echo b{at} >/proc/sys/kernel/hostname && exec "$0" "$@""#
+            mount --bind lib /var/lib && echo {host_name} >/proc/sys/kernel/hostname && exec "$0" "$@""#
         );
         command.args(["unshare", "--mount", "--uts", "sh", "-c", &script, "env", "ETCD_MEDIA=ssd"]);
         command.args(&self.environment).arg(program).args(words.split_whitespace());
@@ -130,6 +133,20 @@ impl Cluster {
     pub fn run(&self, at: usize, program: &Path, words: &str) -> Result<String, String> {
         let output = self.command(at, program, words).output().expect("it runs");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Runs `bramblectl` on a machine's terminal, and types this answer. Returns like [`Cluster::run`].
+    pub fn ctl_on_terminal(&self, at: usize, words: &str, answer: &str) -> Result<String, String> {
+        let mut script = self.command(at, Path::new("script"), "-qec");
+        script.arg(format!("'{}' {words}", tools::bramblectl().display())).arg("/dev/null");
+
+        let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("script runs");
+        let mut keyboard = child.stdin.take().expect("a pipe");
+        writeln!(keyboard, "{answer}").expect("script reads");
+
+        let output = child.wait_with_output().expect("script ends");
+        let text = String::from_utf8_lossy(&output.stdout).replace('\r', "");
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 

@@ -15,6 +15,8 @@ pub struct Member {
     pub line: String,
     /// `NAME=VALUE` for the typed command.
     pub environment: Vec<String>,
+    /// The host name of its machine, for typed commands.
+    pub host_name: String,
     /// The working directory of its machine.
     pub(super) home: PathBuf,
     /// `None` if the server chooses its data directory.
@@ -44,6 +46,7 @@ impl Member {
             name,
             line: String::new(),
             environment: Vec::new(),
+            host_name: String::new(),
             home,
             client_port: free_port(),
             peer_port: free_port(),
@@ -124,6 +127,11 @@ impl Member {
     /// Returns whether no process of it runs.
     pub fn has_ended(&mut self) -> bool {
         self.daemon_mut().is_none_or(|daemon| daemon.exit_status().is_some())
+    }
+
+    /// Returns the exit code of a process that has ended by itself.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        self.daemon_mut()?.exit_status()?.code()
     }
 
     /// Returns its output since its last start.

@@ -8,15 +8,10 @@ mod mishaps;
 mod site;
 mod steps;
 
-use std::sync::Mutex;
-
 use bramble_tests::rng::Rng;
 
 use site::{ORIGINS, Site};
 use steps::{STEPS, Step};
-
-/// Lives wait for timeouts most of the time.
-const LIVES_AT_ONCE: usize = 8;
 
 fn named<T: Copy + std::fmt::Debug>(all: &[T], name: &str) -> T {
     *all.iter().find(|one| format!("{one:?}") == name).unwrap_or_else(|| panic!("{name} is none of {all:?}"))
@@ -44,27 +39,7 @@ fn live(life: &str) {
 }
 
 fn live_all(lives: Vec<String>) {
-    let count = lives.len();
-    let queue = Mutex::new(lives);
-    let next = || queue.lock().expect("no panic").pop();
-    let fails = |life: &String| {
-        let thread = std::thread::Builder::new().name(life.clone());
-        std::thread::scope(|scope| {
-            thread.spawn_scoped(scope, || live(life)).expect("a thread").join().is_err()
-        })
-    };
-
-    let failed: Vec<String> = std::thread::scope(|scope| {
-        let work = || std::iter::from_fn(next).filter(fails).collect::<Vec<_>>();
-        let workers: Vec<_> = (0..LIVES_AT_ONCE).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("no panic")).collect()
-    });
-    assert!(
-        failed.is_empty(),
-        "{} of {count} lives failed: BRAMBLE_STEPS=\"{}\"",
-        failed.len(),
-        failed.join(",")
-    );
+    crate::parallel::live_all("BRAMBLE_STEPS", lives, live);
 }
 
 #[test]
