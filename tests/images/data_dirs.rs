@@ -134,7 +134,7 @@ async fn compare(program: &Path, scratch: &Path, dir: &Path) -> u64 {
     let before = contents(dir);
     let kept = scratch.join("kept");
     let raised = scratch.join("raised");
-    let report = done(import(dir, &kept, &["--keep-revisions", "-o", "json"]));
+    let report = done(&mut import(dir, &kept, &["--keep-revisions", "-o", "json"]));
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).expect("JSON");
     // The subfolder `member` can be named instead.
     done(&mut import(&dir.join("member"), &raised, &[]));
@@ -221,7 +221,7 @@ fn users_come_back(program: &Path, replayed: u64) {
     assert!(!denied.expect("it runs").status.success());
     etcd.kill();
     let new = scratch.path().join("bramble");
-    let report = done(import(&dir, &new, &["-o", "json"]));
+    let report = done(&mut import(&dir, &new, &["-o", "json"]));
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).expect("JSON");
     assert!(report["replayed"].as_u64() > Some(replayed) && report["auth_enabled"] == true, "{report}");
 
