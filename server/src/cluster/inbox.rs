@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use crate::cluster::membership::trust_exchange;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
+use bramble_setup::internal::roll_call;
 use bramble_store::members::WITNESS_VERSION;
 use bramble_store::types::LeaseId;
 use futures_util::stream::BoxStream;
@@ -18,7 +19,6 @@ use super::membership::{changes, join_request, versions, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
-use crate::peer::details;
 use crate::peer::greeting::{DISK_FULL, check, decline, declined, unheard};
 use crate::peer::{
     Answer, Authenticated, Greeting, Inbox, JoinRequest, PeerRequest, PeerResponse, Question, Questions,
@@ -107,7 +107,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
         PeerRequest::Change(change) => {
             respond(PeerResponse::Changed(changes::handle_change(&cluster, change).await))
         }
-        PeerRequest::Identify(theirs) if details::is_question(&theirs) => {
+        PeerRequest::Identify(theirs) if roll_call::is_question(&theirs) => {
             respond(rivals::answer(&cluster).await)
         }
         PeerRequest::Identify(theirs) => {

@@ -3,13 +3,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bramble_setup::internal::roll_call;
 use bramble_setup::startup::PeerDetails;
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::peer::details;
 use crate::peer::greeting::decline;
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
@@ -230,9 +230,9 @@ impl StartupInbox {
             return self.decline();
         };
 
-        let response = if details::is_question(theirs) {
+        let response = if roll_call::is_question(theirs) {
             details.waits_for = self.0.stalled.borrow().clone();
-            details::answer(identity, &details)
+            roll_call::answer(identity, &details)
         } else if details.has_yielded {
             // Earlier versions would wait for their successor, and founders would count on the restored data.
             PeerResponse::Identity(pb::Identity { replaces: 0, restored: None, ..identity })

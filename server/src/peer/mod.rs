@@ -6,7 +6,6 @@
 //! ```
 //! [`PeerNet`] has two implementations: [`wire`] for production, and an in-memory network for simulations, which drops,
 //! delays and duplicates messages. In both cases, a member's [`Inbox`] rejects requests addressed to another member.
-pub(crate) mod details;
 pub mod greeting;
 mod metered;
 mod routes;

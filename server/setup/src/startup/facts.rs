@@ -167,22 +167,32 @@ pub struct PeerAnswer {
     pub voter_urls: Vec<Vec<String>>,
     /// `None` from earlier versions.
     pub details: Option<PeerDetails>,
+    /// Empty if a program has set only `urls`.
+    pub(super) peer_urls: Vec<String>,
 }
 
 impl PeerAnswer {
+    pub(crate) fn at(peer_urls: &[String]) -> PeerAnswer {
+        PeerAnswer { urls: peer_urls.join(","), peer_urls: peer_urls.to_vec(), ..PeerAnswer::default() }
+    }
+
+    pub(crate) fn peer_urls(&self) -> Vec<String> {
+        if self.peer_urls.is_empty() {
+            self.urls.split(',').map(str::to_owned).collect()
+        } else {
+            self.peer_urls.clone()
+        }
+    }
+
     /// Returns whether the peer has one of these URLs.
     pub fn is_at<'a>(&self, urls: impl IntoIterator<Item = &'a String>) -> bool {
-        urls.into_iter().any(|url| self.urls.split(',').any(|own| own == url))
+        let own = self.peer_urls();
+        urls.into_iter().any(|url| own.contains(url))
     }
 
     /// Returns what stands for a peer whose certificate is from another CA. It may serve, and list this machine.
     pub fn of_other_authority(urls: &[String]) -> PeerAnswer {
-        PeerAnswer {
-            urls: urls.join(","),
-            phase: PeerPhase::Serving,
-            listing: Listed::WithOtherData,
-            ..PeerAnswer::default()
-        }
+        PeerAnswer { phase: PeerPhase::Serving, listing: Listed::WithOtherData, ..PeerAnswer::at(urls) }
     }
 
     pub(super) fn has_yielded(&self) -> bool {

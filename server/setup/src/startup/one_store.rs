@@ -86,8 +86,7 @@ impl Situation {
     fn founding_rival(&self) -> Option<YieldRecord> {
         let (_, rival) =
             self.rivals().find(|(_, rival)| rival.details.is_some() && self.is_awaited_by(rival))?;
-        let urls = rival.urls.split(',').map(str::to_owned).collect();
-        Some(YieldRecord::new(rival.incarnation, vec![urls]))
+        Some(YieldRecord::new(rival.incarnation, vec![rival.peer_urls()]))
     }
 
     /// Returns whether a restore of this store cannot serve until this machine has the same data or none.

@@ -101,25 +101,12 @@ pub(crate) async fn resolve_placement(
         startup.set_etcd_log(own);
         let replies =
             join_all(others.iter().map(|urls| request_log(urls, own, &identity, trust, net, election))).await;
-        let mut logs = Vec::new();
-        let mut running = Vec::new();
-        let mut missing = Vec::new();
+        let ElectionRound { logs, mut running, missing } =
+            ElectionRound::of(&own, others.iter().zip(replies));
 
-        for (urls, reply) in others.iter().map(|urls| urls.join(",")).zip(replies) {
-            match reply {
-                ElectionReply::Log(theirs) => match mismatch(&own, &theirs) {
-                    Some(why) => missing.push(format!("{urls}: {why}")),
-                    None => logs.push(theirs),
-                },
-                ElectionReply::InCluster(theirs) => running.push((theirs, urls)),
-                ElectionReply::Unavailable(why) => missing.push(format!("{urls}: {why}")),
-            }
-        }
-
+        // A cluster that runs ends the election. A member that joined without data does not know which data seeded it.
         running.extend(startup.heard().identity.map(|theirs| (theirs, "another member".to_owned())));
         running.retain(|(theirs, _)| !is_empty_founder(theirs));
-
-        // A member that joined without data does not know which data seeded the cluster.
         if let Some((theirs, peer_name)) =
             running.into_iter().min_by_key(|(theirs, _)| theirs.restored.is_none())
         {
@@ -146,31 +133,67 @@ pub(crate) async fn resolve_placement(
 
         if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
-            let missing = missing.join("; ");
-            let term = own.term;
-            let index = own.index;
-
-            match absent_candidate(&own, &logs) {
-                Some(candidate) => tracing::warn!(
-                    candidate = format!("{candidate:x}"),
-                    missing,
-                    term,
-                    index,
-                    "waiting for the member that this member voted for: start it. If it is permanently lost, remove \
-                     its data and repeat the election: on each waiting member, stop Bramble, run `bramblectl \
-                     set-aside --restore-etcd --data-dir DIR` and start Bramble again"
-                ),
-                None => tracing::warn!(
-                    missing,
-                    term,
-                    index,
-                    "waiting for a majority of etcd's members: stop etcd on all of them and start Bramble on their \
-                     data directories. If a majority is permanently lost, start the member with the highest term \
-                     and index once with --force-new-cluster, which may lose the newest writes"
-                ),
-            }
+            warn_of_wait(&own, &logs, &missing);
         }
         sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The replies of one round.
+#[derive(Default)]
+struct ElectionRound {
+    /// The logs of the members that take part.
+    logs: Vec<pb::EtcdLog>,
+    /// The members that run already, with their URLs.
+    running: Vec<(Authenticated<pb::Identity>, String)>,
+    /// The others, each with the reason.
+    missing: Vec<String>,
+}
+
+impl ElectionRound {
+    fn of<'a>(
+        own: &pb::EtcdLog,
+        replies: impl Iterator<Item = (&'a Vec<String>, ElectionReply)>,
+    ) -> ElectionRound {
+        let mut round = ElectionRound::default();
+        for (urls, reply) in replies {
+            let urls = urls.join(",");
+            match reply {
+                ElectionReply::Log(theirs) => match mismatch(own, &theirs) {
+                    Some(why) => round.missing.push(format!("{urls}: {why}")),
+                    None => round.logs.push(theirs),
+                },
+                ElectionReply::InCluster(theirs) => round.running.push((theirs, urls)),
+                ElectionReply::Unavailable(why) => round.missing.push(format!("{urls}: {why}")),
+            }
+        }
+        round
+    }
+}
+
+fn warn_of_wait(own: &pb::EtcdLog, logs: &[pb::EtcdLog], missing: &[String]) {
+    let missing = missing.join("; ");
+    let term = own.term;
+    let index = own.index;
+
+    match absent_candidate(own, logs) {
+        Some(candidate) => tracing::warn!(
+            candidate = format!("{candidate:x}"),
+            missing,
+            term,
+            index,
+            "waiting for the member that this member voted for: start it. If it is permanently lost, remove \
+             its data and repeat the election: on each waiting member, stop Bramble, run `bramblectl \
+             set-aside --restore-etcd --data-dir DIR` and start Bramble again"
+        ),
+        None => tracing::warn!(
+            missing,
+            term,
+            index,
+            "waiting for a majority of etcd's members: stop etcd on all of them and start Bramble on their \
+             data directories. If a majority is permanently lost, start the member with the highest term \
+             and index once with --force-new-cluster, which may lose the newest writes"
+        ),
     }
 }
 

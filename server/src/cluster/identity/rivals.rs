@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{exchange, roll_call, yielding};
 use crate::cluster::state::{Cluster, rows};
-use crate::peer::{Address, PeerResponse, details};
+use crate::peer::{Address, PeerResponse};
 use crate::replica::Rounds;
 use crate::threads::run_blocking;
 
@@ -78,7 +78,7 @@ pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     let identity = exchange::prompt_identity(cluster).await;
     let mut situation = situation(cluster);
     situation.summary = cluster.replica.view().ok().and_then(|view| StoreSummary::of(&view));
-    details::answer(identity, &roll_call::own_details(&situation, &cluster.config))
+    bramble_setup::internal::roll_call::answer(identity, &roll_call::own_details(&situation, &cluster.config))
 }
 
 fn situation(cluster: &Cluster) -> Situation {
@@ -134,7 +134,7 @@ async fn ask(cluster: &Cluster, mut machines: Vec<Vec<String>>) -> Situation {
     let instance = Some(cluster.replica.ids.instance);
     sightings.sort_by(|one, other| one.urls.cmp(&other.urls));
     for seen in sightings {
-        match seen.authenticate(&situation) {
+        match roll_call::authenticate(seen, &situation) {
             Ok(seen) => situation.peers.push(seen.seen_by(&situation.own_urls, instance)),
             Err(seen) => situation.unverified.push(seen.seen_by(&situation.own_urls, instance)),
         }

@@ -5,6 +5,7 @@ use bramble_store::members::{RosterMember, Witness};
 use super::world::{
     BoardSet, Boards, Cuts, ForceFlag, JoinOrder, ORIGINAL, ProcessPhase, StoreId, WitnessRole,
 };
+use crate::internal::start_facts::{PeerAnswers, StartSettings};
 use crate::startup::{Foundation, Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
 
 pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {
@@ -28,11 +29,12 @@ pub(super) fn situation(world: &Boards, at: usize, cuts: Cuts) -> Situation {
         _ => TokenState::Unrelated,
     };
 
-    Situation {
-        peers: heard.iter().map(|peer| answer(world, peer, at, cuts)).collect(),
-        token,
-        ..local(world, at, cuts)
-    }
+    let mut situation = local(world, at, cuts);
+    let verified = heard.iter().map(|peer| answer(world, peer, at, cuts)).collect();
+    let answers =
+        PeerAnswers { verified, token, hears_witness: situation.hears_witness, ..PeerAnswers::default() };
+    answers.add_to(&mut situation);
+    situation
 }
 
 fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
@@ -40,17 +42,21 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
     let others = |boards: BoardSet| urls(BoardSet::of(|other| other != at && boards.has(other)));
     let is_newcomer = board.order != JoinOrder::Unset || board.has_joined;
 
-    let mut situation = Situation {
+    let settings = StartSettings {
+        is_forced: board.flag != ForceFlag::Unset && board.phase != ProcessPhase::Running,
         own_urls: vec![at.to_string()],
-        is_set_aside: board.store.is_none() && !is_newcomer,
         joins: if board.order == JoinOrder::Unset { Vec::new() } else { urls(BoardSet::only(0)) },
-        has_listened: !board.is_standalone,
         foundation: if board.voters.count() == 1 {
             Foundation::AloneElsewhere
         } else {
             Foundation::WithOthers
         },
-        is_forced: board.flag != ForceFlag::Unset && board.phase != ProcessPhase::Running,
+        ..StartSettings::default()
+    };
+
+    let mut situation = Situation {
+        is_set_aside: board.store.is_none() && !is_newcomer,
+        has_listened: !board.is_standalone,
         was_forced: board.flag == ForceFlag::Spent,
         hears_witness: world.hears_witness(at, cuts),
         made_at: board.is_made_elsewhere.then(|| vec!["elsewhere".to_owned()]),
@@ -59,6 +65,7 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
         may_set_aside: board.may_set_aside,
         ..Situation::default()
     };
+    settings.add_to(&mut situation);
     situation.former.incarnation.id = board.former_id;
     situation.former.own_urls = situation.own_urls.clone();
     situation.former.others = others(board.former_peers);
@@ -89,8 +96,7 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
 fn answer(world: &Boards, at: usize, asker_at: usize, cuts: Cuts) -> PeerAnswer {
     let board = world.boards[at];
     let asker = world.boards[asker_at];
-    let mut answer =
-        PeerAnswer { urls: at.to_string(), is_cofounder: asker.is_founder(), ..PeerAnswer::default() };
+    let mut answer = PeerAnswer { is_cofounder: asker.is_founder(), ..PeerAnswer::at(&[at.to_string()]) };
     let Some(store) = board.store else { return answer };
 
     let situation = local(world, at, cuts);

@@ -1,4 +1,4 @@
-//! Gathers what [`decision`] needs, and acts on its verdict until the member may open its store.
+//! Acts on the verdict of [`decision`], until the member may open its store.
 //!
 //! ```text
 //!   inspect ─► ask, decide ─► agree on the IDs ─► announce the start ─► ask, decide ─► serve
@@ -6,39 +6,33 @@
 //!      └──────────────────────────────────────┘
 //! ```
 //! A waiting member does not lock its directory, so the command that it prints can run at once.
+mod evidence;
+
 use std::time::Duration;
 
-use bramble_health::LinkCause;
+use bramble_setup::internal::start_facts::verdict_without_figures;
 use bramble_setup::layout;
-use bramble_setup::startup::{
-    IfBlank, PeerAnswer, PeerPhase, Situation, StartVerdict, TokenState, decision, record_join,
-};
+use bramble_setup::startup::{PeerPhase, Situation, StartVerdict, TokenState, decision, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::peers::PeerNote;
-use bramble_store::data_dir::{DataDirError, DirectoryState, note, replacement};
-use bramble_store::disk::Disk;
-use futures_util::StreamExt;
+use bramble_store::data_dir::{DataDirError, DirectoryState, note};
 use tokio::time::{Instant, sleep};
 
-use super::context::{StartContext, Storage};
-use super::described_store::{DescribedStore, StoreStamp};
-use super::open::read_restored;
+use super::client_tls;
+use super::context::StartContext;
+use super::described_store::DescribedStore;
 use super::peer_network::PeerNetwork;
 use super::start_error::StartError;
-use super::{client_tls, etcd_dir};
 use crate::backups::blank;
 use crate::cluster::bootstrap::{join, rejoin};
-use crate::cluster::identity::outdated;
 use crate::cluster::identity::roll_call::{self, Sighting};
-use crate::cluster::membership::witness;
-use crate::cluster::origin::etcd_cluster::EtcdCluster;
-use crate::cluster::origin::placement::{Placement, foundation, placement_from_flags};
+use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
-use crate::config::Settings;
 use crate::media::Media;
 use crate::peer::{Authenticated, proto as pb};
-use crate::threads::Threads;
+use evidence::{Evidence, Summarized};
+pub(super) use evidence::{local_situation, look_for_backups};
 
 /// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -83,33 +77,6 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the situation as far as the directory and the settings tell it.
-pub(super) fn local_situation(config: &Settings, disk: &dyn Disk) -> Result<Situation, DataDirError> {
-    let mut situation = Situation::of_directory(disk, &config.data_dir)?;
-    situation.is_forced = config.cluster.forced;
-    situation.own_urls = config.advertise_peer.clone();
-    situation.has_cofounders = config.others().next().is_some();
-    situation.if_blank = config.if_blank;
-
-    if let DirectoryState::Member(ids) = situation.state {
-        situation.foundation = foundation(ids, config);
-    }
-    if config.cluster.joining {
-        let inviter = config.cluster.invitation.iter().map(|invitation| vec![invitation.address.clone()]);
-        situation.joins = inviter.chain(config.others().map(|other| other.peer_urls.clone())).collect();
-    }
-    Ok(situation)
-}
-
-/// Adds the backups to the situation of a member that would create a cluster, if they can change the verdict.
-pub(super) async fn look_for_backups(situation: &mut Situation, config: &Settings, threads: &dyn Threads) {
-    if !situation.state.has_store() && matches!(config.if_blank, IfBlank::Refuse | IfBlank::Restore) {
-        let own =
-            blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
-        situation.backups = Some(blank::find(config, own, threads).await.map_err(|error| error.to_string()));
-    }
-}
-
 struct Admission<'a> {
     context: &'a mut StartContext,
     network: &'a PeerNetwork,
@@ -122,46 +89,9 @@ struct Admission<'a> {
     silent_since: Option<Instant>,
 }
 
-struct Summarized {
-    /// Tells whether another restore has replaced the data since.
-    store: StoreStamp,
-    data: pb::Restored,
-}
-
 struct LoggedWait {
-    reason: String,
+    reason: StartVerdict,
     at: Instant,
-}
-
-/// What one attempt has found out.
-struct Evidence {
-    situation: Situation,
-    /// The answers from which `situation.peers` were derived, in the same order.
-    sightings: Vec<Authenticated<Sighting>>,
-    /// The store that was inspected: see [`Admission::store_stamp`].
-    store: StoreStamp,
-    /// The machines to ask.
-    known: PeerNote,
-    cofounders: Vec<Vec<String>>,
-    etcd: Option<EtcdCluster>,
-    restored: Option<pb::Restored>,
-}
-
-#[derive(Default)]
-struct RollCall {
-    verified: Vec<Authenticated<Sighting>>,
-    unverified: Vec<PeerAnswer>,
-}
-
-impl Evidence {
-    fn interpret(&self, seen: &Sighting) -> PeerAnswer {
-        let Situation { state, dir, own_urls, .. } = &self.situation;
-        let instance = state.ids(dir).ok().flatten().map(|ids| ids.instance);
-
-        let mut answer = seen.seen_by(own_urls, instance);
-        answer.is_cofounder = answer.is_at(self.cofounders.iter().flatten());
-        answer
-    }
 }
 
 impl Admission<'_> {
@@ -187,95 +117,6 @@ impl Admission<'_> {
         self.present(&evidence, PeerPhase::Starting);
         let may_serve = self.may_serve(&mut evidence).await?;
         Ok(may_serve.then_some(Admitted { placement, situation: evidence.situation }))
-    }
-
-    /// Finishes pending changes to the data directory, and reads it.
-    async fn inspect(&mut self) -> Result<Evidence, StartError> {
-        let disk = self.context.disk();
-        let dir = self.context.settings.data_dir.clone();
-        if matches!(self.context.storage, Storage::Directory) {
-            match replacement::resume(&dir)? {
-                Some(resumed) if resumed.is_installed => {
-                    tracing::warn!("finished installing a restored or repaired store")
-                }
-                Some(_) => tracing::warn!(
-                    "a restore, import or repair was interrupted, and has not changed the data"
-                ),
-                None => {}
-            }
-        }
-
-        etcd_dir::import(self.context).await?;
-        outdated::apply_note(&*disk, &mut self.context.settings)?;
-
-        let mut situation = local_situation(&self.context.settings, &*disk)?;
-        // A member that cannot ask its peers cannot wait for their answers either.
-        if self.network.wire.is_none() {
-            situation.was_forced = false;
-            situation.joins.clear();
-        } else if self.context.has_peers() {
-            situation.take_place_in_roster(&*disk)?;
-        }
-        situation.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
-        self.context.settings.cluster.forced = situation.forces();
-
-        let config = &self.context.settings;
-        if let DirectoryState::Unfinished(_) = situation.state {
-            look_for_backups(&mut situation, config, &*self.context.threads).await;
-        }
-
-        let etcd = etcd_dir::origin(&*disk, &dir)?;
-        let cofounders: Vec<_> =
-            match etcd.as_ref().filter(|etcd| join::etcd_membership_applies(config, etcd)) {
-                _ if situation.state.has_run() => Vec::new(),
-                Some(etcd) if situation.forces() => {
-                    situation.former.add_machines(etcd.others());
-                    Vec::new()
-                }
-                Some(etcd) => etcd.others(),
-                None => config.others().map(|other| other.peer_urls.clone()).collect(),
-            };
-
-        situation.cluster.add_machines(cofounders.clone());
-
-        let mut known = situation.cluster.clone();
-        known.own_urls = config.advertise_peer.clone();
-        known.add_machines(situation.former.others.clone());
-        known.add_machines(config.others().map(|other| other.peer_urls.clone()));
-        known.add_machines(situation.yielded.iter().flat_map(|record| record.voters.clone()));
-
-        let mut restored = None;
-        if situation.state == DirectoryState::Restored && self.context.has_peers() {
-            restored = Some(self.summarize().await?);
-            situation.backup = restored.map(|data| data.history);
-        }
-        Ok(Evidence {
-            situation,
-            sightings: Vec::new(),
-            store: self.store_stamp(),
-            known,
-            cofounders,
-            etcd,
-            restored,
-        })
-    }
-
-    fn store_stamp(&self) -> StoreStamp {
-        StoreStamp::of(&self.context.settings.data_dir)
-    }
-
-    async fn summarize(&mut self) -> Result<pb::Restored, StartError> {
-        let store = self.store_stamp();
-        if let Some(summary) = self.summary.as_ref().filter(|summary| summary.store == store) {
-            return Ok(summary.data);
-        }
-
-        // Founders must not take this machine for one without data meanwhile.
-        self.network.net.listen(self.inbox.inbox());
-        let data = read_restored(self.context).await?;
-        // Opening restored data rewrites IDENTITY.
-        self.summary = Some(Summarized { store: self.store_stamp(), data });
-        Ok(data)
     }
 
     /// Tells the machines that ask how far this one has come.
@@ -328,7 +169,8 @@ impl Admission<'_> {
 
         match verdict {
             StartVerdict::Wait(why) => {
-                self.wait(why, if evidence.situation.backups.is_some() { STORAGE_PAUSE } else { PAUSE }).await
+                let pause = if evidence.situation.backups.is_some() { STORAGE_PAUSE } else { PAUSE };
+                self.wait(why, verdict_without_figures(&evidence.situation), pause).await
             }
             StartVerdict::Join(peer) => self.join(&evidence.sightings[peer]).await?,
             StartVerdict::JoinByToken | StartVerdict::SetAside => self.leave_store(&evidence.situation)?,
@@ -354,89 +196,6 @@ impl Admission<'_> {
             change.apply(&*disk, situation)?;
         }
         Ok(decision.verdict)
-    }
-
-    async fn ask(&self, evidence: &mut Evidence) {
-        let situation = &evidence.situation;
-        let has_past = situation.state.has_store() || situation.is_set_aside;
-        if !has_past || self.network.wire.is_none() {
-            return;
-        }
-
-        if evidence.restored.is_some() && evidence.known.others.is_empty() && self.last_wait.is_none() {
-            // A restore onto a blank card knows no peers. If they run, they dial this address.
-            self.inbox.wait_for_identity(PAUSE).await;
-        }
-        if let Some(theirs) = self
-            .inbox
-            .heard()
-            .identity
-            .filter(|_| evidence.restored.is_some())
-            .and_then(|heard| heard.members.clone())
-        {
-            evidence.known.add_machines(theirs.members.into_iter().map(|row| row.peer_urls));
-        }
-
-        let config = &self.context.settings;
-        let (token, answers, hears_witness) = tokio::join!(
-            rejoin::check_token(config, situation, &*self.network.net),
-            self.roll_call(evidence),
-            self.hears_witness(situation)
-        );
-
-        evidence.situation.peers = answers.verified.iter().map(|seen| evidence.interpret(seen)).collect();
-        evidence.situation.unverified = answers.unverified;
-        evidence.situation.hears_witness = hears_witness;
-        let is_locked_out = token == TokenState::Unneeded && self.has_missed_rotation().await;
-        evidence.situation.token = if is_locked_out { TokenState::Related } else { token };
-        evidence.sightings = answers.verified;
-    }
-
-    /// Returns whether the inviting member has CAs that replace this member's.
-    async fn has_missed_rotation(&self) -> bool {
-        let Some(invitation) = &self.context.settings.cluster.invitation else { return false };
-        let urls = vec![invitation.address.clone()];
-        roll_call::ask(vec![urls.clone()], &*self.network.net).next().await;
-        self.network.dial_failure(&urls) == Some(LinkCause::MissedRotation)
-    }
-
-    async fn hears_witness(&self, situation: &Situation) -> bool {
-        match &situation.cluster.witness {
-            Some(own) if situation.has_spent_flag() => witness::answers(&*self.network.net, own).await,
-            _ => false,
-        }
-    }
-
-    async fn roll_call(&self, evidence: &Evidence) -> RollCall {
-        let situation = &evidence.situation;
-        let mut heard = RollCall::default();
-        let mut answers = roll_call::ask(evidence.known.others.clone(), &*self.network.net);
-
-        while let Some(seen) = answers.next().await {
-            let peer = evidence.interpret(&seen);
-            let Ok(seen) = seen.authenticate(situation) else {
-                heard.unverified.push(peer);
-                continue;
-            };
-            heard.verified.push(seen);
-
-            // The verdict is certain then, so do not wait for a machine that is down.
-            if situation.state.has_run() && peer.phase == PeerPhase::Serving && situation.is_own(&peer) {
-                break;
-            }
-        }
-
-        if situation.is_new_card() {
-            let has_other_authority = |urls: &&Vec<String>| {
-                self.network.dial_failure(urls).is_some_and(|cause| cause != LinkCause::Other)
-            };
-            let refusing = situation.former.others.iter().filter(has_other_authority);
-            heard.unverified.extend(refusing.map(|urls| PeerAnswer::of_other_authority(urls)));
-        }
-
-        heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));
-        heard.unverified.sort_by(|one, other| one.urls.cmp(&other.urls));
-        heard
     }
 
     /// Determines the IDs, which may take until other founders have started. Returns `None` if the verdict changes
@@ -506,9 +265,8 @@ impl Admission<'_> {
         }
     }
 
-    async fn wait(&mut self, why: String, pause: Duration) {
-        // The figures in later sentences change with every write to the other store.
-        let reason = why.split(". ").next().unwrap_or_default().to_owned();
+    /// Logs `why` at once if the reason has changed, and otherwise from time to time.
+    async fn wait(&mut self, why: String, reason: StartVerdict, pause: Duration) {
         if self
             .last_wait
             .as_ref()
@@ -530,7 +288,10 @@ impl Admission<'_> {
                 tracing::info!(peer = urls, "joining the cluster of a former peer");
                 self.set_aside(Some(&belongs))?;
             }
-            Err(error) => self.wait(format!("cannot join the cluster at {urls}: {error}"), PAUSE).await,
+            Err(error) => {
+                let why = format!("cannot join the cluster at {urls}: {error}");
+                self.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await
+            }
         }
         Ok(())
     }

@@ -1,0 +1,123 @@
+//! The steps that complete a [`Situation`]: first the settings, then the founders, then the peers' answers. The member
+//! gathers these values, and changes its situation only through them.
+use std::time::Duration;
+
+use bramble_store::data_dir::peers::PeerNote;
+
+use crate::startup::{Foundation, IfBlank, PeerAnswer, Situation, StartVerdict, TokenState, decide};
+
+/// What a member's settings mean for its start.
+#[derive(Clone, Debug, Default)]
+pub struct StartSettings {
+    /// Whether `--force-new-cluster` is set.
+    pub is_forced: bool,
+    /// The peer URLs that it advertises.
+    pub own_urls: Vec<String>,
+    /// The peer URLs of the other machines in `--initial-cluster`.
+    pub configured: Vec<Vec<String>>,
+    /// The machines that it is told to join.
+    pub joins: Vec<Vec<String>>,
+    /// How its cluster began, if it has one.
+    pub foundation: Foundation,
+    /// `--if-blank`.
+    pub if_blank: IfBlank,
+    /// Its means to ask other machines.
+    pub transport: PeerAccess,
+    /// See [`Situation::silent_for`].
+    pub silent_for: Duration,
+}
+
+/// How a member is connected to other machines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PeerAccess {
+    /// It has a peer listener.
+    #[default]
+    Listens,
+    /// It can ask others, but they cannot reach it.
+    DialsOnly,
+    /// It has an embedder's transport, on which a starting member asks nobody.
+    Custom,
+}
+
+/// What the other machines have said in one round.
+#[derive(Clone, Debug, Default)]
+pub struct PeerAnswers {
+    /// See [`Situation::peers`].
+    pub verified: Vec<PeerAnswer>,
+    /// See [`Situation::unverified`].
+    pub unverified: Vec<PeerAnswer>,
+    /// See [`Situation::hears_witness`].
+    pub hears_witness: bool,
+    /// See [`Situation::token`].
+    pub token: TokenState,
+}
+
+impl StartSettings {
+    /// Adds the settings to what the directory tells.
+    pub fn add_to(&self, situation: &mut Situation) {
+        situation.is_forced = self.is_forced;
+        situation.own_urls.clone_from(&self.own_urls);
+        situation.has_cofounders = !self.configured.is_empty();
+        situation.foundation = self.foundation;
+        situation.if_blank = self.if_blank;
+        situation.silent_for = self.silent_for;
+
+        // A member that cannot ask its peers cannot wait for their answers either.
+        if self.transport == PeerAccess::Custom {
+            situation.was_forced = false;
+        } else {
+            situation.joins.clone_from(&self.joins);
+        }
+    }
+
+    /// Adds the machines with which a store that has never run would found its cluster, and returns them. `of_etcd` are
+    /// the other members of the etcd cluster that it was imported from.
+    pub fn add_cofounders(
+        &self,
+        situation: &mut Situation,
+        of_etcd: Option<Vec<Vec<String>>>,
+    ) -> Vec<Vec<String>> {
+        let cofounders = match of_etcd {
+            _ if situation.state.has_run() => Vec::new(),
+            Some(members) if situation.forces() => {
+                situation.former.add_machines(members);
+                Vec::new()
+            }
+            Some(members) => members,
+            None => self.configured.clone(),
+        };
+        situation.cluster.add_machines(cofounders.clone());
+        cofounders
+    }
+
+    /// Returns the machines to ask, as [`PeerNote::others`].
+    pub fn machines_to_ask(&self, situation: &Situation) -> PeerNote {
+        let mut known = situation.cluster.clone();
+        known.own_urls.clone_from(&self.own_urls);
+        known.add_machines(situation.former.others.clone());
+        known.add_machines(self.configured.clone());
+        known.add_machines(situation.yielded.iter().flat_map(|record| record.voters.clone()));
+        known
+    }
+}
+
+impl PeerAnswers {
+    /// Replaces the answers of the round before.
+    pub fn add_to(self, situation: &mut Situation) {
+        situation.peers = self.verified;
+        situation.unverified = self.unverified;
+        situation.hears_witness = self.hears_witness;
+        situation.token = self.token;
+    }
+}
+
+/// Returns the verdict without the sizes of the stores, which change with every write. It tells whether a member still
+/// waits for the same reason.
+pub fn verdict_without_figures(situation: &Situation) -> StartVerdict {
+    let mut plain = situation.clone();
+    plain.summary = None;
+    for details in plain.peers.iter_mut().filter_map(|peer| peer.details.as_mut()) {
+        details.summary = None;
+    }
+    decide(&plain)
+}

@@ -1,0 +1,267 @@
+//! Gathers what the start is decided from: the data directory, the settings, and the answers of other machines.
+use std::time::Duration;
+
+use bramble_health::LinkCause;
+use bramble_setup::internal::start_facts::{PeerAccess, PeerAnswers, StartSettings};
+use bramble_setup::startup::{Foundation, IfBlank, PeerAnswer, PeerPhase, Situation, TokenState};
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::data_dir::{DataDirError, DirectoryState, replacement};
+use bramble_store::disk::Disk;
+use futures_util::StreamExt;
+
+use super::{Admission, PAUSE};
+use crate::backups::blank;
+use crate::cluster::bootstrap::{join, rejoin};
+use crate::cluster::identity::outdated;
+use crate::cluster::identity::roll_call::{self, Sighting};
+use crate::cluster::membership::witness;
+use crate::cluster::origin::etcd_cluster::EtcdCluster;
+use crate::cluster::origin::placement::{foundation, placement_from_flags};
+use crate::config::Settings;
+use crate::node::context::Storage;
+use crate::node::described_store::StoreStamp;
+use crate::node::etcd_dir;
+use crate::node::open::read_restored;
+use crate::node::start_error::StartError;
+use crate::peer::{Authenticated, proto as pb};
+use crate::threads::Threads;
+
+/// What one attempt has found out.
+pub(super) struct Evidence {
+    pub(super) situation: Situation,
+    /// The answers from which `situation.peers` were derived, in the same order.
+    pub(super) sightings: Vec<Authenticated<Sighting>>,
+    /// The store that was inspected.
+    pub(super) store: StoreStamp,
+    /// The machines to ask.
+    pub(super) known: PeerNote,
+    pub(super) cofounders: Vec<Vec<String>>,
+    pub(super) etcd: Option<EtcdCluster>,
+    pub(super) restored: Option<pb::Restored>,
+}
+
+pub(super) struct Summarized {
+    /// Tells whether another restore has replaced the data since.
+    store: StoreStamp,
+    data: pb::Restored,
+}
+
+#[derive(Default)]
+struct RollCall {
+    verified: Vec<Authenticated<Sighting>>,
+    unverified: Vec<PeerAnswer>,
+}
+
+impl Evidence {
+    fn interpret(&self, seen: &Sighting) -> PeerAnswer {
+        let Situation { state, dir, own_urls, .. } = &self.situation;
+        let instance = state.ids(dir).ok().flatten().map(|ids| ids.instance);
+
+        let mut answer = seen.seen_by(own_urls, instance);
+        answer.is_cofounder = answer.is_at(self.cofounders.iter().flatten());
+        answer
+    }
+}
+
+fn start_settings(config: &Settings, state: &DirectoryState) -> StartSettings {
+    let configured: Vec<_> = config.others().map(|other| other.peer_urls.clone()).collect();
+    let inviter = config.cluster.invitation.iter().map(|invitation| vec![invitation.address.clone()]);
+
+    StartSettings {
+        is_forced: config.cluster.forced,
+        own_urls: config.advertise_peer.clone(),
+        joins: if config.cluster.joining { inviter.chain(configured.clone()).collect() } else { Vec::new() },
+        configured,
+        foundation: match state {
+            DirectoryState::Member(ids) => foundation(*ids, config),
+            _ => Foundation::default(),
+        },
+        if_blank: config.if_blank,
+        transport: if config.cluster.listen.is_empty() { PeerAccess::DialsOnly } else { PeerAccess::Listens },
+        silent_for: Duration::ZERO,
+    }
+}
+
+/// Returns the situation as far as the directory and the settings tell it.
+pub(in crate::node) fn local_situation(
+    config: &Settings,
+    disk: &dyn Disk,
+) -> Result<Situation, DataDirError> {
+    let mut situation = Situation::of_directory(disk, &config.data_dir)?;
+    start_settings(config, &situation.state).add_to(&mut situation);
+    Ok(situation)
+}
+
+/// Adds the backups to the situation of a member that would create a cluster, if they can change the verdict.
+pub(in crate::node) async fn look_for_backups(
+    situation: &mut Situation,
+    config: &Settings,
+    threads: &dyn Threads,
+) {
+    if !situation.state.has_store() && matches!(config.if_blank, IfBlank::Refuse | IfBlank::Restore) {
+        let own =
+            blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
+        situation.backups = Some(blank::find(config, own, threads).await.map_err(|error| error.to_string()));
+    }
+}
+
+impl Admission<'_> {
+    /// Finishes pending changes to the data directory, and reads it.
+    pub(super) async fn inspect(&mut self) -> Result<Evidence, StartError> {
+        self.finish_pending_changes().await?;
+
+        let disk = self.context.disk();
+        let mut situation = Situation::of_directory(&*disk, &self.context.settings.data_dir)?;
+        let mut settings = start_settings(&self.context.settings, &situation.state);
+        settings.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
+        if self.network.wire.is_none() {
+            settings.transport = PeerAccess::Custom;
+        }
+        settings.add_to(&mut situation);
+        if settings.transport == PeerAccess::Listens {
+            situation.take_place_in_roster(&*disk)?;
+        }
+
+        // The steps after the admission must not act on a flag that was used already.
+        self.context.settings.cluster.forced = situation.forces();
+        let config = &self.context.settings;
+        if let DirectoryState::Unfinished(_) = situation.state {
+            look_for_backups(&mut situation, config, &*self.context.threads).await;
+        }
+
+        let etcd = etcd_dir::origin(&*disk, &config.data_dir)?;
+        let of_etcd = etcd.as_ref().filter(|etcd| join::etcd_membership_applies(config, etcd));
+        let cofounders = settings.add_cofounders(&mut situation, of_etcd.map(EtcdCluster::others));
+        let known = settings.machines_to_ask(&situation);
+
+        // Other machines recognize a restore by its data.
+        let mut restored = None;
+        if situation.state == DirectoryState::Restored && self.context.has_peers() {
+            restored = Some(self.summarize().await?);
+            situation.backup = restored.map(|data| data.history);
+        }
+
+        let store = self.store_stamp();
+        Ok(Evidence { situation, sightings: Vec::new(), store, known, cofounders, etcd, restored })
+    }
+
+    async fn finish_pending_changes(&mut self) -> Result<(), StartError> {
+        if matches!(self.context.storage, Storage::Directory) {
+            match replacement::resume(&self.context.settings.data_dir)? {
+                Some(resumed) if resumed.is_installed => {
+                    tracing::warn!("finished installing a restored or repaired store")
+                }
+                Some(_) => tracing::warn!(
+                    "a restore, import or repair was interrupted, and has not changed the data"
+                ),
+                None => {}
+            }
+        }
+
+        etcd_dir::import(self.context).await?;
+        Ok(outdated::apply_note(&*self.context.disk(), &mut self.context.settings)?)
+    }
+
+    pub(super) fn store_stamp(&self) -> StoreStamp {
+        StoreStamp::of(&self.context.settings.data_dir)
+    }
+
+    async fn summarize(&mut self) -> Result<pb::Restored, StartError> {
+        let store = self.store_stamp();
+        if let Some(summary) = self.summary.as_ref().filter(|summary| summary.store == store) {
+            return Ok(summary.data);
+        }
+
+        // Founders must not take this machine for one without data meanwhile.
+        self.network.net.listen(self.inbox.inbox());
+        let data = read_restored(self.context).await?;
+        // Opening restored data rewrites IDENTITY.
+        self.summary = Some(Summarized { store: self.store_stamp(), data });
+        Ok(data)
+    }
+
+    /// Asks the known machines, the inviting member and the witness.
+    pub(super) async fn ask(&self, evidence: &mut Evidence) {
+        let has_past = evidence.situation.state.has_store() || evidence.situation.is_set_aside;
+        if !has_past || self.network.wire.is_none() {
+            return;
+        }
+        self.add_callers(evidence).await;
+
+        let (token, heard, hears_witness) = tokio::join!(
+            rejoin::check_token(&self.context.settings, &evidence.situation, &*self.network.net),
+            self.roll_call(evidence),
+            self.hears_witness(&evidence.situation)
+        );
+        let is_locked_out = token == TokenState::Unneeded && self.has_missed_rotation().await;
+
+        let answers = PeerAnswers {
+            verified: heard.verified.iter().map(|seen| evidence.interpret(seen)).collect(),
+            unverified: heard.unverified,
+            hears_witness,
+            token: if is_locked_out { TokenState::Related } else { token },
+        };
+        answers.add_to(&mut evidence.situation);
+        evidence.sightings = heard.verified;
+    }
+
+    /// A restore from a backup without a list of members knows no peers. If they run, they dial this address.
+    async fn add_callers(&self, evidence: &mut Evidence) {
+        if evidence.restored.is_none() {
+            return;
+        }
+        if evidence.known.others.is_empty() && self.last_wait.is_none() {
+            self.inbox.wait_for_identity(PAUSE).await;
+        }
+        if let Some(theirs) = self.inbox.heard().identity.and_then(|heard| heard.members.clone()) {
+            evidence.known.add_machines(theirs.members.into_iter().map(|row| row.peer_urls));
+        }
+    }
+
+    /// Returns whether the inviting member has CAs that replace this member's.
+    async fn has_missed_rotation(&self) -> bool {
+        let Some(invitation) = &self.context.settings.cluster.invitation else { return false };
+        let urls = vec![invitation.address.clone()];
+        roll_call::ask(vec![urls.clone()], &*self.network.net).next().await;
+        self.network.dial_failure(&urls) == Some(LinkCause::MissedRotation)
+    }
+
+    async fn hears_witness(&self, situation: &Situation) -> bool {
+        match &situation.cluster.witness {
+            Some(own) if situation.has_spent_flag() => witness::answers(&*self.network.net, own).await,
+            _ => false,
+        }
+    }
+
+    async fn roll_call(&self, evidence: &Evidence) -> RollCall {
+        let situation = &evidence.situation;
+        let mut heard = RollCall::default();
+        let mut answers = roll_call::ask(evidence.known.others.clone(), &*self.network.net);
+
+        while let Some(seen) = answers.next().await {
+            let peer = evidence.interpret(&seen);
+            let Ok(seen) = roll_call::authenticate(seen, situation) else {
+                heard.unverified.push(peer);
+                continue;
+            };
+            heard.verified.push(seen);
+
+            // The verdict is certain then, so do not wait for a machine that is down.
+            if situation.state.has_run() && peer.phase == PeerPhase::Serving && situation.is_own(&peer) {
+                break;
+            }
+        }
+
+        if situation.is_new_card() {
+            let has_other_authority = |urls: &&Vec<String>| {
+                self.network.dial_failure(urls).is_some_and(|cause| cause != LinkCause::Other)
+            };
+            let refusing = situation.former.others.iter().filter(has_other_authority);
+            heard.unverified.extend(refusing.map(|urls| PeerAnswer::of_other_authority(urls)));
+        }
+
+        heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));
+        heard.unverified.sort_by(|one, other| one.urls.cmp(&other.urls));
+        heard
+    }
+}
