@@ -141,11 +141,14 @@ fn generated_code_is_what_the_proto_files_give() {
     if std::env::var_os("BRAMBLE_REGENERATE").is_some() {
         generate_into(&committed);
     }
-    let scratch = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("generated");
+    let scratch =
+        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("generated-{}", std::process::id()));
     let _ = fs::remove_dir_all(&scratch);
     fs::create_dir_all(&scratch).expect("a scratch directory can be made");
     generate_into(&scratch);
     let fresh = contents(&scratch);
+    fs::remove_dir_all(&scratch).expect("the scratch directory can be removed");
+
     let committed = contents(&committed);
     assert_eq!(
         fresh.keys().collect::<Vec<_>>(),
