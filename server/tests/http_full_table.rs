@@ -4,11 +4,13 @@ mod common;
 
 use common::{ask, listening, serve};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 #[tokio::test]
 async fn the_accept_loop_outlives_a_full_file_table() {
     let served = serve(&listening("http://127.0.0.1:0"));
+    // The socket exists before the table is full, so the server cannot take its descriptor first.
+    let client = TcpSocket::new_v4().expect("a socket");
     let open = std::fs::read_dir("/proc/self/fd").expect("proc").count() as u64;
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = Some(open + 20);
@@ -26,9 +28,7 @@ async fn the_accept_loop_outlives_a_full_file_table() {
     }
 
     assert!(held.len() >= 10);
-    // Leaves one file descriptor for our connection, and none for the server to accept it.
-    held.pop();
-    let waiting = TcpStream::connect(served.addrs[0]).await.expect("in the system's queue");
+    let waiting = client.connect(served.addrs[0]).await.expect("in the system's queue");
     held.clear();
     assert!(ask(waiting, "/hello").await.ends_with("http says hello"));
     served.stop().await;
