@@ -56,6 +56,14 @@ impl History {
             || self.earlier.iter().any(|(name, last)| name == timeline && revision <= *last)
     }
 
+    /// Like [`History::includes`], for all timelines of the incarnation whose hash begins with these digits.
+    #[doc(hidden)]
+    pub fn includes_incarnation(&self, digits: &str, revision: i64) -> bool {
+        let is_named =
+            |name: &str| name.strip_prefix("cluster-").is_some_and(|hash| hash.starts_with(digits));
+        self.earlier.iter().any(|(name, last)| is_named(name) && revision <= *last)
+    }
+
     /// Records that this timeline continues `before`, starting at `revision`. Keeps the newest `limit` earlier
     /// timelines.
     #[must_use]

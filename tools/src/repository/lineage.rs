@@ -42,7 +42,13 @@ impl Backup {
             return false;
         }
         let mut names = earlier.history().map(History::timeline).into_iter().chain([earlier.cluster()]);
-        self.history().is_some_and(|own| names.any(|name| own.includes(name, earlier.revision)))
+        let Some(own) = self.history() else { return false };
+
+        // A recovered member may never have known the timeline on which the founder saved alone.
+        let digits =
+            earlier.cluster().rsplit_once('-').map(|(_, digits)| digits).filter(|digits| digits.len() == 8);
+        names.any(|name| own.includes(name, earlier.revision))
+            || digits.is_some_and(|digits| own.includes_incarnation(digits, earlier.revision))
     }
 }
 
