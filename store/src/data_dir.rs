@@ -289,7 +289,7 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 #[doc(hidden)]
 pub fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 36] = [
+    const NAMES: [&str; 39] = [
         "LOCK",
         "FORMAT",
         "IDENTITY",
@@ -322,6 +322,9 @@ pub fn is_ours(name: &str) -> bool {
         note::ORIGIN,
         note::FORCED,
         note::ROLLBACK,
+        note::CARD,
+        note::ROSTER,
+        note::WRITTEN,
         peers::PEERS,
         peers::FORMER,
         etcd_guard::MEMBER,

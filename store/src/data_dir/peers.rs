@@ -33,7 +33,7 @@ pub struct PeerNote {
     pub revision: i64,
     /// In [`FORMER`], the members of the backup that was restored into a directory without peers.
     pub roster: Roster,
-    /// Whether their cluster was serving at that time, without the member on this machine.
+    /// Whether their cluster was serving at that time, without the member on this machine. Only version 0.1.3 sets it.
     pub was_serving: bool,
 }
 

@@ -34,7 +34,7 @@ const SCRATCH: &str = "scratch";
 pub(crate) const EXAMINATION: &str = "repair.new";
 
 /// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 20] = [
+const STORE_FILES: [&str; 22] = [
     "FORMAT",
     "IDENTITY",
     "log",
@@ -52,6 +52,8 @@ const STORE_FILES: [&str; 20] = [
     note::ASIDE,
     note::ORIGIN,
     note::ROLLBACK,
+    note::CARD,
+    note::WRITTEN,
     peers::PEERS,
     START,
     REPLACED,

@@ -6,8 +6,12 @@
 //!   member      PEER_URLS  CLIENT_URLS  NAME
 //!   absent      PEER_URLS  CLIENT_URLS  NAME
 //!   witness-at  ADDRESS
+//!   former      PEER_URLS  CLIENT_URLS  NAME
 //! ```
 use super::{Members, Witness};
+
+/// Keeps a roster within the size of a marker file.
+const FORMER_MAX: usize = 16;
 
 /// The machines of a cluster. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +21,8 @@ pub struct Roster {
     pub members: Vec<RosterMember>,
     /// The address of the witness.
     pub witness: Option<String>,
+    /// The members that were removed, and the addresses that members have left; the most recent first.
+    pub former: Vec<RosterMember>,
 }
 
 /// One machine of a [`Roster`].
@@ -43,6 +49,12 @@ impl RosterMember {
             is_absent: false,
         }
     }
+
+    /// Returns the same machine as an absent one.
+    #[doc(hidden)]
+    pub fn absent(&self) -> RosterMember {
+        RosterMember { is_absent: true, ..self.clone() }
+    }
 }
 
 impl Roster {
@@ -52,6 +64,7 @@ impl Roster {
         Roster {
             members: peers.map(|it| RosterMember::new(&it.name, &it.peer_urls, &it.client_urls)).collect(),
             witness: witness.map(|witness| witness.address.clone()),
+            former: Vec::new(),
         }
     }
 
@@ -80,15 +93,39 @@ impl Roster {
         }
     }
 
+    /// Adds those of these machines to the former members that are listed nowhere yet, as far as there is room.
+    #[doc(hidden)]
+    pub fn remember<'a>(&mut self, machines: impl IntoIterator<Item = &'a RosterMember>) {
+        for machine in machines {
+            if self.former.len() < FORMER_MAX && self.machine_at(&machine.peer_urls).is_none() {
+                self.former.push(RosterMember::new(&machine.name, &machine.peer_urls, &machine.client_urls));
+            }
+        }
+    }
+
+    /// Returns the members, and then the former ones.
+    #[doc(hidden)]
+    pub fn machines(&self) -> impl Iterator<Item = &RosterMember> {
+        self.members.iter().chain(&self.former)
+    }
+
+    /// Like [`Roster::member_at`], and includes the former members.
+    #[doc(hidden)]
+    pub fn machine_at(&self, peer_urls: &[String]) -> Option<&RosterMember> {
+        self.machines().find(|machine| machine.peer_urls.iter().any(|url| peer_urls.contains(url)))
+    }
+
     /// Returns the text.
     pub fn encode(&self) -> String {
-        let mut text = String::new();
-        for RosterMember { name, peer_urls, client_urls, is_absent } in &self.members {
-            let kind = if *is_absent { "absent" } else { "member" };
-            text += &line(&[kind, &peer_urls.join(","), &client_urls.join(","), name]);
-        }
-        text.extend(self.witness.iter().map(|address| line(&["witness-at", address])));
-        text
+        let describe = |kind, machine: &RosterMember| {
+            line(&[kind, &machine.peer_urls.join(","), &machine.client_urls.join(","), &machine.name])
+        };
+        let kind_of = |member: &RosterMember| if member.is_absent { "absent" } else { "member" };
+
+        let members = self.members.iter().map(|member| describe(kind_of(member), member));
+        let witness = self.witness.iter().map(|address| line(&["witness-at", address]));
+        let former = self.former.iter().map(|machine| describe("former", machine));
+        members.chain(witness).chain(former).collect()
     }
 
     /// Reads the lines of a roster in any text.
@@ -98,8 +135,9 @@ impl Roster {
         let mut roster = Roster::default();
         for line in text.lines() {
             match line.split('\t').collect::<Vec<_>>()[..] {
-                [kind @ ("member" | "absent"), peer_urls, client_urls, name, ..] => {
-                    roster.members.push(RosterMember {
+                [kind @ ("member" | "absent" | "former"), peer_urls, client_urls, name, ..] => {
+                    let machines = if kind == "former" { &mut roster.former } else { &mut roster.members };
+                    machines.push(RosterMember {
                         name: printable(name),
                         peer_urls: list(peer_urls),
                         client_urls: list(client_urls),
@@ -132,14 +170,30 @@ mod tests {
         let urls = |list: &str| list.split(',').map(str::to_owned).collect::<Vec<_>>();
         let first = RosterMember::new("shop\t1", &urls("https://a:2380,https://b:2380"), &urls("https://a"));
         let absent = RosterMember { is_absent: true, ..RosterMember::new("", &urls("https://c:2380"), &[]) };
-        let mut roster = Roster { members: vec![first.clone()], witness: Some("w:2381".to_owned()) };
-        roster.add([absent, first]);
+        let removed = RosterMember::new("old", &urls("https://d:2380"), &[]);
+        let mut roster = Roster { witness: Some("w:2381".to_owned()), ..Roster::default() };
+        roster.add([first.clone(), absent, first.clone()]);
+        roster.remember([&first, &removed, &removed]);
 
         let text = "member\thttps://a:2380,https://b:2380\thttps://a\tshop 1\nabsent\thttps://c:2380\t\t\n\
-                    witness-at\tw:2381\n";
+                    witness-at\tw:2381\nformer\thttps://d:2380\t\told\n";
         assert_eq!(roster.encode(), text);
 
         roster.members[0].name = "shop 1".to_owned();
         assert_eq!(Roster::decode(&format!("voters 3\n{}", text.replace("shop 1", "shop 1\tlater"))), roster);
+    }
+
+    #[test]
+    fn the_oldest_former_members_are_forgotten() {
+        let mut roster = Roster::default();
+        for number in 0..100 {
+            let mut next = Roster::default();
+            next.add([RosterMember::new("", &[number.to_string()], &[])]);
+            next.remember(roster.machines());
+            roster = next;
+        }
+
+        let kept: Vec<_> = roster.former.iter().map(|machine| machine.peer_urls.concat()).collect();
+        assert_eq!(kept, Vec::from_iter((83..99).rev().map(|number| number.to_string())));
     }
 }
