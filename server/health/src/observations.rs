@@ -115,6 +115,8 @@ pub struct Observations {
     pub has_lost_data: bool,
     /// Set if its store was created empty although there were backups: their dates and restore commands.
     pub unrestored_backups: Option<String>,
+    /// Set if its store was restored as a copy: describes the backup.
+    pub copy_of: Option<String>,
     /// Set if its store was found older than its own backup, until the operator restores that or accepts the loss.
     pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.

@@ -18,6 +18,16 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         ));
     }
 
+    found.extend(seen.copy_of.iter().map(|backup| {
+        Finding::new(
+            Severity::Warning,
+            "copy",
+            format!("{name} serves a copy of {backup}, separately from the cluster that made that backup"),
+            "After a drill, stop this member and remove its data. If this store is to serve real clients, run \
+             `bramblectl keep --data-dir DIR`, and set up its backups.",
+        )
+    }));
+
     if seen.has_force_flag {
         found.push(Finding::new(
             Severity::Warning,

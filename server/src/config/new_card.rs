@@ -1,9 +1,10 @@
-//! Gives a board that was restored onto a new card the name and the address that it had.
+//! Gives a board that was restored onto a new card the name and the address that it had, or that the restore has chosen.
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use bramble_machine::addresses;
-use bramble_setup::startup::restored_roster;
+use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::startup::{restored_roster, shares_url};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::members::RosterMember;
 
@@ -13,17 +14,22 @@ use super::sources::Sources;
 /// Returns this machine's entry in the roster of a restored store. Peer URLs in the settings decide, if there are any.
 pub(super) fn own_entry(sources: &Sources, dir: &Path) -> Option<RosterMember> {
     let roster = restored_roster(&RealDisk, dir)?;
+    let planned = CardPlan::read(&RealDisk, dir).and_then(|plan| plan.own);
     if let Some(given) = sources.advertised_urls("initial-advertise-peer-urls").ok()? {
-        return roster.member_at(&given).cloned();
+        let planned = planned.filter(|own| shares_url(&own.peer_urls, &given));
+        return planned.or_else(|| roster.member_at(&given).cloned());
     }
     if sources.text("listen-peer-urls").is_some() {
         return None;
     }
 
+    // The machine may have got a member's address only after the restore.
     let is_here = |member: &&RosterMember| member.peer_urls.iter().any(|url| addresses::is_own_url(url));
+    let is_planned =
+        |member: &RosterMember| planned.as_ref().is_some_and(|own| own.peer_urls == member.peer_urls);
     match roster.members.iter().filter(is_here).collect::<Vec<_>>()[..] {
-        [only] => Some(only.clone()),
-        _ => None,
+        [only] if !is_planned(only) => Some(only.clone()),
+        _ => planned,
     }
 }
 

@@ -73,9 +73,10 @@ impl SavedSettings {
 
     /// Takes a restored member's name and address, unless the operator has chosen others.
     fn continue_as(&mut self, own: &RosterMember, sources: &mut Sources) {
-        if !own.name.is_empty() && (sources.text("name").is_none() || has_name_of_unit(sources)) {
+        if sources.text("name").is_none() || has_name_of_unit(sources) {
+            // Without a name in the roster, the host name applies.
             sources.unset("name");
-            self.flags.insert("name".to_owned(), own.name.clone());
+            self.flags.extend((!own.name.is_empty()).then(|| ("name".to_owned(), own.name.clone())));
         }
 
         self.address = new_card::derived_address(own);

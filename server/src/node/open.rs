@@ -18,6 +18,7 @@ use crate::peer::proto as pb;
 use crate::replica;
 use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
+use bramble_setup::internal::last_write;
 use bramble_setup::startup::{Markers, Situation, clear_records};
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::Starts;
@@ -107,6 +108,10 @@ fn open(
     let since = has_starts.then(|| boot::since_last_start(&context.dir()));
 
     let dir = open_directory(context, &placement, disk.clone())?;
+    if has_starts && !admitted.cluster.others.is_empty() && last_write::recorded(&*disk, dir.path()).is_none()
+    {
+        last_write::record(&*disk, dir.path(), last_write::read(&*disk, dir.path()));
+    }
 
     let starts = if context.has_peers() {
         Starts::next(&*disk, &config.data_dir, context.entropy.next_u64())?

@@ -16,7 +16,7 @@ use crate::backups;
 use crate::client::Services;
 use crate::cluster::Cluster;
 use crate::cluster::identity::exchange;
-use crate::cluster::identity::rivals;
+use crate::cluster::identity::{records, rivals};
 use crate::cluster::membership::reconcile;
 use crate::cluster::membership::trust_exchange;
 use crate::cluster::out_of_service;
@@ -170,7 +170,8 @@ impl Parts {
         cluster.health.lock().wire = Some(wire.clone());
         self.tasks.push(raft.spawn(moving::follow(cluster.clone(), wire)));
         if !cluster.config.cluster.listen.is_empty() {
-            self.tasks.push(raft.spawn(rivals::record_peers(cluster.clone())));
+            self.tasks.push(raft.spawn(records::run(cluster.clone())));
+            self.tasks.push(raft.spawn(records::remember_members(cluster.clone())));
             self.tasks.push(raft.spawn(rivals::search(cluster.clone())));
         }
         if mdns::is_used(&cluster.config) {
@@ -194,6 +195,9 @@ impl Parts {
         for task in self.tasks.drain(..) {
             task.abort();
             let _ = task.await;
+        }
+        if !self.failure.tripped() {
+            records::save_last_write(&services.cluster).await;
         }
 
         if let Some(replica) = &mut self.replica {

@@ -1,4 +1,7 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub mod card_plan;
 pub mod installation;
+pub mod last_write;
 pub mod roll_call;
 pub mod start_facts;
+pub mod survey;

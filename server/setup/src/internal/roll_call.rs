@@ -4,7 +4,7 @@
 //! and the answer travels in a report. Earlier versions answer with their identity alone.
 use bramble_proto::peerpb as pb;
 use bramble_proto::peerpb::answer::Say;
-use bramble_store::members::Incarnation;
+use bramble_store::members::{Incarnation, Roster, RosterMember};
 use prost::Message;
 
 use crate::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, shares_url};
@@ -15,6 +15,20 @@ struct DetailedAnswer {
     identity: pb::Identity,
     #[prost(bytes = "vec", tag = "2")]
     details_json: Vec<u8>,
+}
+
+/// The part of [`PeerDetails`] that version 0.1.3 leaves empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct MemberNotes {
+    /// Whether its store was restored onto new cards, to take the place of the backup's cluster.
+    pub is_successor: bool,
+    /// The peer URLs that it advertises.
+    pub own_urls: Vec<String>,
+    /// The text of the roster that its backups get.
+    pub roster: String,
+    /// The URL of its scheduled backups, without options; empty if it has none.
+    pub backup_place: Option<String>,
 }
 
 /// The answer of one machine.
@@ -60,6 +74,14 @@ impl Sighting {
             }
             _ => None,
         }
+    }
+
+    /// Returns the machines of its cluster. Earlier versions tell only the present members.
+    pub fn roster(&self) -> Roster {
+        let mut roster = Roster::decode(self.details.as_ref().map_or("", |details| &details.notes.roster));
+        let rows = self.identity.members.iter().flat_map(|members| &members.members);
+        roster.add(rows.map(|row| RosterMember::new(&row.name, &row.peer_urls, &row.client_urls)));
+        roster
     }
 
     /// Interprets the answer for the machine with these peer URLs and this data directory.

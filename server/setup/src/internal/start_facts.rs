@@ -61,6 +61,7 @@ impl StartSettings {
         situation.foundation = self.foundation;
         situation.if_blank = self.if_blank;
         situation.silent_for = self.silent_for;
+        situation.is_unreachable = self.transport == PeerAccess::DialsOnly;
 
         // A member that cannot ask its peers cannot wait for their answers either.
         if self.transport == PeerAccess::Custom {
@@ -118,6 +119,7 @@ pub fn verdict_without_figures(situation: &Situation) -> StartVerdict {
     plain.summary = None;
     for details in plain.peers.iter_mut().filter_map(|peer| peer.details.as_mut()) {
         details.summary = None;
+        details.notes.roster.clear();
     }
     decide(&plain)
 }

@@ -6,6 +6,8 @@ use super::facts::{PeerAnswer, Situation};
 use super::force::FORCE_AGAIN_AFTER;
 use super::records::YieldRecord;
 use super::summary::StoreSummary;
+use crate::internal::card_plan::Course;
+use crate::internal::survey::{MachineState, SurveyFinding};
 use crate::layout::{command, sudo};
 
 const SUCCESSOR: &str = "a cluster that was restored or recovered without this member";
@@ -25,12 +27,7 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     }
 
     if situation.is_new_card() && situation.serving_rival().is_none() {
-        return format!(
-            "this board was restored while its cluster served at {urls}, and rejoins as soon as that cluster serves \
-             again. Start those machines; if they have no quorum, run `{} --single` on the one with the newest data. \
-             If all their data is lost, run `{keep}` to serve the backup",
-            command("recover", &situation.dir)
-        );
+        return new_card(record, situation);
     }
 
     let which = if replaces(situation.incarnation, record.rival) {
@@ -48,6 +45,52 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
         "{which} was found {state} at {urls}, and only one of the two stores may serve. {} To use this machine's \
          store, stop Bramble on those machines, and run `{keep}`",
         comparison(situation, theirs)
+    )
+}
+
+/// Explains why a new card has yielded although no cluster serves.
+pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
+    let urls = voter_urls(record);
+    let keep = command("keep", &situation.dir);
+    let survey = situation.survey(&situation.unverified);
+
+    match (survey.finding(), situation.course()) {
+        (SurveyFinding::Uncertain, _) => format!(
+            "this board's former peers run at {}, but it cannot ask them: its backup does not have their CAs, or their \
+             certificates are not set here. For a cluster from `bramble init`, run `{}bramblectl member invite` on one of \
+             them, and the printed `join` here. If they were restored too and wait like this one, run `{keep}` on one \
+             board only; it then serves the backup",
+            survey.names(MachineState::CannotBeAsked).join(", "),
+            sudo(&situation.dir)
+        ),
+        (SurveyFinding::Survivor(survivor), _) => format!(
+            "{survivor} has newer data than the backup, but no quorum. {} This board then joins it. To serve the backup \
+             instead, and lose that data, run `{keep}`",
+            survey.rescue_steps(survivor, &situation.dir).join(" ")
+        ),
+        (_, Some(Course::FollowsClaimant)) => format!(
+            "the new card at {urls} was restored first, so that board serves the backup, and this one joins it. Start that \
+             board. If it is gone for good, run `{keep}` on one of the other boards"
+        ),
+        (_, course) => {
+            let has_served = course == Some(&Course::Joins) || situation.former.was_serving;
+            let found =
+                if has_served { "was restored while its cluster served" } else { "has found its cluster" };
+            format!(
+                "this board {found} at {urls}, and rejoins as soon as that cluster serves again. Start those machines. If \
+                 all their data is lost, run `{keep}` to serve the backup"
+            )
+        }
+    }
+}
+
+pub(super) fn no_peer_url(situation: &Situation) -> String {
+    let planned = situation.plan.as_ref().and_then(|plan| plan.own.as_ref());
+    let urls = planned.map_or("URL".to_owned(), |own| own.peer_urls.join(","));
+    format!(
+        "this board was restored to join its cluster, but has no peer URL that the other members can reach. Start it with \
+         a member's settings, including --listen-peer-urls and --initial-advertise-peer-urls={urls}. For a drill, restore \
+         again with --new-ca"
     )
 }
 
@@ -144,17 +187,11 @@ pub(super) fn cofounder_runs(rival: &PeerAnswer) -> String {
 }
 
 pub(super) fn unverified(situation: &Situation) -> String {
-    let urls: Vec<_> = situation.unverified.iter().map(|peer| peer.urls.as_str()).collect();
     if situation.is_new_card() {
-        return format!(
-            "this board's former peers run at {}, but its backup does not have their CAs. Run `{}bramblectl member \
-             invite` on one of them, and the printed `join` here. If they were restored too and wait like this one, stop \
-             Bramble on all but one board first",
-            urls.join(", "),
-            sudo(&situation.dir)
-        );
+        return new_card(&YieldRecord::default(), situation);
     }
 
+    let urls: Vec<_> = situation.unverified.iter().map(|peer| peer.urls.as_str()).collect();
     format!(
         "another cluster answers at {}, without TLS, so this member cannot verify it. To serve the data in {}, stop \
          that cluster's members. To join it instead, run `{}`, and start this member with that cluster's settings",

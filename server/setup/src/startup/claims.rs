@@ -3,6 +3,7 @@ use bramble_store::data_dir::DirectoryState;
 use bramble_store::members::Incarnation;
 
 use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
+use crate::internal::roll_call::MemberNotes;
 
 impl Situation {
     /// Returns the incarnation that the member would serve.
@@ -29,6 +30,11 @@ impl Situation {
             has_witness: self.has_served() && self.cluster.witness.is_some(),
             backup: self.backup,
             summary: self.summary,
+            notes: MemberNotes {
+                is_successor: self.is_successor(),
+                own_urls: self.own_urls.clone(),
+                ..MemberNotes::default()
+            },
             ..PeerDetails::default()
         }
     }
@@ -38,7 +44,7 @@ impl Situation {
         if self.is_own(peer) {
             return false;
         }
-        if !self.has_served() && peer.is_at(self.claims()) {
+        if !self.has_served() && peer.is_at(self.claims()) || self.shares_clients_with(peer) {
             return true;
         }
 
@@ -71,6 +77,16 @@ impl Situation {
         let is_at_voter =
             peer.is_at(self.cluster.others.iter().flatten()) && !peer.is_at(&self.cluster.learner_urls);
         shares_url(&details.claims, &self.own_urls) || details.is_made_here && is_at_voter
+    }
+
+    /// A successor has the CAs and the data of its predecessor, so the same clients use it at any address.
+    fn shares_clients_with(&self, peer: &PeerAnswer) -> bool {
+        let own = self.candidate();
+        let theirs = peer.incarnation;
+        let is_peer_successor = peer.details.as_ref().is_some_and(|details| details.notes.is_successor);
+
+        self.is_successor() && (replaces(own, theirs) || is_peer_successor && own.replaces == theirs.replaces)
+            || is_peer_successor && replaces(theirs, own)
     }
 
     /// Returns whether the candidate may have answered a client.

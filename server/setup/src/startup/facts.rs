@@ -10,6 +10,8 @@ use bramble_store::members::Incarnation;
 use super::markers::Markers;
 use super::records::{self, YieldRecord};
 use super::summary::StoreSummary;
+use crate::internal::card_plan::CardPlan;
+use crate::internal::roll_call::MemberNotes;
 
 /// Everything that [`decide`](super::decide) considers.
 #[derive(Clone, Debug, Default)]
@@ -69,6 +71,10 @@ pub struct Situation {
     pub if_blank: IfBlank,
     /// What the backup destinations hold, or why one does not answer; `None` if they were not asked.
     pub backups: Option<Result<Vec<Lineage>, String>>,
+    /// What the restore of this store has announced.
+    pub(crate) plan: Option<CardPlan>,
+    /// Whether the member has no peer listener.
+    pub(crate) is_unreachable: bool,
 }
 
 impl Situation {
@@ -105,6 +111,7 @@ impl Situation {
             has_listened: markers.has_listened,
             yielded: if state.has_store() { YieldRecord::read(disk, dir, incarnation)? } else { None },
             may_set_aside: records::may_set_aside(disk, dir, incarnation),
+            plan: CardPlan::read(disk, dir).filter(|_| state.has_store()),
             state,
             cluster,
             former,
@@ -190,12 +197,13 @@ impl PeerAnswer {
         urls.into_iter().any(|url| own.contains(url))
     }
 
-    /// Returns what stands for a peer whose certificate is from another CA. It may serve, and list this machine.
+    /// Returns what stands for a peer that cannot be asked, as if its certificate is from another CA. It may serve, and
+    /// list this machine.
     pub fn of_other_authority(urls: &[String]) -> PeerAnswer {
         PeerAnswer { phase: PeerPhase::Serving, listing: Listed::WithOtherData, ..PeerAnswer::at(urls) }
     }
 
-    pub(super) fn has_yielded(&self) -> bool {
+    pub(crate) fn has_yielded(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.has_yielded)
     }
 }
@@ -223,6 +231,8 @@ pub struct PeerDetails {
     pub waits_for: String,
     /// The size and age of its store, if it knows them.
     pub summary: Option<StoreSummary>,
+    #[doc(hidden)]
+    pub notes: MemberNotes,
 }
 
 /// How far a member has started.

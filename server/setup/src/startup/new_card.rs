@@ -1,25 +1,107 @@
 //! A restore onto a new card has nothing to lose, so it joins where other stores yield and wait.
 //!
-//! The restore leaves the backup's roster in `FORMER`. Only the member knows its peer URLs, so it looks for itself in
-//! that roster. If it is listed, the others become its former peers. If not, it is a drill, and claims nothing.
+//! The restore leaves the backup's roster in `FORMER`, and its [plan](CardPlan). If it has found a reason not to serve the
+//! backup, the store has yielded already. The member repeats the [survey](Survey), and may only find further reasons.
 use std::path::Path;
 
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
-use bramble_store::data_dir::{DataDirError, DirectoryState};
+use bramble_store::data_dir::{DataDirError, DirectoryState, note};
 use bramble_store::disk::Disk;
 use bramble_store::members::{Roster, RosterMember};
 
+use super::advice;
 use super::claims::shares_url;
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
+use super::verdict::{Decision, RecordChange, StartVerdict};
+use crate::internal::card_plan::{CardPlan, Course};
+use crate::internal::survey::{Survey, SurveyFinding, are_local};
 
-impl Situation {
-    /// Returns whether the store was restored onto a new card, at a member's address, and has never been opened.
-    pub fn is_new_card(&self) -> bool {
-        self.state == DirectoryState::Restored && self.former.roster.member_at(&self.own_urls).is_some()
+/// Returns the decision, unless the rules for all stores make it.
+pub(super) fn decide(situation: &Situation) -> Option<Decision> {
+    if !situation.is_new_card() {
+        return None;
+    }
+    if !situation.can_be_member() {
+        return situation
+            .yielded
+            .is_some()
+            .then(|| StartVerdict::Wait(advice::no_peer_url(situation)).into());
     }
 
-    /// Returns whether a rival that serves is the backup's cluster, or has taken its place.
+    let answer_of =
+        |machine: &RosterMember| situation.peers.iter().position(|it| it.is_at(&machine.peer_urls));
+    match situation.survey(&[]).finding() {
+        SurveyFinding::Serves(serving) => Some(StartVerdict::Join(answer_of(&serving.machine)?).into()),
+        SurveyFinding::Survivor(survivor) if situation.yielded.is_none() && !situation.overrules() => {
+            // The old store on a cofounder yields to this one instead.
+            let peer =
+                Some(&situation.peers[answer_of(&survivor.machine)?]).filter(|peer| !peer.is_cofounder)?;
+
+            // Its recovery begins with stopping it, so its silence must not release this store.
+            let record = YieldRecord::new(peer.incarnation, vec![peer.peer_urls()]);
+            let verdict = StartVerdict::Wait(advice::new_card(&record, situation));
+            Some(Decision { verdict, record: Some(RecordChange::Write(record)) })
+        }
+        _ => None,
+    }
+}
+
+impl Situation {
+    /// Returns whether the store was restored onto a new card to take a member's place, and has never been opened. A
+    /// store at a member's address always does.
+    pub fn is_new_card(&self) -> bool {
+        let is_planned = self.plan.as_ref().is_some_and(|plan| plan.copy_of().is_none());
+        let is_listed = self.former.roster.member_at(&self.own_urls).is_some();
+        self.state == DirectoryState::Restored && (is_planned || is_listed)
+    }
+
+    /// Returns whether the operator has chosen the backup over members that have data, or cannot be asked.
+    #[doc(hidden)]
+    pub fn overrules(&self) -> bool {
+        self.course() == Some(&Course::Overrules)
+    }
+
+    /// Returns what the store is a copy of, if its restore has made one.
+    #[doc(hidden)]
+    pub fn copy_of(&self) -> Option<&str> {
+        self.plan.as_ref()?.copy_of()
+    }
+
+    /// Returns whether the store continues a backup that new cards have restored.
+    #[doc(hidden)]
+    pub fn is_successor(&self) -> bool {
+        let has_taken_place = !self.former.roster.is_empty() && !self.former.own_urls.is_empty();
+        has_taken_place && self.candidate().was_restored_from(self.former.incarnation)
+    }
+
+    pub(super) fn course(&self) -> Option<&Course> {
+        self.plan.as_ref().map(|plan| &plan.course)
+    }
+
+    /// Lists the other machines.
+    pub(super) fn survey(&self, unasked: &[PeerAnswer]) -> Survey {
+        let mut survey = Survey::of(&self.former.roster, self.former.incarnation, &self.peers, unasked);
+        survey.0.retain(|line| self.is_other_machine(&line.machine));
+        survey
+    }
+
+    /// The entry that the restore has found for this machine is its own, even if it now advertises other URLs.
+    fn is_other_machine(&self, machine: &RosterMember) -> bool {
+        let urls = &machine.peer_urls;
+        let is_planned =
+            self.plan.iter().flat_map(|plan| &plan.own).any(|own| shares_url(&own.peer_urls, urls));
+        let is_reachable = !are_local(urls) || are_local(&self.own_urls);
+        is_reachable && !is_planned && !shares_url(urls, &self.own_urls)
+    }
+
+    /// Returns whether the machines of the roster can reach this member.
+    fn can_be_member(&self) -> bool {
+        let is_on_one_machine = self.former.roster.members.iter().all(|member| are_local(&member.peer_urls));
+        !self.is_unreachable && (is_on_one_machine || !are_local(&self.own_urls))
+    }
+
+    /// Returns whether a rival that serves has taken the addresses of the backup's cluster.
     pub(super) fn rejoins(&self, rival: &PeerAnswer) -> bool {
         self.is_new_card() && self.is_claimed_by(rival)
     }
@@ -29,38 +111,67 @@ impl Situation {
     /// # Errors
     /// A file cannot be written.
     pub fn take_place_in_roster(&mut self, disk: &dyn Disk) -> Result<(), DataDirError> {
-        if !self.is_new_card() || shares_url(&self.former.own_urls, &self.own_urls) {
+        if !self.is_new_card() || !self.can_be_member() || shares_url(&self.former.own_urls, &self.own_urls) {
             return Ok(());
         }
 
-        let members = self.former.roster.members.clone();
+        if self.copy_of().is_some() {
+            note::remove(disk, &self.dir, note::CARD)?;
+            self.plan = None;
+        }
+
+        let mut members = self.former.roster.members.clone();
         if self.former.was_serving {
-            // After a power cut, this board may start before the others. Their silence must not release it, and
-            // neither must the new cards of machines that were no members then.
+            // A restore by version 0.1.3 has left this record to the member.
             let voters = members.iter().filter(|member| !member.is_absent).map(|it| it.peer_urls.clone());
             let record = YieldRecord::new(self.former.incarnation, voters.collect());
             record.write(disk, &self.dir, self.incarnation)?;
             self.yielded = Some(record);
         }
 
+        members.retain(|member| self.is_other_machine(member));
         self.former.own_urls = self.own_urls.clone();
+        self.former.others.clear();
         self.former.add_machines(members.into_iter().map(|member| member.peer_urls));
         self.former.write(disk, &self.dir, FORMER)
+    }
+
+    /// Records the operator's `keep`: a new card serves the backup unless its cluster serves, and a copy is a store in
+    /// its own right.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    #[doc(hidden)]
+    pub fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
+        if self.copy_of().is_some() {
+            return note::remove(disk, &self.dir, note::CARD);
+        }
+        if !self.awaits_first_start() {
+            return Ok(());
+        }
+
+        let own = self.plan.as_ref().and_then(|plan| plan.own.clone());
+        CardPlan { course: Course::Overrules, own }.write(disk, &self.dir)
+    }
+
+    /// Like [`Situation::is_new_card`], for a command that does not know the member's peer URLs.
+    #[doc(hidden)]
+    pub fn awaits_first_start(&self) -> bool {
+        self.is_new_card() || self.state == DirectoryState::Restored && self.is_successor()
     }
 
     /// Returns the machines that a store which was restored or recovered at this address has inherited. Its backups
     /// list them, so that their new cards find it.
     pub fn inherited_machines(&self) -> Vec<RosterMember> {
         let PeerNote { own_urls, others, roster, .. } = &self.former;
-        if !shares_url(own_urls, &self.own_urls) {
+        if !shares_url(own_urls, &self.own_urls) && !self.is_successor() {
             return Vec::new();
         }
 
         let absent = |urls: &Vec<String>| {
-            let name = roster.member_at(urls).map_or("", |member| &member.name);
-            let mut machine = RosterMember::new(name, urls, &[]);
-            machine.is_absent = true;
-            machine
+            roster
+                .member_at(urls)
+                .map_or_else(|| RosterMember::new("", urls, &[]).absent(), RosterMember::absent)
         };
         others.iter().map(absent).collect()
     }

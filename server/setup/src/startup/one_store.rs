@@ -7,12 +7,14 @@
 //!    records that on disk. It then neither votes, serves nor blocks anyone. A starting member also yields to a restore
 //!    of its store that awaits it as a cofounder, because that restore cannot serve first.
 //! 3. **Silence releases nobody.** The record ends with the data, or with `bramblectl keep`. For a restore that has
-//!    never served, it also ends once a majority of the rival's voters have been restored from the same backup.
+//!    never served, it also ends once a majority of the rival's voters have been restored from the same backup. For a
+//!    new card, only its cofounders count: any other one has a plan of its own.
 //! 4. **Announce, then ask.** Unless its own cluster serves, a starting member pauses, without a record, while a rival
 //!    has a quorum starting or running, or has replaced this store and not yielded, or runs on a cofounder.
 //! 5. **Force acts once.** `--force-new-cluster` proposes a new store, which obeys these rules before any data changes.
 //! 6. **The printed `set-aside` is conditional**, because both sides can yield at once.
-//! 7. **A new card joins** a rival that serves and claims it, instead of yielding: see `new_card`.
+//! 7. **A new card joins** the backup's cluster or its successor instead of yielding, and yields to a member that has
+//!    data but no quorum: see `new_card`.
 //!
 //! Of two connected starters, one sees the other's announcement, so at most one opens its store. The loser's record
 //! survives any failure, and only operators produce the evidence that clears it. Strangers and drills claim no address
@@ -22,14 +24,17 @@
 //! dead peer and an unreachable one look alike; the leaders report that as `second cluster`. `search` checks the rules.
 use bramble_store::data_dir::DirectoryState;
 
-use super::advice;
 use super::claims::{replaces, shares_url};
 use super::facts::{Listed, PeerAnswer, PeerPhase, Situation};
 use super::records::YieldRecord;
 use super::verdict::{Decision, RecordChange, StartVerdict};
+use super::{advice, new_card};
 
 /// Decides the start of a member that has a store.
 pub(super) fn decide(situation: &Situation) -> Decision {
+    if let Some(decision) = new_card::decide(situation) {
+        return decision;
+    }
     if let Some(verdict) = leave_for_rival(situation).or_else(|| join_recorded_rival(situation)) {
         return verdict.into();
     }
@@ -145,8 +150,10 @@ fn has_same_backup(peer: &PeerAnswer, situation: &Situation) -> bool {
 
 /// Rule 3: returns whether this member's backup has been restored over a majority of the recorded voters.
 fn is_overwritten(record: &YieldRecord, situation: &Situation) -> bool {
-    let is_restored =
-        |peer: &&PeerAnswer| peer.incarnation != record.rival && has_same_backup(peer, situation);
+    let is_restored = |peer: &&PeerAnswer| {
+        let counts = peer.is_cofounder || !situation.is_new_card();
+        counts && peer.incarnation != record.rival && has_same_backup(peer, situation)
+    };
     let restored = record.voters.iter().filter(|urls| {
         shares_url(urls, &situation.own_urls)
             || situation.peers.iter().filter(is_restored).any(|peer| peer.is_at(*urls))

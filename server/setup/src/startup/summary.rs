@@ -1,12 +1,15 @@
 //! What an owner needs to know about a store to choose between two.
+use std::fmt;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{fmt, fs};
+use std::time::{Duration, UNIX_EPOCH};
 
+use bramble_store::disk::real::RealDisk;
 use bramble_store::engine::Read;
 use bramble_store::repair::Examination;
 use bramble_store::store::ReadView;
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
+
+use crate::internal::last_write;
 
 /// The size and age of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -17,7 +20,7 @@ pub struct StoreSummary {
     pub keys: u64,
     /// The newest revision.
     pub revision: i64,
-    /// The Unix time of the last write to its files; `None` while it is in use.
+    /// The Unix time of its last write; `None` while it is in use.
     pub written_at_s: Option<u64>,
 }
 
@@ -36,18 +39,8 @@ impl StoreSummary {
         let scratch = tempfile::tempdir().ok()?;
         let examination = Examination::without_writing(dir, log_partition, scratch.path()).ok()?;
         let summary = StoreSummary::of(&examination.state(&scratch.path().join("state")).ok()?)?;
-
-        // Opening a store rewrites some of the engine's files, so those count only if there is no log.
-        let written_at = newest_file(&dir.join("log")).or_else(|| newest_file(&dir.join("engine")))?;
-        Some(StoreSummary {
-            written_at_s: Some(written_at.duration_since(UNIX_EPOCH).ok()?.as_secs()),
-            ..summary
-        })
+        Some(StoreSummary { written_at_s: Some(last_write::read(&RealDisk, dir)?), ..summary })
     }
-}
-
-fn newest_file(dir: &Path) -> Option<SystemTime> {
-    fs::read_dir(dir).ok()?.flatten().filter_map(|entry| entry.metadata().ok()?.modified().ok()).max()
 }
 
 impl fmt::Display for StoreSummary {

@@ -8,10 +8,12 @@ use bramble_health::{BackupFacts, DeviceFacts, DeviceSetting, Resources, Usage};
 use bramble_machine::throttling::{Reading, Throttling};
 
 use crate::client::Services;
+use crate::cluster::Cluster;
 use crate::media::MediaSource;
 use crate::metrics::{Latency, open_descriptors, resident_bytes};
 use crate::tls::validities;
 use crate::upkeep::device_probe::DeviceSettings;
+use bramble_setup::internal::card_plan::CardPlan;
 
 /// A mean over fewer flushes is not meaningful.
 const RECENT_FLUSHES_MIN: u64 = 3;
@@ -108,9 +110,11 @@ impl Sensors {
             services.replica.raft.is_withdrawn() || health.lock().snapshot_needs_bytes().is_some();
         let replaced_stores = if lacks_space { replaced_stores(dir) } else { BTreeMap::new() };
         let rollback = crate::backups::rollback::unaccepted(&services.cluster);
+        let copy_of = copy_of(&services.cluster);
 
         let seen = &mut health.lock().observations;
         seen.rollback = rollback;
+        seen.copy_of = copy_of;
         seen.free_inodes = free_inodes;
         seen.replaced_stores = replaced_stores;
     }
@@ -141,6 +145,13 @@ impl Sensors {
             ..services.wear().device_facts()
         }
     }
+}
+
+/// Describes the backup that the store is a copy of. The operator may run `keep` at any time.
+fn copy_of(cluster: &Cluster) -> Option<String> {
+    cluster.situation.copy_of()?;
+    let plan = CardPlan::read(&*cluster.environment.disk, &cluster.config.data_dir)?;
+    plan.copy_of().map(str::to_owned)
 }
 
 fn replaced_stores(data_dir: &Path) -> BTreeMap<String, u64> {

@@ -85,7 +85,9 @@ pub(crate) async fn enlist(
     }
 
     let id = added_member_id(&config.advertise_peer, &config.initial_cluster_token, now_s);
-    let row = pb::PeerRow { id, peer_urls: config.advertise_peer.clone(), ..pb::PeerRow::default() };
+    // As for an invitation, a member that is missing must not prevent the addition: see `add_invited`.
+    let row =
+        pb::PeerRow { id, peer_urls: config.advertise_peer.clone(), votes: true, ..pb::PeerRow::default() };
     let question = Question {
         greeting: Some(Greeting {
             cluster: members.cluster,

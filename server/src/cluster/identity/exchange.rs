@@ -177,7 +177,12 @@ async fn identity_within(cluster: &Cluster, patience: Duration) -> pb::Identity 
 /// Validates this member's data against a peer's view, and returns this member's view.
 pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: Authenticated<pb::Identity>) -> pb::Identity {
     // The check comes first: a removed member would wait in vain for its leader.
-    check_against(cluster, &theirs, "another member").await;
+    if check_against(cluster, &theirs, "another member").await == Verdict::ForeignCluster
+        && theirs.replaces != 0
+    {
+        // A successor at a new address introduces itself. Whether it is a rival depends on its own answer.
+        cluster.acquaintances.add(roll_call::voter_urls(&theirs));
+    }
     own_identity(cluster).await
 }
 

@@ -2,6 +2,7 @@
 pub(crate) mod boot;
 pub(crate) mod exchange;
 pub(crate) mod outdated;
+pub(crate) mod records;
 pub(crate) mod rivals;
 pub(crate) mod roll_call;
 pub(crate) mod rules;

@@ -1,61 +1,23 @@
-//! Keeps the PEERS file up to date, and looks for a second cluster on the machines that this one has had.
+//! Looks for a second cluster on the machines that this one has had, and on those that it has met since.
 use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::WaitingPeer;
+use bramble_setup::pasted::without_secrets;
 use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
-use bramble_store::data_dir::peers::{PEERS, PeerNote};
+use bramble_store::data_dir::peers::PeerNote;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{exchange, roll_call, yielding};
-use crate::cluster::state::{Cluster, rows};
+use crate::cluster::state::Cluster;
 use crate::peer::{Address, PeerResponse};
 use crate::replica::Rounds;
-use crate::threads::run_blocking;
 
-const RECORD_INTERVAL: Duration = Duration::from_millis(500);
-/// Adding a member wakes the tasks early.
-const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(3600);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Applies while a member is unresponsive, there is no leader, or a machine waits.
 const URGENT_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Records the membership whenever it changes, so that the next start knows whom to ask.
-pub(crate) async fn record_peers(cluster: Arc<Cluster>) {
-    let replica = &cluster.replica;
-    // After a crash the applied state is older than the file, until the log has been replayed.
-    while replica.barrier.pass().await.is_err() {
-        sleep(RECORD_INTERVAL).await;
-    }
-
-    let mut recorded = None;
-    let mut rounds =
-        Rounds::every(RECORD_INTERVAL, replica).when_single(SINGLE_MEMBER_INTERVAL).starting_now();
-
-    while rounds.next().await
-        && let Ok(members) = replica.view().map(|view| rows::committed(&view))
-    {
-        let current =
-            members.map(|members| PeerNote::of(&members, replica.raft.witness(), replica.ids.member));
-        if let Some(current) = current.filter(|current| Some(current) != recorded.as_ref()) {
-            recorded = save(&cluster, current).await;
-        }
-    }
-}
-
-/// Returns the note once it is on disk.
-async fn save(cluster: &Cluster, note: PeerNote) -> Option<PeerNote> {
-    let disk = cluster.environment.disk.clone();
-    let dir = cluster.config.data_dir.clone();
-    let write = move || {
-        let is_saved = PeerNote::read(&*disk, &dir, PEERS).as_ref() == Some(&note)
-            || note.write(&*disk, &dir, PEERS).is_ok();
-        is_saved.then_some(note)
-    };
-    run_blocking(&*cluster.environment.threads, write).await?
-}
 
 /// Tells the former peers about a recovery, so that they stop before this member accepts writes. A drill at another
 /// address tells nobody.
@@ -66,19 +28,22 @@ pub(crate) async fn announce_recovery(cluster: &Cluster) {
         return;
     }
 
-    let own = exchange::own_identity(cluster).await;
-    let others: Vec<_> =
-        outsiders(cluster, former).into_iter().map(|urls| Address { urls, ..Address::default() }).collect();
-    let told = others.iter().map(|other| exchange::exchange(cluster, other, own.clone()));
-    let _ = timeout(roll_call::ANSWER_TIMEOUT, join_all(told)).await;
+    tell(cluster, outsiders(cluster, former)).await;
 }
 
 /// Answers another machine's roll call.
 pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     let identity = exchange::prompt_identity(cluster).await;
     let mut situation = situation(cluster);
-    situation.summary = cluster.replica.view().ok().and_then(|view| StoreSummary::of(&view));
-    bramble_setup::internal::roll_call::answer(identity, &roll_call::own_details(&situation, &cluster.config))
+    let view = cluster.replica.view().ok();
+    situation.summary = view.as_ref().and_then(StoreSummary::of);
+
+    let mut details = roll_call::own_details(&situation, &cluster.config);
+    let backups = cluster.config.remote_backup.as_ref();
+    details.notes.backup_place =
+        Some(backups.map(|backups| without_secrets(backups.place())).unwrap_or_default());
+    details.notes.roster = view.map(|view| cluster.roster(&view).encode()).unwrap_or_default();
+    bramble_setup::internal::roll_call::answer(identity, &details)
 }
 
 fn situation(cluster: &Cluster) -> Situation {
@@ -98,24 +63,33 @@ fn situation(cluster: &Cluster) -> Situation {
 /// a rival, and a leaderless member yields to them. Both report the machines that wait.
 pub(crate) async fn search(cluster: Arc<Cluster>) {
     let replica = &cluster.replica;
-    let mut known = cluster.situation.former.clone();
-    known.add_machines(cluster.config.others().map(|other| other.peer_urls.clone()));
-
-    let when_single = if known.others.is_empty() { SINGLE_MEMBER_INTERVAL } else { URGENT_SEARCH_INTERVAL };
-    let mut rounds = Rounds::every(URGENT_SEARCH_INTERVAL, replica).when_single(when_single);
+    let mut rounds = Rounds::every(URGENT_SEARCH_INTERVAL, replica).when_single(URGENT_SEARCH_INTERVAL);
     let mut due = Instant::now();
 
-    while rounds.next().await {
+    loop {
+        if known_machines(&cluster).others.is_empty() {
+            tokio::select! {
+                () = replica.raft.until_replicated() => {}
+                () = cluster.acquaintances.until_any() => {}
+            }
+        }
+        if !rounds.next().await {
+            return;
+        }
+
         let unresponsive = exchange::unresponsive_peers(&cluster, &replica.raft.members());
         if unresponsive.is_empty() && Instant::now() < due {
             continue;
         }
 
+        // A leader that was invited later does not know what a successor's founder knows.
+        let knows_more = cluster.situation.is_successor() || !cluster.acquaintances.all().is_empty();
         let mut machines: Vec<_> = unresponsive.into_iter().map(|peer| peer.urls).collect();
-        if replica.leads() || !machines.is_empty() {
-            machines.extend(outsiders(&cluster, &known));
+        if replica.leads() || !machines.is_empty() || knows_more {
+            machines.extend(outsiders(&cluster, &known_machines(&cluster)));
         }
         let situation = ask(&cluster, machines).await;
+        introduce(&cluster, &situation).await;
 
         // The reason is shown to the operator, with a command to run. So it must come from a member.
         let waiting: Vec<_> = situation.peers.iter().filter_map(waiting_peer).collect();
@@ -123,6 +97,38 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
         cluster.health.lock().observations.waiting = waiting;
         judge_rivals(&cluster, &situation).await;
     }
+}
+
+fn known_machines(cluster: &Cluster) -> PeerNote {
+    let mut known = cluster.situation.former.clone();
+    known.add_machines(cluster.config.others().map(|other| other.peer_urls.clone()));
+    known.add_machines(cluster.acquaintances.all());
+    known
+}
+
+/// Tells the rivals and the waiting machines that do not know this member's address where it is.
+async fn introduce(cluster: &Cluster, situation: &Situation) {
+    let is_unaware = |peer: &&PeerAnswer| {
+        peer.details.as_ref().is_some_and(|theirs| {
+            let is_concerned = situation.is_rival(peer) || !theirs.waits_for.is_empty();
+            is_concerned && !shares_url(&theirs.claims, &situation.own_urls)
+        })
+    };
+    let unaware = situation.peers.iter().filter(|peer| !situation.is_own(peer)).filter(is_unaware);
+    let known = known_machines(cluster).others.into_iter();
+    let unaware: Vec<_> = known.filter(|urls| unaware.clone().any(|peer| peer.is_at(urls))).collect();
+
+    if !unaware.is_empty() {
+        tell(cluster, unaware).await;
+    }
+}
+
+/// Sends this member's view of its cluster to other machines.
+async fn tell(cluster: &Cluster, machines: Vec<Vec<String>>) {
+    let own = exchange::own_identity(cluster).await;
+    let others: Vec<_> = machines.into_iter().map(|urls| Address { urls, ..Address::default() }).collect();
+    let told = others.iter().map(|other| exchange::exchange(cluster, other, own.clone()));
+    let _ = timeout(roll_call::ANSWER_TIMEOUT, join_all(told)).await;
 }
 
 async fn ask(cluster: &Cluster, mut machines: Vec<Vec<String>>) -> Situation {

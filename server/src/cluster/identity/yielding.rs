@@ -2,6 +2,7 @@
 use bramble_setup::startup::{Situation, YieldRecord};
 use bramble_store::data_dir::DataDirError;
 
+use super::records;
 use crate::cluster::state::Cluster;
 use crate::threads::run_blocking;
 
@@ -11,6 +12,8 @@ pub(super) async fn record(cluster: &Cluster, record: YieldRecord) -> bool {
     if cluster.health.lock().wire.is_none() {
         return false;
     }
+
+    records::save_last_write(cluster).await;
 
     let disk = cluster.environment.disk.clone();
     let dir = cluster.config.data_dir.clone();

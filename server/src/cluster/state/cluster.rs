@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicBool;
 use bramble_health::RotationFacts;
 use bramble_setup::credentials::{AuthoritySet, RotationStage};
 use bramble_setup::startup::Situation;
+use bramble_store::data_dir::note;
 use bramble_store::data_dir::start::Starts;
-use bramble_store::members::Roster;
+use bramble_store::members::{Roster, RosterMember};
 use parking_lot::Mutex;
 
+use super::acquaintances::Acquaintances;
 use super::contacts::Contacts;
 use super::incoming_image::{ImageSpool, IncomingImage};
 use super::invitations::Invitations;
@@ -38,6 +40,13 @@ pub(crate) struct Cluster {
     pub(crate) starts: Starts,
     /// What the data directory said about its store when it was opened.
     pub(crate) situation: Situation,
+    /// The present and former members, as they were last recorded.
+    pub(crate) known_roster: Mutex<Roster>,
+    /// Signals that the membership has changed.
+    pub(crate) roster_is_due: tokio::sync::Notify,
+    /// The Unix time at which the revision last rose, if that is known.
+    pub(crate) last_write_s: Mutex<Option<u64>>,
+    pub(crate) acquaintances: Acquaintances,
     /// The summary of the restored data from which the cluster was bootstrapped.
     pub(crate) restored: Option<pb::Restored>,
     handover: EtcdHandover,
@@ -88,6 +97,7 @@ pub(crate) struct ClusterParts {
 impl Cluster {
     pub(crate) fn new(parts: ClusterParts) -> Cluster {
         let ClusterParts { replica, config, restored, .. } = parts;
+        let recorded = note::read(&*parts.environment.disk, &config.data_dir, note::ROSTER).ok().flatten();
         Cluster {
             contacts: Contacts::new(&replica, config.advertise_peer.clone(), parts.routes),
             started_unrecorded: restored.is_none()
@@ -101,6 +111,10 @@ impl Cluster {
             media: parts.media,
             starts: parts.starts,
             situation: parts.situation,
+            known_roster: Mutex::new(Roster::decode(&recorded.unwrap_or_default())),
+            roster_is_due: Default::default(),
+            last_write_s: Mutex::default(),
+            acquaintances: Acquaintances::default(),
             restored,
             handover: parts.handover,
             client_urls: parts.client_urls,
@@ -121,8 +135,18 @@ impl Cluster {
     /// Returns the machines that a backup of this view lists.
     pub(crate) fn roster(&self, view: &View) -> Roster {
         let mut roster = view.membership().map(|(_, row)| Roster::of_encoded(row)).unwrap_or_default();
+        let known = self.known_roster.lock();
         if !self.replica.raft.incarnation().is_original() {
-            roster.add(self.situation.inherited_machines());
+            let named = |machine: RosterMember| match known.machine_at(&machine.peer_urls) {
+                Some(before) if machine.name.is_empty() => RosterMember::absent(before),
+                _ => machine,
+            };
+            roster.add(self.situation.inherited_machines().into_iter().map(named));
+        }
+
+        roster.remember(known.machines());
+        if !self.situation.former.own_urls.is_empty() {
+            roster.remember(self.situation.former.roster.machines());
         }
         roster
     }

@@ -1,4 +1,5 @@
 //! The state that the other folders of `cluster` share.
+mod acquaintances;
 pub(crate) mod address_book;
 mod cluster;
 pub(crate) mod connectivity;

@@ -8,6 +8,9 @@ use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, DirectoryState, replacement};
 use bramble_store::disk::Disk;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::{Admission, PAUSE};
 use crate::backups::blank;
@@ -61,6 +64,16 @@ impl Evidence {
         answer.is_cofounder = answer.is_at(self.cofounders.iter().flatten());
         answer
     }
+}
+
+/// A machine that is slow, or refuses this one's certificate, is not absent. Returns what stands for its answer.
+async fn running_machine(urls: &[String]) -> Option<PeerAnswer> {
+    for (_, address) in urls.iter().filter_map(|url| url.split_once("://")) {
+        if let Ok(Ok(_)) = timeout(PAUSE, TcpStream::connect(address)).await {
+            return Some(PeerAnswer::of_other_authority(urls));
+        }
+    }
+    None
 }
 
 fn start_settings(config: &Settings, state: &DirectoryState) -> StartSettings {
@@ -205,12 +218,13 @@ impl Admission<'_> {
         evidence.sightings = heard.verified;
     }
 
-    /// A restore from a backup without a list of members knows no peers. If they run, they dial this address.
+    /// A machine that looks for its cluster may not know where that is now. If the members run, they dial this address.
     async fn add_callers(&self, evidence: &mut Evidence) {
-        if evidence.restored.is_none() {
+        let situation = &evidence.situation;
+        if evidence.restored.is_none() && !situation.is_set_aside && situation.yielded.is_none() {
             return;
         }
-        if evidence.known.others.is_empty() && self.last_wait.is_none() {
+        if evidence.restored.is_some() && evidence.known.others.is_empty() && self.last_wait.is_none() {
             self.inbox.wait_for_identity(PAUSE).await;
         }
         if let Some(theirs) = self.inbox.heard().identity.and_then(|heard| heard.members.clone()) {
@@ -237,8 +251,16 @@ impl Admission<'_> {
         let situation = &evidence.situation;
         let mut heard = RollCall::default();
         let mut answers = roll_call::ask(evidence.known.others.clone(), &*self.network.net);
+        let mut answered = Vec::new();
 
         while let Some(seen) = answers.next().await {
+            answered.push(seen.urls.clone());
+            // The roster may list this machine under another of its names.
+            let is_self = seen.details.as_ref().is_some_and(|it| it.notes.own_urls == situation.own_urls);
+            if is_self && situation.is_new_card() {
+                continue;
+            }
+
             let peer = evidence.interpret(&seen);
             let Ok(seen) = roll_call::authenticate(seen, situation) else {
                 heard.unverified.push(peer);
@@ -252,12 +274,10 @@ impl Admission<'_> {
             }
         }
 
-        if situation.is_new_card() {
-            let has_other_authority = |urls: &&Vec<String>| {
-                self.network.dial_failure(urls).is_some_and(|cause| cause != LinkCause::Other)
-            };
-            let refusing = situation.former.others.iter().filter(has_other_authority);
-            heard.unverified.extend(refusing.map(|urls| PeerAnswer::of_other_authority(urls)));
+        if situation.is_new_card() && !situation.overrules() {
+            let silent = situation.former.others.iter().filter(|urls| !answered.contains(urls));
+            let unasked = join_all(silent.map(|urls| running_machine(urls))).await;
+            heard.unverified.extend(unasked.into_iter().flatten());
         }
 
         heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));

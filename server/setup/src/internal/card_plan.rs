@@ -1,0 +1,104 @@
+//! What a restore into a directory without peers has announced. The start never does more.
+use std::path::Path;
+
+use bramble_store::data_dir::{DataDirError, note};
+use bramble_store::disk::Disk;
+use bramble_store::members::{Roster, RosterMember};
+
+/// The content of `CARD`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CardPlan {
+    /// What the restored store may become.
+    pub course: Course,
+    /// The name and the URLs that this machine gets, if the restore could tell.
+    pub own: Option<RosterMember>,
+}
+
+/// What a restored store may become. Except for a copy, each joins the backup's cluster if it finds that serving.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Course {
+    /// A separate store, which claims no other machine.
+    Copy {
+        /// Describes the backup.
+        of: String,
+    },
+    /// The cluster was serving. The store has yielded to it.
+    Joins,
+    /// A member had data, or could not be asked. The store has yielded to it.
+    Waits,
+    /// Another new card has claimed the succession. The store has yielded to it.
+    FollowsClaimant,
+    /// It serves the backup, unless it finds a member that has data or cannot be asked.
+    Founds,
+    /// It serves the backup despite such members, because the operator has said so.
+    Overrules,
+}
+
+impl Course {
+    /// Returns whether the store must not serve until the operator runs `keep`.
+    pub fn yields(&self) -> bool {
+        matches!(self, Course::Joins | Course::Waits | Course::FollowsClaimant)
+    }
+}
+
+impl CardPlan {
+    /// Reads the plan in a data directory. A damaged file counts as missing: `YIELDED` holds the store back.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Option<CardPlan> {
+        let body = note::read(disk, dir, note::CARD).ok()??;
+        let course = match body.lines().next()? {
+            "joins" => Course::Joins,
+            "waits" => Course::Waits,
+            "follows-claimant" => Course::FollowsClaimant,
+            "founds" => Course::Founds,
+            "overrules" => Course::Overrules,
+            other => Course::Copy { of: other.strip_prefix("copy-of ")?.to_owned() },
+        };
+        Some(CardPlan { course, own: Roster::decode(&body).members.pop() })
+    }
+
+    /// Writes the plan into the directory of its store.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+        let course = match &self.course {
+            Course::Copy { of } => &format!("copy-of {:.1000}", of.replace(char::is_control, " ")),
+            Course::Joins => "joins",
+            Course::Waits => "waits",
+            Course::FollowsClaimant => "follows-claimant",
+            Course::Founds => "founds",
+            Course::Overrules => "overrules",
+        };
+
+        let mut own = Roster::default();
+        own.add(self.own.clone());
+        note::write(disk, dir, note::CARD, &format!("{course}\n{}", own.encode()))
+    }
+
+    /// Returns what the store is a copy of, if it is one.
+    pub fn copy_of(&self) -> Option<&str> {
+        if let Course::Copy { of } = &self.course { Some(of) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_store::disk::sim::SimDisk;
+
+    use super::Course::*;
+    use super::*;
+
+    #[test]
+    fn every_plan_is_read_as_it_was_written() {
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
+        disk.create_dir(dir).expect("a directory");
+
+        let own = RosterMember::new("hall", &["https://10.0.0.2:2380".to_owned()], &[]);
+        for course in [Copy { of: "a backup".to_owned() }, Joins, Waits, FollowsClaimant, Founds, Overrules] {
+            let plan = CardPlan { own: course.yields().then(|| own.clone()), course };
+            plan.write(&disk, dir).expect("written");
+            assert_eq!(CardPlan::read(&disk, dir), Some(plan));
+        }
+    }
+}

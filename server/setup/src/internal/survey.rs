@@ -1,0 +1,196 @@
+//! What has become of the machines of a backup. The restore and the start of a new card both decide from this.
+use std::fmt;
+use std::net::IpAddr;
+use std::path::Path;
+
+use bramble_store::members::{Incarnation, Roster, RosterMember};
+
+use crate::layout::command;
+use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces};
+
+/// What a machine holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MachineState {
+    /// The backup's cluster or its successor, with a leader.
+    Serves,
+    /// The same without a leader. It counts as newer than the backup, because its log may have more than it has applied.
+    HasData {
+        /// The revision that it has applied; 0 if it does not tell.
+        revision: i64,
+    },
+    /// No store, or a restored one that has never served.
+    NewCard,
+    /// A store that does not continue the backup, or has yielded.
+    OtherStore,
+    /// Something accepts connections there, and does not answer the question.
+    CannotBeAsked,
+    /// Nothing accepts connections there.
+    Silent,
+}
+
+/// One line of a [`Survey`].
+#[derive(Clone, Debug)]
+pub struct Surveyed {
+    /// The machine.
+    pub machine: RosterMember,
+    /// What it holds.
+    pub state: MachineState,
+}
+
+/// The state of each machine that was asked.
+#[derive(Clone, Debug, Default)]
+pub struct Survey(pub Vec<Surveyed>);
+
+/// What decides the course of a new card. An earlier variant takes precedence.
+#[derive(Clone, Copy, Debug)]
+pub enum SurveyFinding<'a> {
+    /// This machine serves.
+    Serves(&'a Surveyed),
+    /// Some machine cannot be asked.
+    Uncertain,
+    /// This machine has the newest data.
+    Survivor(&'a Surveyed),
+    /// No machine that answers has data.
+    Nobody,
+}
+
+impl MachineState {
+    /// Returns the revision of a machine that has data, but no quorum.
+    pub fn revision(self) -> Option<i64> {
+        if let MachineState::HasData { revision } = self { Some(revision) } else { None }
+    }
+
+    /// Interprets an answer, for a backup of the store `origin` with this roster.
+    pub fn of(peer: &PeerAnswer, origin: Incarnation, roster: &Roster) -> MachineState {
+        let has_opened = peer.phase >= PeerPhase::Running || peer.incarnation.agreed().is_some();
+        let summary = peer.details.as_ref().and_then(|details| details.summary);
+        let is_just_recovered = peer.incarnation.was_recovered_from(origin);
+
+        if !has_opened && !is_just_recovered {
+            MachineState::NewCard
+        } else if !continues(peer, origin, roster) || peer.has_yielded() {
+            MachineState::OtherStore
+        } else if peer.phase == PeerPhase::Serving {
+            MachineState::Serves
+        } else {
+            MachineState::HasData { revision: summary.map_or(0, |summary| summary.revision) }
+        }
+    }
+}
+
+/// Returns whether a peer has the store `origin`, or one that has taken its place after any number of replacements.
+fn continues(peer: &PeerAnswer, origin: Incarnation, roster: &Roster) -> bool {
+    let theirs = peer.incarnation;
+    let claims_a_member = peer.details.as_ref().is_some_and(|it| roster.member_at(&it.claims).is_some());
+
+    match theirs.agreed() {
+        Some(id) if id == origin.id => true,
+        Some(_) if theirs.is_original() => false,
+        _ => replaces(theirs, origin) || claims_a_member || peer.listing != Listed::No,
+    }
+}
+
+impl Survey {
+    /// Lists the members of a roster, and then the other machines that have answered. An absent machine that is silent
+    /// is left out: it has nothing that the backup lacks.
+    pub fn of(
+        roster: &Roster,
+        origin: Incarnation,
+        answers: &[PeerAnswer],
+        unasked: &[PeerAnswer],
+    ) -> Survey {
+        let mut asked = roster.clone();
+        asked.add(answers.iter().chain(unasked).map(|peer| RosterMember::new("", &peer.peer_urls(), &[])));
+
+        let state_at = |urls: &[String]| match answers.iter().find(|peer| peer.is_at(urls)) {
+            Some(peer) => MachineState::of(peer, origin, roster),
+            None if unasked.iter().any(|peer| peer.is_at(urls)) => MachineState::CannotBeAsked,
+            None => MachineState::Silent,
+        };
+        let line = |machine: RosterMember| Surveyed { state: state_at(&machine.peer_urls), machine };
+        let matters = |line: &Surveyed| !line.machine.is_absent || line.state != MachineState::Silent;
+        Survey(asked.members.into_iter().map(line).filter(matters).collect())
+    }
+
+    /// Returns what decides the course.
+    pub fn finding(&self) -> SurveyFinding<'_> {
+        let survivors = self.0.iter().filter(|line| line.state.revision().is_some());
+
+        if let Some(serving) = self.lines(MachineState::Serves).next() {
+            SurveyFinding::Serves(serving)
+        } else if self.lines(MachineState::CannotBeAsked).next().is_some() {
+            SurveyFinding::Uncertain
+        } else {
+            survivors
+                .max_by_key(|line| line.state.revision())
+                .map_or(SurveyFinding::Nobody, SurveyFinding::Survivor)
+        }
+    }
+
+    /// Returns the lines of the machines in this state.
+    pub fn lines(&self, state: MachineState) -> impl Iterator<Item = &Surveyed> {
+        self.0.iter().filter(move |line| line.state == state)
+    }
+
+    /// Describes the machines in this state.
+    pub fn names(&self, state: MachineState) -> Vec<String> {
+        self.lines(state).map(ToString::to_string).collect()
+    }
+
+    /// Returns the steps that keep the newest data, one sentence each. A board that is off may be newer than all others.
+    pub fn rescue_steps(&self, survivor: &Surveyed, data_dir: &Path) -> Vec<String> {
+        let silent = self.names(MachineState::Silent);
+        let recover = format!("{} --single", command("recover", data_dir));
+        let recovery = format!("stop Bramble on {survivor}, run `{recover}` there, and start it again.");
+
+        if silent.is_empty() {
+            return vec![format!("To keep that data, {recovery}")];
+        }
+        vec![
+            format!(
+                "First start {}, unless its card is dead: it may have newer data still.",
+                silent.join(" and ")
+            ),
+            format!("If the cluster still has no quorum then, {recovery}"),
+        ]
+    }
+}
+
+impl fmt::Display for Surveyed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&describe(&self.machine))
+    }
+}
+
+impl fmt::Display for MachineState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MachineState::Serves => f.write_str("serves"),
+            MachineState::HasData { revision: 0 } => f.write_str("has data, but no quorum"),
+            MachineState::HasData { revision } => {
+                write!(f, "has data up to at least revision {revision}, but no quorum")
+            }
+            MachineState::NewCard => f.write_str("is a new card"),
+            MachineState::OtherStore => f.write_str("has another store"),
+            MachineState::CannotBeAsked => f.write_str("runs, but cannot be asked"),
+            MachineState::Silent => f.write_str("does not answer"),
+        }
+    }
+}
+
+/// Returns a machine's name and peer URLs.
+pub fn describe(machine: &RosterMember) -> String {
+    let urls = machine.peer_urls.join(",");
+    if machine.name.is_empty() { urls } else { format!("{} ({urls})", machine.name) }
+}
+
+/// Returns whether no other machine can connect to any of these URLs.
+pub fn are_local(urls: &[String]) -> bool {
+    urls.iter().all(|url| is_local(url))
+}
+
+fn is_local(url: &str) -> bool {
+    let (scheme, address) = url.split_once("://").unwrap_or_default();
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    scheme.starts_with("unix") || host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
