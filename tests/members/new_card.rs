@@ -1,5 +1,7 @@
 //! A dead card costs one command: `snapshot restore URL`, whether one card died or all.
 use std::fs;
+use std::net::Ipv4Addr;
+use std::time::{Duration, SystemTime};
 
 use bramble_store::snapshot::image::open_image;
 use bramble_tests::cluster::Cluster;
@@ -84,10 +86,15 @@ fn one_new_card_rejoins_also_if_it_starts_first_after_a_power_cut() {
     retry("a write after the backup", || boards.ctl(0, "put later yes"));
 
     let drill = restore(&boards, 3, "this is a drill");
-    assert!(drill.contains("To take the place of cellar"), "{drill}");
+    assert!(drill.contains("cellar (https://10.77.0.3:2380) does not answer"), "{drill}");
     boards.start_typed(3, "");
     boards.serves(&[3]);
     assert_eq!(boards.ctl(3, "get later"), Ok(String::new()));
+
+    let is_called_copy = || boards.ctl_output(3, "status").contains("serves a copy of the backup of");
+    until("the status names the backup", is_called_copy);
+    boards.ctl(3, "keep --data-dir data").expect("kept");
+    until("the copy is accepted", || !is_called_copy());
 
     restore(&boards, 2, "rejoins as the same member");
     boards.kill(0);
@@ -136,7 +143,7 @@ fn three_new_cards_form_one_cluster_also_from_the_backups_of_the_first_two() {
     (0..3).for_each(|at| lose_card(&mut boards, at));
 
     restore(&boards, 0, "Warning: no answer from");
-    restore(&boards, 1, "Warning: no answer from");
+    restore(&boards, 1, "The new card kitchen (https://10.77.0.1:2380) was restored first");
     boards.start_typed(0, &backups(&boards));
     boards.start_typed(1, &backups(&boards));
     boards.serves(&[0, 1]);
@@ -149,6 +156,147 @@ fn three_new_cards_form_one_cluster_also_from_the_backups_of_the_first_two() {
     restore(&boards, 2, "The cluster still serves");
     boards.start_typed(2, "");
     assert_one_cluster(&boards);
+}
+
+#[test]
+fn a_card_waits_for_the_claimant_until_keep_takes_over() {
+    let Some(mut boards) = three_boards() else { return };
+    (0..3).for_each(|at| lose_card(&mut boards, at));
+
+    // A repeated restore replaces its own claim.
+    restore(&boards, 0, "Warning: no answer from");
+    restore(&boards, 0, "Warning: no answer from");
+    for at in [1, 2] {
+        restore(&boards, at, "was restored first");
+        boards.start_typed(at, "");
+        until("the card waits", || boards.log(at).contains("If it is gone for good"));
+    }
+
+    boards.ctl(2, "keep --data-dir data").expect("kept");
+    boards.serves(&[1, 2]);
+    boards.start_typed(0, "");
+    assert_one_cluster(&boards);
+}
+
+#[test]
+fn a_claim_ends_when_the_old_cluster_saves_again() {
+    let Some(mut boards) = three_boards() else { return };
+    (0..3).for_each(|at| boards.kill(at));
+    restore(&boards, 3, "Warning: no answer from");
+
+    let is_claimed = |boards: &Cluster| {
+        let folder = fs::read_dir(boards.home(0).with_file_name("nas")).expect("listed").flatten().next();
+        let mut files = fs::read_dir(folder.expect("a cluster").path()).expect("listed").flatten();
+        files.any(|file| file.file_name().to_string_lossy().starts_with("claim-"))
+    };
+    assert!(is_claimed(&boards));
+
+    (0..3).for_each(|at| boards.start_typed(at, &backups(&boards)));
+    until("the claim ends", || !is_claimed(&boards));
+}
+
+#[test]
+fn a_card_that_starts_beside_a_survivor_waits_through_its_recovery() {
+    let Some(mut boards) = three_boards() else { return };
+    boards.ctl(1, "put later yes").expect("written");
+    boards.kill(1);
+    lose_card(&mut boards, 0);
+    lose_card(&mut boards, 2);
+    restore(&boards, 0, "Warning: no answer from");
+
+    boards.start_typed(1, "");
+    until("the survivor runs", || boards.ctl(1, "get later --consistency=s").is_ok());
+    boards.start_typed(0, "");
+    until("the card waits", || boards.log(0).contains("has newer data than the backup"));
+
+    boards.kill(1);
+    boards.start_typed(0, "");
+    until("it still waits", || boards.log(0).contains("has found its cluster at"));
+
+    boards.ctl(1, "recover --data-dir data --single --yes").expect("recovered");
+    boards.start_typed(1, &backups(&boards));
+    boards.serves(&[0, 1]);
+    assert_eq!(boards.ctl(0, "get later --print-value-only"), Ok("yes\n".to_owned()));
+
+    until("the recovered cluster's backup", || boards.ctl_output(1, "status").contains("the newest in"));
+    restore(&boards, 2, "joins as a new member");
+    boards.start_typed(2, "");
+    assert_one_cluster(&boards);
+}
+
+#[test]
+fn two_successors_at_new_addresses_find_each_other_through_their_backups() {
+    let Some(mut boards) = three_boards() else { return };
+    for at in 0..3 {
+        lose_card(&mut boards, at);
+        boards.networks().readdress(at, Ipv4Addr::new(10, 77, 0, 101 + at as u8).into());
+    }
+
+    // An image has no CAs and leaves no claim, so the owner gives both cards the CAs of a restore from the URL.
+    boards.ctl(3, &format!("snapshot fetch {} ../image", url(&boards))).expect("fetched");
+    restore(&boards, 3, "Warning: no answer from");
+    for at in [0, 1] {
+        let printed = boards.ctl(at, "snapshot restore ../image").expect("restored");
+        assert!(printed.contains("The other new cards cannot learn"), "{printed}");
+        fs::copy(boards.home(3).join("data/TRUST"), boards.home(at).join("data/TRUST")).expect("copied");
+        boards.start_typed(at, &backups(&boards));
+    }
+
+    for at in [0, 1] {
+        until("the report", || boards.ctl_output(at, "status").contains("Two clusters accept writes"));
+    }
+}
+
+#[test]
+fn the_key_of_every_backup_opens_the_cas_and_the_members() {
+    let Some(mut boards) = three_boards() else { return };
+    let old_passphrase = boards.environment[1].clone();
+    boards.ctl(0, "put later yes").expect("written");
+
+    // From another machine, a save with a new key cannot be complete.
+    boards.environment[1] = "BRAMBLE_BACKUP_PASSPHRASE=another".to_owned();
+    let printed = as_client(&boards, 0, &format!("snapshot save {} --encrypt-to=passphrase", url(&boards)));
+    assert!(
+        printed.as_ref().is_ok_and(|printed| printed.contains("would lack the cluster's CAs")),
+        "{printed:?}"
+    );
+    let check = format!("backup check {}", url(&boards));
+    assert!(boards.ctl(3, &check).is_err_and(|printed| printed.contains("would lack the cluster's CAs")));
+
+    boards.ctl(0, &format!("snapshot save {}", url(&boards))).expect("saved on a member");
+    boards.ctl(3, &check).expect("complete");
+
+    for (passphrase, revision) in [(boards.environment[1].clone(), 100), (old_passphrase, 2)] {
+        boards.environment[1] = passphrase;
+        let words =
+            format!("snapshot restore {} --revision {revision} --data-dir copy{revision}", url(&boards));
+        let printed = boards.ctl(3, &words).expect("restored");
+        assert!(
+            printed.contains("The CAs and revocations are restored") && printed.contains("still serves"),
+            "{printed}"
+        );
+    }
+}
+
+#[test]
+fn a_store_that_yields_shows_the_time_of_its_last_write() {
+    let Some(mut boards) = three_boards() else { return };
+    boards.ctl(2, "put later yes").expect("written");
+    std::thread::sleep(Duration::from_secs(2));
+    let after_write = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    std::thread::sleep(Duration::from_secs(2));
+
+    lose_card(&mut boards, 0);
+    lose_card(&mut boards, 1);
+    boards.ctl_on_terminal(0, &format!("snapshot restore {}", url(&boards)), "y").expect("restored");
+    boards.start_typed(0, "");
+    until("the survivor yields", || boards.home(2).join("data/YIELDED").exists());
+
+    boards.start_typed(2, "");
+    until("it describes its store", || boards.log(2).contains("last written on "));
+    let log = boards.log(2);
+    let shown = &log.split("last written on ").nth(1).expect("a time")[..after_write.len()];
+    assert!(*shown <= *after_write, "{shown} is after {after_write}");
 }
 
 #[test]

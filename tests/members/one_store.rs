@@ -83,13 +83,15 @@ fn a_mistaken_restore_serves_only_if_the_operator_keeps_it() {
 }
 
 #[test]
-fn a_leaderless_member_yields_to_a_restore_on_a_blank_card() {
+fn a_leaderless_member_yields_to_a_restore_on_a_blank_card_only_after_keep() {
     let Some(mut machines) = founded(3) else { return };
     machines.kill(1);
     machines.kill(0);
     std::fs::remove_dir_all(machines.home(0).join("data")).expect("wiped");
 
     restore_alone(&mut machines, 0);
+    waits(&machines, 0, "has newer data than the backup");
+    machines.ctl(0, "keep --data-dir data").expect("kept");
     machines.serves(&[0]);
     waits(&machines, 2, "was found serving");
 }

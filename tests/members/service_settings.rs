@@ -109,3 +109,66 @@ fn commands_without_sudo_say_so() {
     machine.run(0, "chmod".as_ref(), "600 /etc/default/bramble").expect("this is root");
     assert!(without_sudo(&machine, "bramblectl backup check").contains("with sudo"));
 }
+
+const BACKUPS: &str = "ETCD_BACKUP_SCHEDULE=@daily\nETCD_BACKUP_TO=file:///var/lib/backups\nETCD_BACKUP_ENCRYPT_TO=passphrase\n\
+                       BRAMBLE_BACKUP_PASSPHRASE=plum\n";
+const RESTORE: &str = "snapshot restore file:///var/lib/backups";
+
+/// Returns a machine whose card has died, and whose owner has the passphrase in the environment.
+fn with_new_card() -> Option<Cluster> {
+    let mut machine = with_service(BACKUPS)?;
+    machine.found("init");
+    retry("a backup", || machine.ctl(0, "backup check"));
+    until("its CAs", || machine.ctl_output(0, "snapshot list").contains("with the CAs"));
+    machine.ctl(0, "snapshot save file:///var/lib/backups").expect("saved");
+
+    machine.kill(0);
+    fs::remove_dir_all(machine.home(0).join("lib/bramble")).expect("removed");
+    fs::write(machine.home(0).join("etc/default/bramble"), "").expect("emptied");
+    machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=plum".into()];
+    Some(machine)
+}
+
+#[test]
+fn a_single_board_asks_and_a_drill_keeps_no_backup_settings() {
+    let Some(mut machine) = with_new_card() else { return };
+    let has_settings = |machine: &Cluster| {
+        fs::read_to_string(machine.home(0).join("etc/default/bramble"))
+            .expect("read")
+            .contains("ETCD_BACKUP_TO")
+    };
+
+    let question = machine.ctl_on_terminal(0, RESTORE, "n").expect_err("declined");
+    assert!(question.contains("with the backup of 20") && question.contains("add --new-ca"), "{question}");
+    assert!(!has_settings(&machine));
+
+    machine.ctl_on_terminal(0, RESTORE, "y").expect("restored");
+    assert!(has_settings(&machine));
+    machine.ctl(0, &format!("{RESTORE} --new-ca")).expect("restored");
+    assert!(!has_settings(&machine));
+
+    machine.found("init");
+    assert!(
+        machine.ctl(0, "connect k3s --dry-run").is_err_and(|printed| printed.contains("a separate copy of"))
+    );
+}
+
+#[test]
+fn a_restore_says_how_to_replace_the_empty_store_of_the_service() {
+    let Some(mut machine) = with_new_card() else { return };
+    machine.start_typed(0, "init");
+    retry("the member", || machine.ctl(0, "get lamp"));
+
+    for is_running in [true, false] {
+        let printed = machine.ctl(0, RESTORE).expect_err("refused");
+        assert!(
+            printed.contains("repeat this command with --data-dir /var/lib/bramble"),
+            "{is_running}: {printed}"
+        );
+        machine.kill(0);
+    }
+    assert!(!machine.home(0).join("default.etcd").exists());
+
+    let printed = machine.ctl(0, &format!("{RESTORE} --data-dir /var/lib/bramble")).expect("restored");
+    assert!(printed.contains("ETCD_BACKUP_TO"), "{printed}");
+}

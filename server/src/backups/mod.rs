@@ -17,6 +17,7 @@ mod checks;
 mod directory;
 mod error;
 mod image_maker;
+mod leader_settings;
 pub(crate) mod local;
 mod mount;
 mod name;

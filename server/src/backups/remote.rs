@@ -1,5 +1,5 @@
 //! Uploads scheduled backups to a URL. Normally the leader uploads them; if it does not, the followers try one after
-//! another.
+//! another. If the leader has no such settings, they stand in for it at once.
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::image_maker::ImageMaker;
+use super::leader_settings::LeaderSettings;
 use super::local::{POLL_INTERVAL, until_due};
 use super::mount::Mount;
 use super::results::{Attempt, BackupResults, ResultChange};
@@ -35,6 +36,8 @@ use crate::tls::pki::Pki;
 /// The delay between the upload attempts (turns) of consecutive members. On its turn, a follower checks whether the
 /// backup already exists.
 const TURN: Duration = Duration::from_secs(600);
+/// The same, if the leader does not save to this URL.
+const STAND_IN_TURN: Duration = Duration::from_secs(5);
 /// The maximum number of times that a follower postpones its upload because another member is uploading.
 const YIELDS_MAX: u32 = 12;
 
@@ -78,6 +81,9 @@ struct SaveOutput {
     warnings: Vec<String>,
     /// The backup with the highest revision in the cluster's directory, if that is not this one.
     newer: Option<NewerBackup>,
+    /// The peer URLs of the members of other stores that have replaced the same one.
+    #[serde(default)]
+    successors: Vec<Vec<String>>,
 }
 
 #[derive(serde::Deserialize)]
@@ -294,6 +300,7 @@ pub(crate) async fn run(
         cluster,
         sent_roster: Mutex::default(),
         token: Mutex::default(),
+        leader: LeaderSettings::default(),
     };
     let schedule = &backups.settings.schedule;
     // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
@@ -349,6 +356,7 @@ struct Uploader {
     sent_roster: Mutex<Option<Roster>>,
     /// k3s's token, as it was last read.
     token: Mutex<Option<Vec<u8>>>,
+    leader: LeaderSettings,
 }
 
 impl Uploader {
@@ -390,7 +398,9 @@ impl Uploader {
         let replica = &self.maker.replica;
         loop {
             sleep(POLL_INTERVAL).await;
-            if let Some(view) = replica.view().ok().filter(|_| replica.leads()) {
+            if self.is_in_charge().await
+                && let Ok(view) = replica.view()
+            {
                 let current = self.cluster.roster(&view);
                 if self.sent_roster.lock().replace(current.clone()).is_some_and(|sent| sent != current) {
                     return;
@@ -399,15 +409,25 @@ impl Uploader {
         }
     }
 
-    /// Completes on the leader when the CAs or revocations have changed. A restore must not bring back what was withdrawn.
+    /// Completes on the member in charge when the CAs or revocations have changed. A restore must not bring back what was withdrawn.
     async fn credentials_changed(&self) {
         let Some(pki) = &self.pki else { return std::future::pending().await };
         loop {
             pki.changed.notified().await;
-            if self.maker.replica.leads() {
+            if self.is_in_charge().await {
                 return;
             }
         }
+    }
+
+    /// Returns whether this member must not count on the leader to upload.
+    async fn is_in_charge(&self) -> bool {
+        self.maker.replica.leads()
+            || self.leader.saves_elsewhere(&self.cluster, self.backups.settings.place()).await
+    }
+
+    async fn turn(&self) -> Duration {
+        if self.is_in_charge().await { STAND_IN_TURN } else { TURN }
     }
 
     /// Waits for this member's turn and uploads a backup, unless a backup taken at or after `unless_since_s` exists.
@@ -416,7 +436,8 @@ impl Uploader {
         let mut yields = 0;
         loop {
             let mut waited = Duration::ZERO;
-            while !replica.leads() && waited < TURN * turns(&self.followers(), replica.ids.member, yields > 0)
+            while !replica.leads()
+                && waited < self.turn().await * turns(&self.followers(), replica.ids.member, yields > 0)
             {
                 sleep(POLL_INTERVAL).await;
                 waited += POLL_INTERVAL;
@@ -468,6 +489,10 @@ impl Uploader {
         let roster = self.cluster.roster(&view);
         arguments.push(format!("--roster={}", roster.encode()));
         arguments.extend(self.cluster.config.portable.iter().map(|setting| format!("--setting={setting}")));
+        let situation = &self.cluster.situation;
+        let replaced = (situation.is_successor() && !situation.former.others.is_empty())
+            .then_some(situation.former.incarnation.id);
+        arguments.extend(replaced.map(|id| format!("--successor-of={id}")));
         arguments.push(format!("--k3s-token={}", self.token_file().display()));
         *self.sent_roster.lock() = Some(roster.clone());
 
@@ -484,6 +509,7 @@ impl Uploader {
 
         let mut sent: Option<SaveOutput> = process.result_unless_hung().await?;
         if let Some(sent) = &mut sent {
+            self.cluster.acquaintances.add(std::mem::take(&mut sent.successors));
             self.compare(sent).await?;
         }
         Ok(sent)

@@ -3,10 +3,15 @@ use std::io::{self, IsTerminal};
 
 use super::report::Failure;
 
+/// Returns whether a user can answer a question.
+pub(crate) fn has_terminal() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Prints a warning, and asks whether to go on. Scripts get the warning, but no question.
 pub(crate) fn confirm(warning: &str) -> Result<(), Failure> {
     eprintln!("{warning}");
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !has_terminal() {
         return Ok(());
     }
 

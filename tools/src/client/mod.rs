@@ -6,6 +6,7 @@ pub mod download;
 pub(crate) mod failure;
 pub mod local_member;
 pub(crate) mod page;
+pub(crate) mod peer_port;
 mod preface;
 pub(crate) mod session;
 pub(crate) mod survey;

@@ -63,19 +63,28 @@ pub fn if_superseded(data_dir: &Path) -> CommandResult {
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
 }
 
-/// Releases a member that has yielded, or accepts that its store is older than its backup.
+/// Releases a member that has yielded, or accepts that its store is a copy or older than its backup.
 ///
 /// # Errors
 /// The directory holds no store, or cannot be written.
 pub fn keep(data_dir: &Path) -> CommandResult {
     let situation = inspect(data_dir)?;
+    situation.keep_restored_store(&RealDisk)?;
     clear_records(&RealDisk, data_dir)?;
 
+    let is_new_card = situation.awaits_first_start();
     let is_released = situation.yielded.is_some() || situation.may_set_aside;
-    let is_changed = is_released || RollbackRecord::accept(&RealDisk, data_dir)?;
-    let text = if is_released {
-        "The member decides again, and yields again if the other cluster still serves. Run this on each member that has \
-         this data. If they are no longer a majority, run `bramblectl recover` on one of them."
+    let is_copy = situation.copy_of().is_some();
+    let is_changed = is_new_card || is_released || is_copy || RollbackRecord::accept(&RealDisk, data_dir)?;
+
+    let text = if is_new_card {
+        "This board now serves the backup, unless it finds its cluster serving. Start it, unless it is waiting already. The \
+         other new cards join it."
+    } else if is_released {
+        "This member now serves its own data, provided that the other cluster is stopped; otherwise it waits again. Run \
+         this on each member that has this data. If they are no longer a majority, run `bramblectl recover` on one of them."
+    } else if is_copy {
+        "This store no longer counts as a copy. It makes backups only if its settings say so."
     } else if is_changed {
         "The rollback is accepted. At its next backup, the member moves the newer files in --backup-dir to rolled-back/, \
          and removes old backups again."

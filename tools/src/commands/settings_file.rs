@@ -1,9 +1,8 @@
-//! Adds variables to the service's settings.
+//! Adds variables to the service's settings, and removes them again.
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 
@@ -16,18 +15,11 @@ pub(crate) type Variables = BTreeMap<String, String>;
 /// Adds the variables under a comment. With a secret among them, the file is closed to other users.
 pub(crate) fn append(comment: &str, variables: &Variables) -> Result<(), Failure> {
     let _root = account::as_root()?;
-    let path = Path::new(SETTINGS_FILE).canonicalize().unwrap_or_else(|_| SETTINGS_FILE.into());
-    let mut text = if path.exists() { fs::read(&path)? } else { Vec::new() };
+    let mut text = read()?;
     text.extend(lines_of(comment, variables).into_bytes());
 
-    let mut file = AtomicFile::create(&path)?;
-    file.keep_owner_and_mode(0o644)?;
     let has_secret = variables.keys().any(|name| !name.starts_with("ETCD_"));
-    if has_secret {
-        fs::set_permissions(file.part(), fs::Permissions::from_mode(0o600))?;
-    }
-    file.write_all(&text)?;
-    file.finish()?;
+    write(&text, has_secret)?;
 
     // The settings that the program began with do not have these lines.
     let read = ServiceSettings::read()?.map(|service| service.variables()).unwrap_or_default();
@@ -37,6 +29,51 @@ pub(crate) fn append(comment: &str, variables: &Variables) -> Result<(), Failure
         ))),
         None => Ok(()),
     }
+}
+
+/// Removes those of the variables that [`append`] has added under a comment for which `is_wanted` holds, and returns
+/// their names.
+pub(crate) fn remove(comment: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<String>, Failure> {
+    let _root = account::as_root()?;
+    let mut kept = Vec::new();
+    let mut removed = Vec::new();
+    let mut is_under_comment = false;
+
+    for line in read()?.split_inclusive(|byte| *byte == b'\n') {
+        let text = String::from_utf8_lossy(line);
+        match text.split_once("=\"").filter(|_| is_under_comment) {
+            Some((name, _)) if is_wanted(name) => removed.push(name.to_owned()),
+            Some(_) => kept.extend(line),
+            None => {
+                is_under_comment = text == format!("# {comment}\n");
+                kept.extend(line);
+            }
+        }
+    }
+
+    if !removed.is_empty() {
+        write(&kept, false)?;
+    }
+    Ok(removed)
+}
+
+fn real_path() -> PathBuf {
+    Path::new(SETTINGS_FILE).canonicalize().unwrap_or_else(|_| SETTINGS_FILE.into())
+}
+
+fn read() -> io::Result<Vec<u8>> {
+    if real_path().exists() { fs::read(real_path()) } else { Ok(Vec::new()) }
+}
+
+fn write(text: &[u8], has_secret: bool) -> Result<(), Failure> {
+    let mut file = AtomicFile::create(&real_path())?;
+    if has_secret {
+        file.keep_owner()?;
+    } else {
+        file.keep_owner_and_mode(0o644)?;
+    }
+    file.write_all(text)?;
+    Ok(file.finish()?)
 }
 
 /// The empty line ends a continued one.

@@ -42,16 +42,17 @@ impl AtomicFile {
         self.part.path()
     }
 
+    /// Gives the file the owner of the one that it will replace.
+    pub(crate) fn keep_owner(&self) -> Result<(), AtomicFileError> {
+        let Ok(old) = self.path.metadata() else { return Ok(()) };
+        fchown(self.part.file(), Some(old.uid()), Some(old.gid())).map_err(|source| self.failed(source))
+    }
+
     /// Gives the file the owner and mode of the one that it will replace, or else `mode`.
     pub(crate) fn keep_owner_and_mode(&self, mode: u32) -> Result<(), AtomicFileError> {
-        let file = self.part.file();
-        let old = self.path.metadata().ok();
-        let mode = old.as_ref().map_or(mode, MetadataExt::mode);
-
-        let owned = old.map_or(Ok(()), |old| fchown(file, Some(old.uid()), Some(old.gid())));
-        owned
-            .and_then(|()| file.set_permissions(Permissions::from_mode(mode)))
-            .map_err(|source| self.failed(source))
+        self.keep_owner()?;
+        let mode = self.path.metadata().map_or(mode, |old| old.mode());
+        self.part.file().set_permissions(Permissions::from_mode(mode)).map_err(|source| self.failed(source))
     }
 
     /// Turns a failed write into an error that names the file.

@@ -3,11 +3,15 @@
 //! ```text
 //!   KIND-SEQUENCE-CONTENT-CHECKSUM[.age]
 //! ```
-//! A writer has no private key, so it compares `CONTENT`, a hash, to tell whether anything has changed.
+//! A writer has no private key, so it compares `CONTENT`, a hash, to tell whether anything has changed. Each
+//! [key](FileKey) has a file of its own, for as long as a backup is encrypted to it.
+use bramble_store::members::Roster;
 use bytes::Bytes;
 
+use super::file_key::FileKey;
 use super::manifest::short_hash;
-use super::{ClusterFolder, Identities, Recipients};
+use super::storage::PART;
+use super::{Backup, ClusterFolder, Identities, Recipients, credentials};
 use crate::cli::report::Failure;
 
 const ENCRYPTED: &str = ".age";
@@ -31,6 +35,7 @@ struct AttachedFile {
     sequence: u64,
     content: String,
     checksum: String,
+    key: FileKey,
     path: String,
 }
 
@@ -45,8 +50,8 @@ impl Attachment {
 }
 
 impl ClusterFolder {
-    /// Stores an attachment unless it is there and intact, and removes its earlier versions. A passphrase among the
-    /// recipients must be unlocked.
+    /// Stores an attachment unless it is there and intact, and removes the versions that no backup needs. A passphrase
+    /// among the recipients must be unlocked.
     pub(crate) async fn attach(
         &self,
         kind: Attachment,
@@ -54,52 +59,97 @@ impl ClusterFolder {
         recipients: Option<&Recipients>,
         precedence: Precedence,
     ) -> Result<(), Failure> {
-        let content = short_hash(&[plain, recipients.map_or("", Recipients::text).as_bytes()].concat());
-        let earlier = self.attached_files(kind).await?;
-        if let Some(newest) = earlier.first()
-            && (precedence == Precedence::IfMissing
-                || newest.content == content && self.is_whole(newest).await)
+        let key = FileKey::of(recipients);
+        let content = FileKey::content_name(plain, recipients);
+        let mut earlier = self.attached_files(kind).await?;
+
+        let mut current = earlier.iter().position(|file| file.key == key);
+        if let Some(file) = current.map(|at| &earlier[at]).filter(|_| precedence == Precedence::Replaces)
+            && (file.content != content || !self.is_whole(file).await)
         {
-            return Ok(());
+            current = None;
         }
 
-        let (stored, suffix) = match recipients {
-            Some(recipients) => (Bytes::from(recipients.encrypt(plain)?), ENCRYPTED),
-            None => (Bytes::copy_from_slice(plain), ""),
-        };
-        let sequence = earlier.first().map_or(1, |newest| newest.sequence.saturating_add(1));
-        let path =
-            format!("{}{}-{sequence}-{content}-{}{suffix}", self.path, kind.name(), short_hash(&stored));
-        self.storage.retried(|| self.storage.create_verified(&path, &stored)).await?;
+        if let Some(at) = current {
+            earlier.remove(at);
+        } else {
+            let (stored, suffix) = match recipients {
+                Some(recipients) => (Bytes::from(recipients.encrypt(plain)?), ENCRYPTED),
+                None => (Bytes::copy_from_slice(plain), ""),
+            };
+            let sequence = earlier.first().map_or(1, |newest| newest.sequence.saturating_add(1));
+            let path =
+                format!("{}{}-{sequence}-{content}-{}{suffix}", self.path, kind.name(), short_hash(&stored));
+            self.storage.retried(|| self.storage.create_verified(&path, &stored)).await?;
+        }
 
         for file in earlier {
-            // The storage may be append-only.
-            let _ = self.storage.remove(&file.path).await;
+            if !self.needs_key(&file.key, &key).await {
+                // The storage may be append-only.
+                let _ = self.storage.remove(&file.path).await;
+            }
         }
         Ok(())
     }
 
-    /// Returns the newest version of an attachment, unless there is none or no key is given for it.
+    /// Returns the newest version of an attachment that these keys open; without keys, the newest unencrypted one.
+    ///
+    /// # Errors
+    /// There are such files, but none can be read.
     pub(super) async fn attachment(
         &self,
         kind: Attachment,
         identities: Option<&Identities>,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        let Some(file) = self.attached_files(kind).await?.into_iter().next() else { return Ok(None) };
-        let is_encrypted = file.path.ends_with(ENCRYPTED);
-        if is_encrypted && identities.is_none() {
-            return Ok(None);
+        let mut files = self.attached_files(kind).await?;
+        files.retain(|file| (file.key == FileKey::Plain) == identities.is_none());
+
+        let mut first_failure = None;
+        for file in files {
+            let decode = |stored: &Bytes| match identities {
+                _ if short_hash(stored) != file.checksum => Err(Failure::new("it is damaged")),
+                Some(identities) => identities.decrypt(stored),
+                None => Ok(stored.to_vec()),
+            };
+            match self.storage.read_as(&file.path, decode).await? {
+                Some(Ok(plain)) => return Ok(Some(plain)),
+                Some(Err(failure)) => {
+                    first_failure.get_or_insert(format!(
+                        "{}/{}: {}",
+                        self.storage.url(),
+                        file.path,
+                        failure.text
+                    ));
+                }
+                None => {}
+            }
+        }
+        first_failure.map_or(Ok(None), |text| Err(Failure::new(text)))
+    }
+
+    /// Returns the roster that these keys open; it is empty if there is none.
+    pub(super) async fn roster(&self, identities: Option<&Identities>) -> Result<Roster, Failure> {
+        let text = self.attachment(Attachment::Roster, identities).await?.unwrap_or_default();
+        Ok(Roster::decode(&String::from_utf8_lossy(&text)))
+    }
+
+    /// Names what the directory has only for other keys than that of an encrypted backup. Needs no private key.
+    pub(crate) async fn missing_attachments(&self, backup: &Backup) -> Result<Vec<&'static str>, Failure> {
+        let key = &self.required_manifest(backup).await?.file_key();
+        if !matches!(key, FileKey::Known(_)) {
+            return Ok(Vec::new());
         }
 
-        let decode = |stored: &Bytes| match identities {
-            _ if short_hash(stored) != file.checksum => Err(Failure::new("it is damaged")),
-            Some(identities) if is_encrypted => identities.decrypt(stored),
-            _ => Ok(stored.to_vec()),
+        let entries = self.storage.list(&self.path).await?;
+        let is_missing = |prefix: &str| {
+            let named =
+                entries.iter().filter(|entry| entry.name.starts_with(prefix) && !entry.name.ends_with(PART));
+            let keys: Vec<_> = named.map(|entry| FileKey::of_file(&entry.name)).collect();
+            !keys.is_empty() && !keys.contains(key) && !keys.contains(&FileKey::Unknown)
         };
-        let read = self.storage.read_as(&file.path, decode).await?.transpose();
-        read.map_err(|failure| {
-            Failure::new(format!("{}/{}: {}", self.storage.url(), file.path, failure.text))
-        })
+
+        let kinds = [("roster-", "list of members"), (credentials::PREFIX, "CAs"), ("settings-", "settings")];
+        Ok(kinds.into_iter().filter(|(prefix, _)| is_missing(prefix)).map(|(_, what)| what).collect())
     }
 
     async fn is_whole(&self, file: &AttachedFile) -> bool {
@@ -114,6 +164,7 @@ impl ClusterFolder {
                     sequence: sequence.parse().ok()?,
                     content: content.to_owned(),
                     checksum: checksum.to_owned(),
+                    key: FileKey::of_file(name),
                     path: format!("{}{name}", self.path),
                 })
             }

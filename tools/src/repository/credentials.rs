@@ -9,11 +9,12 @@
 use bramble_setup::credentials::ClusterCredentials;
 use bytes::Bytes;
 
+use super::file_key::FileKey;
 use super::manifest::short_hash;
 use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage, passphrase};
 use crate::cli::report::Failure;
 
-const PREFIX: &str = "credentials-";
+pub(super) const PREFIX: &str = "credentials-";
 
 fn suffix(stored: &[u8]) -> String {
     format!("-{}.age", short_hash(stored))
@@ -34,7 +35,8 @@ impl ClusterFolder {
         let plain = serde_json::to_vec(credentials)?;
         let set = &credentials.authorities;
         let changes: usize = credentials.records.iter().map(|record| 1 + usize::from(record.revoked)).sum();
-        let content = short_hash(&[&plain, recipients.text().as_bytes()].concat());
+        let key = FileKey::of(Some(recipients));
+        let content = FileKey::content_name(&plain, Some(recipients));
         let stem = format!("{PREFIX}{:05}.{}.{changes:05}-{content}", set.generation, set.stage as u8);
 
         let mut superseded = Vec::new();
@@ -46,8 +48,10 @@ impl ClusterFolder {
             match stored {
                 Some(stored) if name.ends_with(&suffix(&stored)) => is_stored = true,
                 Some(_) => superseded.push(name),
-                None if version_of(&name) < version_of(&stem) => superseded.push(name),
-                None => {}
+                None if version_of(&name) > version_of(&stem) => {}
+                None if FileKey::of_file(&name) == key && version_of(&name) == version_of(&stem) => {}
+                None if self.needs_key(&FileKey::of_file(&name), &key).await => {}
+                None => superseded.push(name),
             }
         }
 
@@ -118,27 +122,54 @@ pub(super) async fn key_beside(
     passphrase::identities(manifest.locked_key.as_ref()?, storage.url()).ok()
 }
 
-/// Returns the newest credentials in the first of these directories that has any.
+/// Returns the newest credentials that these keys open. `folders` are those of one lineage, newest first.
+///
+/// # Errors
+/// None opens, or those that do have been replaced since.
 pub(super) async fn newest(
     folders: &[ClusterFolder],
     identities: &Identities,
 ) -> Result<Option<ClusterCredentials>, Failure> {
-    for folder in folders {
-        let storage = &folder.storage;
-        let names = folder.credential_files().await?;
-        let Some(newest) = names.first() else { continue };
+    let decode = |stored: &Bytes| Ok::<_, Failure>(serde_json::from_slice(&identities.decrypt(stored)?)?);
+    let mut skipped: Vec<SkippedFile> = Vec::new();
 
-        let decode = |stored: &Bytes| Ok::<_, Failure>(serde_json::from_slice(&identities.decrypt(stored)?)?);
-        for name in names.iter().filter(|name| version_of(name) == version_of(newest)) {
-            if let Ok(Some(Ok(credentials))) = storage.read_as(&folder.file(name), decode).await {
-                return Ok(Some(credentials));
+    for folder in folders {
+        for name in folder.credential_files().await? {
+            let version = version_of(&name).unwrap_or_default().to_owned();
+            let Ok(Some(Ok(credentials))) = folder.storage.read_as(&folder.file(&name), decode).await else {
+                skipped.push(SkippedFile {
+                    url: format!("{}/{}", folder.storage.url(), folder.file(&name)),
+                    version,
+                });
+                continue;
+            };
+
+            match skipped.iter().filter(|file| file.version > version).max_by_key(|file| &file.version) {
+                Some(newer) if generation_of(&newer.version) > generation_of(&version) => {
+                    return Err(newer.failure());
+                }
+                Some(newer) => {
+                    eprintln!("Warning: the latest revocations may be missing: {}", newer.failure().text)
+                }
+                None => {}
             }
+            return Ok(Some(credentials));
         }
-        return Err(Failure::new(format!(
-            "{}/{} is unreadable, or encrypted to another key",
-            storage.url(),
-            folder.file(newest)
-        )));
     }
-    Ok(None)
+    skipped.first().map_or(Ok(None), |file| Err(file.failure()))
+}
+
+struct SkippedFile {
+    url: String,
+    version: String,
+}
+
+impl SkippedFile {
+    fn failure(&self) -> Failure {
+        Failure::new(format!("{} is unreadable, or encrypted to another key", self.url))
+    }
+}
+
+fn generation_of(version: &str) -> Option<&str> {
+    version.split('.').next()
 }

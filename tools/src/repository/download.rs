@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bramble_store::engine::Engine;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
-use bramble_store::members::Roster;
 use bramble_store::snapshot::image::join_pieces_with_origin;
 use bramble_store::snapshot::image::{Provenance, Salvaged, Totals, salvage_pieces};
 use bytes::Bytes;
@@ -15,8 +14,8 @@ use tokio::sync::mpsc;
 use super::folder::{Listing, Requirement};
 use super::manifest::Manifest;
 use super::piece::{IdKey, PieceId, unpack};
-use super::{Attachment, Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
-use super::{Verification, lineage};
+use super::{Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
+use super::{SavedSettings, Verification, credentials, lineage};
 use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
@@ -35,6 +34,37 @@ pub async fn fetch(
     scratch: &Path,
 ) -> Result<(), Failure> {
     Reassembly::of(storage, backup, identities).write_file(to, scratch).await
+}
+
+/// Like [`fetch`], and fails unless the backup's key also opens the roster, the CAs and the settings beside it.
+pub(crate) async fn fetch_complete(
+    storage: &Storage,
+    backup: &Backup,
+    identities: Option<Identities>,
+    to: &Path,
+    scratch: &Path,
+) -> Result<(), Failure> {
+    let mut reassembly = Reassembly::of(storage, backup, identities);
+    reassembly.write_file(to, scratch).await?;
+
+    let identities = reassembly.identities.as_ref().filter(|_| backup.is_encrypted());
+    let folders = [ClusterFolder::beside(storage, backup)];
+    let without = |what: &str, failure: Failure| {
+        Failure::new(format!(
+            "the data can be restored, but not {what}: {}. Restart the member that saves the backups, which uploads them \
+             again",
+            failure.text
+        ))
+    };
+
+    folders[0].roster(identities).await.map_err(|failure| without("the members", failure))?;
+    if let Some(identities) = identities {
+        credentials::newest(&folders, identities).await.map_err(|failure| without("the CAs", failure))?;
+        SavedSettings::newest(&folders, identities)
+            .await
+            .map_err(|failure| without("the settings", failure))?;
+    }
+    Ok(())
 }
 
 impl Backup {
@@ -106,10 +136,8 @@ impl<'a> Reassembly<'a> {
         let listing = folder.list().await?;
 
         let mut provenance = Provenance::from(secrets.origin);
-        match folder.attachment(Attachment::Roster, identities).await {
-            Ok(text) => {
-                provenance.roster = Roster::decode(&String::from_utf8_lossy(&text.unwrap_or_default()))
-            }
+        match folder.roster(identities.filter(|_| manifest.encrypted)).await {
+            Ok(roster) => provenance.roster = roster,
             Err(failure) => eprintln!("Warning: the cluster's members are unknown: {}", failure.text),
         }
 

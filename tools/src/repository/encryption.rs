@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use age::secrecy::SecretString;
-use age::{Callbacks, Decryptor, Encryptor, IdentityFile};
+use age::{Callbacks, DecryptError, Decryptor, Encryptor, IdentityFile};
 use bramble_setup::pasted;
 
 use super::passphrase;
@@ -127,7 +127,11 @@ fn private_key() -> Failure {
 }
 
 /// The private keys that decrypt a backup.
-pub struct Identities(pub(super) Vec<Box<dyn age::Identity + Send + Sync>>);
+pub struct Identities {
+    pub(super) keys: Vec<Box<dyn age::Identity + Send + Sync>>,
+    /// The passphrase that has unlocked the first of them, as the backup was made with it.
+    pub(super) passphrase: Option<SecretString>,
+}
 
 impl Identities {
     /// Reads a file created by `age-keygen`. If the file is passphrase-protected, reads the passphrase from the
@@ -167,14 +171,19 @@ impl Identities {
         if keys.is_empty() {
             Err(failed("the file contains no private key".into()))
         } else {
-            Ok(Identities(keys))
+            Ok(Identities { keys, passphrase: None })
         }
     }
 
     pub(super) fn decrypt(&self, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
-        let keys = self.0.iter().map(|key| &**key as &dyn age::Identity);
+        let keys = self.keys.iter().map(|key| &**key as &dyn age::Identity);
         let mut plain = Vec::new();
-        Decryptor::new(bytes)?.decrypt(keys)?.read_to_end(&mut plain)?;
+        match Decryptor::new(bytes)?.decrypt(keys) {
+            Err(DecryptError::NoMatchingKeys) => {
+                return Err(Failure::new("it is encrypted to another key or passphrase"));
+            }
+            reader => reader?.read_to_end(&mut plain)?,
+        };
         Ok(plain)
     }
 }

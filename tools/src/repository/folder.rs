@@ -112,6 +112,14 @@ impl ClusterFolder {
         ClusterFolder::at(storage, &cluster.folder())
     }
 
+    pub(crate) fn beside(storage: &Storage, backup: &Backup) -> ClusterFolder {
+        ClusterFolder::at(storage, &backup.folder)
+    }
+
+    pub(crate) fn is_of(&self, cluster: SavedCluster) -> bool {
+        self.path == cluster.folder()
+    }
+
     pub(super) fn at(storage: &Storage, path: &str) -> ClusterFolder {
         ClusterFolder { storage: storage.clone(), path: path.to_owned(), cache: Mutex::default() }
     }

@@ -275,6 +275,12 @@ impl BackupList {
         })
     }
 
+    /// Returns the newest backup of the lineage that `backup` belongs to.
+    pub(super) fn newest_since<'a>(&'a self, backup: &'a Backup) -> &'a Backup {
+        let lineage = lineage::lineages(&self.0, None).into_iter().find(|lineage| lineage.contains(&backup));
+        lineage.map_or(backup, |lineage| lineage[0])
+    }
+
     /// Returns the backups that a restore from `backup` supersedes, namely its lineage up to the newest backup. Each is
     /// identified by its timeline (or directory) and its revision.
     pub(super) fn replaced_by_restore(&self, url: &str, backup: &Backup) -> Vec<(String, i64)> {

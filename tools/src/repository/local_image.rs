@@ -10,6 +10,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
 use bramble_store::log_place::recorded_partition;
+use bramble_store::members::Roster;
 use bramble_store::repair::{Examination, RepairSource};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::bbolt::Bbolt;
@@ -18,7 +19,7 @@ use bramble_store::snapshot::image::{ImageExport, Label};
 use bramble_store::store;
 use tempfile::TempDir;
 
-use super::SavedSettings;
+use super::{SavedSettings, Succession};
 use crate::cli::interruption::{ReadMonitor, cancellable, length};
 use crate::cli::report::Failure;
 use crate::files::unpack::{FileKind, Unpacker};
@@ -35,6 +36,10 @@ pub struct LocalImage {
     pub(crate) replaced: Vec<(String, i64)>,
     pub(crate) credentials: Option<ClusterCredentials>,
     pub(crate) settings: Option<SavedSettings>,
+    /// The rosters of the stores that have replaced the backup's, newest first.
+    pub(crate) later_rosters: Vec<Roster>,
+    /// Set for a backup at a URL whose store is known.
+    pub(crate) succession: Option<Succession>,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -47,6 +52,8 @@ impl LocalImage {
             replaced: Vec::new(),
             credentials: None,
             settings: None,
+            later_rosters: Vec::new(),
+            succession: None,
             scratch: scratch.to_owned(),
             folder: None,
         }

@@ -6,6 +6,7 @@ use bramble_store::snapshot::image::{Ended, Head, Label, Totals};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::file_key::FileKey;
 use super::piece::{IdKey, PieceId};
 use super::{Identities, Recipients};
 use crate::cli::report::Failure;
@@ -183,7 +184,15 @@ impl Manifest {
     }
 
     pub(super) fn is_encrypted_to(&self, recipients: &Recipients) -> bool {
-        self.recipients_hash == Some(hash_of(recipients))
+        self.file_key() == FileKey::of(Some(recipients))
+    }
+
+    pub(super) fn file_key(&self) -> FileKey {
+        match &self.recipients_hash {
+            _ if !self.encrypted => FileKey::Plain,
+            Some(hash) => FileKey::Known(hash.clone()),
+            None => FileKey::Unknown,
+        }
     }
 
     /// Returns whether an image with the given metadata and pieces restores to the same store as this backup.
@@ -233,10 +242,11 @@ impl Manifest {
         let bytes = match (self.encrypted, identities) {
             (false, _) => bytes,
             (true, Some(identities)) => identities.decrypt(&bytes).map_err(|failure| {
-                Failure::new(format!(
-                    "{backup_url} cannot be decrypted: {}; specify the matching private key",
-                    failure.text
-                ))
+                let next = match self.locked_key {
+                    Some(_) => "this backup has a passphrase, so run the command without --identity",
+                    None => "specify the matching private key with --identity",
+                };
+                Failure::new(format!("{backup_url} cannot be decrypted: {}; {next}", failure.text))
             })?,
             (true, None) => {
                 let next = "specify its private key with --identity FILE; it cannot be read without that key";

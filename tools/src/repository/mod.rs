@@ -20,6 +20,7 @@ mod cut;
 mod download;
 #[cfg(feature = "remote")]
 mod encryption;
+mod file_key;
 mod folder;
 mod inventory;
 mod lineage;
@@ -40,6 +41,7 @@ mod saved_settings;
 pub(crate) mod service;
 mod single_files;
 mod storage;
+mod succession;
 mod sweep;
 mod upload;
 
@@ -53,6 +55,7 @@ use {no_encryption as encryption, no_encryption as passphrase};
 pub(crate) use attachments::{Attachment, Precedence};
 pub use cut::StreamedImage;
 pub use download::fetch;
+pub(crate) use download::fetch_complete;
 pub use encryption::{Identities, Recipients};
 pub use folder::ClusterFolder;
 pub use inventory::Inventory;
@@ -64,6 +67,7 @@ pub(crate) use restored::InheritedHistory;
 pub(crate) use saved_settings::SavedSettings;
 pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
+pub(crate) use succession::{ClaimOutcome, Succession};
 pub use upload::{SaveOptions, SaveReport, Saved, save};
 
 const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";

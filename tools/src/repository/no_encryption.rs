@@ -62,3 +62,7 @@ pub(super) async fn add_key(recipients: &mut Recipients, _: &ClusterFolder) -> R
 pub(super) fn identities(_: &str, _: &str) -> Result<Identities, Failure> {
     Err(unsupported())
 }
+
+pub(super) fn unlock_also(identities: &mut Identities, _: &str) {
+    match identities.0 {}
+}

@@ -12,13 +12,14 @@ use std::time::SystemTime;
 
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::snapshot::image::open_image;
 use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::{
-    Backup, BackupList, Choice, IDENTITY_VARIABLE, Identities, LocalImage, SavedSettings, Storage,
-    credentials,
+    Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage, SavedSettings,
+    Storage, Succession, credentials, passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::report::Failure;
@@ -69,8 +70,40 @@ struct FetchedBackup {
 }
 
 impl FetchedBackup {
-    /// The data can be restored without the CAs and the settings, so failures are warnings.
-    async fn add_secrets_to(self, local: &mut LocalImage) {
+    /// Adds what a new card needs besides the data. The data can be restored without it, so failures are warnings.
+    async fn complete(mut self, local: &mut LocalImage) {
+        let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
+        self.unlock_later_keys(&folders).await;
+
+        let identities = self.identities.as_ref().filter(|_| self.backup.is_encrypted());
+        for later in folders.iter().filter(|folder| folder.path != self.backup.folder) {
+            local.later_rosters.extend(later.roster(identities).await);
+        }
+
+        let newest = self.backups.newest_since(&self.backup).path();
+        let folder = ClusterFolder::at(&self.storage, &self.backup.folder);
+        let incarnation = open_image(local.path()).ok().and_then(|image| image.incarnation());
+        local.succession = incarnation.map(|incarnation| Succession::new(folder, incarnation, newest));
+
+        self.add_secrets_to(local, &folders).await;
+    }
+
+    /// The CAs and the settings belong to the cluster, so the newest ones apply to an older backup too.
+    async fn unlock_later_keys(&mut self, folders: &[ClusterFolder]) {
+        let Some(identities) = &mut self.identities else { return };
+        for folder in folders {
+            let newest =
+                self.backups.0.iter().rfind(|other| other.folder == folder.path && other.is_encrypted());
+            if let Some(newest) = newest.filter(|newest| **newest != self.backup)
+                && let Ok(manifest) = folder.required_manifest(newest).await
+                && let Some(locked) = &manifest.locked_key
+            {
+                passphrase::unlock_also(identities, locked);
+            }
+        }
+    }
+
+    async fn add_secrets_to(self, local: &mut LocalImage, folders: &[ClusterFolder]) {
         let FetchedBackup { backups, backup, mut identities, storage } = self;
         if identities.is_none() {
             identities = credentials::key_beside(&storage, &backups, &backup).await;
@@ -85,12 +118,11 @@ impl FetchedBackup {
             return;
         };
 
-        let folders = credentials::folders_since(&storage, &backups, &backup);
-        match credentials::newest(&folders, &identities).await {
+        match credentials::newest(folders, &identities).await {
             Ok(found) => local.credentials = found,
             Err(failure) => eprintln!("Warning: the cluster's CAs cannot be restored: {}", failure.text),
         }
-        match SavedSettings::newest(&folders, &identities).await {
+        match SavedSettings::newest(folders, &identities).await {
             Ok(found) => local.settings = found,
             Err(failure) => eprintln!("Warning: the settings cannot be restored: {}", failure.text),
         }
@@ -149,7 +181,7 @@ impl ImageOrigin {
             local.path = folder.join("image");
             let fetched = self.list_and_fetch(&url, &local.path, &folder).await?;
             local.replaced = fetched.backups.replaced_by_restore(&url, &fetched.backup);
-            fetched.add_secrets_to(&mut local).await;
+            fetched.complete(&mut local).await;
             return Ok(local);
         }
 

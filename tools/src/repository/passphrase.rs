@@ -76,15 +76,22 @@ pub(super) fn identities(locked: &str, backup_url: &str) -> Result<Identities, F
     let passphrase = from_env_or_prompt("Passphrase of the backup").ok_or_else(|| {
         Failure::new(format!("{backup_url} is encrypted with a passphrase: set {VARIABLE}"))
     })?;
-    let key =
-        readings(passphrase.expose_secret()).into_iter().find_map(|reading| unlock(locked, reading.into()));
-    let key = key.ok_or_else(|| {
+    let mut readings = readings(passphrase.expose_secret()).into_iter().map(SecretString::from);
+    let unlocked = readings.find_map(|reading| Some((unlock(locked, reading.clone())?, reading)));
+    let (key, passphrase) = unlocked.ok_or_else(|| {
         Failure::new(format!(
             "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase. If a comment \
              stood behind it in {SETTINGS_FILE}, set it to the whole text behind the `=`, with the quotes"
         ))
     })?;
-    Ok(Identities(vec![Box::new(key)]))
+    Ok(Identities { keys: vec![Box::new(key)], passphrase: Some(passphrase) })
+}
+
+/// Adds the key of another backup, if the same passphrase protects it. Each directory has a key of its own.
+pub(super) fn unlock_also(identities: &mut Identities, locked: &str) {
+    if let Some(key) = identities.passphrase.clone().and_then(|passphrase| unlock(locked, passphrase)) {
+        identities.keys.push(Box::new(key));
+    }
 }
 
 /// Returns the passphrase, and what else its line in the service's settings may have been read as: by systemd, or by an

@@ -82,13 +82,19 @@ impl SavedSettings {
         folders: &[ClusterFolder],
         identities: &Identities,
     ) -> Result<Option<SavedSettings>, Failure> {
+        let mut found = Ok(None);
         for folder in folders {
-            if let Some(json) = folder.attachment(kind, Some(identities)).await? {
+            match folder.attachment(kind, Some(identities)).await {
                 // The parser's message might quote a secret.
-                return serde_json::from_slice(&json).map_err(|_| Failure::new("their file is malformed"));
+                Ok(Some(json)) => {
+                    return serde_json::from_slice(&json)
+                        .map_err(|_| Failure::new("their file is malformed"));
+                }
+                Ok(None) => {}
+                Err(failure) => found = Err(failure),
             }
         }
-        Ok(None)
+        found
     }
 }
 

@@ -10,9 +10,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_retention::History;
-use bramble_setup::layout;
 use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
 use bramble_setup::systemd::UnitError;
+use bramble_setup::{layout, portable};
 use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
 use serde::Serialize;
@@ -103,6 +103,24 @@ impl ServiceBackups {
             Some(member) if service.is_ok() || member.source == RUNNING => Ok(Some(member)),
             _ => service.map(|_| None),
         }
+    }
+
+    /// Returns the settings that this command has adopted.
+    pub(crate) fn adopted() -> Option<ServiceBackups> {
+        let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
+        data_dir
+            .is_dir()
+            .then(|| ServiceBackups::read(data_dir, installation::get().settings().ok().flatten()))
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// Returns the flags that a backup carries, as `VARIABLE=VALUE`.
+    pub(crate) fn portable_flags(&self) -> Vec<String> {
+        let flags = self.variables.iter().filter(|(name, _)| portable::flag_of(name).is_some());
+        flags.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     fn read(data_dir: PathBuf, service: Option<&ServiceSettings>) -> ServiceBackups {

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use bramble_machine::memory;
 use bramble_proto::etcdserverpb::MemberListRequest;
+use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
+use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
@@ -20,7 +23,7 @@ use crate::client::session::Session;
 use crate::commands::cert::issue_for_kubernetes;
 use crate::commands::etcd::CallFailure;
 use crate::commands::settings_file;
-use crate::files::installation;
+use crate::files::{account, installation};
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -88,6 +91,7 @@ impl Connect {
         if !self.dry_run {
             supervisor.lock().await?;
         }
+        refuse_copy()?;
         refuse_other_data(&config, &token, &supervisor).await?;
 
         let mut steps = Vec::from_iter(token.pending().map(|what| ConnectStep::ExchangeToken(token, what)));
@@ -110,6 +114,21 @@ impl Connect {
             steps: steps.iter().map(ConnectStep::describe).collect(),
             notes,
         })
+    }
+}
+
+/// Kubernetes would write to a store that its cluster does not have.
+fn refuse_copy() -> Result<(), Failure> {
+    let Some(dir) = installation::settings()?.map(ServiceSettings::data_dir) else { return Ok(()) };
+    let _owner = account::act_for_data_dir(dir, None)?;
+
+    match CardPlan::read(&RealDisk, dir).as_ref().and_then(CardPlan::copy_of) {
+        Some(backup) => Err(Failure::new(format!(
+            "this machine serves a separate copy of {backup}. To make it a member of that cluster, stop the service and \
+             repeat the restore on a terminal, with --data-dir. If the copy is to replace the cluster, run `{}`",
+            layout::command("keep", dir)
+        ))),
+        None => Ok(()),
     }
 }
 

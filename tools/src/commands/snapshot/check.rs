@@ -7,6 +7,7 @@ use bramble_store::snapshot::image::{open_image_as, prove_image};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::scheduled_save::incomplete;
 use super::{made_at, scratch};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -14,7 +15,9 @@ use crate::commands::backups::time;
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::service::{self, place_or_default};
-use crate::repository::{BackupList, Choice, Identities, Storage, Verification, fetch};
+use crate::repository::{
+    BackupList, Choice, ClusterFolder, Identities, Storage, Verification, fetch_complete,
+};
 
 /// Commands for a member's scheduled backups.
 #[derive(Debug, Subcommand)]
@@ -98,13 +101,19 @@ impl BackupCheck {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
         let mut hash_kv = None;
 
+        let missing =
+            interruption.run(ClusterFolder::beside(&storage, backup).missing_attachments(backup)).await?;
+        if !missing.is_empty() {
+            return Err(Failure::new(incomplete(&missing)));
+        }
+
         if self.key_optional && inventory.needs_key && identities.is_none() {
             interruption.run(backup.inventory(&by_contents)).await?;
         } else {
             let dir = scratch("check", &self.scratch_dir)?;
             let image = dir.path().join("image");
             let fetched = async {
-                let fetched = fetch(&storage, backup, identities, &image, dir.path()).await;
+                let fetched = fetch_complete(&storage, backup, identities, &image, dir.path()).await;
                 if fetched.is_err() {
                     // Find all damaged chunks, not only the first, and mark them for deletion.
                     backup.inventory(&by_contents).await?;

@@ -19,7 +19,7 @@ use tonic::metadata::MetadataValue;
 use super::remote::VerifyPieces;
 use super::save::download_snapshot;
 use super::save::refused;
-use super::scheduled_save::ScheduledSave;
+use super::scheduled_save::{ScheduledSave, incomplete};
 use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -97,6 +97,8 @@ struct RemoteSaveReport {
     prune_error: Option<String>,
     /// For the server: a backup in the cluster's directory that has a higher revision.
     newer: Option<Backup>,
+    /// For the server: the peer URLs of the members of other stores that have replaced the same one.
+    successors: Vec<Vec<String>>,
 }
 
 /// The result returned when another save is already in progress.
@@ -117,9 +119,7 @@ impl RemoteSave {
     pub(super) async fn run(&self, url: &str, connection: &Connection) -> CommandResult {
         let mut interruption =
             Interruption::catch("no new backup was saved; the next one reuses the pieces already uploaded")?;
-        let of_service = Vec::from_iter(std::env::var(service::ENCRYPT_TO).ok());
-        let recipients =
-            Recipients::read(if self.encrypt_to.is_empty() { &of_service } else { &self.encrypt_to })?;
+        let recipients = Recipients::read(&self.keys())?;
 
         // Backups contain every secret, so local backup files must not be readable by other users.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
@@ -170,10 +170,42 @@ impl RemoteSave {
 
         if let Some(ClusterArgument(cluster)) = self.of {
             interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
-        } else if let Ok(Some(url)) = interruption.run(saved.unambiguous_url(&folder)).await {
-            saved.restore_url = url;
+        } else {
+            interruption.run(self.finish_manual(&folder, &mut saved)).await?;
         }
         done(saved)
+    }
+
+    /// A backup with a new key is of little use to a new card without the CAs and the settings for that key.
+    async fn finish_manual(
+        &self,
+        folder: &ClusterFolder,
+        saved: &mut RemoteSaveReport,
+    ) -> Result<(), Failure> {
+        if let Ok(Some(url)) = saved.unambiguous_url(folder).await {
+            saved.restore_url = url;
+        }
+
+        let backup = &saved.report.saved.backup;
+        if folder.missing_attachments(backup).await.unwrap_or_default().is_empty() {
+            return Ok(());
+        }
+        if let Some(member) = ScheduledSave::of_adopted_member(folder).filter(|_| self.from.is_none()) {
+            member.save.attach_to(folder, member.cluster, &self.keys(), Precedence::IfMissing).await?;
+        }
+
+        let missing = folder.missing_attachments(backup).await.unwrap_or_default();
+        saved.report.warnings.extend((!missing.is_empty()).then(|| incomplete(&missing)));
+        Ok(())
+    }
+
+    /// Returns the words of `--encrypt-to`, or else the service's.
+    fn keys(&self) -> Vec<String> {
+        if self.encrypt_to.is_empty() {
+            Vec::from_iter(std::env::var(service::ENCRYPT_TO).ok())
+        } else {
+            self.encrypt_to.clone()
+        }
     }
 
     async fn save(
@@ -201,11 +233,16 @@ impl RemoteSave {
         saved: &mut RemoteSaveReport,
     ) -> Result<(), Failure> {
         let is_leader = !self.unless_busy;
-        let precedence = if is_leader { Precedence::Replaces } else { Precedence::IfMissing };
+        let has_uploaded = !saved.report.saved.unchanged;
+        let precedence = if is_leader || has_uploaded { Precedence::Replaces } else { Precedence::IfMissing };
         self.scheduled.attach_to(folder, cluster, &self.encrypt_to, precedence).await?;
         saved.newer = folder.newer_than(saved.report.saved.backup.revision).await?;
 
+        // If this fails, a new card waits for a claimant until the operator runs `keep`.
+        let _ = folder.end_claims().await;
+
         // The login may be limited to the cluster's own directory.
+        saved.successors = self.scheduled.meet_successors(folder).await.unwrap_or_default();
         let copies = folder.mark_copies().await.unwrap_or_default();
         if copies.is_empty()
             && is_leader
@@ -354,6 +391,7 @@ impl RemoteSaveReport {
             pruned,
             prune_error: None,
             newer: None,
+            successors: Vec::new(),
         }
     }
 
@@ -419,6 +457,9 @@ impl Report for RemoteSaveReport {
 
         if let Some(newer) = &self.newer {
             json["newer"] = json!({ "revision": newer.revision, "made_at_s": newer.made_at_s, "history": newer.history_name() });
+        }
+        if !self.successors.is_empty() {
+            json["successors"] = json!(self.successors);
         }
         json
     }

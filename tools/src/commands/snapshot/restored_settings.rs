@@ -15,6 +15,8 @@ use crate::files::atomic_file::AtomicFile;
 use crate::files::{account, installation};
 use crate::repository::SavedSettings;
 
+const COMMENT: &str = "From the backup that was restored.";
+
 /// Returns the service's settings if this process is root's, and restores into the service's directory.
 pub(super) fn service_of(data_dir: &Path) -> Result<Option<&'static ServiceSettings>, Failure> {
     let _root = account::as_root()?;
@@ -44,7 +46,7 @@ pub(super) fn put_back(
     variables.extend(own.into_iter().flat_map(|own| address_variables(service, own)));
 
     if !variables.is_empty() {
-        settings_file::append("From the backup that was restored.", &variables)?;
+        settings_file::append(COMMENT, &variables)?;
         let names: Vec<_> = variables.keys().map(String::as_str).collect();
         lines.push(format!("Added to {SETTINGS_FILE}: {}", names.join(", ")));
     }
@@ -54,6 +56,17 @@ pub(super) fn put_back(
         lines.push(format!("Added to {}: {}", layout::SERVICE_DIR, files.join(", ")));
     }
     Ok(lines)
+}
+
+/// Removes what an earlier restore has added, so that a copy does not save among the cluster's backups. Returns the line
+/// that reports it.
+pub(super) fn take_back(data_dir: &Path) -> Result<Option<String>, Failure> {
+    if service_of(data_dir)?.is_none() {
+        return Ok(None);
+    }
+
+    let removed = settings_file::remove(COMMENT, portable::includes)?;
+    Ok((!removed.is_empty()).then(|| format!("Removed from {SETTINGS_FILE} again: {}", removed.join(", "))))
 }
 
 fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variables {

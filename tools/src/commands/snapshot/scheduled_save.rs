@@ -2,9 +2,16 @@
 use std::path::PathBuf;
 
 use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::layout;
+use bramble_setup::startup::Markers;
+use bramble_store::data_dir::member_ids;
+use bramble_store::disk::real::RealDisk;
+use bramble_store::members::Roster;
 use clap::Args;
 
 use crate::cli::report::Failure;
+use crate::files::account;
+use crate::repository::service::ServiceBackups;
 use crate::repository::{Attachment, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings};
 
 /// Arguments that only the server passes.
@@ -22,9 +29,53 @@ pub(super) struct ScheduledSave {
     /// With encryption, also saves this file, if it exists
     #[arg(long, hide = true, value_name = "FILE", requires = "of")]
     k3s_token: Option<PathBuf>,
+    /// The incarnation of the store whose place new cards have given to this one
+    #[arg(long, hide = true, value_name = "NUMBER", requires = "roster")]
+    successor_of: Option<u64>,
+}
+
+/// The member on this machine, whose settings a manual save uses.
+pub(super) struct AdoptedMember {
+    pub(super) save: ScheduledSave,
+    pub(super) cluster: SavedCluster,
+}
+
+/// Describes a backup whose key does not open these attachments.
+pub(super) fn incomplete(missing: &[&str]) -> String {
+    format!(
+        "a restore from this backup would lack the cluster's {}, because they are encrypted only to another key. Give \
+         a member this key for its scheduled backups and restart it, or save with sudo on a member",
+        missing.join(", ")
+    )
 }
 
 impl ScheduledSave {
+    /// Returns what the member's own save would attach, if `folder` is that member's.
+    pub(super) fn of_adopted_member(folder: &ClusterFolder) -> Option<AdoptedMember> {
+        let settings = ServiceBackups::adopted()?;
+        let dir = settings.data_dir();
+        let _owner = account::act_for_data_dir(dir, None).ok()?;
+
+        let incarnation = Markers::read(&RealDisk, dir).cluster.incarnation.id;
+        let cluster = SavedCluster { id: member_ids(&RealDisk, dir)?.cluster, incarnation };
+        let save = ScheduledSave {
+            credentials_of: Some(dir.to_owned()),
+            roster: None,
+            setting: settings.portable_flags(),
+            k3s_token: Some(dir.join(layout::K3S_TOKEN)),
+            successor_of: None,
+        };
+        folder.is_of(cluster).then_some(AdoptedMember { save, cluster })
+    }
+
+    /// Returns the peer URLs of the members of other successors.
+    pub(super) async fn meet_successors(&self, folder: &ClusterFolder) -> Result<Vec<Vec<String>>, Failure> {
+        let Some((replaced, roster)) = self.successor_of.zip(self.roster.as_ref()) else {
+            return Ok(Vec::new());
+        };
+        folder.meet_successors(replaced, &Roster::decode(roster)).await
+    }
+
     pub(super) async fn attach_to(
         &self,
         folder: &ClusterFolder,
@@ -36,8 +87,8 @@ impl ScheduledSave {
             Failure::new(format!("the data was saved, but not {what}: {}", failure.text))
         };
 
-        let data_dir = self.credentials_of.as_deref();
-        let mut settings = SavedSettings::of_member(&self.setting, data_dir, cluster.incarnation);
+        let files = self.read_files(cluster)?;
+        let mut settings = files.settings;
         let mut recipients = Recipients::read(encrypt_to)?;
         recipients.iter().for_each(|recipients| settings.name_keys(recipients));
         folder.unlock_passphrase(&mut recipients).await?;
@@ -54,16 +105,33 @@ impl ScheduledSave {
         let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
         saved.map_err(|failure| without("the settings", failure))?;
 
-        if let Some(token) = self.k3s_token.as_ref().and_then(|path| std::fs::read_to_string(path).ok()) {
+        if let Some(token) = files.k3s_token {
             let json = serde_json::to_vec(&SavedSettings::of_k3s_token(token, cluster.incarnation))?;
             let saved = folder.attach(Attachment::K3sToken, &json, Some(recipients), precedence).await;
             saved.map_err(|failure| without("k3s's token", failure))?;
         }
 
-        if let Some(credentials) = data_dir.map(ClusterCredentials::read).transpose()?.flatten() {
+        if let Some(credentials) = files.credentials? {
             let saved = folder.save_credentials(&credentials, recipients).await;
             saved.map_err(|failure| without("the CAs", failure))?;
         }
         Ok(())
     }
+
+    /// Reads with the member's rights, also if root saves by hand.
+    fn read_files(&self, cluster: SavedCluster) -> Result<MemberFiles, Failure> {
+        let data_dir = self.credentials_of.as_deref();
+        let _owner = data_dir.map(|dir| account::act_for_data_dir(dir, None)).transpose()?;
+        Ok(MemberFiles {
+            settings: SavedSettings::of_member(&self.setting, data_dir, cluster.incarnation),
+            k3s_token: self.k3s_token.as_ref().and_then(|path| std::fs::read_to_string(path).ok()),
+            credentials: data_dir.map_or(Ok(None), ClusterCredentials::read),
+        })
+    }
+}
+
+struct MemberFiles {
+    settings: SavedSettings,
+    k3s_token: Option<String>,
+    credentials: std::io::Result<Option<ClusterCredentials>>,
 }

@@ -1,0 +1,81 @@
+//! Chooses the course of a new card from the survey. Where only the owner knows what is meant, it asks.
+use bramble_setup::internal::card_plan::Course;
+use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding};
+use bramble_store::members::RosterMember;
+
+use super::place::Standing;
+
+/// What a restore does. `None` stands for a copy.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Proposal {
+    Take(Option<Course>),
+    Ask {
+        /// If the owner confirms. Otherwise nothing is restored.
+        confirmed: Course,
+        /// Without a terminal.
+        unattended: Option<Course>,
+    },
+}
+
+/// `claimant` is another new card that has claimed the succession.
+pub(super) fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMember>) -> Proposal {
+    let is_known = *standing != Standing::Unknown;
+    let is_claimant_serving = claimant.is_some_and(|claimant| {
+        survey.lines(MachineState::Serves).any(|line| line.machine.peer_urls == claimant.peer_urls)
+    });
+
+    match survey.finding() {
+        _ if *standing == Standing::Bystander => Proposal::Take(None),
+        SurveyFinding::Serves(_) if is_known || is_claimant_serving => Proposal::Take(Some(Course::Joins)),
+        SurveyFinding::Serves(_) => Proposal::Ask { confirmed: Course::Joins, unattended: None },
+        SurveyFinding::Survivor(_) => {
+            Proposal::Ask { confirmed: Course::Overrules, unattended: Some(Course::Waits) }
+        }
+        _ if claimant.is_some() => Proposal::Take(Some(Course::FollowsClaimant)),
+        SurveyFinding::Uncertain if is_known => Proposal::Take(Some(Course::Waits)),
+        SurveyFinding::Uncertain => Proposal::Ask { confirmed: Course::Waits, unattended: None },
+        SurveyFinding::Nobody => {
+            Proposal::Ask { confirmed: Course::Founds, unattended: Some(Course::Founds) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_setup::internal::card_plan::Course::*;
+    use bramble_setup::internal::survey::MachineState::*;
+    use bramble_setup::internal::survey::Surveyed;
+
+    use super::Proposal::{Ask, Take};
+    use super::Standing::{Bystander, FormerMember, Member, Unknown};
+    use super::*;
+
+    fn machine(number: usize) -> RosterMember {
+        RosterMember::new("", &[number.to_string()], &[])
+    }
+
+    #[test]
+    fn the_backup_serves_only_if_no_machine_has_data_and_no_other_card_has_claimed_it() {
+        let survivor = HasData { revision: 1 };
+        let ask = |confirmed, unattended| Ask { confirmed, unattended };
+
+        for (states, standing, claimant, expected) in [
+            ([Serves, Silent], Member, None, Take(Some(Joins))),
+            ([CannotBeAsked, Serves], FormerMember, None, Take(Some(Joins))),
+            ([Serves, Silent], Unknown, None, ask(Joins, None)),
+            ([Serves, Silent], Unknown, Some(0), Take(Some(Joins))),
+            ([Serves, Silent], Unknown, Some(1), ask(Joins, None)),
+            ([Serves, Serves], Bystander, None, Take(None)),
+            ([survivor, Silent], Member, None, ask(Overrules, Some(Waits))),
+            ([survivor, CannotBeAsked], Member, None, Take(Some(Waits))),
+            ([CannotBeAsked, Silent], Unknown, None, ask(Waits, None)),
+            ([NewCard, Silent], Unknown, Some(0), Take(Some(FollowsClaimant))),
+            ([NewCard, OtherStore], Member, None, ask(Founds, Some(Founds))),
+        ] {
+            let lines =
+                states.into_iter().enumerate().map(|(at, state)| Surveyed { machine: machine(at), state });
+            let proposal = propose(&Survey(lines.collect()), &standing, claimant.map(machine).as_ref());
+            assert_eq!(proposal, expected, "{states:?} {standing:?} {claimant:?}");
+        }
+    }
+}

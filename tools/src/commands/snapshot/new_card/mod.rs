@@ -1,0 +1,261 @@
+//! The additional steps of a restore into a directory that has never had peers.
+//!
+//! ```text
+//!   roll_call ─► place ─► choice, and the owner's answer ─► (the store is built) ─► claim ─► record
+//! ```
+//! The member repeats the survey when it starts, and never does more than was recorded.
+mod announcement;
+mod choice;
+mod place;
+mod roll_call;
+
+use std::path::{Path, PathBuf};
+
+use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::internal::card_plan::{CardPlan, Course};
+use bramble_setup::internal::survey::{MachineState, Survey, are_local};
+use bramble_setup::layout;
+use bramble_setup::pasted::without_secrets;
+use bramble_setup::startup::{YieldRecord, shares_url};
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::disk::real::RealDisk;
+use bramble_store::members::{Incarnation, Roster, RosterMember};
+use bramble_store::repair::former_cluster;
+
+use super::{OnDisk, made_at, restored_settings};
+use crate::cli::confirm::{confirm_interruptibly, has_terminal};
+use crate::cli::report::Failure;
+use crate::client::Connection;
+use crate::client::peer_port::PeerCaller;
+use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
+use choice::Proposal;
+use place::{Place, Standing, ThisMachine};
+
+pub(super) struct NewCard {
+    data_dir: PathBuf,
+    roster: Roster,
+    /// The store that the backup was made from.
+    origin: Incarnation,
+    made_at: String,
+    /// Whether the cluster is from `bramble init`, whose members derive their URLs.
+    has_tls: bool,
+    settings: SavedSettings,
+    /// The other machines.
+    survey: Survey,
+    place: Place,
+    course: Course,
+    succession: Option<Succession>,
+    /// The peer URLs under which this machine may have claimed the succession.
+    claim_urls: Vec<String>,
+    claimant: Option<RosterMember>,
+    /// A board that was alone waits for no other card: that would be a drill, or a member that its backup does not list.
+    is_only_member: bool,
+    /// Why a card that founds the successor of several machines has no claim.
+    unclaimed: Option<String>,
+}
+
+/// Returns what is known about the stores in a directory. Peers that only an earlier restore has named do not count.
+pub(super) fn former_peers(data_dir: &Path) -> PeerNote {
+    let mut former = former_cluster(data_dir);
+    if !std::mem::take(&mut former.roster).is_empty() {
+        former.others.clear();
+        former.was_serving = false;
+    }
+    former
+}
+
+/// Returns the course of a store that is a copy of this backup.
+pub(super) fn copy_of(local: &LocalImage, image: &OnDisk) -> Course {
+    let source = without_secrets(&local.source.to_string_lossy());
+    Course::Copy { of: format!("the backup of {} from {source}", date_of(image)) }
+}
+
+/// Withdraws the claim of an earlier restore into this directory, which a copy replaces.
+pub(super) async fn give_up_earlier_claim(local: &LocalImage, data_dir: &Path) -> Result<(), Failure> {
+    let earlier = CardPlan::read(&RealDisk, data_dir).and_then(|plan| plan.own);
+    match local.succession.as_ref().zip(earlier) {
+        Some((succession, own)) => succession.give_up(&own.peer_urls).await,
+        None => Ok(()),
+    }
+}
+
+fn date_of(image: &OnDisk) -> String {
+    made_at(&image.ended().label).unwrap_or_else(|| "an unknown date".to_owned())
+}
+
+impl NewCard {
+    /// Asks the backup's members. Returns `None` if it lists none.
+    pub(super) async fn survey(
+        local: &mut LocalImage,
+        image: &OnDisk,
+        data_dir: &Path,
+        connection: &Connection,
+    ) -> Result<Option<NewCard>, Failure> {
+        let mut roster = image.roster();
+        let Some(id) = image.incarnation().filter(|_| !roster.is_empty()) else { return Ok(None) };
+        let origin = Incarnation { id, replaces: 0 };
+        for later in local.later_rosters.drain(..).rev().filter(|later| !later.is_empty()) {
+            roll_call::update(&mut roster, later);
+        }
+
+        // A claimant is asked like a member. This card does not know yet whether the claim is its own.
+        let succession = local.succession.take();
+        let listed = roster.clone();
+        let mut claimants = Vec::new();
+        if let Some(succession) = &succession {
+            claimants = succession.claimants().await.unwrap_or_default();
+            roster.add(claimants.iter().map(RosterMember::absent));
+        }
+
+        let credentials =
+            local.credentials.clone().or_else(|| ClusterCredentials::read(data_dir).ok().flatten());
+        let caller = PeerCaller::new(credentials.as_ref().map(|it| &it.authorities), connection);
+        let mut survey = roll_call::survey(&mut roster, origin, &caller).await;
+
+        let machine = ThisMachine::read(restored_settings::service_of(data_dir)?, data_dir);
+        let place = machine.take_place(
+            if survey.lines(MachineState::Serves).next().is_some() { &roster } else { &listed },
+            &mut survey,
+        );
+        let earlier = CardPlan::read(&RealDisk, data_dir).and_then(|plan| plan.own);
+        let claim_urls: Vec<_> =
+            place.own.iter().chain(&earlier).flat_map(|own| own.peer_urls.clone()).collect();
+
+        let is_only_member = place.standing == Standing::Member && listed.members.len() == 1;
+        let claimant =
+            claimants.into_iter().find(|it| !is_only_member && !shares_url(&it.peer_urls, &claim_urls));
+
+        Ok(Some(NewCard {
+            data_dir: data_dir.to_owned(),
+            roster,
+            origin,
+            made_at: date_of(image),
+            has_tls: layout::has_tls(&image.ended().label.version),
+            settings: local.settings.clone().unwrap_or_default(),
+            survey,
+            place,
+            course: copy_of(local, image),
+            succession,
+            claim_urls,
+            claimant,
+            is_only_member,
+            unclaimed: None,
+        }))
+    }
+
+    /// Chooses the course, and asks the operator where that may lose data or change the cluster.
+    pub(super) async fn choose(&mut self, replaces_store: bool) -> Result<(), Failure> {
+        let chosen = match choice::propose(&self.survey, &self.place.standing, self.claimant.as_ref()) {
+            Proposal::Take(course) => course,
+            // The operator has named the directory of the only member.
+            Proposal::Ask { confirmed, .. } if replaces_store && self.survey.0.is_empty() => Some(confirmed),
+            Proposal::Ask { confirmed, unattended } => {
+                confirm_interruptibly(self.warning(has_terminal())).await?;
+                if has_terminal() { Some(confirmed) } else { unattended }
+            }
+        };
+
+        if let Some(course) = chosen {
+            self.course = course;
+        }
+        Ok(())
+    }
+
+    /// Makes this card the only one that founds the successor, or lets it follow the one that was first.
+    pub(super) async fn claim(&mut self) {
+        if !matches!(self.course, Course::Founds | Course::Overrules) {
+            return self.give_up_claim().await;
+        }
+
+        let own = self.place.own.as_ref().filter(|own| !are_local(&own.peer_urls));
+        let outcome = match (&self.succession, own) {
+            (_, None) => return,
+            (None, _) => Err(Failure::new("that needs the URL of the backups")),
+            (Some(succession), Some(own)) if self.is_only_member => {
+                succession.claim_regardless(own, &self.claim_urls).await.map(|()| ClaimOutcome::Won)
+            }
+            (Some(succession), Some(own)) => succession.claim(own, &self.claim_urls).await,
+        };
+
+        match outcome {
+            Ok(ClaimOutcome::Won) => {}
+            Ok(ClaimOutcome::Lost(claimant)) => {
+                self.roster.add([claimant.absent()]);
+                self.claimant = Some(claimant);
+                self.course = Course::FollowsClaimant;
+            }
+            Err(failure) => self.unclaimed = Some(failure.text).filter(|_| self.roster.members.len() > 1),
+        }
+    }
+
+    /// No other card must wait for one that will not found the successor.
+    pub(super) async fn give_up_claim(&self) {
+        if let Some(succession) = &self.succession {
+            // If this fails, `keep` ends their wait.
+            let _ = succession.give_up(&self.claim_urls).await;
+        }
+    }
+
+    /// Leaves the members and the plan for the first start.
+    pub(super) fn record(&self, former: &mut PeerNote, store_dir: &Path) -> Result<(), Failure> {
+        former.roster = self.roster.clone();
+        former.incarnation = self.origin;
+        former.own_urls.clear();
+
+        if self.course.yields() {
+            let restored = Incarnation { id: 0, ..Incarnation::restored(0, Some(self.origin.id)) };
+            YieldRecord::new(self.origin, self.awaited()).write(&RealDisk, store_dir, restored)?;
+        }
+        Ok(CardPlan { course: self.course.clone(), own: self.own().cloned() }.write(&RealDisk, store_dir)?)
+    }
+
+    /// Returns the peer URLs of the machines that this card waits for.
+    fn awaited(&self) -> Vec<Vec<String>> {
+        if let (Course::FollowsClaimant, Some(claimant)) = (&self.course, &self.claimant) {
+            return vec![claimant.peer_urls.clone()];
+        }
+
+        let may_have_data = |state| {
+            matches!(state, MachineState::Serves | MachineState::HasData { .. } | MachineState::CannotBeAsked)
+        };
+        let lines = self.survey.0.iter().filter(|line| may_have_data(line.state));
+        lines.map(|line| line.machine.peer_urls.clone()).collect()
+    }
+
+    fn own(&self) -> Option<&RosterMember> {
+        self.place.own.as_ref().filter(|_| !self.is_copy())
+    }
+
+    pub(super) fn is_copy(&self) -> bool {
+        matches!(self.course, Course::Copy { .. })
+    }
+
+    /// Returns whether the restored store will not be the one that this board serves.
+    pub(super) fn yields(&self) -> bool {
+        self.course.yields()
+    }
+
+    /// Puts back the service's settings. Returns the lines that report it, and what is left for the operator to do.
+    pub(super) fn restore_settings(&self) -> Result<Vec<String>, Failure> {
+        // A copy must not save to the destination of the cluster.
+        if self.is_copy() {
+            return Ok(Vec::new());
+        }
+
+        let mut lines = match restored_settings::service_of(&self.data_dir)? {
+            Some(service) => restored_settings::put_back(service, &self.settings, self.own().filter(|_| !self.has_tls))?,
+            None if self.settings.variables.is_empty() => Vec::new(),
+            None => vec![
+                "The backup's settings are restored only for the service, so start with your own for scheduled backups."
+                    .to_owned(),
+            ],
+        };
+
+        if let Some(witness) = self.roster.witness.as_ref().filter(|_| !self.yields()) {
+            lines.push(format!(
+                "The cluster had a witness at {witness}. Add it again once there are two members."
+            ));
+        }
+        Ok(lines)
+    }
+}

@@ -1,0 +1,147 @@
+//! Finds out what this machine is to the backup's cluster, and which name and URLs it gets.
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use bramble_machine::addresses;
+use bramble_setup::internal::survey::{MachineState, Survey};
+use bramble_setup::layout;
+use bramble_setup::service::{ServiceSettings, is_default_name};
+use bramble_setup::startup::shares_url;
+use bramble_store::members::{Roster, RosterMember};
+
+/// What this machine is to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It has the address of a member that is missing.
+    Member,
+    /// It has an address that a member had before.
+    FormerMember,
+    /// It has the name of this missing member, and another address.
+    Renumbered(RosterMember),
+    Unknown,
+    /// The cluster has no place for it: its member runs from another directory, or has no peer URL.
+    Bystander,
+}
+
+pub(super) struct Place {
+    pub(super) standing: Standing,
+    /// `None` if the machine has no address, or several members have had it.
+    pub(super) own: Option<RosterMember>,
+}
+
+/// What the machine says about itself.
+pub(super) struct ThisMachine {
+    name: String,
+    /// The peer URLs in the service's settings.
+    peer_urls: Vec<String>,
+    /// Whether a member that waits for this restore may be running.
+    is_member_waiting: bool,
+}
+
+impl ThisMachine {
+    pub(super) fn read(service: Option<&ServiceSettings>, data_dir: &Path) -> ThisMachine {
+        let value = |flag| service?.value(flag);
+        let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let peer_urls = value("initial-advertise-peer-urls").unwrap_or_default();
+
+        ThisMachine {
+            name: value("name").filter(|name| !is_default_name(name)).unwrap_or_else(host_name),
+            peer_urls: peer_urls
+                .split(',')
+                .map(str::trim)
+                .filter(|url| !url.is_empty())
+                .map(str::to_owned)
+                .collect(),
+            is_member_waiting: service.is_some() || data_dir.join(layout::FIXTURES).exists(),
+        }
+    }
+
+    /// Returns its place, and removes it from the survey.
+    pub(super) fn take_place(&self, roster: &Roster, survey: &mut Survey) -> Place {
+        let is_here = |machine: &&RosterMember| {
+            is_on_this_machine(machine) || shares_url(&machine.peer_urls, &self.peer_urls)
+        };
+        let is_missing = |machine: &&RosterMember| {
+            let line = survey.0.iter().find(|line| line.machine.peer_urls == machine.peer_urls);
+            match line.map_or(MachineState::Silent, |line| line.state) {
+                MachineState::Serves | MachineState::HasData { .. } => false,
+                MachineState::CannotBeAsked => self.is_member_waiting && is_here(machine),
+                MachineState::NewCard | MachineState::OtherStore => is_here(machine),
+                MachineState::Silent => true,
+            }
+        };
+
+        let missing = || roster.members.iter().filter(is_missing);
+        let vacant: Vec<_> = missing().filter(is_here).collect();
+        let former = roster.former.iter().find(is_here);
+        let namesake =
+            missing().filter(|member| member.name == self.name).min_by_key(|member| member.is_absent);
+        let lacks_peer_url = |member: &RosterMember| !is_missing(&member) && is_alone(member);
+
+        let place = match (&vacant[..], former, namesake) {
+            ([own], ..) if own.is_absent => self.place_of(Standing::FormerMember, own),
+            ([own], ..) => self.place_of(Standing::Member, own),
+            ([_, ..], ..) => Place { standing: Standing::Member, own: None },
+            _ if roster.members.iter().any(|member| is_here(&member) || lacks_peer_url(member)) => {
+                Place { standing: Standing::Bystander, own: None }
+            }
+            (_, Some(former), _) => self.place_of(Standing::FormerMember, former),
+            (_, _, Some(namesake)) => {
+                Place { standing: Standing::Renumbered(namesake.clone()), own: self.like(namesake) }
+            }
+            _ => {
+                let example = missing().next().or(roster.members.first());
+                Place { standing: Standing::Unknown, own: example.and_then(|example| self.like(example)) }
+            }
+        };
+
+        survey.0.retain(|line| !vacant.contains(&&line.machine));
+        place
+    }
+
+    fn place_of(&self, standing: Standing, entry: &RosterMember) -> Place {
+        let name = if entry.name.is_empty() { &self.name } else { &entry.name };
+        Place { standing, own: Some(RosterMember::new(name, &entry.peer_urls, &entry.client_urls)) }
+    }
+
+    /// Returns an entry with the schemes and ports of another member, at this machine's address.
+    fn like(&self, example: &RosterMember) -> Option<RosterMember> {
+        let urls = || example.peer_urls.iter().chain(&example.client_urls).filter(|url| !is_loopback(url));
+        let theirs = urls().filter_map(|url| addresses::of_url(url)).flatten();
+        let routed = theirs.filter_map(|ip| addresses::towards(ip).ok()).find(|ip| addresses::is_usable(*ip));
+        let ip = routed.or_else(addresses::primary)?;
+
+        let peer_urls =
+            if self.peer_urls.is_empty() { moved(&example.peer_urls, ip) } else { self.peer_urls.clone() };
+        Some(RosterMember::new(&self.name, &peer_urls, &moved(&example.client_urls, ip)))
+    }
+}
+
+/// Returns the URLs with another address. Those that work only on their own machine stay as they are.
+fn moved(urls: &[String], ip: IpAddr) -> Vec<String> {
+    let move_one = |url: &String| {
+        let (scheme, address) = url.split_once("://").filter(|_| !is_loopback(url))?;
+        let port = address.rsplit_once(':')?.1.parse().ok()?;
+        Some(format!("{scheme}://{}", SocketAddr::new(ip, port)))
+    };
+
+    let mut moved: Vec<_> = urls.iter().map(|url| move_one(url).unwrap_or_else(|| url.clone())).collect();
+    moved.dedup();
+    moved
+}
+
+/// In a member's URLs, loopback means that member's machine. So the other URLs decide, if there are any.
+pub(super) fn is_on_this_machine(member: &RosterMember) -> bool {
+    let urls = if is_alone(member) { &member.client_urls } else { &member.peer_urls };
+    urls.iter().all(|url| is_loopback(url)) || urls.iter().any(|url| addresses::is_own_url(url))
+}
+
+/// Returns whether no other machine can be its peer.
+fn is_alone(member: &RosterMember) -> bool {
+    member.peer_urls.iter().all(|url| is_loopback(url))
+}
+
+fn is_loopback(url: &str) -> bool {
+    let is_own = |ip: &IpAddr| ip.is_loopback() || ip.is_unspecified();
+    url.starts_with("unix") || addresses::of_url(url).is_some_and(|all| all.iter().all(is_own))
+}

@@ -1,0 +1,91 @@
+//! Asks the machines that a backup lists.
+use std::time::Duration;
+
+use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local};
+use bramble_setup::startup::PeerAnswer;
+use bramble_store::members::{Incarnation, Roster, RosterMember};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::place::is_on_this_machine;
+use crate::client::peer_port::{PeerCaller, PeerReply};
+
+/// Covers an election, for a cluster that has just lost its leader's card.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+struct Round {
+    answers: Vec<PeerAnswer>,
+    unasked: Vec<PeerAnswer>,
+    /// The roster of a machine that serves.
+    current: Option<Roster>,
+}
+
+/// Asks all machines at once. If the cluster serves, brings the roster up to date.
+pub(super) async fn survey(roster: &mut Roster, origin: Incarnation, caller: &PeerCaller) -> Survey {
+    // The member itself may be running this command, or be about to move to the new directory.
+    if matches!(&roster.members[..], [only] if is_on_this_machine(only)) {
+        return Survey::default();
+    }
+
+    let deadline = Instant::now() + QUORUM_TIMEOUT;
+    loop {
+        let mut round = ask_all(roster, origin, caller).await;
+        if let Some(current) = round.current.take() {
+            let listed = roster.members.len();
+            update(roster, current);
+            if roster.members.len() > listed {
+                round = ask_all(roster, origin, caller).await;
+            }
+        }
+
+        let survey = Survey::of(roster, origin, &round.answers, &round.unasked);
+        if !matches!(survey.finding(), SurveyFinding::Survivor(_)) || Instant::now() > deadline {
+            return survey;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn ask_all(roster: &Roster, origin: Incarnation, caller: &PeerCaller) -> Round {
+    let replies = join_all(roster.members.iter().map(|member| ask(member, caller))).await;
+
+    let mut round = Round::default();
+    for (member, reply) in roster.members.iter().zip(replies) {
+        match reply {
+            PeerReply::Answers(seen) => {
+                let answer = seen.seen_by(&[], None);
+                if MachineState::of(&answer, origin, roster) == MachineState::Serves {
+                    round.current = Some(seen.roster());
+                }
+                round.answers.push(answer);
+            }
+            PeerReply::Unusable => round.unasked.push(PeerAnswer::of_other_authority(&member.peer_urls)),
+            PeerReply::Silent => {}
+        }
+    }
+    round
+}
+
+async fn ask(member: &RosterMember, caller: &PeerCaller) -> PeerReply {
+    if !are_local(&member.peer_urls) || is_on_this_machine(member) {
+        return caller.ask(&member.peer_urls).await;
+    }
+
+    // A member that runs alone needs no peer URL.
+    for url in member.client_urls.chunks(1).filter(|url| !are_local(url)).flatten() {
+        if caller.accepts_connections(url).await {
+            return PeerReply::Unusable;
+        }
+    }
+    PeerReply::Silent
+}
+
+/// Takes over a later roster. The machines that it no longer lists stay as absent ones, because they may still run.
+pub(super) fn update(roster: &mut Roster, later: Roster) {
+    let earlier = std::mem::replace(roster, later);
+    roster.former.retain(|machine| earlier.member_at(&machine.peer_urls).is_none());
+    roster.add(earlier.members.iter().map(RosterMember::absent));
+    roster.remember(&earlier.former);
+}

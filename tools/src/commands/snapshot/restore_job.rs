@@ -1,0 +1,251 @@
+//! The steps that turn a local backup into the store of a data directory: plan, build, and commit.
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bramble_health::text::count;
+use bramble_machine::clock::SET_FROM_S;
+use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::layout;
+use bramble_setup::startup::Situation;
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::data_dir::replacement::Replacement;
+use bramble_store::disk::real::RealDisk;
+use bramble_store::snapshot::etcd::{Given, Imported};
+use bramble_store::snapshot::image::{build_from_image, open_image, open_image_as};
+
+use super::new_card::{self, NewCard};
+use super::restore_report::RestoreReport;
+use super::restored_trust::RestoredTrust;
+use super::{OnDisk, restored_settings};
+use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::program_name::stands_in_for_etcd;
+use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Connection;
+use crate::commands::import;
+use crate::commands::migrate::keep_k3s_token;
+use crate::files::account::Acting;
+use crate::repository::{InheritedHistory, LocalImage};
+
+pub(super) struct RestoreJob {
+    pub(super) data_dir: PathBuf,
+    /// Whether the directory has a store already.
+    pub(super) replaces_store: bool,
+    pub(super) wants_new_ca: bool,
+    pub(super) keeps_revisions: bool,
+    pub(super) given: Given,
+    /// The stores that the directory has held.
+    pub(super) former: PeerNote,
+    pub(super) replacement: Replacement,
+    pub(super) interruption: Interruption,
+}
+
+/// What the new store gets besides its data.
+struct RestorePlan {
+    history: InheritedHistory,
+    needs_tls: bool,
+    credentials: Option<ClusterCredentials>,
+    k3s_token: Option<String>,
+    /// Set for a copy that the operator has asked for.
+    copy: Option<CardPlan>,
+    /// Set if the directory has never had peers, and the backup lists its members.
+    card: Option<NewCard>,
+    /// Whether an earlier restore has prepared this machine to take a member's place, and it has not been started.
+    replaces_new_card: bool,
+    notes: Vec<String>,
+}
+
+impl RestoreJob {
+    /// Restores a file of etcd. `input` gives the right to read it.
+    pub(super) async fn import(
+        mut self,
+        local: LocalImage,
+        input: Acting,
+        skip_hash_check: bool,
+        connection: &Connection,
+    ) -> CommandResult {
+        let raise = self.given.increased_by(self.former.revision).raise;
+        let options = import::Options { raise, skip_hash_check };
+        let built =
+            import::build(local.path(), &self.replacement, options, connection, &mut self.interruption).await;
+        let imported = built.map_err(|failure| local.blame(failure))?;
+
+        announce(&local, local.modified_s(), imported.file_revision, imported.keys);
+        if !self.replaces_store && self.former.others.is_empty() && !stands_in_for_etcd() {
+            eprintln!("{ONE_BOARD_ONLY}");
+        }
+        drop((local, input));
+
+        match self.prepare_trust(None)? {
+            RestoredTrust::None => {}
+            trust => eprint!("{}", trust.text()),
+        }
+        done(import::ImportReport::new(
+            &self.data_dir,
+            imported,
+            self.replacement.commit(Some(&self.former))?,
+        ))
+    }
+
+    /// Restores an image. `input` gives the right to read it, and the other cards' claims.
+    pub(super) async fn restore(
+        mut self,
+        mut local: LocalImage,
+        input: Acting,
+        connection: &Connection,
+    ) -> CommandResult {
+        let mut plan = self.plan(&mut local, connection).await?;
+        let made = self.build(local).await?;
+
+        if let Some(card) = &mut plan.card {
+            let claimed = async {
+                card.claim().await;
+                Ok(())
+            };
+            self.interruption.run(claimed).await?;
+        }
+        drop(input);
+
+        let data_dir = self.data_dir.clone();
+        match self.commit(&mut plan) {
+            Ok(Committed { trust, old }) => {
+                done(RestoreReport { data_dir, made, old, trust, card: plan.card, notes: plan.notes })
+            }
+            Err(failure) => {
+                if let Some(card) = &plan.card {
+                    card.give_up_claim().await;
+                }
+                Err(failure)
+            }
+        }
+    }
+
+    async fn plan(
+        &mut self,
+        local: &mut LocalImage,
+        connection: &Connection,
+    ) -> Result<RestorePlan, Failure> {
+        let superseded = local.replaced.iter().map(|(_, revision)| *revision);
+        self.former.revision = superseded.fold(self.former.revision, i64::max);
+
+        let image = open_and_announce(local)?;
+        let earlier = Situation::of_directory(&RealDisk, &self.data_dir)?;
+        let mut plan = RestorePlan {
+            history: InheritedHistory::of(&self.data_dir, &image, &local.replaced),
+            needs_tls: self.wants_new_ca || layout::has_tls(&image.ended().label.version),
+            credentials: local.credentials.clone(),
+            k3s_token: local.settings.as_ref().and_then(|settings| settings.k3s_token.clone()),
+            copy: None,
+            card: None,
+            replaces_new_card: earlier.awaits_first_start(),
+            notes: Vec::new(),
+        };
+        if stands_in_for_etcd() || !self.former.others.is_empty() {
+            return Ok(plan);
+        }
+
+        if self.wants_new_ca || self.keeps_revisions {
+            if !earlier.state.has_run() || earlier.copy_of().is_some() {
+                plan.copy = Some(CardPlan { course: new_card::copy_of(local, &image), own: None });
+                self.interruption.run(new_card::give_up_earlier_claim(local, &self.data_dir)).await?;
+            }
+            return Ok(plan);
+        }
+
+        plan.card = self.interruption.run(NewCard::survey(local, &image, &self.data_dir, connection)).await?;
+        match &mut plan.card {
+            Some(card) => self.interruption.run(card.choose(self.replaces_store)).await?,
+            None if !self.replaces_store => eprintln!("{ONE_BOARD_ONLY}"),
+            None => {}
+        }
+        Ok(plan)
+    }
+
+    async fn build(&mut self, local: LocalImage) -> Result<Imported, Failure> {
+        let work = (format!("restoring {}", local.source.display()), length(local.path()));
+        let store_dir = self.replacement.store_dir();
+        let given = self.given;
+        let replaced = self.former.clone();
+
+        let build = move |reading: &ReadMonitor| {
+            let image = open_image_as(local.path(), |file| reading.of(file))?;
+            Ok(build_from_image(&image, &local.source, &store_dir, given, &replaced)?)
+        };
+        self.interruption.run_reading(work, build).await
+    }
+
+    fn commit(mut self, plan: &mut RestorePlan) -> Result<Committed, Failure> {
+        let store_dir = self.replacement.store_dir();
+        // With --keep-revisions, the result does not supersede any backups.
+        if !self.keeps_revisions {
+            plan.history.write(&store_dir);
+        }
+
+        let mut trust = self.prepare_trust(plan.credentials.take())?;
+        if plan.needs_tls {
+            trust = trust.requiring_tls(&store_dir)?;
+        }
+
+        if let Some(copy) = &plan.copy {
+            copy.write(&RealDisk, &store_dir)?;
+        }
+        if let Some(card) = &plan.card {
+            card.record(&mut self.former, &store_dir)?;
+            // A service that is being restarted must find its settings together with the store.
+            plan.notes = card.restore_settings()?;
+        }
+        if plan.replaces_new_card && (plan.copy.is_some() || plan.card.as_ref().is_some_and(NewCard::is_copy))
+        {
+            plan.notes.extend(restored_settings::take_back(&self.data_dir)?);
+        }
+        let old = self.replacement.commit(Some(&self.former))?;
+
+        if let Some(token) = plan.k3s_token.take().filter(|_| !self.data_dir.join(layout::K3S_TOKEN).exists())
+        {
+            keep_k3s_token(&self.data_dir, &token)?;
+            plan.notes.push(
+                "The backup has k3s's token. After the start, run `sudo bramblectl connect k3s`, and only then install k3s."
+                    .to_owned(),
+            );
+        }
+        Ok(Committed { trust, old })
+    }
+
+    fn prepare_trust(&self, saved: Option<ClusterCredentials>) -> Result<RestoredTrust, Failure> {
+        RestoredTrust::prepare(&self.data_dir, &self.replacement.store_dir(), saved, self.wants_new_ca)
+    }
+}
+
+struct Committed {
+    trust: RestoredTrust,
+    /// The directories with the replaced stores.
+    old: Vec<PathBuf>,
+}
+
+const ONE_BOARD_ONLY: &str = "Note: this backup does not list its members, so every restore of it makes a separate store. \
+     Restore it on one board only, and add the others with `bramblectl member invite`.";
+
+pub(super) fn open_and_announce(local: &LocalImage) -> Result<OnDisk, Failure> {
+    let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+    announce(local, image.ended().label.made_at_s, image.head().revision, image.ended().totals.keys);
+    Ok(image)
+}
+
+/// Says which backup was chosen.
+fn announce(local: &LocalImage, made_at_s: u64, revision: i64, keys: u64) {
+    let made_at = UNIX_EPOCH.checked_add(Duration::from_secs(made_at_s)).filter(|_| made_at_s >= SET_FROM_S);
+    let date = match made_at.map(|at| (at, at.elapsed())) {
+        Some((at, Ok(age))) => format!(
+            "{} ({} ago)",
+            humantime::format_rfc3339_seconds(at),
+            bramble_health::text::duration(age.as_secs())
+        ),
+        Some((_, Err(_))) => "a date that is ahead of this machine's clock".to_owned(),
+        None => "an unknown date".to_owned(),
+    };
+    eprintln!(
+        "Using {}: the backup of {date}, revision {revision}, {}",
+        local.source.display(),
+        count(keys, "key")
+    );
+}

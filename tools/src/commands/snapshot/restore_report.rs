@@ -1,0 +1,107 @@
+//! What `snapshot restore` prints about a data directory.
+use std::path::PathBuf;
+
+use bramble_setup::layout;
+use bramble_store::shell;
+use bramble_store::snapshot::etcd::Imported;
+use serde_json::{Value, json};
+
+use super::new_card::NewCard;
+use super::restored_trust::RestoredTrust;
+use crate::cli::report::Report;
+use crate::commands::import;
+
+/// The result of `--if-empty` for a directory that has a store.
+pub(super) struct LeftAlone {
+    pub(super) data_dir: PathBuf,
+}
+
+pub(super) struct RestoreReport {
+    pub(super) data_dir: PathBuf,
+    pub(super) made: Imported,
+    /// The directories with the replaced stores.
+    pub(super) old: Vec<PathBuf>,
+    pub(super) trust: RestoredTrust,
+    pub(super) card: Option<NewCard>,
+    /// Reports the restored settings.
+    pub(super) notes: Vec<String>,
+}
+
+impl Report for LeftAlone {
+    fn text(&self) -> String {
+        format!("{}: already contains a store; nothing was restored\n", self.data_dir.display())
+    }
+
+    fn json(&self) -> Value {
+        json!({ "data_dir": self.data_dir, "restored": false })
+    }
+}
+
+impl RestoreReport {
+    /// A board that joins gets the CAs of its cluster.
+    fn advice_on_tls(&self) -> String {
+        let dir = &self.data_dir;
+        if self.card.as_ref().is_some_and(NewCard::yields) {
+            return String::new();
+        }
+
+        let mut text = String::new();
+        if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
+            let init = shell::command("bramble init --data-dir {}", &[&dir]);
+            text = format!("Or start a cluster with TLS: {}{init}\n", layout::sudo(dir));
+        }
+        text + &self.trust.text()
+    }
+
+    fn contents_lines(&self) -> Vec<String> {
+        let Imported { file_revision, revision, .. } = self.made;
+        let mut lines = vec![import::contents_line(&self.made)];
+        lines.push(if revision == file_revision {
+            format!("  revision {revision}, history kept")
+        } else {
+            format!("  revision {file_revision}, bumped to {revision}; earlier history is compacted")
+        });
+
+        if self.made.auth_enabled {
+            lines.push("  authentication is enabled, with the users and passwords from the image".into());
+        }
+        lines
+    }
+}
+
+impl Report for RestoreReport {
+    fn text(&self) -> String {
+        let mut lines = vec![format!("{}: restored", self.data_dir.display())];
+        lines.extend(self.contents_lines());
+        lines.extend(self.notes.iter().cloned());
+        lines.extend(self.card.iter().flat_map(NewCard::outlook));
+        lines.extend(import::next_steps(&self.data_dir, &self.old));
+        lines.join("\n") + "\n" + &self.advice_on_tls()
+    }
+
+    fn json(&self) -> Value {
+        let made = &self.made;
+        let mut json = json!({
+            "data_dir": self.data_dir,
+            "restored": true,
+            "ca": self.trust,
+            "old": self.old.last(),
+            "file_revision": made.file_revision,
+            "revision": made.revision,
+            "compacted": made.compacted,
+            "keys": made.keys,
+            "versions": made.versions,
+            "leases": made.leases,
+            "users": made.users,
+            "roles": made.roles,
+            "auth_enabled": made.auth_enabled,
+        });
+
+        if let Some(card) = &self.card {
+            json["former_cluster"] = card.former_cluster();
+            json["next_start"] = json!(card.next_start());
+            json["notes"] = json!(self.notes);
+        }
+        json
+    }
+}

@@ -1,0 +1,58 @@
+//! Tells for which backups an attachment is encrypted. A writer has no private key, so the file's name must say it.
+use super::manifest::short_hash;
+use super::{ClusterFolder, Recipients};
+
+/// Joins the hash of the recipients to that of the content. Version 0.1.3 takes both for the latter.
+const SEPARATOR: char = '_';
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum FileKey {
+    Plain,
+    /// The hash of the recipients.
+    Known(String),
+    /// An earlier version has encrypted the file.
+    Unknown,
+}
+
+impl FileKey {
+    pub(super) fn of(recipients: Option<&Recipients>) -> FileKey {
+        recipients
+            .map_or(FileKey::Plain, |recipients| FileKey::Known(short_hash(recipients.text().as_bytes())))
+    }
+
+    pub(super) fn of_file(name: &str) -> FileKey {
+        let tag = name.rsplit('-').nth(1).and_then(|content| content.split_once(SEPARATOR));
+        match tag {
+            _ if !name.ends_with(".age") => FileKey::Plain,
+            Some((_, hash)) => FileKey::Known(hash.to_owned()),
+            None => FileKey::Unknown,
+        }
+    }
+
+    /// Returns the part of a file's name that changes with its content or its recipients.
+    pub(super) fn content_name(plain: &[u8], recipients: Option<&Recipients>) -> String {
+        let content = short_hash(&[plain, recipients.map_or("", Recipients::text).as_bytes()].concat());
+        match FileKey::of(recipients) {
+            FileKey::Known(hash) => format!("{content}{SEPARATOR}{hash}"),
+            _ => content,
+        }
+    }
+}
+
+impl ClusterFolder {
+    /// Returns whether a backup may need a file with the key `other`, once there is one with the key `current`.
+    pub(super) async fn needs_key(&self, other: &FileKey, current: &FileKey) -> bool {
+        if other == current {
+            return false;
+        }
+
+        let Ok(listed) = self.backups().await else { return true };
+        let Ok(manifests) = self.manifests(listed.into_iter().map(|(backup, _)| backup)).await else {
+            return true;
+        };
+        let keys = manifests.iter().filter_map(|(_, decoded)| Some(decoded.as_ref().ok()?.file_key()));
+
+        keys.filter(|key| key != current)
+            .any(|key| key == *other || *other == FileKey::Unknown && key != FileKey::Plain)
+    }
+}
