@@ -237,7 +237,7 @@ impl Owner {
         self.site.switch(SPARE, Power::On);
         self.site.until("the drill", |site| {
             let put = format!("put {DRILL_KEY} v");
-            site.machines.ctl(SPARE, &put).or_else(|_| site.ctl(SPARE, &put))
+            site.machines.ctl(SPARE, &format!("{} {put}", site.login)).or_else(|_| site.ctl(SPARE, &put))
         });
         if self.site.has_backup_settings(SPARE) {
             // This stands for the spare's next scheduled backup.

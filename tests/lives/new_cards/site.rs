@@ -49,7 +49,7 @@ pub struct Site {
     pub passphrase: String,
     has_tls: bool,
     /// The flags that `bramblectl` needs on a board.
-    login: &'static str,
+    pub login: &'static str,
     /// Counts the cards, addresses and names that were handed out.
     serial: u8,
     diary: String,
