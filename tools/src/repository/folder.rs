@@ -40,6 +40,8 @@ struct Cache {
     gone: BTreeSet<String>,
     /// Piece files that are downloaded whatever the listing says; chosen at the first listing.
     sample: Option<BTreeSet<String>>,
+    /// Whether a file that was read has not been intact. Then the sample is all files.
+    has_sample_failed: bool,
 }
 
 /// The files of a directory.
@@ -192,7 +194,21 @@ impl ClusterFolder {
     }
 
     fn is_sampled(&self, file: &PieceFile) -> bool {
-        self.cache.lock().sample.as_ref().is_some_and(|sample| sample.contains(&file.entry.name))
+        let cache = self.cache.lock();
+        cache
+            .sample
+            .as_ref()
+            .is_some_and(|sample| cache.has_sample_failed || sample.contains(&file.entry.name))
+    }
+
+    /// Reads the sampled pieces of an earlier backup, before a save relies on any of the others.
+    pub(super) async fn read_sample(&self, earlier: &Manifest, listing: &Listing) {
+        let files = earlier.pieces.iter().flat_map(|id| listing.unmarked(*id, Requirement::Checksum));
+        let sample: Vec<_> = files.filter(|file| self.is_sampled(file)).collect();
+
+        // The first failure decides, and a storage that has gone away is not tried for each piece.
+        let reads = stream::iter(sample).map(|file| self.is_intact(file, Requirement::Checksum));
+        reads.buffer_unordered(CONCURRENCY).all(|read| std::future::ready(matches!(read, Ok(true)))).await;
     }
 
     /// Spares a remote storage that lists no checksums the download of what the save of `earlier` has verified.
@@ -318,7 +334,10 @@ impl ClusterFolder {
             (None, Some(key)) => unpack(stored, file.id, key, None).is_some(),
             (None, None) => !stored.is_empty(),
         };
-        let read = self.read_file(file, |stored| matches(stored).then_some(()).ok_or(())).await?;
+        let read = self.read_file(file, |stored| matches(stored).then_some(()).ok_or(())).await;
+        self.cache.lock().has_sample_failed |= matches!(read, Err(_) | Ok(Some(Err(()))));
+
+        let read = read?;
         self.cache.lock().pieces.extend(read.map(|read| (name.clone(), read.is_ok())));
         Ok(read == Some(Ok(())))
     }

@@ -111,6 +111,7 @@ impl ClusterFolder {
     ) -> Result<SaveReport, Failure> {
         let listing = self.list().await?;
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
+            self.read_sample(&earlier, &listing).await;
             self.rely_on(&earlier, &listing);
         }
         self.unlock_passphrase(&mut recipients).await?;
