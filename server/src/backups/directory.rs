@@ -81,13 +81,24 @@ pub(crate) struct BackupDir {
 /// Checks that the directory exists or can be created.
 ///
 /// # Errors
-/// [`FolderError::NoParent`], [`FolderError::NoFolder`].
+/// [`FolderError::NoParent`], [`FolderError::NoFolder`], [`FolderError::NotWritable`].
 pub(crate) fn check(dir: &Path) -> Result<(), FolderError> {
     if dir.is_dir() {
         return Ok(());
     }
     if fs::symlink_metadata(dir).is_ok() {
         return Err(FolderError::NoFolder { dir: dir.to_owned() });
+    }
+
+    let is_closed =
+        |path: &Path| fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    if is_closed(dir) {
+        let closed = dir.ancestors().find(|path| !is_closed(path)).unwrap_or(dir).display();
+        let why = format!(
+            "permission denied, because this account may not enter {closed}; mount the disk elsewhere, such as in /mnt"
+        );
+        let source = io::Error::new(io::ErrorKind::PermissionDenied, why);
+        return Err(FolderError::NotWritable { dir: dir.to_owned(), source });
     }
 
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
