@@ -10,6 +10,7 @@ use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
 use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::files::Edit;
@@ -170,17 +171,40 @@ async fn plan(config: &K3sConfig, connection: &Connection) -> Result<Vec<Connect
     }
 
     let order = format!("{HEADER}{}[Service]\n{}", service::START_ORDER, token::unit_line());
-    let datastore = format!(
-        "{HEADER}datastore-endpoint: {}\ndatastore-cafile: {CERTIFICATE_DIR}/ca.crt\n\
-         datastore-certfile: {CERTIFICATE_DIR}/client.crt\ndatastore-keyfile: {CERTIFICATE_DIR}/client.key\n",
-        endpoints.join(",")
-    );
+    let datastore = datastore_settings(&endpoints)?;
     for (path, text) in [(&unit::drop_in(k3s::UNIT, service::UNIT), order), (&config.drop_in, datastore)] {
         if super::files::read(path)?.as_ref() != Some(&text) {
             steps.push(ConnectStep::Write(Edit::of(path, |_| Some(text))?));
         }
     }
     Ok(steps)
+}
+
+/// k3s runs as root, and the member's account has chosen the endpoints. So no text of theirs may become a setting.
+fn datastore_settings(endpoints: &[String]) -> Result<String, Failure> {
+    #[derive(Serialize)]
+    #[serde(rename_all = "kebab-case")]
+    struct K3sDatastore {
+        datastore_endpoint: String,
+        datastore_cafile: String,
+        datastore_certfile: String,
+        datastore_keyfile: String,
+    }
+
+    if let Some(odd) =
+        endpoints.iter().find(|url| url.contains(|letter: char| letter.is_control() || letter == ','))
+    {
+        return Err(Failure::new(format!(
+            "the member gives {odd:?} as an endpoint, which is no URL; restart the member"
+        )));
+    }
+    let settings = K3sDatastore {
+        datastore_endpoint: endpoints.join(","),
+        datastore_cafile: format!("{CERTIFICATE_DIR}/ca.crt"),
+        datastore_certfile: format!("{CERTIFICATE_DIR}/client.crt"),
+        datastore_keyfile: format!("{CERTIFICATE_DIR}/client.key"),
+    };
+    Ok(HEADER.to_owned() + &serde_saphyr::to_string(&settings)?)
 }
 
 /// Returns the local member's endpoint, which outlives every change of addresses, and then those of all members.
@@ -295,5 +319,22 @@ impl Report for ConnectReport {
             (false, false) => "connected",
         };
         json!({ "result": result, "steps": self.steps, "notes": self.notes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_stays_one_setting_of_k3s() {
+        let members = (1..=5).map(|number| format!("https://10.0.0.{number}:2379"));
+        for endpoints in [members.collect(), vec!["unix:///a #b: c".to_owned()]] {
+            let text = datastore_settings(&endpoints).expect("written");
+            let read: BTreeMap<String, String> = serde_saphyr::from_str(&text).expect("YAML");
+            assert_eq!((read.len(), &read["datastore-endpoint"]), (4, &endpoints.join(",")));
+            assert_eq!(text.lines().count(), 5, "{text}");
+        }
+        assert!(datastore_settings(&["unix:///a\nwrite-kubeconfig-mode: 644".to_owned()]).is_err());
     }
 }
