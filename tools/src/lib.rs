@@ -24,4 +24,6 @@ pub use commands::{
     backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, page,
     recover, repair, set_aside, snapshot, status, wear, witness,
 };
+#[doc(hidden)]
+pub use files::handover;
 pub use files::{account, atomic_file, cluster_record, fixtures, owner, scratch_file};

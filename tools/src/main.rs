@@ -4,16 +4,17 @@
 #[macro_use]
 extern crate bramble_tools;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bramble_setup::pasted::without_secrets;
-use bramble_tools::account::{Acting, act_for_data_dir};
+use bramble_tools::account::{Acting, act_for_arguments, act_for_data_dir};
 use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
+use bramble_tools::handover::Handover;
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, done};
 use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
@@ -174,6 +175,9 @@ enum Command {
     Etcd(etcd::Verb),
 }
 
+/// The arguments for a data directory and for a client's certificates.
+const PATHS_WITH_OWN_RULES: [&str; 5] = ["data_dir", "log_partition", "backup_dir", "dir", "target"];
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     bramble_tools::output::exit_code(parse_and_run().await)
@@ -193,12 +197,17 @@ async fn parse_and_run() -> ExitCode {
         Err(error) => return command_line::print_error(&error),
     };
 
+    bramble_tools::service_settings::adopt(&matches);
+    let _acting = match act_for_arguments(&matches, &PATHS_WITH_OWN_RULES) {
+        Ok(acting) => acting,
+        Err(failure) => return finish(Err(failure), Output::Text, Format::Simple),
+    };
+
     if let Some(result) = etcd_only::run(&matches) {
         let format = matches.get_one("output").copied().unwrap_or(Format::Simple);
         return output_of(format).map_or_else(|code| code, |output| finish(result, output, format));
     }
 
-    bramble_tools::service_settings::adopt(&matches);
     match CommandLine::from_arg_matches(&matches) {
         Ok(mut line) => {
             if connects(&line.command)
@@ -297,6 +306,10 @@ async fn run_bramble(
     output: Output,
     format: Format,
 ) -> ExitCode {
+    let handover = match written_dir(&command).map_or(Ok(None), Handover::prepare) {
+        Ok(handover) => handover,
+        Err(failure) => return finish(Err(failure), output, format),
+    };
     let _acting = match act_for(&command) {
         Ok(acting) => acting,
         Err(failure) => return finish(Err(failure), output, format),
@@ -340,7 +353,22 @@ async fn run_bramble(
         Command::Keep { data_dir } => set_aside::keep(&data_dir),
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. } => Ok(None),
     };
+
+    let result = result.and_then(|report| handover.iter().try_for_each(Handover::finish).map(|()| report));
     finish(result, output, format)
+}
+
+/// Returns the data directory in which a command creates files.
+fn written_dir(command: &Command) -> Option<&Path> {
+    match command {
+        Command::Import { data_dir, .. }
+        | Command::SetAside { data_dir, .. }
+        | Command::Keep { data_dir }
+        | Command::Repair { data_dir, accept_loss: true, .. } => Some(data_dir),
+        Command::Recover(recover) => Some(recover.data_dir()),
+        Command::Snapshot(verb) => verb.data_dir(),
+        _ => None,
+    }
 }
 
 /// Acts as the owner of the data directory that a command works in.

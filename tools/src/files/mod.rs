@@ -5,6 +5,8 @@ pub mod cluster_record;
 pub(crate) mod control;
 pub mod fixtures;
 pub(crate) mod former_witness;
+#[doc(hidden)]
+pub mod handover;
 pub(crate) mod installation;
 pub mod owner;
 pub mod scratch_file;
