@@ -1,12 +1,10 @@
 //! Tokens and keys as people paste them.
+use crate::internal::backup_url::{BackupUrl, HIDDEN};
 
 /// The first characters of invitations and of age's private keys, in lower case.
 const SECRET_PREFIXES: [&str; 3] = ["b1.", "w1.", "age-secret-key-"];
 /// The number of letters and digits in the secret part of a token. Parts of host names are shorter.
 const SECRET_CHARS_MIN: usize = 24;
-/// The options of a backup URL.
-const PLAIN_OPTIONS: [&str; 4] = ["endpoint", "region", "cacert", "history"];
-const HIDDEN: &str = "(secret)";
 
 /// Returns whether editors, terminals or chat programs add this character to a token.
 pub fn is_padding(letter: char) -> bool {
@@ -50,26 +48,8 @@ pub fn command_line_without_secrets(words: impl IntoIterator<Item = String>) -> 
     shown
 }
 
-/// Hides the password in a URL, and the values of all options that are not known to be harmless.
 fn url_without_secrets(word: &str) -> String {
-    let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
-    let (place, options) =
-        rest.split_once('?').map_or((rest, None), |(place, options)| (place, Some(options)));
-
-    // A secret key may contain a slash that nobody has encoded.
-    let login = place.rsplit_once('@').and_then(|(login, host)| Some((login.split_once(':')?.0, host)));
-    let place = login.map_or(place.to_owned(), |(user, host)| format!("{user}:{HIDDEN}@{host}"));
-
-    let shown = |option: &str| match option.split_once('=') {
-        Some((name, value)) if PLAIN_OPTIONS.contains(&name) && !value.contains(['@', '%', '?', '#']) => {
-            option.to_owned()
-        }
-        Some((name, _)) => format!("{name}={HIDDEN}"),
-        None => HIDDEN.to_owned(),
-    };
-    let options =
-        options.map(|options| format!("?{}", options.split('&').map(shown).collect::<Vec<_>>().join("&")));
-    format!("{scheme}://{place}{}", options.unwrap_or_default())
+    if word.contains("://") { BackupUrl(word).shown_with_options() } else { word.to_owned() }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The settings that belong to no single machine. Encrypted backups carry them, and a restore puts them on a new card.
 //!
-//! Root writes what a backup holds into the service's settings. So nothing in these lists may name a program, a
-//! listener or a file that the service writes.
+//! Root writes what a backup holds into the service's settings. So nothing in these lists may name a program, or a file
+//! that the service writes.
 use crate::service::{PASSPHRASE, variable_of};
 
 /// The server's flags.
@@ -71,6 +71,12 @@ pub fn variables_for(url: &str) -> impl Iterator<Item = &'static str> {
 /// Returns the flag that a variable sets, if that flag is portable.
 pub fn flag_of(variable: &str) -> Option<&'static str> {
     FLAGS.into_iter().find(|flag| variable_of(flag) == variable)
+}
+
+/// Returns whether a variable's value must not be shown.
+#[doc(hidden)]
+pub fn is_secret(variable: &str) -> bool {
+    ["PASSPHRASE", "PASSWORD", "_KEY", "_TOKEN"].iter().any(|ending| variable.ends_with(ending))
 }
 
 /// Returns whether a restore may set this variable.

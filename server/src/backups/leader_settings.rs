@@ -1,5 +1,4 @@
 //! Tells a follower whether its leader saves to the same URL.
-use bramble_setup::pasted::without_secrets;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 
@@ -31,7 +30,7 @@ impl LeaderSettings {
         };
         let theirs = seen.details.and_then(|details| details.notes.backup_place);
 
-        let saves_elsewhere = theirs.is_some_and(|theirs| theirs != without_secrets(place));
+        let saves_elsewhere = theirs.is_some_and(|theirs| theirs != place);
         *self.0.lock() = Some(LeaderAnswer { term: standing.term, saves_elsewhere });
         saves_elsewhere
     }

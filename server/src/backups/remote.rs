@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
+use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::{self, quoted};
 use bramble_setup::pasted::without_secrets;
 use bramble_store::disk::held::HeldDir;
@@ -180,10 +181,7 @@ impl RemoteBackups {
     }
 
     fn url_of(&self, cluster: &str, history: &str) -> String {
-        let place = self.settings.place();
-        let options =
-            self.settings.url.split_once('?').map_or(String::new(), |(_, given)| format!("&{given}"));
-        format!("{}/{cluster}?history={history}{options}", place.trim_end_matches('/'))
+        BackupUrl(&self.settings.url).at(cluster, Some(history))
     }
 
     /// Returns the status as JSON. Keys are stable; unknown values are `null`.

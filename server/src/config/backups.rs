@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 
 use bramble_retention::{BackupPeriods, Retention, RetentionError};
+use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
 use bramble_setup::pasted;
 use bramble_setup::startup::IfBlank;
 
@@ -44,7 +45,7 @@ pub struct RemoteBackupSettings {
 impl RemoteBackupSettings {
     /// Returns the URL without its options, for display.
     pub(crate) fn place(&self) -> &str {
-        self.url.split('?').next().unwrap_or_default()
+        BackupUrl(&self.url).place()
     }
 
     /// Returns the directory if the URL refers to a local path.
@@ -156,10 +157,8 @@ fn wasteful_rules(schedule: &Schedule, keep: &Retention) -> Option<String> {
 /// Rejects secrets in these flags, because the log, the status and the process list would expose them. The error does
 /// not echo the secret.
 fn refuse_secrets(url: &str, encrypt_to: &[String]) -> Result<(), ConfigError> {
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    let why = if authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
-        "--backup-to has a password in its URL: set BRAMBLE_BACKUP_USER and BRAMBLE_BACKUP_PASSWORD instead, or for S3 \
-         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    let why = if BackupUrl(url).has_password() {
+        &format!("--backup-to has a password in its URL: {LOGIN_ADVICE}")
     } else if encrypt_to.iter().any(|key| key.to_ascii_uppercase().contains("AGE-SECRET-KEY")) {
         "--backup-encrypt-to is a private key: specify the public key (age1…), which `age-keygen -y FILE` prints"
     } else {

@@ -1,4 +1,5 @@
 //! Reads the command line and the environment of the `bramble` program.
+use bramble_setup::internal::access;
 use bramble_setup::internal::installation::{self, Installation};
 use bramble_setup::portable;
 use bramble_setup::service::variable_of;
@@ -126,6 +127,7 @@ impl ServerCommand {
 
         let name = sources.text("name").unwrap_or_else(|| "default".to_owned());
         let dir = check::data_dir(&sources, &name, self.called_etcd);
+        super::new_card::refuse_widening(&sources, &dir)?;
         service.check(&mut sources, &self.command, &dir, names_directory)?;
         Ok(sources)
     }
@@ -144,7 +146,13 @@ impl ServerCommand {
         let portable = portable::FLAGS
             .into_iter()
             .filter_map(|flag| Some(format!("{}={}", variable_of(flag), sources.text(flag)?)));
-        Ok(Settings { question: sources.question.clone(), portable: portable.collect(), ..settings })
+        let access = sources.access.clone().unwrap_or_else(|| access::of_flags(|flag| sources.text(flag)));
+        Ok(Settings {
+            question: sources.question.clone(),
+            portable: portable.collect(),
+            access: Some(access),
+            ..settings
+        })
     }
 }
 

@@ -3,21 +3,31 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use bramble_machine::addresses;
+use bramble_setup::internal::access;
 use bramble_setup::internal::card_plan::CardPlan;
 use bramble_setup::startup::{restored_roster, shares_url};
+use bramble_store::data_dir::is_unclaimed;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::members::RosterMember;
 
+use super::error::ConfigError;
 use super::invited::PEER_PORT;
 use super::sources::Sources;
 
 /// Returns this machine's entry in the roster of a restored store. Peer URLs in the settings decide, if there are any.
 pub(super) fn own_entry(sources: &Sources, dir: &Path) -> Option<RosterMember> {
     let roster = restored_roster(&RealDisk, dir)?;
-    let planned = CardPlan::read(&RealDisk, dir).and_then(|plan| plan.own);
+    let plan = CardPlan::read(&RealDisk, dir);
+    let planned = plan.as_ref().and_then(|plan| plan.own.clone());
+    let with_guards = |mut entry: RosterMember| {
+        entry.access =
+            plan.as_ref().and_then(CardPlan::original).and_then(|original| original.access.clone());
+        entry
+    };
+
     if let Some(given) = sources.advertised_urls("initial-advertise-peer-urls").ok()? {
         let planned = planned.filter(|own| shares_url(&own.peer_urls, &given));
-        return planned.or_else(|| roster.member_at(&given).cloned());
+        return planned.or_else(|| roster.member_at(&given).cloned().map(with_guards));
     }
     if sources.text("listen-peer-urls").is_some() {
         return None;
@@ -28,8 +38,23 @@ pub(super) fn own_entry(sources: &Sources, dir: &Path) -> Option<RosterMember> {
     let is_planned =
         |member: &RosterMember| planned.as_ref().is_some_and(|own| own.peer_urls == member.peer_urls);
     match roster.members.iter().filter(is_here).collect::<Vec<_>>()[..] {
-        [only] if !is_planned(only) => Some(only.clone()),
+        [only] if !is_planned(only) => Some(with_guards((*only).clone())),
         _ => planned,
+    }
+}
+
+/// Refuses the first start of a restored store with settings that would serve callers which its original has refused.
+pub(super) fn refuse_widening(sources: &Sources, dir: &Path) -> Result<(), ConfigError> {
+    // The cluster's own certificates guard such a member.
+    if sources.secure.is_some() || !is_unclaimed(&RealDisk, dir) {
+        return Ok(());
+    }
+
+    let plan = CardPlan::read(&RealDisk, dir);
+    let original = plan.as_ref().and_then(CardPlan::original);
+    match original.and_then(|original| access::widening(original, |flag| sources.text(flag))) {
+        Some(why) => Err(ConfigError::Contradiction(why)),
+        None => Ok(()),
     }
 }
 

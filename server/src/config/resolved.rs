@@ -20,6 +20,8 @@ pub struct Settings {
     pub(crate) if_blank: IfBlank,
     /// The [portable](bramble_setup::portable) flags of the `bramble` program, as `VARIABLE=VALUE`.
     pub(crate) portable: Vec<String>,
+    /// The flags of the `bramble` program that decide who may connect.
+    pub(crate) access: Option<bramble_setup::internal::access::AccessFlags>,
     pub(super) called_etcd: bool,
     /// Whether defaults and checks have been applied.
     pub(crate) is_resolved: bool,

@@ -12,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use bramble_machine::addresses;
+use bramble_setup::internal::access;
 use bramble_setup::layout;
 use bramble_setup::service::ServiceSettings;
 use bramble_setup::startup::Markers;
@@ -71,12 +72,18 @@ impl SavedSettings {
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
     }
 
-    /// Takes a restored member's name and address, unless the operator has chosen others.
+    /// Takes a restored member's name, address, listeners and guards, unless the operator has chosen others.
     fn continue_as(&mut self, own: &RosterMember, sources: &mut Sources) {
         if sources.text("name").is_none() || has_name_of_unit(sources) {
             // Without a name in the roster, the host name applies.
             sources.unset("name");
             self.flags.extend((!own.name.is_empty()).then(|| ("name".to_owned(), own.name.clone())));
+        }
+
+        // A member without TLS that `init` continues gets the cluster's certificates, and the listeners for those.
+        if own.client_urls.iter().any(|url| urls::is_encrypted(url)) {
+            let flags = access::recorded(own).into_iter().flatten();
+            self.flags.extend(flags.filter(|(flag, _)| sources.text(flag).is_none()));
         }
 
         self.address = new_card::derived_address(own);
@@ -147,6 +154,7 @@ pub(super) fn complete(
     lay_under(sources, &saved, &dir)?;
     sources.derive("data-dir", &dir.display().to_string());
 
+    sources.access = Some(access::of_flags(|flag| sources.text(flag)));
     let host = peer_urls(sources, command, &mut saved.address)?;
     client_urls(sources, &host)?;
     client_certificates(sources, &dir);

@@ -49,6 +49,8 @@ pub struct Sources {
     pub(super) peer_address_is_derived: bool,
     /// Set for a member of a cluster created with `bramble init`.
     pub(super) secure: Option<super::SecureSetup>,
+    /// The flags that decide who may connect, from before any of them was derived.
+    pub(super) access: Option<bramble_setup::internal::access::AccessFlags>,
     /// See [`super::Settings::take_question`].
     pub(super) question: Option<String>,
     /// The data directory if no flag names one; `None` = derived from the member's name.

@@ -130,7 +130,7 @@ impl PeerNote {
             body += "serving\n";
         }
 
-        let roster = self.roster.encode();
+        let roster = self.roster.without_access().encode();
         let others = self.others.iter().map(|urls| format!("other {}\n", urls.join(",")));
         let learners = self.learner_urls.iter().map(|url| format!("learner {url}\n"));
         for line in others.chain(learners).chain(roster.split_inclusive('\n').map(str::to_owned)) {

@@ -3,15 +3,19 @@
 //! A roster is text, with one line for each machine and tabs between the fields. Readers skip other lines.
 //!
 //! ```text
-//!   member      PEER_URLS  CLIENT_URLS  NAME
+//!   member      PEER_URLS  CLIENT_URLS  NAME  [access  FLAG=VALUE…]
 //!   absent      PEER_URLS  CLIENT_URLS  NAME
 //!   witness-at  ADDRESS
 //!   former      PEER_URLS  CLIENT_URLS  NAME
 //! ```
+use std::collections::BTreeMap;
+
 use super::{Members, Witness};
 
 /// Keeps a roster within the size of a marker file.
 const FORMER_MAX: usize = 16;
+/// The field that precedes a machine's flags.
+const ACCESS: &str = "access";
 
 /// The machines of a cluster. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +41,9 @@ pub struct RosterMember {
     pub client_urls: Vec<String>,
     /// Whether it was a member before a restore or recovery, and has not rejoined since.
     pub is_absent: bool,
+    /// Its listeners and what guards them, as flags with their values; `None` if unknown.
+    #[doc(hidden)]
+    pub access: Option<BTreeMap<String, String>>,
 }
 
 impl RosterMember {
@@ -47,6 +54,7 @@ impl RosterMember {
             peer_urls: peer_urls.to_vec(),
             client_urls: client_urls.to_vec(),
             is_absent: false,
+            access: None,
         }
     }
 
@@ -98,7 +106,7 @@ impl Roster {
     pub fn remember<'a>(&mut self, machines: impl IntoIterator<Item = &'a RosterMember>) {
         for machine in machines {
             if self.former.len() < FORMER_MAX && self.machine_at(&machine.peer_urls).is_none() {
-                self.former.push(RosterMember::new(&machine.name, &machine.peer_urls, &machine.client_urls));
+                self.former.push(RosterMember { is_absent: false, ..machine.clone() });
             }
         }
     }
@@ -115,10 +123,27 @@ impl Roster {
         self.machines().find(|machine| machine.peer_urls.iter().any(|url| peer_urls.contains(url)))
     }
 
+    /// Returns the roster without the machines' flags, which would crowd others out of a marker file.
+    pub(crate) fn without_access(&self) -> Roster {
+        let mut short = self.clone();
+        short.members.iter_mut().chain(&mut short.former).for_each(|machine| machine.access = None);
+        short
+    }
+
     /// Returns the text.
     pub fn encode(&self) -> String {
-        let describe = |kind, machine: &RosterMember| {
-            line(&[kind, &machine.peer_urls.join(","), &machine.client_urls.join(","), &machine.name])
+        let describe = |kind: &str, machine: &RosterMember| {
+            let mut fields = vec![
+                kind.to_owned(),
+                machine.peer_urls.join(","),
+                machine.client_urls.join(","),
+                machine.name.clone(),
+            ];
+            if let Some(flags) = &machine.access {
+                fields.push(ACCESS.to_owned());
+                fields.extend(flags.iter().map(|(flag, value)| format!("{flag}={value}")));
+            }
+            line(&fields)
         };
         let kind_of = |member: &RosterMember| if member.is_absent { "absent" } else { "member" };
 
@@ -135,13 +160,14 @@ impl Roster {
         let mut roster = Roster::default();
         for line in text.lines() {
             match line.split('\t').collect::<Vec<_>>()[..] {
-                [kind @ ("member" | "absent" | "former"), peer_urls, client_urls, name, ..] => {
+                [kind @ ("member" | "absent" | "former"), peer_urls, client_urls, name, ref rest @ ..] => {
                     let machines = if kind == "former" { &mut roster.former } else { &mut roster.members };
                     machines.push(RosterMember {
                         name: printable(name),
                         peer_urls: list(peer_urls),
                         client_urls: list(client_urls),
                         is_absent: kind == "absent",
+                        access: rest.strip_prefix(&[ACCESS]).map(flags_in),
                     });
                 }
                 ["witness-at", address, ..] => roster.witness = Some(printable(address)),
@@ -152,8 +178,13 @@ impl Roster {
     }
 }
 
-fn line(fields: &[&str]) -> String {
-    fields.iter().map(|field| printable(field)).collect::<Vec<_>>().join("\t") + "\n"
+fn flags_in(fields: &[&str]) -> BTreeMap<String, String> {
+    let pairs = fields.iter().filter_map(|field| field.split_once('='));
+    pairs.map(|(flag, value)| (printable(flag), printable(value))).collect()
+}
+
+fn line(fields: &[impl AsRef<str>]) -> String {
+    fields.iter().map(|field| printable(field.as_ref())).collect::<Vec<_>>().join("\t") + "\n"
 }
 
 /// A control character would end a field, or act on the terminal that shows it.
@@ -170,13 +201,14 @@ mod tests {
         let urls = |list: &str| list.split(',').map(str::to_owned).collect::<Vec<_>>();
         let first = RosterMember::new("shop\t1", &urls("https://a:2380,https://b:2380"), &urls("https://a"));
         let absent = RosterMember { is_absent: true, ..RosterMember::new("", &urls("https://c:2380"), &[]) };
-        let removed = RosterMember::new("old", &urls("https://d:2380"), &[]);
+        let mut removed = RosterMember::new("old", &urls("https://d:2380"), &[]);
+        removed.access = Some([("cors".to_owned(), "a=b".to_owned())].into());
         let mut roster = Roster { witness: Some("w:2381".to_owned()), ..Roster::default() };
         roster.add([first.clone(), absent, first.clone()]);
         roster.remember([&first, &removed, &removed]);
 
         let text = "member\thttps://a:2380,https://b:2380\thttps://a\tshop 1\nabsent\thttps://c:2380\t\t\n\
-                    witness-at\tw:2381\nformer\thttps://d:2380\t\told\n";
+                    witness-at\tw:2381\nformer\thttps://d:2380\t\told\taccess\tcors=a=b\n";
         assert_eq!(roster.encode(), text);
 
         roster.members[0].name = "shop 1".to_owned();

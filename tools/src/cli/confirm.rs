@@ -11,23 +11,29 @@ pub(crate) fn has_terminal() -> bool {
 /// Prints a warning, and asks whether to go on. Scripts get the warning, but no question.
 pub(crate) fn confirm(warning: &str) -> Result<(), Failure> {
     eprintln!("{warning}");
-    if !has_terminal() {
-        return Ok(());
-    }
-
-    eprint!("Continue? [y/N] ");
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    if ["y", "yes"].contains(&&*typed.trim().to_lowercase()) {
-        Ok(())
-    } else {
-        Err(Failure::new("nothing was changed"))
-    }
+    if !has_terminal() || ask("Continue?")? { Ok(()) } else { Err(Failure::new("nothing was changed")) }
 }
 
-/// Like [`confirm`], for a command that catches Ctrl-C. A task of the runtime would keep the process from exiting.
+fn ask(question: &str) -> io::Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut typed = String::new();
+    io::stdin().read_line(&mut typed)?;
+    Ok(["y", "yes"].contains(&&*typed.trim().to_lowercase()))
+}
+
+/// Like [`confirm`], for a command that catches Ctrl-C.
 pub(crate) async fn confirm_interruptibly(warning: String) -> Result<(), Failure> {
+    in_own_thread(move || confirm(&warning)).await?
+}
+
+/// Asks a user at a terminal a question whose answer is no unless they say yes.
+pub(crate) async fn ask_interruptibly(question: &'static str) -> Result<bool, Failure> {
+    Ok(in_own_thread(|| ask(question)).await??)
+}
+
+/// A task of the runtime would keep the process from exiting.
+async fn in_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     let (sender, answer) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || drop(sender.send(confirm(&warning))));
-    answer.await?
+    std::thread::spawn(move || drop(sender.send(work())));
+    Ok(answer.await?)
 }

@@ -3,6 +3,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
+use bramble_setup::internal::backup_url::BackupUrl;
 use clap::ArgMatches;
 
 use crate::client::local_member;
@@ -61,8 +62,8 @@ pub fn adopt(matches: &ArgMatches) {
 }
 
 fn run_with(service: &ServiceBackups, encrypts: bool) {
-    let destination = service.destination().map_or("", |place| place.split('?').next().unwrap_or_default());
-    let mut used = vec![destination];
+    let destination = service.destination().map(|place| BackupUrl(place).shown()).unwrap_or_default();
+    let mut used = vec![destination.as_str()];
     used.extend(service.credentials().into_iter().map(|(name, _)| name));
     if encrypts && service.encrypt_to().is_some() {
         used.push("its encryption");

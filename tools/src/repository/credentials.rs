@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::file_key::FileKey;
 use super::manifest::short_hash;
-use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage, passphrase};
+use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage};
 use crate::cli::report::Failure;
 
 pub(super) const PREFIX: &str = "credentials-";
@@ -108,18 +108,6 @@ pub(super) fn folders_since(storage: &Storage, backups: &BackupList, backup: &Ba
     folders.dedup();
     folders.push(&backup.folder);
     folders.into_iter().map(|folder| ClusterFolder::at(storage, folder)).collect()
-}
-
-/// Returns the key for the CAs of a backup that is not encrypted itself, if the environment has the passphrase.
-pub(super) async fn key_beside(
-    storage: &Storage,
-    backups: &BackupList,
-    backup: &Backup,
-) -> Option<Identities> {
-    passphrase::from_env()?;
-    let encrypted = backups.0.iter().rfind(|other| other.folder == backup.folder && other.is_encrypted())?;
-    let manifest = ClusterFolder::at(storage, &backup.folder).required_manifest(encrypted).await.ok()?;
-    passphrase::identities(manifest.locked_key.as_ref()?, storage.url()).ok()
 }
 
 /// Returns the newest credentials that these keys open. `folders` are those of one lineage, newest first.

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::Path;
 
-use age::secrecy::SecretString;
+use age::secrecy::{ExposeSecret, SecretString};
 use age::{Callbacks, DecryptError, Decryptor, Encryptor, IdentityFile};
 use bramble_setup::pasted;
 
@@ -131,6 +131,8 @@ pub struct Identities {
     pub(super) keys: Vec<Box<dyn age::Identity + Send + Sync>>,
     /// The passphrase that has unlocked the first of them, as the backup was made with it.
     pub(super) passphrase: Option<SecretString>,
+    /// The public keys of those from a file.
+    public_keys: Vec<String>,
 }
 
 impl Identities {
@@ -150,6 +152,7 @@ impl Identities {
         let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let armored = age::armor::ArmoredReader::new(bytes);
+        let mut public_keys = Vec::new();
         let keys = match Decryptor::new(armored) {
             Ok(decryptor) => {
                 let protected = age::encrypted::EncryptedIdentity::new(decryptor, PassphrasePrompt, None);
@@ -157,6 +160,7 @@ impl Identities {
                     .ok_or_else(|| failed("the file is encrypted, but not with a passphrase".into()))?;
                 let name = path.display().to_string();
                 let file = protected.decrypt(Some(&name)).map_err(|error| failed(error.to_string()))?;
+                let _ = file.write_recipients_file(&mut public_keys);
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
             Err(_) => {
@@ -164,6 +168,7 @@ impl Identities {
                     String::from_utf8_lossy(bytes).lines().map(pasted::trim).collect::<Vec<_>>().join("\n");
                 let file =
                     IdentityFile::from_buffer(text.as_bytes()).map_err(|error| failed(error.to_string()))?;
+                let _ = file.write_recipients_file(&mut public_keys);
                 file.into_identities().map_err(|error| failed(error.to_string()))?
             }
         };
@@ -171,8 +176,29 @@ impl Identities {
         if keys.is_empty() {
             Err(failed("the file contains no private key".into()))
         } else {
-            Ok(Identities { keys, passphrase: None })
+            let public_keys = String::from_utf8_lossy(&public_keys).lines().map(str::to_owned).collect();
+            Ok(Identities { keys, passphrase: None, public_keys })
         }
+    }
+
+    pub(super) fn of_passphrase(
+        key: Box<dyn age::Identity + Send + Sync>,
+        passphrase: SecretString,
+    ) -> Identities {
+        Identities { keys: vec![key], passphrase: Some(passphrase), public_keys: Vec::new() }
+    }
+
+    /// Returns the words for `--encrypt-to` with which these keys open a backup.
+    pub(super) fn recipients(&self) -> Vec<String> {
+        self.public_keys
+            .iter()
+            .cloned()
+            .chain(self.passphrase.iter().map(|_| PASSPHRASE.to_owned()))
+            .collect()
+    }
+
+    pub(super) fn passphrase(&self) -> Option<&str> {
+        self.passphrase.as_ref().map(ExposeSecret::expose_secret)
     }
 
     pub(super) fn decrypt(&self, bytes: &[u8]) -> Result<Vec<u8>, Failure> {

@@ -3,11 +3,11 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_retention::History;
+use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::quoted;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::backup_url::BackupUrl;
 use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
 use super::{IDENTITY_VARIABLE, SavedCluster};

@@ -13,7 +13,6 @@
 mod attachments;
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
-mod backup_url;
 mod copies;
 mod credentials;
 mod cut;
@@ -26,6 +25,7 @@ mod inventory;
 mod lineage;
 mod list;
 mod local_image;
+pub(crate) mod login;
 mod manifest;
 #[cfg(not(feature = "remote"))]
 mod no_encryption;
@@ -43,6 +43,7 @@ mod single_files;
 mod storage;
 mod succession;
 mod sweep;
+mod trusted_choice;
 mod upload;
 
 use std::path::Path;
@@ -68,6 +69,7 @@ pub(crate) use saved_settings::SavedSettings;
 pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
 pub(crate) use succession::{ClaimOutcome, Succession};
+pub(crate) use trusted_choice::TrustedChoice;
 pub use upload::{SaveOptions, SaveReport, Saved, save};
 
 const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";
@@ -113,5 +115,7 @@ fn without_remote(what: &str) -> String {
     format!("this bramblectl was built without the feature `remote`, which {what} need; use a default build")
 }
 
+#[cfg(all(test, feature = "remote"))]
+mod sample_tests;
 #[cfg(all(test, feature = "remote"))]
 mod tests;

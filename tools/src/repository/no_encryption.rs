@@ -46,6 +46,14 @@ impl Identities {
         Err(unsupported())
     }
 
+    pub(super) fn recipients(&self) -> Vec<String> {
+        match self.0 {}
+    }
+
+    pub(super) fn passphrase(&self) -> Option<&str> {
+        match self.0 {}
+    }
+
     pub(super) fn decrypt(&self, _: &[u8]) -> Result<Vec<u8>, Failure> {
         match self.0 {}
     }

@@ -19,7 +19,7 @@ use super::download::{Reassembly, advice_on_damage};
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::{
     Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage, SavedSettings,
-    Storage, Succession, credentials, passphrase,
+    Storage, Succession, TrustedChoice, credentials, login, passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::report::Failure;
@@ -104,19 +104,7 @@ impl FetchedBackup {
     }
 
     async fn add_secrets_to(self, local: &mut LocalImage, folders: &[ClusterFolder]) {
-        let FetchedBackup { backups, backup, mut identities, storage } = self;
-        if identities.is_none() {
-            identities = credentials::key_beside(&storage, &backups, &backup).await;
-        }
-        let Some(identities) = identities else {
-            if backups.0.iter().any(|other| other.folder == backup.folder && other.is_encrypted()) {
-                eprintln!(
-                    "Warning: this backup is not encrypted, but others are. To restore their CAs and settings too, give \
-                     their key with --identity or BRAMBLE_BACKUP_PASSPHRASE"
-                );
-            }
-            return;
-        };
+        let Some(identities) = self.identities.filter(|_| self.backup.is_encrypted()) else { return };
 
         match credentials::newest(folders, &identities).await {
             Ok(found) => local.credentials = found,
@@ -125,6 +113,10 @@ impl FetchedBackup {
         match SavedSettings::newest(folders, &identities).await {
             Ok(found) => local.settings = found,
             Err(failure) => eprintln!("Warning: the settings cannot be restored: {}", failure.text),
+        }
+
+        if let Some(settings) = &mut local.settings {
+            settings.prefer_owners(self.storage.full_url(), &identities);
         }
     }
 }
@@ -213,10 +205,11 @@ impl ImageOrigin {
 
     async fn list_and_fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<FetchedBackup, Failure> {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
-        let storage = Storage::open(url)?;
+        let storage = login::open(url).await?;
         let backups = BackupList::find(&storage).await?;
-        let backup = backups.choose(url, self.choice())?.clone();
-        for warning in backups.warnings(&storage) {
+        let TrustedChoice { backup, warning } =
+            backups.choose_trusted(url, self.choice(), identities.is_some())?;
+        for warning in backups.warnings(&storage).into_iter().chain(warning) {
             eprintln!("Warning: {warning}");
         }
 

@@ -6,7 +6,7 @@ use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::systemd;
 use bytes::Bytes;
 
-use super::{ClusterFolder, Identities, Recipients};
+use super::{ClusterFolder, Identities, Recipients, login};
 use crate::cli::report::Failure;
 use crate::files::installation;
 
@@ -74,7 +74,10 @@ fn unlock(locked: &str, passphrase: SecretString) -> Option<age::x25519::Identit
 /// Unlocks the private key of the backup `backup_url`.
 pub(super) fn identities(locked: &str, backup_url: &str) -> Result<Identities, Failure> {
     let passphrase = from_env_or_prompt("Passphrase of the backup").ok_or_else(|| {
-        Failure::new(format!("{backup_url} is encrypted with a passphrase: set {VARIABLE}"))
+        Failure::new(format!(
+            "{backup_url} is encrypted with a passphrase: set {VARIABLE}{}",
+            login::advice_on_sudo(&[VARIABLE])
+        ))
     })?;
     let mut readings = readings(passphrase.expose_secret()).into_iter().map(SecretString::from);
     let unlocked = readings.find_map(|reading| Some((unlock(locked, reading.clone())?, reading)));
@@ -84,7 +87,7 @@ pub(super) fn identities(locked: &str, backup_url: &str) -> Result<Identities, F
              stood behind it in {SETTINGS_FILE}, set it to the whole text behind the `=`, with the quotes"
         ))
     })?;
-    Ok(Identities { keys: vec![Box::new(key)], passphrase: Some(passphrase) })
+    Ok(Identities::of_passphrase(Box::new(key), passphrase))
 }
 
 /// Adds the key of another backup, if the same passphrase protects it. Each directory has a key of its own.

@@ -3,8 +3,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bramble_retention::Retention;
+use bramble_setup::internal::backup_url::BackupUrl;
 
-use super::backup_url::BackupUrl;
 use super::folder::{Listing, Requirement};
 use super::manifest::ManifestError;
 use super::{Backup, BackupList, ClusterFolder, Storage, Verification, folder_suffix, lineage};

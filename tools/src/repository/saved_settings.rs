@@ -3,12 +3,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use bramble_setup::service::variable_of;
+use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::service::{PASSPHRASE, variable_of};
 use bramble_setup::{layout, portable};
 use serde::{Deserialize, Serialize};
 
 use super::attachments::Attachment;
-use super::{ClusterFolder, Identities, Recipients};
+use super::{ClusterFolder, IDENTITY_VARIABLE, Identities, Recipients, login};
 use crate::cli::report::Failure;
 use crate::files::installation;
 
@@ -20,10 +21,19 @@ pub(crate) struct SavedSettings {
     pub(crate) variables: BTreeMap<String, String>,
     /// By their paths in the service's home directory.
     pub(crate) ssh_files: BTreeMap<String, String>,
-    /// The content of [`layout::ADMIN`], with which a restore asks the members.
+    /// The content of [`layout::ADMIN`], with which a restore by version 0.1.3 asks the members.
     pub(crate) admin: Option<String>,
     /// It has a file of its own, so that a leader without k3s does not displace it.
     pub(crate) k3s_token: Option<String>,
+    #[serde(skip)]
+    pub(crate) further: FurtherRecipients,
+}
+
+/// The recipients that a backup names besides the key that has opened it. Whoever knows a public key can forge them.
+#[derive(Clone, Default)]
+pub(crate) struct FurtherRecipients {
+    pub(crate) words: Vec<String>,
+    passphrase: Option<String>,
 }
 
 impl SavedSettings {
@@ -46,7 +56,7 @@ impl SavedSettings {
             variables,
             ssh_files: if uses_ssh { ssh_files_of_service() } else { BTreeMap::new() },
             admin: data_dir.and_then(|dir| fs::read_to_string(dir.join(layout::ADMIN)).ok()),
-            k3s_token: None,
+            ..SavedSettings::default()
         }
     }
 
@@ -62,6 +72,49 @@ impl SavedSettings {
             let keys = Some(recipients.text()).filter(|keys| !keys.is_empty());
             *words = keys.into_iter().chain(passphrase).collect::<Vec<_>>().join(",");
         }
+    }
+
+    /// Replaces the destination, its login and its keys by those with which the owner has just opened the backup.
+    pub(super) fn prefer_owners(&mut self, url: &str, identities: &Identities) {
+        let mut saved = std::mem::take(&mut self.variables);
+        self.variables = saved.clone();
+        self.variables.retain(|name, _| portable::flag_of(name).is_some());
+        let Some(destination) = self.variables.get_mut(&variable_of("backup-to")) else {
+            return self.variables.retain(|name, _| *name != variable_of("backup-encrypt-to"));
+        };
+        *destination = BackupUrl(url).repository();
+
+        let used = portable::variables_for(url).filter(|name| *name != PASSPHRASE);
+        self.variables.extend(used.filter_map(|name| Some((name.to_owned(), login::variable(name)?))));
+        if login::is_missing(url) {
+            // The owner has used a file of credentials. A login alone leads to no other server.
+            let of_service = login::variables_for(url).iter().filter_map(|name| saved.remove_entry(*name));
+            self.variables.extend(of_service);
+        }
+        // Only the backup knows whether the service had the private key, and where.
+        self.variables.remove(IDENTITY_VARIABLE);
+        self.variables.extend(saved.remove_entry(IDENTITY_VARIABLE));
+
+        let own = identities.recipients();
+        let listed =
+            self.variables.insert(variable_of("backup-encrypt-to"), own.join(",")).unwrap_or_default();
+        let words = listed.split(',').map(|word| word.trim().to_lowercase()).filter(|word| !word.is_empty());
+        self.further.words =
+            words.filter(|word| !own.contains(word) && !word.contains(char::is_control)).collect();
+
+        match identities.passphrase() {
+            Some(passphrase) => self.variables.extend([(PASSPHRASE.to_owned(), passphrase.to_owned())]),
+            None => self.further.passphrase = saved.remove(PASSPHRASE),
+        }
+    }
+
+    /// Also encrypts to the further recipients, because the owner has confirmed them.
+    pub(crate) fn accept_further_recipients(&mut self) {
+        let FurtherRecipients { words, passphrase } = std::mem::take(&mut self.further);
+        if let Some(own) = self.variables.get_mut(&variable_of("backup-encrypt-to")) {
+            own.extend(words.iter().map(|word| format!(",{word}")));
+        }
+        self.variables.extend(passphrase.map(|passphrase| (PASSPHRASE.to_owned(), passphrase)));
     }
 
     /// Reads the settings and the token, each from the first of these directories that has it.

@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_retention::History;
+use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
 use bramble_setup::systemd::UnitError;
 use bramble_setup::{layout, portable};
@@ -18,7 +19,6 @@ use bramble_store::disk::real::RealDisk;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::backup_url::BackupUrl;
 use crate::cli::report::Failure;
 use crate::files::{account, control, installation};
 

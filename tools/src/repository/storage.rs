@@ -6,12 +6,12 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bramble_setup::internal::backup_url::BackupUrl;
 use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backend::{self, Backend, BackendError, BackendErrorKind, Entry};
-use super::backup_url::BackupUrl;
 use super::piece::md5;
 use crate::cli::report::Failure;
 

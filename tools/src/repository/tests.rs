@@ -16,19 +16,19 @@ use tempfile::TempDir;
 use super::*;
 use crate::cli::report::Failure;
 
-const CLUSTER: SavedCluster = SavedCluster { id: 7, incarnation: 70 };
+pub(super) const CLUSTER: SavedCluster = SavedCluster { id: 7, incarnation: 70 };
 
 /// A store whose states are saved.
-struct Store(Writer<Mem>, Reader<Mem>);
+pub(super) struct Store(Writer<Mem>, Reader<Mem>);
 
 impl Store {
-    fn new() -> Store {
+    pub(super) fn new() -> Store {
         let (writer, reader) = store::open(Mem::new()).expect("memory");
         Store(writer, reader)
     }
 
     /// Puts keys whose values do not compress, and that end in these numbers.
-    fn put(&mut self, keys: std::ops::Range<usize>) {
+    pub(super) fn put(&mut self, keys: std::ops::Range<usize>) {
         for key in keys {
             let index = self.0.applied().map_or(0, |id| id.index + 1);
             let value: Vec<u8> =
@@ -53,7 +53,7 @@ impl Store {
         }
     }
 
-    fn image(&self) -> Vec<u8> {
+    pub(super) fn image(&self) -> Vec<u8> {
         let label = Label { made_at_s: 1_790_000_000, cluster: 7, member: 9, version: "1.2.3".into() };
         let mut file = Vec::new();
         ImageExport::of(self.1.view(), label).write_to(&mut file).expect("memory");
@@ -67,7 +67,11 @@ fn folder() -> (TempDir, Storage) {
     (dir, storage)
 }
 
-async fn fetched(storage: &Storage, choice: Choice, identity: Option<&Path>) -> Result<Vec<u8>, Failure> {
+pub(super) async fn fetched(
+    storage: &Storage,
+    choice: Choice,
+    identity: Option<&Path>,
+) -> Result<Vec<u8>, Failure> {
     let scratch = tempfile::tempdir().expect("a directory");
     let backups = BackupList::find(storage).await?;
     let backup = backups.choose(storage.url(), choice)?;

@@ -12,6 +12,8 @@ pub struct CardPlan {
     pub course: Course,
     /// The name and the URLs that this machine gets, if the restore could tell.
     pub own: Option<RosterMember>,
+    /// Otherwise, the member whose [guards](super::access) the store must not lose.
+    pub example: Option<RosterMember>,
 }
 
 /// What a restored store may become. Except for a copy, each joins the backup's cluster if it finds that serving.
@@ -22,6 +24,8 @@ pub enum Course {
         /// Describes the backup.
         of: String,
     },
+    /// A copy that the operator has accepted as a store in its own right.
+    Separate,
     /// The cluster was serving. The store has yielded to it.
     Joins,
     /// A member had data, or could not be asked. The store has yielded to it.
@@ -46,6 +50,7 @@ impl CardPlan {
     pub fn read(disk: &dyn Disk, dir: &Path) -> Option<CardPlan> {
         let body = note::read(disk, dir, note::CARD).ok()??;
         let course = match body.lines().next()? {
+            "separate" => Course::Separate,
             "joins" => Course::Joins,
             "waits" => Course::Waits,
             "follows-claimant" => Course::FollowsClaimant,
@@ -53,7 +58,8 @@ impl CardPlan {
             "overrules" => Course::Overrules,
             other => Course::Copy { of: other.strip_prefix("copy-of ")?.to_owned() },
         };
-        Some(CardPlan { course, own: Roster::decode(&body).members.pop() })
+        let mut machines = Roster::decode(&body);
+        Some(CardPlan { course, own: machines.members.pop(), example: machines.former.pop() })
     }
 
     /// Writes the plan into the directory of its store.
@@ -63,6 +69,7 @@ impl CardPlan {
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
         let course = match &self.course {
             Course::Copy { of } => &format!("copy-of {:.1000}", of.replace(char::is_control, " ")),
+            Course::Separate => "separate",
             Course::Joins => "joins",
             Course::Waits => "waits",
             Course::FollowsClaimant => "follows-claimant",
@@ -70,9 +77,15 @@ impl CardPlan {
             Course::Overrules => "overrules",
         };
 
-        let mut own = Roster::default();
-        own.add(self.own.clone());
-        note::write(disk, dir, note::CARD, &format!("{course}\n{}", own.encode()))
+        let mut machines = Roster::default();
+        machines.add(self.own.clone());
+        machines.former.extend(self.example.clone());
+        note::write(disk, dir, note::CARD, &format!("{course}\n{}", machines.encode()))
+    }
+
+    /// Returns the member that the store was restored from, as far as the restore could tell.
+    pub fn original(&self) -> Option<&RosterMember> {
+        self.own.as_ref().or(self.example.as_ref())
     }
 
     /// Returns what the store is a copy of, if it is one.
@@ -95,8 +108,14 @@ mod tests {
         disk.create_dir(dir).expect("a directory");
 
         let own = RosterMember::new("hall", &["https://10.0.0.2:2380".to_owned()], &[]);
-        for course in [Copy { of: "a backup".to_owned() }, Joins, Waits, FollowsClaimant, Founds, Overrules] {
-            let plan = CardPlan { own: course.yields().then(|| own.clone()), course };
+        for course in
+            [Copy { of: "a backup".to_owned() }, Separate, Joins, Waits, FollowsClaimant, Founds, Overrules]
+        {
+            let plan = CardPlan {
+                own: course.yields().then(|| own.clone()),
+                example: (!course.yields()).then(|| own.clone()),
+                course,
+            };
             plan.write(&disk, dir).expect("written");
             assert_eq!(CardPlan::read(&disk, dir), Some(plan));
         }

@@ -1,4 +1,6 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub mod access;
+pub mod backup_url;
 pub mod card_plan;
 pub mod installation;
 pub mod last_write;

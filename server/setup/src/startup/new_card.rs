@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
-use bramble_store::data_dir::{DataDirError, DirectoryState, note};
+use bramble_store::data_dir::{DataDirError, DirectoryState};
 use bramble_store::disk::Disk;
 use bramble_store::members::{Roster, RosterMember};
 
@@ -51,7 +51,8 @@ impl Situation {
     /// Returns whether the store was restored onto a new card to take a member's place, and has never been opened. A
     /// store at a member's address always does.
     pub fn is_new_card(&self) -> bool {
-        let is_planned = self.plan.as_ref().is_some_and(|plan| plan.copy_of().is_none());
+        let is_planned =
+            self.course().is_some_and(|course| !matches!(course, Course::Copy { .. } | Course::Separate));
         let is_listed = self.former.roster.member_at(&self.own_urls).is_some();
         self.state == DirectoryState::Restored && (is_planned || is_listed)
     }
@@ -116,8 +117,7 @@ impl Situation {
         }
 
         if self.copy_of().is_some() {
-            note::remove(disk, &self.dir, note::CARD)?;
-            self.plan = None;
+            self.plan = Some(self.change_course(disk, Course::Founds)?);
         }
 
         let mut members = self.former.roster.members.clone();
@@ -144,14 +144,17 @@ impl Situation {
     #[doc(hidden)]
     pub fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
         if self.copy_of().is_some() {
-            return note::remove(disk, &self.dir, note::CARD);
+            self.change_course(disk, Course::Separate)?;
+        } else if self.awaits_first_start() {
+            self.change_course(disk, Course::Overrules)?;
         }
-        if !self.awaits_first_start() {
-            return Ok(());
-        }
+        Ok(())
+    }
 
-        let own = self.plan.as_ref().and_then(|plan| plan.own.clone());
-        CardPlan { course: Course::Overrules, own }.write(disk, &self.dir)
+    fn change_course(&self, disk: &dyn Disk, course: Course) -> Result<CardPlan, DataDirError> {
+        let (own, example) = self.plan.clone().map(|plan| (plan.own, plan.example)).unwrap_or_default();
+        let plan = CardPlan { course, own, example };
+        plan.write(disk, &self.dir).map(|()| plan)
     }
 
     /// Like [`Situation::is_new_card`], for a command that does not know the member's peer URLs.

@@ -12,7 +12,7 @@ use bramble_store::members::Roster;
 use futures_util::StreamExt;
 use tokio::time::sleep;
 
-use super::roll_call;
+use super::roll_call::{self, Sighting};
 use crate::cluster::state::{Cluster, rows};
 use crate::replica::Rounds;
 use crate::threads::run_blocking;
@@ -36,6 +36,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     *cluster.last_write_s.lock() = written_at_s;
 
     let mut recorded = None;
+    let mut seen_members = None;
     let mut revision = None;
     let mut rounds =
         Rounds::every(RECORD_INTERVAL, replica).when_single(SINGLE_MEMBER_INTERVAL).starting_now();
@@ -48,16 +49,21 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         }
 
         let current =
-            members.map(|members| PeerNote::of(&members, replica.raft.witness(), replica.ids.member));
+            members.as_ref().map(|members| PeerNote::of(members, replica.raft.witness(), replica.ids.member));
         if let Some(current) = current.filter(|current| Some(current) != recorded.as_ref()) {
             recorded = save_peers(&cluster, current).await;
+        }
+
+        // Each start of a member changes the membership, and may have changed its flags.
+        if members != seen_members {
+            seen_members = members;
             cluster.roster_is_due.notify_one();
         }
     }
 }
 
-/// Remembers the members that leave, for the backups. A member that was off or has joined later learns them from its
-/// peers.
+/// Remembers the members that leave, and the listeners of the others, for the backups. A member that was off or has joined
+/// later learns them from its peers.
 pub(crate) async fn remember_members(cluster: Arc<Cluster>) {
     loop {
         cluster.roster_is_due.notified().await;
@@ -69,8 +75,7 @@ pub(crate) async fn remember_members(cluster: Arc<Cluster>) {
 
         let own = answers.into_iter().filter(|seen| seen.identity.incarnation == members.incarnation().id);
         let verified = own.filter(|seen| cluster.trust().covers(&seen.urls));
-        let rosters: Vec<_> = verified.map(|seen| seen.roster()).collect();
-        save_roster(&cluster, &rosters).await;
+        save_roster(&cluster, &verified.collect::<Vec<_>>()).await;
     }
 }
 
@@ -92,10 +97,15 @@ async fn save_peers(cluster: &Cluster, note: PeerNote) -> Option<PeerNote> {
     in_directory(cluster, write).await?
 }
 
-async fn save_roster(cluster: &Cluster, of_peers: &[Roster]) {
+async fn save_roster(cluster: &Cluster, answers: &[Sighting]) {
     let Ok(mut roster) = cluster.replica.view().map(|view| cluster.roster(&view)) else { return };
-    for theirs in of_peers {
+    for seen in answers {
+        let theirs = seen.roster();
         roster.remember(theirs.members.iter().filter(|member| member.is_absent).chain(&theirs.former));
+
+        if let Some(member) = roster.members.iter_mut().find(|member| member.peer_urls == seen.urls) {
+            member.access = theirs.member_at(&seen.urls).and_then(|own| own.access.clone());
+        }
     }
 
     let before = std::mem::replace(&mut *cluster.known_roster.lock(), roster.clone());

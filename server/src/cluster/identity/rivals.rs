@@ -3,7 +3,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::WaitingPeer;
-use bramble_setup::pasted::without_secrets;
 use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use futures_util::StreamExt;
@@ -40,8 +39,7 @@ pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
 
     let mut details = roll_call::own_details(&situation, &cluster.config);
     let backups = cluster.config.remote_backup.as_ref();
-    details.notes.backup_place =
-        Some(backups.map(|backups| without_secrets(backups.place())).unwrap_or_default());
+    details.notes.backup_place = Some(backups.map(|backups| backups.place().to_owned()).unwrap_or_default());
     details.notes.roster = view.map(|view| cluster.roster(&view).encode()).unwrap_or_default();
     bramble_setup::internal::roll_call::answer(identity, &details)
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use bramble_health::RotationFacts;
 use bramble_setup::credentials::{AuthoritySet, RotationStage};
-use bramble_setup::startup::Situation;
+use bramble_setup::startup::{Situation, shares_url};
 use bramble_store::data_dir::note;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::members::{Roster, RosterMember};
@@ -142,6 +142,14 @@ impl Cluster {
                 _ => machine,
             };
             roster.add(self.situation.inherited_machines().into_iter().map(named));
+        }
+
+        let own_urls = self.contacts.own_urls();
+        for member in roster.members.iter_mut().filter(|member| !member.is_absent) {
+            member.access = match known.machine_at(&member.peer_urls) {
+                _ if shares_url(&member.peer_urls, &own_urls) => self.config.access.clone(),
+                before => before.and_then(|before| before.access.clone()),
+            };
         }
 
         roster.remember(known.machines());

@@ -15,9 +15,7 @@ use crate::commands::backups::time;
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::service::{self, place_or_default};
-use crate::repository::{
-    BackupList, Choice, ClusterFolder, Identities, Storage, Verification, fetch_complete,
-};
+use crate::repository::{BackupList, Choice, ClusterFolder, Identities, Verification, fetch_complete, login};
 
 /// Commands for a member's scheduled backups.
 #[derive(Debug, Subcommand)]
@@ -85,7 +83,7 @@ impl BackupCheck {
         url: &str,
         interruption: &mut Interruption,
     ) -> Result<CheckedBackup, Failure> {
-        let storage = Storage::open(url)?;
+        let storage = login::open(url).await?;
         let mut backups = interruption.run(BackupList::find(&storage)).await?;
         if self.place.is_none()
             && let Some(own) = service::history()
@@ -94,7 +92,8 @@ impl BackupCheck {
             backups.keep_own(&own);
         }
 
-        let backup = backups.choose(url, Choice::default())?;
+        let chosen = backups.choose_trusted(url, Choice::default(), self.identity.is_some())?;
+        let backup = &chosen.backup;
         let [by_size, by_contents] =
             [Verification::Size, Verification::Contents].map(|how| storage.clone().with_verification(how));
         let inventory = interruption.run(backup.inventory(&by_size)).await?;
@@ -132,7 +131,7 @@ impl BackupCheck {
             bytes: inventory.bytes,
             hash_kv,
             has_checksums: backup.has_checksums(),
-            warnings: backups.warnings(&storage),
+            warnings: backups.warnings(&storage).into_iter().chain(chosen.warning.clone()).collect(),
         })
     }
 

@@ -11,7 +11,7 @@ use crate::cli::bytes::human;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::local_member;
 use crate::repository::service::{LastCheck, ServiceBackups, place_or_default};
-use crate::repository::{Backup, BackupList, Storage, as_url};
+use crate::repository::{Backup, BackupList, Storage, as_url, login};
 
 /// Arguments of `snapshot list`.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ impl ListBackups {
             None if place.is_dir() => ListReport::of_folder(place.clone())?,
             url => {
                 let url = url.unwrap_or_else(|| place.display().to_string());
-                let storage = Storage::open(&url)?;
+                let storage = login::open(&url).await?;
                 let backups = BackupList::find(&storage).await?;
                 if self.lineages {
                     println!("{}", backups.lineages_json(&url, self.except.map(|ClusterArgument(own)| own)));

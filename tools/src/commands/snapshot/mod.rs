@@ -13,6 +13,7 @@ mod remote_save;
 mod restore;
 mod restore_job;
 mod restore_report;
+mod restored_access;
 mod restored_settings;
 mod restored_trust;
 mod save;

@@ -3,6 +3,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bramble_retention::Retention;
+use bramble_setup::internal::backup_url::BackupUrl;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use crate::cli::interruption::{Interruption, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::repository::{
     Backup, BackupList, Choice, ClusterFolder, ImageOrigin, PruneOptions, PruneReport, Pruned, Storage,
-    Verification, url,
+    Verification, login, url,
 };
 
 /// Arguments of `snapshot fetch`.
@@ -54,8 +55,8 @@ impl VerifyPieces {
         self.verify
     }
 
-    pub(super) fn open(&self, url: &str) -> Result<Storage, Failure> {
-        Ok(Storage::open(url)?.with_verification(self.verify))
+    pub(super) async fn open(&self, url: &str) -> Result<Storage, Failure> {
+        Ok(login::open(url).await?.with_verification(self.verify))
     }
 }
 
@@ -86,12 +87,12 @@ impl Fetch {
 
 impl Prune {
     pub(super) async fn run(&self) -> CommandResult {
-        let storage = self.verify.open(&self.url)?;
+        let storage = self.verify.open(&self.url).await?;
         let mut options = PruneOptions::new(self.keep.clone());
         let mut report = PruneReport::default();
         options.dry_run = self.dry_run;
         options.grace = self.grace;
-        if self.url.contains("history=") {
+        if BackupUrl(&self.url).history().is_some() {
             // If the requested history does not exist, this fails with a list of the existing histories.
             BackupList::find(&storage).await?.choose(&self.url, Choice::default())?;
         }

@@ -123,7 +123,7 @@ impl RemoteSave {
 
         // Backups contain every secret, so local backup files must not be readable by other users.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-        let storage = self.verify.open(url)?.with_rate(self.rate);
+        let storage = self.verify.open(url).await?.with_rate(self.rate);
         let mut options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
 
         let (folder, report) = match self.from.as_deref() {

@@ -146,7 +146,11 @@ impl RestoreJob {
 
         if self.wants_new_ca || self.keeps_revisions {
             if !earlier.state.has_run() || earlier.copy_of().is_some() {
-                plan.copy = Some(CardPlan { course: new_card::copy_of(local, &image), own: None });
+                plan.copy = Some(CardPlan {
+                    course: new_card::copy_of(local, &image),
+                    own: None,
+                    example: image.roster().members.into_iter().next(),
+                });
                 self.interruption.run(new_card::give_up_earlier_claim(local, &self.data_dir)).await?;
             }
             return Ok(plan);

@@ -1,14 +1,15 @@
 //! Gives the service on a new card the settings that it had. Nothing that the owner has set is replaced.
 use std::fs;
 use std::io::Write;
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, is_default_name, variable_of};
+use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, variable_of};
 use bramble_setup::{layout, portable};
 use bramble_store::members::RosterMember;
 
+use super::restored_access::RestoredAccess;
 use crate::cli::report::Failure;
 use crate::commands::settings_file::{self, Variables};
 use crate::files::atomic_file::AtomicFile;
@@ -32,29 +33,38 @@ pub(super) fn put_back(
     saved: &SavedSettings,
     own: Option<&RosterMember>,
 ) -> Result<Vec<String>, Failure> {
-    let mut lines = Vec::new();
+    let mut notes = Vec::new();
     let mut variables = missing_variables(service, saved);
     variables.retain(|name, path| {
         let lacks_file = portable::FILE_VARIABLES.contains(&name.as_str()) && !Path::new(path).exists();
         if lacks_file {
-            lines.push(format!(
+            notes.push(format!(
                 "{name} was {path:?}: put that file back, and set the variable in {SETTINGS_FILE}"
             ));
         }
         !lacks_file
     });
-    variables.extend(own.into_iter().flat_map(|own| address_variables(service, own)));
 
+    if let Some(own) = own {
+        let access = RestoredAccess::of(service, own);
+        variables.extend(access.variables);
+        notes.extend(access.notes);
+    }
+
+    let mut lines = Vec::new();
     if !variables.is_empty() {
         settings_file::append(COMMENT, &variables)?;
-        let names: Vec<_> = variables.keys().map(String::as_str).collect();
-        lines.push(format!("Added to {SETTINGS_FILE}: {}", names.join(", ")));
+        lines.push(format!("Added to {SETTINGS_FILE}:"));
+        lines.extend(variables.iter().map(|(name, value)| {
+            if portable::is_secret(name) { format!("  {name} (secret)") } else { format!("  {name}={value}") }
+        }));
     }
 
     let files = write_ssh_files(saved)?;
     if !files.is_empty() {
         lines.push(format!("Added to {}: {}", layout::SERVICE_DIR, files.join(", ")));
     }
+    lines.extend(notes);
     Ok(lines)
 }
 
@@ -76,43 +86,18 @@ fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variab
     };
 
     let mut variables = saved.variables.clone();
+    let destination = variable_of("backup-to");
+    let server_of = |url: &str| BackupUrl(url).server().to_owned();
+    if let Some((own, restored)) = service.value("backup-to").zip(variables.get(&destination))
+        && server_of(&own) != server_of(restored)
+    {
+        // That login is for another server.
+        variables.retain(|name, _| name == PASSPHRASE || portable::flag_of(name).is_some());
+    }
+
     variables
         .retain(|name, value| portable::includes(name) && !is_set(name) && !value.contains(char::is_control));
     variables
-}
-
-/// Without them, the member would serve the backup on localhost, beside its cluster.
-fn address_variables(service: &ServiceSettings, own: &RosterMember) -> Variables {
-    let flags = [
-        ("initial-advertise-peer-urls", own.peer_urls.join(",")),
-        ("listen-peer-urls", listeners(&own.peer_urls)),
-        ("advertise-client-urls", own.client_urls.join(",")),
-        ("listen-client-urls", listeners(&own.client_urls)),
-    ];
-    if flags.iter().any(|(flag, _)| service.value(flag).is_some()) {
-        return Variables::new();
-    }
-
-    // The unit's default name is the machine ID, which a new card has changed.
-    let has_default_name = service.value("name").is_none_or(|name| is_default_name(&name));
-    let name = has_default_name.then(|| ("name", own.name.clone()));
-
-    let all = flags.into_iter().chain(name).filter(|(_, value)| !value.is_empty());
-    all.map(|(flag, value)| (variable_of(flag), value)).collect()
-}
-
-/// A listener needs an address, so a host name stands for all of them.
-fn listeners(advertised: &[String]) -> String {
-    let listener = |url: &String| match url.split_once("://") {
-        Some((scheme, address)) if address.parse::<SocketAddr>().is_err() => match address.rsplit_once(':') {
-            Some((host, port)) if host != "localhost" && scheme.starts_with("http") => {
-                format!("{scheme}://0.0.0.0:{port}")
-            }
-            _ => url.clone(),
-        },
-        _ => url.clone(),
-    };
-    advertised.iter().map(listener).collect::<Vec<_>>().join(",")
 }
 
 /// Writes the files as the service's account, and returns their names.
@@ -170,16 +155,5 @@ mod tests {
 
         let restored = service(&(own.to_owned() + &settings_file::lines_of("A comment.", &missing)));
         assert_eq!(restored.variables()["BRAMBLE_BACKUP_PASSPHRASE"], passphrase);
-    }
-
-    #[test]
-    fn a_member_with_flags_gets_its_urls_unless_the_owner_has_set_one() {
-        let own = RosterMember::new("pi2", &["http://10.0.0.2:2380".into()], &["http://pi2.lan:2379".into()]);
-        let variables = address_variables(&service("ETCD_NAME=kitchen"), &own);
-        assert_eq!(variables["ETCD_LISTEN_PEER_URLS"], "http://10.0.0.2:2380");
-        assert_eq!(variables["ETCD_LISTEN_CLIENT_URLS"], "http://0.0.0.0:2379");
-        assert!(!variables.contains_key("ETCD_NAME"));
-
-        assert!(address_variables(&service("ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380"), &own).is_empty());
     }
 }

@@ -3,6 +3,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE, OPTIONS};
 use url::Url;
 
 use super::local::LocalFolder;
@@ -13,8 +14,6 @@ use crate::cli::report::Failure;
 
 const KINDS: &str = "s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH, webdavs://HOST/PATH, sftp://HOST/PATH, \
                      file:///PATH";
-/// The supported URL options. `history` is handled by the repository layer.
-const OPTIONS: [&str; 4] = ["endpoint", "region", "cacert", "history"];
 
 /// The environment variables with the credentials for WebDAV.
 pub const USER: &str = "BRAMBLE_BACKUP_USER";
@@ -51,18 +50,17 @@ impl StorageUrl {
 /// Opens the backend for a URL without sending a request.
 pub(in crate::repository) fn open(text: &str) -> Result<Arc<dyn Backend>, Failure> {
     open_with(text, STALL_TIMEOUT)
-        .map_err(|error| Failure::new(format!("{}: {error}", without_secrets(text))))
+        .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(text).shown())))
 }
 
 pub(super) fn open_with(text: &str, stall: Duration) -> Result<Arc<dyn Backend>, BackendError> {
-    let url = Url::parse(text.trim())
-        .map_err(|error| BackendError::permanent(format!("{error}; use one of {KINDS}")))?;
-    if url.password().is_some() {
-        return Err(BackendError::permanent(format!(
-            "a password in a URL is visible in logs and process lists; set {USER} and {PASSWORD}"
-        )));
+    if BackupUrl(text).has_password() {
+        let why = "a password in a URL is visible in logs and process lists";
+        return Err(BackendError::permanent(format!("{why}; {LOGIN_ADVICE}")));
     }
 
+    let url = Url::parse(text.trim())
+        .map_err(|error| BackendError::permanent(format!("{error}; use one of {KINDS}")))?;
     let options: HashMap<_, _> = url.query_pairs().into_owned().collect();
     if let Some(unknown) = options.keys().find(|key| !OPTIONS.contains(&key.as_str())) {
         return Err(BackendError::permanent(format!(
@@ -111,15 +109,6 @@ pub(super) fn open_with(text: &str, stall: Duration) -> Result<Arc<dyn Backend>,
             return Err(BackendError::permanent(format!("unknown scheme {other}://; use one of {KINDS}")));
         }
     })
-}
-
-/// Returns a URL without user, password and options.
-fn without_secrets(text: &str) -> String {
-    let text = text.trim().split('?').next().unwrap_or_default();
-    match (text.split_once("://"), text.rsplit_once('@')) {
-        (Some((scheme, _)), Some((_, place))) => format!("{scheme}://{place}"),
-        _ => text.to_owned(),
-    }
 }
 
 /// Removes the percent-encoding.

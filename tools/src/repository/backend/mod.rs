@@ -18,6 +18,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
+#[cfg(feature = "remote")]
+use super::login::variable;
 pub(super) use location::open;
 
 /// The time without progress after which a request fails.
@@ -124,16 +126,6 @@ fn found<T>(result: Result<T, BackendError>) -> Result<Option<T>, BackendError> 
 /// Returns the parent directory of a path, with a trailing slash; empty if the path has no parent.
 fn parent(path: &str) -> &str {
     path.trim_end_matches('/').rfind('/').map_or("", |slash| &path[..=slash])
-}
-
-/// Returns an environment variable, unless it is empty.
-fn variable(name: &str) -> Option<String> {
-    let value = std::env::var(name).ok()?;
-    // A password may end with a space.
-    let is_password = name.ends_with("PASSWORD");
-    let value = value
-        .trim_matches(|letter| bramble_setup::pasted::is_padding(letter) && !(is_password && letter == ' '));
-    (!value.is_empty()).then(|| value.to_owned())
 }
 
 /// The classes of [`BackendError`].

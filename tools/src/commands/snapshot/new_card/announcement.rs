@@ -70,7 +70,7 @@ impl NewCard {
         let keep = layout::command("keep", &self.data_dir);
 
         let mut lines = match (&self.course, self.survey.finding()) {
-            (Course::Copy { .. }, _) => vec![self.outlook_of_copy()],
+            (Course::Copy { .. } | Course::Separate, _) => vec![self.outlook_of_copy()],
             (Course::Joins, _) => self.outlook_of_join(),
             (Course::Waits, SurveyFinding::Survivor(survivor)) => vec![format!(
                 "When this board starts, it waits until {survivor} serves again, and joins it. To serve the backup instead, \
@@ -168,7 +168,7 @@ impl NewCard {
     /// Names what the start will do, for scripts.
     pub(in super::super) fn next_start(&self) -> &'static str {
         match self.course {
-            Course::Copy { .. } => "copy",
+            Course::Copy { .. } | Course::Separate => "copy",
             Course::Joins => "joins",
             Course::Waits | Course::FollowsClaimant => "waits",
             Course::Founds | Course::Overrules => "founds",

@@ -12,10 +12,11 @@ mod roll_call;
 use std::path::{Path, PathBuf};
 
 use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::{CardPlan, Course};
 use bramble_setup::internal::survey::{MachineState, Survey, are_local};
 use bramble_setup::layout;
-use bramble_setup::pasted::without_secrets;
+use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::startup::{YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::disk::real::RealDisk;
@@ -23,7 +24,7 @@ use bramble_store::members::{Incarnation, Roster, RosterMember};
 use bramble_store::repair::former_cluster;
 
 use super::{OnDisk, made_at, restored_settings};
-use crate::cli::confirm::{confirm_interruptibly, has_terminal};
+use crate::cli::confirm::{ask_interruptibly, confirm_interruptibly, has_terminal};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
@@ -66,7 +67,7 @@ pub(super) fn former_peers(data_dir: &Path) -> PeerNote {
 
 /// Returns the course of a store that is a copy of this backup.
 pub(super) fn copy_of(local: &LocalImage, image: &OnDisk) -> Course {
-    let source = without_secrets(&local.source.to_string_lossy());
+    let source = BackupUrl(&local.source.to_string_lossy()).shown();
     Course::Copy { of: format!("the backup of {} from {source}", date_of(image)) }
 }
 
@@ -158,6 +159,28 @@ impl NewCard {
         if let Some(course) = chosen {
             self.course = course;
         }
+        self.ask_about_recipients().await
+    }
+
+    async fn ask_about_recipients(&mut self) -> Result<(), Failure> {
+        let service = restored_settings::service_of(&self.data_dir)?;
+        let sets_recipients = service.is_some_and(|service| service.value("backup-encrypt-to").is_none());
+        let further = self.settings.further.words.join(", ");
+        if self.is_copy() || !sets_recipients || further.is_empty() {
+            return Ok(());
+        }
+
+        eprintln!(
+            "Warning: the backup's settings also encrypt to {further}. Whoever has such a key can read every future backup, \
+             and whoever can write to the storage may have added it."
+        );
+        if has_terminal() && ask_interruptibly("Is each of them yours?").await? {
+            self.settings.accept_further_recipients();
+        } else {
+            eprintln!(
+                "They are not set. If they are yours, add them to ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}."
+            );
+        }
         Ok(())
     }
 
@@ -206,7 +229,9 @@ impl NewCard {
             let restored = Incarnation { id: 0, ..Incarnation::restored(0, Some(self.origin.id)) };
             YieldRecord::new(self.origin, self.awaited()).write(&RealDisk, store_dir, restored)?;
         }
-        Ok(CardPlan { course: self.course.clone(), own: self.own().cloned() }.write(&RealDisk, store_dir)?)
+        let own = self.own().cloned();
+        let example = self.roster.members.first().filter(|_| own.is_none()).cloned();
+        Ok(CardPlan { course: self.course.clone(), own, example }.write(&RealDisk, store_dir)?)
     }
 
     /// Returns the peer URLs of the machines that this card waits for.

@@ -3,6 +3,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use bramble_machine::addresses;
+use bramble_setup::internal::access::{self, AccessFlags};
 use bramble_setup::internal::survey::{MachineState, Survey};
 use bramble_setup::layout;
 use bramble_setup::service::{ServiceSettings, is_default_name};
@@ -101,7 +102,9 @@ impl ThisMachine {
 
     fn place_of(&self, standing: Standing, entry: &RosterMember) -> Place {
         let name = if entry.name.is_empty() { &self.name } else { &entry.name };
-        Place { standing, own: Some(RosterMember::new(name, &entry.peer_urls, &entry.client_urls)) }
+        let mut own = RosterMember::new(name, &entry.peer_urls, &entry.client_urls);
+        own.access.clone_from(&entry.access);
+        Place { standing, own: Some(own) }
     }
 
     /// Returns an entry with the schemes and ports of another member, at this machine's address.
@@ -113,8 +116,38 @@ impl ThisMachine {
 
         let peer_urls =
             if self.peer_urls.is_empty() { moved(&example.peer_urls, ip) } else { self.peer_urls.clone() };
-        Some(RosterMember::new(&self.name, &peer_urls, &moved(&example.client_urls, ip)))
+        let mut own = RosterMember::new(&self.name, &peer_urls, &moved(&example.client_urls, ip));
+
+        // Without a record of the listeners, they are taken to be at the advertised addresses.
+        let advertised = || {
+            let listeners =
+                [("listen-peer-urls", &example.peer_urls), ("listen-client-urls", &example.client_urls)];
+            let plain = listeners
+                .into_iter()
+                .filter(|(_, urls)| !is_alone(example) && urls.concat().starts_with("http:"));
+            let flags: AccessFlags = plain.map(|(flag, urls)| (flag.to_owned(), urls.join(","))).collect();
+            (flags.len() == 2).then_some(flags)
+        };
+        own.access = access::recorded(example).or_else(advertised).map(with_own_listeners);
+        Some(own)
     }
+}
+
+/// Moves each listener to this machine's address in the same network. Any other network may have other callers, so the
+/// member does not start until the owner has set such a listener.
+fn with_own_listeners(mut flags: AccessFlags) -> AccessFlags {
+    let interfaces = addresses::all().unwrap_or_default();
+    let in_same_network = |url: &str| {
+        let old = *addresses::of_url(url)?.first()?;
+        let new = interfaces.iter().find(|own| own.is_neighbour(old))?;
+        moved(&[url.to_owned()], new.ip).pop()
+    };
+
+    for (_, urls) in flags.iter_mut().filter(|(flag, _)| access::LISTENERS.contains(&flag.as_str())) {
+        let moved = urls.split(',').map(|url| in_same_network(url.trim()).unwrap_or_else(|| url.to_owned()));
+        *urls = moved.collect::<Vec<_>>().join(",");
+    }
+    flags
 }
 
 /// Returns the URLs with another address. Those that work only on their own machine stay as they are.

@@ -86,6 +86,10 @@ async fn ask(member: &RosterMember, caller: &PeerCaller) -> PeerReply {
 pub(super) fn update(roster: &mut Roster, later: Roster) {
     let earlier = std::mem::replace(roster, later);
     roster.former.retain(|machine| earlier.member_at(&machine.peer_urls).is_none());
+    for member in roster.members.iter_mut().filter(|member| member.access.is_none()) {
+        member.access = earlier.member_at(&member.peer_urls).and_then(|before| before.access.clone());
+    }
+
     roster.add(earlier.members.iter().map(RosterMember::absent));
     roster.remember(&earlier.former);
 }

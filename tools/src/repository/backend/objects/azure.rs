@@ -4,7 +4,7 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use opendal::services::Azblob;
 
-use super::{ObjectStore, endpoint, without_slash};
+use super::{ObjectStore, endpoint, readings, without_slash};
 use crate::repository::backend::location::StorageUrl;
 use crate::repository::backend::web::AccessHints;
 use crate::repository::backend::{Backend, BackendError, variable};
@@ -14,24 +14,37 @@ const ACCESS: AccessHints = AccessHints {
     bucket: Some("container"),
 };
 
+enum AzureLogin<'a> {
+    Key(String),
+    Token(&'a str),
+}
+
 pub fn open(url: &StorageUrl) -> Result<Arc<dyn Backend>, BackendError> {
     let missing = || BackendError::permanent(format!("set {}", ACCESS.credentials));
     let account = variable("AZURE_STORAGE_ACCOUNT").ok_or_else(missing)?;
     let token = variable("AZURE_STORAGE_SAS_TOKEN").unwrap_or_default();
-    let service = match (variable("AZURE_STORAGE_KEY"), token.trim().trim_start_matches('?')) {
+    let login = match (variable("AZURE_STORAGE_KEY"), token.trim().trim_start_matches('?')) {
         (Some(key), _) if BASE64_STANDARD.decode(&key).is_err() => {
             return Err(BackendError::permanent(
                 "AZURE_STORAGE_KEY is not Base64; copy the account's access key again",
             ));
         }
-        (Some(key), _) => Azblob::default().account_key(&key),
+        (Some(key), _) => AzureLogin::Key(key),
         // Without credentials, opendal would query the instance metadata service.
         (None, "") => return Err(missing()),
-        (None, token) => Azblob::default().sas_token(token),
+        (None, token) => AzureLogin::Token(token),
     };
 
     let server =
         endpoint(&url.option("endpoint").unwrap_or_else(|| format!("{account}.blob.core.windows.net")))?;
-    let service = service.account_name(&account).endpoint(without_slash(&server));
-    ObjectStore::open(url.client(), ACCESS, [service.container(&url.host).root(&url.prefix)])
+    let at = |server| {
+        let service = Azblob::default().account_name(&account).endpoint(without_slash(&server));
+        match &login {
+            AzureLogin::Key(key) => service.account_key(key),
+            AzureLogin::Token(token) => service.sas_token(token),
+        }
+    };
+    let services =
+        readings(server, &url.host).map(|server| at(server).container(&url.host).root(&url.prefix));
+    ObjectStore::open(url.client(), ACCESS, services)
 }

@@ -161,6 +161,13 @@ fn endpoint(text: &str) -> Result<Url, BackendError> {
     })
 }
 
+/// Returns what an endpoint may mean. Some providers show it with the bucket at its end.
+fn readings(server: Url, bucket: &str) -> impl Iterator<Item = Url> + use<> {
+    let parent = without_slash(&server).strip_suffix(&format!("/{bucket}")).filter(|_| server.path() != "/");
+    let without_bucket = parent.and_then(|parent| Url::parse(parent).ok());
+    std::iter::once(server).chain(without_bucket)
+}
+
 fn without_slash(url: &Url) -> &str {
     url.as_str().trim_end_matches('/')
 }

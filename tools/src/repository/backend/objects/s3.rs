@@ -4,10 +4,11 @@ use std::sync::Arc;
 use opendal::services::S3;
 use url::Url;
 
-use super::{ObjectStore, endpoint, without_slash};
+use super::{ObjectStore, endpoint, readings, without_slash};
 use crate::repository::backend::location::StorageUrl;
 use crate::repository::backend::web::AccessHints;
 use crate::repository::backend::{Backend, BackendError, variable};
+use crate::repository::login;
 
 const ACCESS: AccessHints = AccessHints {
     credentials: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or ~/.aws/credentials",
@@ -28,13 +29,23 @@ pub fn open(url: &StorageUrl) -> Result<Arc<dyn Backend>, BackendError> {
     let region = region.unwrap_or_else(|| "us-east-1".into());
     let variables = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_ENDPOINT"];
     let server = url.option("endpoint").or_else(|| variables.into_iter().find_map(variable));
-    let addresses =
-        addresses(endpoint(server.as_deref().unwrap_or("s3.amazonaws.com"))?, &url.host, &region)?;
-    let services = addresses.into_iter().map(|address| {
+    let mut candidates = Vec::new();
+    for server in readings(endpoint(server.as_deref().unwrap_or("s3.amazonaws.com"))?, &url.host) {
+        candidates.extend(addresses(server, &url.host, &region)?);
+    }
+
+    let services = candidates.into_iter().map(|address| {
         // Disable the EC2 metadata service, which is not available on small machines. Send a checksum with each upload,
         // because buckets with Object Lock require one.
         let service = address.service(&url.host).disable_ec2_metadata().checksum_algorithm("md5");
-        service.region(&region).root(&url.prefix)
+        let service = service.region(&region).root(&url.prefix);
+
+        match login::typed("AWS_SECRET_ACCESS_KEY")
+            .and(variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY")))
+        {
+            Some((id, secret)) => service.access_key_id(&id).secret_access_key(&secret),
+            None => service,
+        }
     });
     ObjectStore::open(url.client(), ACCESS, services)
 }

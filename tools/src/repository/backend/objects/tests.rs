@@ -146,3 +146,16 @@ async fn google_objects_are_written_read_and_removed() {
     assert_error(store.get("none").await, NotFound, "not found");
     store.remove("none").await.expect("nothing to do");
 }
+
+#[test]
+fn an_endpoint_may_end_with_its_bucket() {
+    for (server, expected) in [
+        ("https://nas/home/", "https://nas/home/ https://nas/"),
+        ("https://nas/s3/home", "https://nas/s3/home https://nas/s3"),
+        ("https://nas/at-home", "https://nas/at-home"),
+        ("https://home", "https://home/"),
+    ] {
+        let found: Vec<_> = readings(endpoint(server).expect(server), "home").map(String::from).collect();
+        assert_eq!(found.join(" "), expected);
+    }
+}

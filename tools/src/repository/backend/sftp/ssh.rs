@@ -1,4 +1,5 @@
 //! Runs the `ssh` process that carries SFTP, and interprets its error messages.
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
@@ -61,6 +62,45 @@ impl Drop for SshGroup {
     }
 }
 
+/// Whose keys and known hosts `ssh` uses.
+enum SshAccount {
+    Service(Account),
+    /// As for a restore onto a new card.
+    RootBySudo,
+    Own,
+}
+
+impl SshAccount {
+    fn of_this_command() -> SshAccount {
+        let _root = account::as_root();
+        let has_service_keys = std::path::Path::new(bramble_setup::layout::SERVICE_DIR).join(".ssh").exists();
+
+        match crate::repository::service::account() {
+            _ if !rustix::process::geteuid().is_root() => SshAccount::Own,
+            Some(account) if has_service_keys => SshAccount::Service(account),
+            _ if std::env::var_os("SUDO_USER").is_some() => SshAccount::RootBySudo,
+            _ => SshAccount::Own,
+        }
+    }
+}
+
+impl fmt::Display for SshAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SshAccount::Service(_) => f.write_str(
+                "with `sudo -u bramble` in front, because this command uses the service's SSH keys",
+            ),
+            SshAccount::RootBySudo => {
+                f.write_str("with sudo, because this command uses root's SSH keys and not yours")
+            }
+            SshAccount::Own => match std::env::var("USER") {
+                Ok(name) => write!(f, "as the user {name}"),
+                Err(_) => f.write_str("as the user that runs Bramble"),
+            },
+        }
+    }
+}
+
 impl SshLogin {
     pub fn start(&self) -> Result<(SshGroup, SshPipes), BackendError> {
         let failed = |error: io::Error| BackendError::permanent(format!("cannot start ssh: {error}"));
@@ -80,10 +120,7 @@ impl SshLogin {
         ssh.args(["-s", "--", &self.host, "sftp"]).process_group(group.0[0].id() as i32);
 
         // `ssh` finds keys and known hosts by its user ID.
-        if let Some(account) = crate::repository::service::account()
-            && rustix::process::geteuid().is_root()
-            && std::path::Path::new(bramble_setup::layout::SERVICE_DIR).join(".ssh").exists()
-        {
+        if let SshAccount::Service(account) = SshAccount::of_this_command() {
             run_as(account, &mut ssh);
         }
 
@@ -118,7 +155,7 @@ impl SshLogin {
         let lines =
             || printed.lines().map(|line| line.trim().trim_end_matches('.')).filter(|line| !line.is_empty());
         let line = |words: &[&str]| lines().find(|line| words.iter().any(|word| line.contains(word)));
-        let as_user = "as the user that makes the backups";
+        let as_user = SshAccount::of_this_command().to_string();
 
         let user = rustix::process::getuid();
         let lacks_sudo = crate::repository::service::account()

@@ -1,0 +1,101 @@
+//! The login of a storage. It comes from the environment, or else from a user at a terminal.
+use std::collections::BTreeMap;
+
+use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::pasted::is_padding;
+use bramble_setup::portable;
+use parking_lot::Mutex;
+
+use super::Storage;
+use super::backend::BackendErrorKind;
+use crate::cli::confirm::has_terminal;
+use crate::cli::report::Failure;
+
+/// What the user has typed. Like the environment, it holds for the whole process.
+static TYPED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
+
+/// Returns the variables of the login that a URL needs.
+pub(super) fn variables_for(url: &str) -> &'static [&'static str] {
+    match &*url.trim().split(':').next().unwrap_or_default().to_lowercase() {
+        "s3" => &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+        "gs" | "gcs" => &["GOOGLE_APPLICATION_CREDENTIALS"],
+        "azblob" | "az" => &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_KEY"],
+        "webdav" | "webdavs" | "http" | "https" => &["BRAMBLE_BACKUP_USER", "BRAMBLE_BACKUP_PASSWORD"],
+        _ => &[],
+    }
+}
+
+/// Returns whether the secret of that login is set nowhere. The storage may accept the command all the same.
+pub(super) fn is_missing(url: &str) -> bool {
+    let has_token = url.starts_with("az") && variable("AZURE_STORAGE_SAS_TOKEN").is_some();
+    !has_token && variables_for(url).last().is_some_and(|secret| variable(secret).is_none())
+}
+
+/// Returns a variable, unless it is empty.
+pub(super) fn variable(name: &str) -> Option<String> {
+    let value = typed(name).or_else(|| std::env::var(name).ok())?;
+    // A password may end with a space.
+    let is_password = name.ends_with("PASSWORD");
+    let value = value.trim_matches(|letter| is_padding(letter) && !(is_password && letter == ' '));
+    (!value.is_empty()).then(|| value.to_owned())
+}
+
+pub(super) fn typed(name: &str) -> Option<String> {
+    TYPED.lock().get(name).cloned()
+}
+
+/// Opens a URL. If the storage needs a login that is not set, asks for it, or says how to pass it.
+pub(crate) async fn open(url: &str) -> Result<Storage, Failure> {
+    if !is_missing(url) || !has_terminal() && !is_under_sudo() {
+        return Storage::open(url);
+    }
+
+    let refusal = match Storage::open(url) {
+        Ok(storage) => match storage.list("").await {
+            Err(error) if error.kind == BackendErrorKind::Permanent => error.text,
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Ok(storage),
+        },
+        Err(failure) => failure.text,
+    };
+
+    let names = variables_for(url);
+    if !names.iter().any(|name| refusal.contains(name)) || BackupUrl(url).has_password() {
+        return Err(Failure::new(refusal));
+    }
+    if !has_terminal() {
+        return Err(Failure::new(refusal + &advice_on_sudo(names)));
+    }
+
+    eprintln!("The storage needs a login, and none is set{}.", advice_on_sudo(names));
+    for name in names.iter().filter(|name| variable(name).is_none()) {
+        let answer = prompt(name)?;
+        TYPED.lock().insert(name, answer);
+    }
+    Storage::open(url)
+}
+
+fn prompt(name: &str) -> std::io::Result<String> {
+    if portable::is_secret(name) {
+        return rpassword::prompt_password(format!("{name}: "));
+    }
+
+    eprint!("{name}: ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).map(|_| line)
+}
+
+fn is_under_sudo() -> bool {
+    std::env::var_os("SUDO_USER").is_some()
+}
+
+/// Explains, as the end of a sentence, why variables that the user has exported may be missing.
+pub(super) fn advice_on_sudo(names: &[&str]) -> String {
+    if !is_under_sudo() {
+        return String::new();
+    }
+    format!(
+        ". sudo does not pass on the variables of your shell: export them, and run `sudo --preserve-env={} bramblectl …`",
+        names.join(",")
+    )
+}
