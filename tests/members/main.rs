@@ -2,6 +2,7 @@
 mod access;
 mod addresses;
 mod alone;
+mod authentic;
 mod board_dies;
 mod cards;
 mod change;
@@ -11,6 +12,7 @@ mod every_member;
 mod every_metric;
 mod failover;
 mod faults;
+mod guards;
 mod invited;
 mod lagging;
 mod large_delete;

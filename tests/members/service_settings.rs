@@ -9,7 +9,7 @@ use bramble_tests::wait::{retry, until};
 const AS_USER: &str = "--reuid=1235 --regid=1235 --clear-groups";
 
 /// Returns a machine with the service, whose programs every user can run.
-fn with_service(settings: &str) -> Option<Cluster> {
+pub fn with_service(settings: &str) -> Option<Cluster> {
     let mut machine = Cluster::machines(1)?;
     let home = machine.home(0);
     for dir in ["etc/default", "etc/systemd/system", "lib/bin", "lib/backups", "lib/user"] {
@@ -112,10 +112,10 @@ fn commands_without_sudo_say_so() {
 
 const BACKUPS: &str = "ETCD_BACKUP_SCHEDULE=@daily\nETCD_BACKUP_TO=file:///var/lib/backups\nETCD_BACKUP_ENCRYPT_TO=passphrase\n\
                        BRAMBLE_BACKUP_PASSPHRASE=plum\n";
-const RESTORE: &str = "snapshot restore file:///var/lib/backups";
+pub const RESTORE: &str = "snapshot restore file:///var/lib/backups";
 
 /// Returns a machine whose card has died, and whose owner has the passphrase in the environment.
-fn with_new_card() -> Option<Cluster> {
+pub fn with_new_card() -> Option<Cluster> {
     let mut machine = with_service(BACKUPS)?;
     machine.found("init");
     retry("a backup", || machine.ctl(0, "backup check"));
