@@ -375,7 +375,7 @@ fn urls_are_parsed_or_rejected() {
     }
 
     for (wrong, part) in [
-        ("https://pi:secret@nas/x", "BRAMBLE_BACKUP_PASSWORD"),
+        ("https://pi:plum@nas/x", "BRAMBLE_BACKUP_PASSWORD"),
         ("s3:///path", "no bucket"),
         ("ftp://nas/x", "sftp://HOST/PATH"),
         ("s3://bucket?key=x", "option key"),
@@ -383,6 +383,6 @@ fn urls_are_parsed_or_rejected() {
         ("azblob://container/x", "AZURE_STORAGE_ACCOUNT"),
     ] {
         let failure = Storage::open(wrong).expect_err(wrong).text;
-        assert!(failure.contains(part) && !failure.contains("secret"), "{wrong}: {failure}");
+        assert!(failure.contains(part) && !failure.contains("plum"), "{wrong}: {failure}");
     }
 }

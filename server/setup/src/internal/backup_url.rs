@@ -127,7 +127,7 @@ mod tests {
 
         for honest in [
             "webdavs://nas:8443/dav/me@example.org/home",
-            "sftp://me@nas:22/home/me@domain",
+            "sftp://me@nas:22/users/me@domain",
             "sftp://me@[fd00::1]:22/a@b",
             "file:///mnt/a:b@c",
             "s3://bucket/a:b@c?endpoint=http://nas:9000",
@@ -139,9 +139,9 @@ mod tests {
     #[test]
     fn members_save_to_the_url_without_a_cluster_or_a_history() {
         for (given, expected) in [
-            ("s3://b/home/", "s3://b/home"),
+            ("s3://b/pi/", "s3://b/pi"),
             ("s3://b/bramble-backups?region=eu", "s3://b/bramble-backups?region=eu"),
-            ("s3://b/home/bramble-0123456789abcdef-01234567?history=a&region=eu", "s3://b/home?region=eu"),
+            ("s3://b/pi/bramble-0123456789abcdef-01234567?history=a&region=eu", "s3://b/pi?region=eu"),
         ] {
             assert_eq!(BackupUrl(given).repository(), expected);
         }

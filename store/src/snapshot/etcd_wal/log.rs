@@ -84,7 +84,7 @@ pub(super) struct WalEnd {
 
 /// The result of the first pass.
 #[derive(Debug)]
-struct Survey {
+struct WalSurvey {
     /// The index of the last entry that was applied to the database.
     held: u64,
     /// The member that the log belongs to.
@@ -195,7 +195,7 @@ impl<S: Source> Wal<S> {
     /// Runs the second pass. Returns the number of entries.
     fn entries(
         &self,
-        survey: &Survey,
+        survey: &WalSurvey,
         mut each: impl FnMut(&LogEntry) -> Result<(), WalError>,
     ) -> Result<u64, WalError> {
         let held = survey.held;
@@ -226,9 +226,9 @@ impl<S: Source> Wal<S> {
         }
     }
 
-    fn survey(&self, held: u64) -> Result<Survey, WalError> {
+    fn survey(&self, held: u64) -> Result<WalSurvey, WalError> {
         let from = self.from(held)?;
-        let mut survey = Survey::before(held, self.files[from].first);
+        let mut survey = WalSurvey::before(held, self.files[from].first);
         self.walk(held, |records, record| survey.note(records, &record))?;
         survey.reach_back();
         Ok(survey)
@@ -301,10 +301,10 @@ enum BadRecord {
     Undecodable(&'static str),
 }
 
-impl Survey {
+impl WalSurvey {
     /// Returns the initial state for a file that begins with entry `first`.
-    fn before(held: u64, first: u64) -> Survey {
-        Survey {
+    fn before(held: u64, first: u64) -> WalSurvey {
+        WalSurvey {
             held,
             metadata: None,
             last: first.saturating_sub(1),

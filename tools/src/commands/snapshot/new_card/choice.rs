@@ -7,7 +7,7 @@ use super::place::Standing;
 
 /// What a restore does. `None` stands for a copy.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Proposal {
+pub(super) enum CourseProposal {
     Take(Option<Course>),
     Ask {
         /// If the owner confirms. Otherwise nothing is restored.
@@ -18,24 +18,30 @@ pub(super) enum Proposal {
 }
 
 /// `claimant` is another new card that has claimed the succession.
-pub(super) fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMember>) -> Proposal {
+pub(super) fn propose(
+    survey: &Survey,
+    standing: &Standing,
+    claimant: Option<&RosterMember>,
+) -> CourseProposal {
     let is_known = *standing != Standing::Unknown;
     let is_claimant_serving = claimant.is_some_and(|claimant| {
         survey.lines(MachineState::Serves).any(|line| line.machine.peer_urls == claimant.peer_urls)
     });
 
     match survey.finding() {
-        _ if *standing == Standing::Bystander => Proposal::Take(None),
-        SurveyFinding::Serves(_) if is_known || is_claimant_serving => Proposal::Take(Some(Course::Joins)),
-        SurveyFinding::Serves(_) => Proposal::Ask { confirmed: Course::Joins, unattended: None },
-        SurveyFinding::Survivor(_) => {
-            Proposal::Ask { confirmed: Course::Overrules, unattended: Some(Course::Waits) }
+        _ if *standing == Standing::Bystander => CourseProposal::Take(None),
+        SurveyFinding::Serves(_) if is_known || is_claimant_serving => {
+            CourseProposal::Take(Some(Course::Joins))
         }
-        _ if claimant.is_some() => Proposal::Take(Some(Course::FollowsClaimant)),
-        SurveyFinding::Uncertain if is_known => Proposal::Take(Some(Course::Waits)),
-        SurveyFinding::Uncertain => Proposal::Ask { confirmed: Course::Waits, unattended: None },
+        SurveyFinding::Serves(_) => CourseProposal::Ask { confirmed: Course::Joins, unattended: None },
+        SurveyFinding::Survivor(_) => {
+            CourseProposal::Ask { confirmed: Course::Overrules, unattended: Some(Course::Waits) }
+        }
+        _ if claimant.is_some() => CourseProposal::Take(Some(Course::FollowsClaimant)),
+        SurveyFinding::Uncertain if is_known => CourseProposal::Take(Some(Course::Waits)),
+        SurveyFinding::Uncertain => CourseProposal::Ask { confirmed: Course::Waits, unattended: None },
         SurveyFinding::Nobody => {
-            Proposal::Ask { confirmed: Course::Founds, unattended: Some(Course::Founds) }
+            CourseProposal::Ask { confirmed: Course::Founds, unattended: Some(Course::Founds) }
         }
     }
 }
@@ -46,7 +52,7 @@ mod tests {
     use bramble_setup::internal::survey::MachineState::*;
     use bramble_setup::internal::survey::Surveyed;
 
-    use super::Proposal::{Ask, Take};
+    use super::CourseProposal::{Ask, Take};
     use super::Standing::{Bystander, FormerMember, Member, Unknown};
     use super::*;
 

@@ -29,7 +29,7 @@ use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
-use choice::Proposal;
+use choice::CourseProposal;
 use place::{Place, Standing, ThisMachine};
 
 pub(super) struct NewCard {
@@ -147,10 +147,12 @@ impl NewCard {
     /// Chooses the course, and asks the operator where that may lose data or change the cluster.
     pub(super) async fn choose(&mut self, replaces_store: bool) -> Result<(), Failure> {
         let chosen = match choice::propose(&self.survey, &self.place.standing, self.claimant.as_ref()) {
-            Proposal::Take(course) => course,
+            CourseProposal::Take(course) => course,
             // The operator has named the directory of the only member.
-            Proposal::Ask { confirmed, .. } if replaces_store && self.survey.0.is_empty() => Some(confirmed),
-            Proposal::Ask { confirmed, unattended } => {
+            CourseProposal::Ask { confirmed, .. } if replaces_store && self.survey.0.is_empty() => {
+                Some(confirmed)
+            }
+            CourseProposal::Ask { confirmed, unattended } => {
                 confirm_interruptibly(self.warning(has_terminal())).await?;
                 if has_terminal() { Some(confirmed) } else { unattended }
             }

@@ -150,12 +150,12 @@ async fn google_objects_are_written_read_and_removed() {
 #[test]
 fn an_endpoint_may_end_with_its_bucket() {
     for (server, expected) in [
-        ("https://nas/home/", "https://nas/home/ https://nas/"),
-        ("https://nas/s3/home", "https://nas/s3/home https://nas/s3"),
-        ("https://nas/at-home", "https://nas/at-home"),
-        ("https://home", "https://home/"),
+        ("https://nas/pi/", "https://nas/pi/ https://nas/"),
+        ("https://nas/s3/pi", "https://nas/s3/pi https://nas/s3"),
+        ("https://nas/at-pi", "https://nas/at-pi"),
+        ("https://pi", "https://pi/"),
     ] {
-        let found: Vec<_> = readings(endpoint(server).expect(server), "home").map(String::from).collect();
+        let found: Vec<_> = readings(endpoint(server).expect(server), "pi").map(String::from).collect();
         assert_eq!(found.join(" "), expected);
     }
 }
