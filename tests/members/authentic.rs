@@ -93,7 +93,11 @@ fn whoever_has_the_public_key_chooses_neither_the_destination_nor_a_recipient() 
     machine.found("init");
     until("the backup", || machine.ctl_output(0, "snapshot list").contains("with the CAs"));
     machine.kill(0);
-    forge_settings(&cluster_folder(&home.join("lib/backups")), Some(&own), &format!("{own},{other}"));
+    forge_settings(
+        &cluster_folder(&home.join("lib/backups")),
+        Some(&own),
+        &format!("{own},{other},passphrase"),
+    );
 
     for is_confirmed in [false, true] {
         fs::remove_dir_all(home.join("lib/bramble")).expect("removed");

@@ -62,6 +62,7 @@ fn start_service(machine: &mut Cluster) {
 fn after_loss(guard: &Guard) -> Option<Cluster> {
     let mut machine = with_service(guard.settings)?;
     write_certificates(&machine.home(0).join("lib/pki"));
+    fs::write(machine.home(0).join("etc/hosts"), "").expect("a mount point");
     machine.set_hosts("10.77.0.1 pi.private\n");
     start_service(&mut machine);
 

@@ -33,7 +33,8 @@ pub(crate) struct SavedSettings {
 #[derive(Clone, Default)]
 pub(crate) struct FurtherRecipients {
     pub(crate) words: Vec<String>,
-    passphrase: Option<String>,
+    /// Whether a passphrase is among them. The owner could not check that one on a screen, so it is never taken.
+    pub(crate) has_passphrase: bool,
 }
 
 impl SavedSettings {
@@ -101,16 +102,16 @@ impl SavedSettings {
         let words = listed.split(',').map(|word| word.trim().to_lowercase()).filter(|word| !word.is_empty());
         self.further.words =
             words.filter(|word| !own.contains(word) && !word.contains(char::is_control)).collect();
+        self.further.has_passphrase = self.further.words.iter().any(|word| word == "passphrase");
+        self.further.words.retain(|word| word != "passphrase");
 
-        match identities.passphrase() {
-            Some(passphrase) => self.variables.extend([(PASSPHRASE.to_owned(), passphrase.to_owned())]),
-            None => self.further.passphrase = saved.remove(PASSPHRASE),
-        }
+        let passphrase = identities.passphrase();
+        self.variables.extend(passphrase.map(|passphrase| (PASSPHRASE.to_owned(), passphrase.to_owned())));
     }
 
     /// Also encrypts to the further recipients, because the owner has confirmed them.
     pub(crate) fn accept_further_recipients(&mut self) {
-        let FurtherRecipients { words, passphrase } = std::mem::take(&mut self.further);
+        let words = std::mem::take(&mut self.further.words);
         if let Some(own) = self.variables.get_mut(&variable_of("backup-encrypt-to")) {
             own.extend(words.iter().map(|word| format!(",{word}")));
         }

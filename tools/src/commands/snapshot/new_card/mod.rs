@@ -16,7 +16,7 @@ use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::{CardPlan, Course};
 use bramble_setup::internal::survey::{MachineState, Survey, are_local};
 use bramble_setup::layout;
-use bramble_setup::service::SETTINGS_FILE;
+use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 use bramble_setup::startup::{YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::disk::real::RealDisk;
@@ -167,8 +167,18 @@ impl NewCard {
     async fn ask_about_recipients(&mut self) -> Result<(), Failure> {
         let service = restored_settings::service_of(&self.data_dir)?;
         let sets_recipients = service.is_some_and(|service| service.value("backup-encrypt-to").is_none());
+        if self.is_copy() || !sets_recipients {
+            return Ok(());
+        }
+
+        if self.settings.further.has_passphrase {
+            eprintln!(
+                "Note: the backups also had a passphrase. To keep it, set {PASSPHRASE}, and add `passphrase` to \
+                 ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}."
+            );
+        }
         let further = self.settings.further.words.join(", ");
-        if self.is_copy() || !sets_recipients || further.is_empty() {
+        if further.is_empty() {
             return Ok(());
         }
 
