@@ -145,6 +145,10 @@ pub(crate) fn as_root() -> io::Result<Acting> {
     Rights::of_root()?.assume()
 }
 
+pub(super) fn can_act_as(owner: FileOwner) -> bool {
+    rights_of(owner).is_some()
+}
+
 /// Returns `None` unless this thread is root and can become that account. In a container it may have no such rights: see
 /// [`Handover`](super::handover::Handover).
 fn rights_of(owner: FileOwner) -> Option<Rights> {

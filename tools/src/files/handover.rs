@@ -36,7 +36,8 @@ impl Handover {
             Some(service) => {
                 service.account().map(|account| FileOwner { user: account.user, group: account.group })
             }
-            None => control::of_data_dir(dir),
+            // Root's files in any other directory are not given away: it may be mistyped.
+            None => control::of_data_dir(dir).filter(|owner| !account::can_act_as(*owner)),
         };
 
         if let Some(parent) = dir.parent().filter(|parent| service.is_some() && !parent.exists()) {
