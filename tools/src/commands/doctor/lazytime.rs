@@ -7,24 +7,33 @@ use bramble_store::shell;
 
 const OPTION: &str = "lazytime";
 
-/// Returns the advice for a file system on the block device `device`, given the text of `/etc/fstab`.
-pub(super) fn advice(media: Media, mount: &Mount, device: &str, fstab: &str) -> Option<String> {
+/// Returns the UUID of the file system on a block device.
+pub(super) fn uuid_of(device: &str) -> Option<String> {
+    let mut links = std::fs::read_dir("/dev/disk/by-uuid").ok()?.flatten();
+    let link = links.find(|link| link.path().read_link().is_ok_and(|target| target.ends_with(device)))?;
+    link.file_name().into_string().ok()
+}
+
+/// Returns the advice for a file system, given the text of `/etc/fstab`.
+pub(super) fn advice(media: Media, mount: &Mount, uuid: Option<&str>, fstab: &str) -> Option<String> {
     let is_set = mount.options().split(',').any(|option| option == OPTION);
     if media == Media::Ssd || mount.file_system != "ext4" || is_set {
         return None;
     }
 
     let remount = shell::command("mount -o remount,lazytime {}", &[&mount.point]);
-    let line = fstab_line(&mount.point, device, fstab);
+    let lasting = match fstab_line(&mount.point, uuid, fstab) {
+        Some(line) => format!("make this the line for {} in /etc/fstab: {line}", mount.point),
+        None => "add the option wherever it is mounted at boot".to_owned(),
+    };
     Some(format!(
-        "off; it saves up to a quarter of an idle cluster's writes. To turn it on, run `{remount}`, and make this the \
-         line for {} in /etc/fstab: {line}",
-        mount.point
+        "off; it saves up to a quarter of an idle cluster's writes. To turn it on, run `{remount}`, and {lasting}"
     ))
 }
 
-/// Returns the entry of a mount point with the option added, or a new entry.
-fn fstab_line(point: &str, device: &str, fstab: &str) -> String {
+/// Returns the entry of a mount point with the option added, or a new entry. A device's name may change at the next boot, and
+/// an unplugged disk must not stop that.
+fn fstab_line(point: &str, uuid: Option<&str>, fstab: &str) -> Option<String> {
     let point = point.replace(' ', "\\040");
     let entries = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
     let mut entries = entries.map(|line| line.split_whitespace().collect::<Vec<_>>());
@@ -33,13 +42,15 @@ fn fstab_line(point: &str, device: &str, fstab: &str) -> String {
     };
 
     let Some(fields) = entries.rfind(is_ours).filter(|fields| fields.len() >= 3) else {
-        let check_pass = if point == "/" { 1 } else { 2 };
-        return format!("/dev/{device} {point} ext4 defaults,{OPTION} 0 {check_pass}");
+        let rest = if point == "/" { " 0 1" } else { ",nofail 0 2" };
+        return Some(format!("UUID={} {point} ext4 defaults,{OPTION}{rest}", uuid?));
     };
     let options = fields.get(3).unwrap_or(&"defaults").split(',');
     let mut options: Vec<_> = options.filter(|option| !option.ends_with(OPTION)).collect();
     options.push(OPTION);
-    [&fields[..3], &[options.join(",").as_str()], fields.get(4..).unwrap_or_default()].concat().join(" ")
+    Some(
+        [&fields[..3], &[options.join(",").as_str()], fields.get(4..).unwrap_or_default()].concat().join(" "),
+    )
 }
 
 #[cfg(test)]
@@ -55,10 +66,11 @@ mod tests {
             ("/", "PARTUUID=6c586e13-02 / ext4 defaults,noatime,lazytime 0 1"),
             ("/my data", "LABEL=a /my\\040data/ auto nofail,lazytime"),
             ("/short", "/dev/sda1 /short ext4 defaults,lazytime"),
-            ("/other", "/dev/mmcblk0p3 /other ext4 defaults,lazytime 0 2"),
+            ("/other", "UUID=0a1b /other ext4 defaults,lazytime,nofail 0 2"),
         ] {
-            assert_eq!(fstab_line(point, "mmcblk0p3", fstab), line);
+            assert_eq!(fstab_line(point, Some("0a1b"), fstab).as_deref(), Some(line));
         }
+        assert_eq!(fstab_line("/other", None, fstab), None);
     }
 
     #[test]
@@ -71,7 +83,7 @@ mod tests {
         ] {
             let mount =
                 Mount::find(&format!("27 1 179:2 / / rw - {mounted}"), (179, 2)).expect("it is there");
-            assert_eq!(advice(media, &mount, "mmcblk0p2", "").is_some(), is_advised, "{media:?}, {mounted}");
+            assert_eq!(advice(media, &mount, None, "").is_some(), is_advised, "{media:?}, {mounted}");
         }
     }
 }

@@ -143,7 +143,7 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
 fn advise_lazytime(facts: &mut Facts<'_>, kind: Media, mount: &Mount, device: &BlockDevice) {
     let name = device.partition.as_ref().map_or(&device.name, |(partition, _)| partition);
     let fstab = String::from_utf8_lossy(&fs::read("/etc/fstab").unwrap_or_default()).into_owned();
-    if let Some(advice) = lazytime::advice(kind, mount, name, &fstab) {
+    if let Some(advice) = lazytime::advice(kind, mount, lazytime::uuid_of(name).as_deref(), &fstab) {
         facts.ok("lazytime", advice);
     }
 }
