@@ -103,6 +103,9 @@ enum Command {
     /// For `bramble init --service`: prints the command that adds up to so many boards
     #[command(hide = true)]
     InviteFirst { boards: u8 },
+    /// For `bramble init --service`: lets a service that has only its socket listen with TLS too
+    #[command(hide = true)]
+    AddTlsListener,
     /// Backups of the whole state: save, restore, status, verify, diff
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
@@ -328,6 +331,7 @@ async fn run_bramble(
         Command::Migrate(migrate) if migrate.needs_member() => migrate.copy_back(connection, output).await,
         Command::Migrate(migrate) => migrate.run(output).await,
         Command::Connect(connect) => connect.run(connection, output).await,
+        Command::AddTlsListener => migrate::add_tls_listener(),
         Command::InviteFirst { boards } => etcd::invite_first(connection, boards).await,
         Command::Page(page) => page.run(connection).await,
         Command::Cert(verb) => verb.run(connection).await,

@@ -153,7 +153,7 @@ fn members_row(refused: MembersError) -> (Code, &'static str) {
         ),
         MembersError::Deaf => (
             FailedPrecondition,
-            "no other machine can reach this member: start it with `bramble init`, or with \
+            "no other machine can reach this member: start it with `bramble init` (the service: `sudo bramble init --service`), or with \
              --listen-peer-urls=https://ADDRESS:2380 and --initial-advertise-peer-urls=https://ADDRESS:2380",
         ),
         MembersError::NotFound => (NotFound, "etcdserver: member not found"),

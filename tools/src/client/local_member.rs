@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bramble_setup::internal::socket;
 use bramble_setup::layout;
 use bramble_store::shell;
 
@@ -12,8 +13,6 @@ use crate::client::Connection;
 use crate::files::account::read_found;
 use crate::files::installation;
 
-/// The socket that `bramblectl migrate` configures for the service.
-const SOCKET: &str = "/run/bramble/bramble.sock";
 const DEFAULT_DIR: &str = "default.bramble";
 const DEFAULT_PORT: u16 = 2379;
 /// The timeout for probing which protocol the default endpoint speaks.
@@ -70,7 +69,7 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
             connection.cert = Some(dir.join(layout::ADMIN));
             connection.key = Some(dir.join(layout::ADMIN));
         }
-        Some(LocalMember::Socket) => connection.endpoints = vec![format!("unix://{SOCKET}")],
+        Some(LocalMember::Socket) => connection.endpoints = vec![socket::ENDPOINT.to_owned()],
         _ => {}
     }
     Ok(())
@@ -115,7 +114,7 @@ fn choose(
     let readable = found.iter().find(|member| matches!(member, LocalMember::Secure { .. }));
     let closed = found.iter().find_map(|member| match member {
         LocalMember::ClosedDirectory(dir) if default == DefaultEndpoint::Tls => Some(dir.clone()),
-        LocalMember::ClosedSocket => Some(SOCKET.into()),
+        LocalMember::ClosedSocket => Some(socket::PATH.into()),
         _ => None,
     });
     closed.filter(|_| readable.is_none()).map_or(Ok(readable), |path| Err(NeedsSudo(path)))
@@ -149,7 +148,7 @@ fn at_socket() -> Option<LocalMember> {
         return None;
     }
 
-    match fs::metadata(SOCKET) {
+    match fs::metadata(socket::PATH) {
         Ok(_) => Some(LocalMember::Socket),
         Err(error) => (error.kind() == ErrorKind::PermissionDenied).then_some(LocalMember::ClosedSocket),
     }
@@ -191,7 +190,7 @@ mod tests {
             (vec![closed()], Plaintext, Ok(None)),
             (vec![closed()], Nothing, Ok(None)),
             (vec![closed()], Tls, Err(NeedsSudo("b".into()))),
-            (vec![closed(), ClosedSocket], Nothing, Err(NeedsSudo(SOCKET.into()))),
+            (vec![closed(), ClosedSocket], Nothing, Err(NeedsSudo(socket::PATH.into()))),
         ];
 
         for (found, default, expected) in cases {

@@ -8,6 +8,8 @@ pub(crate) mod former_witness;
 #[doc(hidden)]
 pub mod handover;
 pub(crate) mod installation;
+pub(crate) mod k3s_installation;
+pub(crate) mod k3s_tokens;
 pub mod owner;
 pub mod scratch_file;
 pub(crate) mod unpack;

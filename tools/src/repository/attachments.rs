@@ -4,7 +4,8 @@
 //!   KIND-SEQUENCE-CONTENT-CHECKSUM[.age]
 //! ```
 //! A writer has no private key, so it compares `CONTENT`, a hash, to tell whether anything has changed. Each
-//! [key](FileKey) has a file of its own, for as long as a backup is encrypted to it.
+//! [key](FileKey) has a file of its own, for as long as a backup is encrypted to it. So has each of k3s's tokens, because the
+//! writer cannot tell which backups need it.
 use bramble_store::members::Roster;
 use bytes::Bytes;
 
@@ -16,11 +17,12 @@ use crate::cli::report::Failure;
 
 const ENCRYPTED: &str = ".age";
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Attachment {
     Roster,
     Settings,
     K3sToken,
+    K3sInstallation,
 }
 
 /// Whether a writer knows better than the file that is there.
@@ -45,6 +47,7 @@ impl Attachment {
             Attachment::Roster => "roster",
             Attachment::Settings => "settings",
             Attachment::K3sToken => "k3s",
+            Attachment::K3sInstallation => "k3sflags",
         }
     }
 }
@@ -62,6 +65,10 @@ impl ClusterFolder {
         let key = FileKey::of(recipients);
         let content = FileKey::content_name(plain, recipients);
         let mut earlier = self.attached_files(kind).await?;
+        let sequence = earlier.first().map_or(1, |newest| newest.sequence.saturating_add(1));
+        if kind == Attachment::K3sToken {
+            earlier.retain(|file| file.key != key || file.content == content);
+        }
 
         let mut current = earlier.iter().position(|file| file.key == key);
         if let Some(file) = current.map(|at| &earlier[at]).filter(|_| precedence == Precedence::Replaces)
@@ -77,7 +84,6 @@ impl ClusterFolder {
                 Some(recipients) => (Bytes::from(recipients.encrypt(plain)?), ENCRYPTED),
                 None => (Bytes::copy_from_slice(plain), ""),
             };
-            let sequence = earlier.first().map_or(1, |newest| newest.sequence.saturating_add(1));
             let path =
                 format!("{}{}-{sequence}-{content}-{}{suffix}", self.path, kind.name(), short_hash(&stored));
             self.storage.retried(|| self.storage.create_verified(&path, &stored)).await?;
@@ -101,18 +107,33 @@ impl ClusterFolder {
         kind: Attachment,
         identities: Option<&Identities>,
     ) -> Result<Option<Vec<u8>>, Failure> {
+        Ok(self.versions(kind, identities, 1).await?.pop())
+    }
+
+    /// Like [`ClusterFolder::attachment`], for up to `count` versions, newest first.
+    pub(super) async fn versions(
+        &self,
+        kind: Attachment,
+        identities: Option<&Identities>,
+        count: usize,
+    ) -> Result<Vec<Vec<u8>>, Failure> {
         let mut files = self.attached_files(kind).await?;
         files.retain(|file| (file.key == FileKey::Plain) == identities.is_none());
 
+        let mut found = Vec::new();
         let mut first_failure = None;
         for file in files {
+            if found.len() == count {
+                break;
+            }
+
             let decode = |stored: &Bytes| match identities {
                 _ if short_hash(stored) != file.checksum => Err(Failure::new("it is damaged")),
                 Some(identities) => identities.decrypt(stored),
                 None => Ok(stored.to_vec()),
             };
             match self.storage.read_as(&file.path, decode).await? {
-                Some(Ok(plain)) => return Ok(Some(plain)),
+                Some(Ok(plain)) => found.push(plain),
                 Some(Err(failure)) => {
                     first_failure.get_or_insert(format!(
                         "{}/{}: {}",
@@ -124,7 +145,7 @@ impl ClusterFolder {
                 None => {}
             }
         }
-        first_failure.map_or(Ok(None), |text| Err(Failure::new(text)))
+        first_failure.filter(|_| found.is_empty()).map_or(Ok(found), |text| Err(Failure::new(text)))
     }
 
     /// Returns the roster that these keys open; it is empty if there is none.

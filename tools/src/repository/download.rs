@@ -20,6 +20,7 @@ use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
 use crate::files::atomic_file::AtomicFile;
+use crate::files::k3s_tokens::KeptTokens;
 
 /// Reconstructs a backup's original image and writes it to the file `to`. The store is rebuilt in a temporary directory
 /// under `scratch`.
@@ -37,13 +38,14 @@ pub async fn fetch(
 }
 
 /// Like [`fetch`], and fails unless the backup's key also opens the roster, the CAs and the settings beside it.
+/// Returns k3s's tokens if the backup is encrypted.
 pub(crate) async fn fetch_complete(
     storage: &Storage,
     backup: &Backup,
     identities: Option<Identities>,
     to: &Path,
     scratch: &Path,
-) -> Result<(), Failure> {
+) -> Result<Option<KeptTokens>, Failure> {
     let mut reassembly = Reassembly::of(storage, backup, identities);
     reassembly.write_file(to, scratch).await?;
 
@@ -58,13 +60,13 @@ pub(crate) async fn fetch_complete(
     };
 
     folders[0].roster(identities).await.map_err(|failure| without("the members", failure))?;
-    if let Some(identities) = identities {
-        credentials::newest(&folders, identities).await.map_err(|failure| without("the CAs", failure))?;
-        SavedSettings::newest(&folders, identities)
-            .await
-            .map_err(|failure| without("the settings", failure))?;
-    }
-    Ok(())
+    let Some(identities) = identities else { return Ok(None) };
+
+    credentials::newest(&folders, identities).await.map_err(|failure| without("the CAs", failure))?;
+    let settings = SavedSettings::newest(&folders, identities)
+        .await
+        .map_err(|failure| without("the settings", failure))?;
+    Ok(Some(settings.unwrap_or_default().k3s_tokens))
 }
 
 impl Backup {

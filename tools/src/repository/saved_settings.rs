@@ -6,12 +6,15 @@ use std::path::Path;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::service::{PASSPHRASE, variable_of};
 use bramble_setup::{layout, portable};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::attachments::Attachment;
 use super::{ClusterFolder, IDENTITY_VARIABLE, Identities, Recipients, login};
 use crate::cli::report::Failure;
 use crate::files::installation;
+use crate::files::k3s_installation::K3sInstallation;
+use crate::files::k3s_tokens::{KeptTokens, TOKENS_MAX};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,8 +26,12 @@ pub(crate) struct SavedSettings {
     pub(crate) ssh_files: BTreeMap<String, String>,
     /// The content of [`layout::ADMIN`], with which a restore by version 0.1.3 asks the members.
     pub(crate) admin: Option<String>,
-    /// It has a file of its own, so that a leader without k3s does not displace it.
-    pub(crate) k3s_token: Option<String>,
+    /// Set only in a file of its own, so that a leader without k3s does not displace it.
+    k3s_token: Option<String>,
+    #[serde(skip)]
+    pub(crate) k3s_tokens: KeptTokens,
+    #[serde(skip)]
+    pub(crate) k3s_installation: Option<K3sInstallation>,
     #[serde(skip)]
     pub(crate) further: FurtherRecipients,
 }
@@ -115,41 +122,65 @@ impl SavedSettings {
         if let Some(own) = self.variables.get_mut(&variable_of("backup-encrypt-to")) {
             own.extend(words.iter().map(|word| format!(",{word}")));
         }
-        self.variables.extend(passphrase.map(|passphrase| (PASSPHRASE.to_owned(), passphrase)));
     }
 
-    /// Reads the settings and the token, each from the first of these directories that has it.
+    /// Reads the settings and k3s's installation from the first of these directories that has them, and the tokens of all.
     pub(super) async fn newest(
         folders: &[ClusterFolder],
         identities: &Identities,
     ) -> Result<Option<SavedSettings>, Failure> {
-        let settings = SavedSettings::read(Attachment::Settings, folders, identities).await?;
-        let token = SavedSettings::read(Attachment::K3sToken, folders, identities).await?;
-        Ok(match (settings, token) {
-            (Some(settings), Some(token)) => Some(SavedSettings { k3s_token: token.k3s_token, ..settings }),
-            (settings, token) => settings.or(token),
-        })
+        let settings: Option<SavedSettings> = read_newest(Attachment::Settings, folders, identities).await?;
+        let k3s_tokens = read_tokens(folders, identities).await?;
+        if k3s_tokens.current().is_none() {
+            return Ok(settings);
+        }
+
+        // It only saves the owner some typing, so its loss must not cost the rest.
+        let k3s_installation =
+            read_newest(Attachment::K3sInstallation, folders, identities).await.ok().flatten();
+        Ok(Some(SavedSettings { k3s_tokens, k3s_installation, ..settings.unwrap_or_default() }))
+    }
+}
+
+async fn read_newest<T: DeserializeOwned>(
+    kind: Attachment,
+    folders: &[ClusterFolder],
+    identities: &Identities,
+) -> Result<Option<T>, Failure> {
+    let mut found = Ok(None);
+    for folder in folders {
+        match folder.attachment(kind, Some(identities)).await {
+            Ok(Some(json)) => return parse(&json),
+            Ok(None) => {}
+            Err(failure) => found = Err(failure),
+        }
+    }
+    found
+}
+
+async fn read_tokens(folders: &[ClusterFolder], identities: &Identities) -> Result<KeptTokens, Failure> {
+    let mut newest_first = Vec::new();
+    let mut last_failure = None;
+    for folder in folders {
+        match folder.versions(Attachment::K3sToken, Some(identities), TOKENS_MAX).await {
+            Ok(files) => {
+                for json in files {
+                    newest_first.extend(parse::<SavedSettings>(&json)?.k3s_token);
+                }
+            }
+            Err(failure) => last_failure = Some(failure),
+        }
     }
 
-    async fn read(
-        kind: Attachment,
-        folders: &[ClusterFolder],
-        identities: &Identities,
-    ) -> Result<Option<SavedSettings>, Failure> {
-        let mut found = Ok(None);
-        for folder in folders {
-            match folder.attachment(kind, Some(identities)).await {
-                // The parser's message might quote a secret.
-                Ok(Some(json)) => {
-                    return serde_json::from_slice(&json)
-                        .map_err(|_| Failure::new("their file is malformed"));
-                }
-                Ok(None) => {}
-                Err(failure) => found = Err(failure),
-            }
-        }
-        found
+    match last_failure {
+        Some(failure) if newest_first.is_empty() => Err(failure),
+        _ => Ok(newest_first.iter().rev().collect()),
     }
+}
+
+fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
+    // The parser's message might quote a secret.
+    serde_json::from_slice(json).map_err(|_| Failure::new("their file is malformed"))
 }
 
 /// The keys of any other account may open more than the backup storage.

@@ -1,12 +1,14 @@
 //! `init --service` and `join --service`: run the member until it is ready, and leave it to the service.
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 use std::{fs, io};
 
 use bramble_server::config::Settings;
+use bramble_setup::internal::socket;
+use bramble_setup::service::ServiceSettings;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::banner::FIRST_MACHINES;
@@ -43,18 +45,19 @@ pub fn run(argv: &[String], settings: &Settings) -> ExitCode {
 
 fn hand_over(argv: &[String], is_init: bool) -> io::Result<ExitCode> {
     let program = std::env::current_exe()?;
-    let readiness = ReadinessSocket::bind()?;
-    let mut first_run = Command::new(&program);
-    first_run.args(&argv[1..]).env("NOTIFY_SOCKET", &readiness.path).stdout(Stdio::null());
+    let service = ServiceSettings::read().map_err(io::Error::other)?;
+    let serves_only_socket =
+        |service: &ServiceSettings| service.value("listen-client-urls").as_deref() == Some(socket::ENDPOINT);
 
-    let mut member = first_run.spawn()?;
-    if let Some(code) = readiness.wait_for(&mut member)? {
+    let failure = match service.filter(|service| is_init && serves_only_socket(service)) {
+        Some(service) => grow(&program, argv, &service)?,
+        None => first_run(&program, argv)?,
+    };
+    if let Some(code) = failure {
         return Ok(code);
     }
-    kill_process(Pid::from_child(&member), Signal::TERM)?;
-    member.wait()?;
 
-    if !Command::new("systemctl").args(["enable", "--now", "bramble"]).status()?.success() {
+    if !systemctl(&["enable", "--now"])? {
         return Err(io::Error::other(
             "the member is set up, but its service does not start: see `sudo journalctl -u bramble`",
         ));
@@ -70,6 +73,47 @@ fn hand_over(argv: &[String], is_init: bool) -> io::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the member until it is ready. Returns its exit code if it has ended instead.
+fn first_run(program: &Path, argv: &[String]) -> io::Result<Option<ExitCode>> {
+    let readiness = ReadinessSocket::bind()?;
+    let mut command = Command::new(program);
+    command.args(&argv[1..]).env("NOTIFY_SOCKET", &readiness.path).stdout(Stdio::null());
+
+    let mut member = command.spawn()?;
+    let failure = readiness.wait_for(&mut member)?;
+    if failure.is_none() {
+        kill_process(Pid::from_child(&member), Signal::TERM)?;
+        member.wait()?;
+    }
+    Ok(failure)
+}
+
+/// Like [`first_run`], for a service that serves Kubernetes on its socket. The TLS listener is added only once the member has
+/// certificates, so that the service can start at every point. It is started again if a step fails.
+fn grow(program: &Path, argv: &[String], service: &ServiceSettings) -> io::Result<Option<ExitCode>> {
+    let steps = || {
+        systemctl(&["stop"])?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(socket::DIRECTORY)?;
+        lchown(socket::DIRECTORY, service.account().map(|account| account.user), None)?;
+
+        if let Some(code) = first_run(program, argv)? {
+            return Ok(Some(code));
+        }
+        let added = Command::new(program.with_file_name("bramblectl")).arg("add-tls-listener").status()?;
+        Ok((!added.success()).then_some(ExitCode::FAILURE))
+    };
+
+    let result = steps();
+    if !matches!(result, Ok(None)) {
+        systemctl(&["start", "--no-block"])?;
+    }
+    result
+}
+
+fn systemctl(words: &[&str]) -> io::Result<bool> {
+    Ok(Command::new("systemctl").args(words).arg("bramble").status()?.success())
 }
 
 /// Takes the place of systemd's socket. The member reaches it as the service's user.

@@ -28,7 +28,6 @@ use super::flush_time::{self, FlushTimes};
 use super::lazytime;
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
-use crate::commands::migrate::TokenBackup;
 use crate::repository::service::ServiceBackups;
 
 /// A member rejects writes when free space falls below this size.
@@ -39,7 +38,7 @@ const SPACE_BYTES: u64 = 512 << 20;
 const MEMORY_MIN_BYTES: u64 = 107 << 20;
 const MEMORY_BYTES: u64 = 256 << 20;
 /// The name of this machine in findings.
-const HERE: &str = "this machine";
+pub(super) const HERE: &str = "this machine";
 /// The programs whose writes are attributed to Bramble.
 const OURS: [&str; 2] = ["bramble", "bramblectl"];
 
@@ -86,7 +85,6 @@ pub(super) fn check(place: &Place, installation: &Installation) -> Vec<Fact> {
     machine(&mut facts);
     settings(&mut facts, installation);
     data(&mut facts, &place.data_dir);
-    k3s_token(&mut facts);
     if place.backup_dir.is_some() || !place.has_member {
         backups(&mut facts, place, &kernel, device.as_ref());
     }
@@ -388,24 +386,6 @@ fn settings(facts: &mut Facts<'_>, installation: &Installation) {
             facts.unknown("settings", "closed to this user", "run the doctor with sudo")
         }
         Err(error) => facts.bad("settings", error.to_string(), "then run `sudo systemctl restart bramble`"),
-    }
-}
-
-fn k3s_token(facts: &mut Facts<'_>) {
-    const NAME: &str = "k3s token";
-    const CONNECT: &str = "run `sudo bramblectl connect k3s`";
-    match TokenBackup::of_this_machine() {
-        None => {}
-        Some(TokenBackup::Saved) => facts.ok(NAME, "the member saves it with its encrypted backups"),
-        Some(TokenBackup::Outdated) => facts.look(NAME, "the backups get an outdated one", CONNECT),
-        Some(TokenBackup::Missing) => {
-            facts.look(NAME, "in no backup, and k3s cannot use its data without it", CONNECT)
-        }
-        Some(TokenBackup::NotEncrypted) => facts.look(
-            NAME,
-            "in no backup of this member, and k3s cannot use its data without it",
-            format!("set ETCD_BACKUP_SCHEDULE, ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}"),
-        ),
     }
 }
 

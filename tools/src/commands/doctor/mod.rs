@@ -9,6 +9,7 @@ mod client_urls;
 mod cluster;
 mod fact;
 mod flush_time;
+mod kubernetes;
 mod lazytime;
 mod machine;
 
@@ -75,6 +76,7 @@ impl Doctor {
         let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member };
         let checked = tokio::task::spawn_blocking(move || machine::check(&place, installation)).await;
         let mut facts = checked.map_err(|error| Failure::new(error.to_string()))?;
+        facts.extend(kubernetes::check(connection).await);
         if let Some(survey) = &survey {
             facts.extend(cluster::check(survey, connection).await);
         }

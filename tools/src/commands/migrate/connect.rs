@@ -1,36 +1,37 @@
-//! `bramblectl connect`: points a k3s that has no data yet to this machine's cluster. Each step may be repeated.
+//! `bramblectl connect`: points a k3s without data of its own to this machine's member. Each step may be repeated.
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use bramble_machine::memory;
-use bramble_proto::etcdserverpb::MemberListRequest;
 use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::internal::socket;
 use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
+use bramble_setup::systemd::Unit;
 use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
-use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::files::Edit;
-use super::k3s::{self, CERTIFICATE_DIR, K3sConfig};
+use super::files::{self, Edit};
+use super::k3s::{self, Backend};
+use super::k3s_config::K3sConfig;
+use super::k3s_link::{CERTIFICATE_DIR, K3sLink, ORIGIN};
+use super::member::LocalCluster;
 use super::program::{Invocation, Supervisor};
-use super::token::{self, K3sToken};
-use super::{service, unit};
+use super::token::{self, K3sToken, TokenExchange};
+use super::{microk8s, service, unit};
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
-use crate::client::session::Session;
 use crate::commands::cert::issue_for_kubernetes;
-use crate::commands::etcd::CallFailure;
 use crate::commands::settings_file;
+use crate::files::k3s_installation::K3sInstallation;
 use crate::files::{account, installation};
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// A machine with at most this much memory gets the profile `pi`.
 const SMALL_MEMORY_BYTES: u64 = 8 << 30;
-const HEADER: &str = "# Written by `bramblectl connect k3s`. Run it again after the members have changed.\n";
 
 /// Arguments of `connect`.
 #[derive(Debug, Args)]
@@ -41,25 +42,29 @@ pub struct Connect {
     /// Prints the steps, and changes nothing
     #[arg(long)]
     dry_run: bool,
-    /// For k3s's unit: only gives the token to the backups
+    /// For k3s's unit: only gives the token, the version and the cluster-wide settings to the backups
     #[arg(long, hide = true, conflicts_with = "dry_run")]
     token_only: bool,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Connectable {
     /// k3s, before its installation or after a change of the members
     K3s,
+    /// MicroK8s that an earlier release has migrated: only repairs the drop-in of its unit
+    Microk8s,
 }
 
 enum ConnectStep {
     IssueCertificate,
     AddSettings(BTreeMap<String, String>),
-    ExchangeToken(K3sToken, String),
+    EnableService,
+    ExchangeToken(TokenExchange),
     Write(Edit),
 }
 
 struct ConnectReport {
+    distribution: &'static str,
     is_planned: bool,
     steps: Vec<String>,
     notes: Vec<String>,
@@ -68,7 +73,7 @@ struct ConnectReport {
 impl Connect {
     /// Returns whether the command talks to the local member.
     pub fn needs_member(&self) -> bool {
-        !self.token_only
+        !self.token_only && self.distribution == Connectable::K3s
     }
 
     /// Runs the command.
@@ -76,46 +81,120 @@ impl Connect {
     /// # Errors
     /// The message states the cause and the remedy.
     pub async fn run(&self, connection: &Connection, output: Output) -> CommandResult {
-        let Connectable::K3s = self.distribution;
         if !rustix::process::geteuid().is_root() {
-            return Err(Failure::new("this command writes k3s's settings: run it as root, with sudo"));
-        }
-
-        let config = K3sConfig::read()?;
-        let token = K3sToken::read(&config)?;
-        if self.token_only {
-            // An interrupted or reversed migration may have left the line in k3s's unit.
-            return if config.uses_bramble() { token.exchange().map(|()| None) } else { Ok(None) };
+            return Err(Failure::new(
+                "this command writes the distribution's settings: run it as root, with sudo",
+            ));
         }
 
         let mut supervisor = Supervisor::new(TIMEOUT, output)?;
+        if self.token_only {
+            return record_running_k3s(&supervisor).await.map(|()| None);
+        }
         if !self.dry_run {
             supervisor.lock().await?;
         }
-        refuse_copy()?;
-        refuse_other_data(&config, &token, &supervisor).await?;
 
-        let mut steps = Vec::from_iter(token.pending().map(|what| ConnectStep::ExchangeToken(token, what)));
-        if !config.is_migrated() {
-            steps.extend(plan(&config, connection).await?);
-        }
-
-        let mut notes = vec![token::note(&config.token_file())];
-        if !self.dry_run {
-            for step in &steps {
-                step.perform(connection, &supervisor).await?;
-            }
-            if !config.is_migrated() {
-                verify_certificate(connection).await?;
-            }
-            notes.extend(next_step(&config, &steps, &supervisor).await?);
-        }
-        done(ConnectReport {
-            is_planned: self.dry_run,
-            steps: steps.iter().map(ConnectStep::describe).collect(),
-            notes,
+        done(match self.distribution {
+            Connectable::K3s => self.connect_k3s(connection, &supervisor).await?,
+            Connectable::Microk8s => self.repair_microk8s(connection, &supervisor).await?,
         })
     }
+
+    async fn connect_k3s(
+        &self,
+        connection: &Connection,
+        supervisor: &Supervisor,
+    ) -> Result<ConnectReport, Failure> {
+        let config = K3sConfig::read()?;
+        let token = K3sToken::read(&config)?;
+        refuse_copy()?;
+        refuse_other_data(&config, &token, supervisor).await?;
+
+        let service = connectable_service(connection)?;
+        let cluster = LocalCluster::open(connection).await?;
+        let keys = cluster.bootstrap_keys().await?;
+        let exchange = token.exchange(&keys)?;
+        let link = match connection.cert {
+            Some(_) => K3sLink::Tls { endpoints: endpoints(&cluster).await? },
+            None => K3sLink::Socket { origin: origin(&config)? },
+        };
+
+        let mut notes = vec![token::note(&config.token_file())];
+        notes.extend(exchange.as_ref().and_then(TokenExchange::note));
+        let mut steps = Vec::from_iter(exchange.map(ConnectStep::ExchangeToken));
+        steps.extend(enabling(supervisor).await?);
+        steps.extend(plan(&config, &link, service)?);
+
+        let mut report = self.perform("k3s", &steps, connection, supervisor).await?;
+        if !self.dry_run {
+            if matches!(link, K3sLink::Tls { .. }) {
+                verify_certificate(connection).await?;
+            }
+            let next = NextSteps { config: &config, link: &link, steps: &steps, has_data: !keys.is_empty() };
+            notes.extend(next.notes(supervisor).await?);
+        }
+        report.notes = notes;
+        Ok(report)
+    }
+
+    async fn repair_microk8s(
+        &self,
+        connection: &Connection,
+        supervisor: &Supervisor,
+    ) -> Result<ConnectReport, Failure> {
+        if !unit::drop_in(microk8s::KUBELITE_UNIT, service::UNIT).exists() {
+            return Err(Failure::new(
+                "MicroK8s does not use Bramble: run `sudo bramblectl migrate microk8s`",
+            ));
+        }
+
+        let mut steps = Vec::from_iter(enabling(supervisor).await?);
+        steps.extend(unit::start_order_repair(microk8s::KUBELITE_UNIT)?.map(ConnectStep::Write));
+        self.perform("MicroK8s", &steps, connection, supervisor).await
+    }
+
+    async fn perform(
+        &self,
+        distribution: &'static str,
+        steps: &[ConnectStep],
+        connection: &Connection,
+        supervisor: &Supervisor,
+    ) -> Result<ConnectReport, Failure> {
+        for step in steps.iter().filter(|_| !self.dry_run) {
+            step.perform(connection, supervisor).await?;
+        }
+
+        let steps = steps.iter().map(ConnectStep::describe).collect();
+        Ok(ConnectReport { distribution, is_planned: self.dry_run, steps, notes: Vec::new() })
+    }
+}
+
+/// k3s has just started on the member's data, so its token opens that.
+async fn record_running_k3s(supervisor: &Supervisor) -> Result<(), Failure> {
+    // An interrupted or reversed migration may have left the line in k3s's unit.
+    let config = K3sConfig::read()?;
+    if !config.uses_bramble() || config.server_dir().join("db/etcd").join(k3s::ETCD_LOG).is_dir() {
+        return Ok(());
+    }
+
+    // The member uploads both when the token changes.
+    let token = K3sToken::read(&config)?;
+    let recorded = record_installation(&config, &token, supervisor).await;
+    token.give_to_member()?;
+    recorded
+}
+
+async fn record_installation(
+    config: &K3sConfig,
+    token: &K3sToken,
+    supervisor: &Supervisor,
+) -> Result<(), Failure> {
+    let output = supervisor.run(&Invocation::of(&["k3s", "--version"])).await.unwrap_or_default();
+    let version = String::from_utf8_lossy(&output).split_whitespace().nth(2).map(str::to_owned);
+
+    let _owner = account::act_for_data_dir(&token.data_dir, None)?;
+    K3sInstallation { version, flags: config.cluster_wide_flags() }.write(&token.data_dir)
 }
 
 /// Kubernetes would write to a store that its cluster does not have.
@@ -139,10 +218,10 @@ async fn refuse_other_data(
     supervisor: &Supervisor,
 ) -> Result<(), Failure> {
     let Some(place) = config.other_datastore(supervisor).await? else { return Ok(()) };
-    Err(Failure::new(if token.differs_from_kept() {
+    Err(Failure::new(if token.is_unknown_to_member() {
         format!(
-            "k3s has begun a cluster of its own in {place}, but Bramble holds a restored one. To use that, run \
-             k3s-uninstall.sh, then this command, and only then install k3s again"
+            "k3s has begun a cluster of its own in {place}, but Bramble holds another. {}",
+            token::REINSTALL
         )
     } else {
         format!(
@@ -151,73 +230,65 @@ async fn refuse_other_data(
     }))
 }
 
-/// Returns the steps that are not done yet. k3s's configuration comes last, because it needs all others.
-async fn plan(config: &K3sConfig, connection: &Connection) -> Result<Vec<ConnectStep>, Failure> {
-    let service = installation::settings()?.filter(|_| connection.cert.is_some()).ok_or_else(|| {
-        Failure::new(
+/// Returns the service's settings if it has TLS or the private socket.
+fn connectable_service(connection: &Connection) -> Result<&'static ServiceSettings, Failure> {
+    let service = installation::settings()?;
+    let listeners = service.and_then(|service| service.value("listen-client-urls")).unwrap_or_default();
+    let is_reached = connection.cert.is_some() || connection.endpoints == [socket::ENDPOINT];
+
+    match service {
+        Some(service) if is_reached => Ok(service),
+        _ if socket::is_among(&listeners) => Err(Failure::new(
+            "the member's socket does not answer: run `sudo systemctl start bramble`, and repeat this command",
+        )),
+        _ => Err(Failure::new(
             "this machine's service is no member of a cluster with TLS: stop it, and run `sudo bramble init --service`, \
              or the `join` command that `member invite` prints",
-        )
-    })?;
-    let endpoints = endpoints(connection).await?;
+        )),
+    }
+}
 
+/// A reinstalled k3s has lost the record of its first datastore, and gets k3s's default.
+fn origin(config: &K3sConfig) -> Result<Backend, Failure> {
+    let text = files::read(&config.drop_in)?.unwrap_or_default();
+    let was_etcd = text.lines().any(|line| line.strip_prefix(ORIGIN) == Some(Backend::Etcd.name()));
+    Ok(if was_etcd { Backend::Etcd } else { Backend::Sqlite })
+}
+
+/// Nothing else starts the member after a boot.
+async fn enabling(supervisor: &Supervisor) -> Result<Option<ConnectStep>, Failure> {
+    Ok((!supervisor.unit_is("is-enabled", service::UNIT).await?).then_some(ConnectStep::EnableService))
+}
+
+/// Returns the steps that are not done yet. k3s's configuration comes last, because it needs all others.
+fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result<Vec<ConnectStep>, Failure> {
     let mut steps = Vec::new();
-    if !Path::new(CERTIFICATE_DIR).join("client.crt").exists() {
-        steps.push(ConnectStep::IssueCertificate);
-    }
-    let settings = missing_settings(service);
-    if !settings.is_empty() {
-        steps.push(ConnectStep::AddSettings(settings));
-    }
-
-    let order = format!("{HEADER}{}[Service]\n{}", service::START_ORDER, token::unit_line());
-    let datastore = datastore_settings(&endpoints)?;
-    for (path, text) in [(&unit::drop_in(k3s::UNIT, service::UNIT), order), (&config.drop_in, datastore)] {
-        if super::files::read(path)?.as_ref() != Some(&text) {
-            steps.push(ConnectStep::Write(Edit::of(path, |_| Some(text))?));
+    if matches!(link, K3sLink::Tls { .. }) {
+        if !Path::new(CERTIFICATE_DIR).join("client.crt").exists() {
+            steps.push(ConnectStep::IssueCertificate);
+        }
+        let settings = missing_settings(service);
+        if !settings.is_empty() {
+            steps.push(ConnectStep::AddSettings(settings));
         }
     }
+
+    let settings = link.settings()?;
+    let edits = [
+        Edit::of(&unit::drop_in(k3s::UNIT, service::UNIT), |_| Some(link.unit_drop_in()))?,
+        Edit::of(&config.drop_in, |_| Some(settings))?,
+    ];
+    steps.extend(edits.into_iter().filter(Edit::changes).map(ConnectStep::Write));
     Ok(steps)
 }
 
-/// k3s runs as root, and the member's account has chosen the endpoints. So no text of theirs may become a setting.
-fn datastore_settings(endpoints: &[String]) -> Result<String, Failure> {
-    #[derive(Serialize)]
-    #[serde(rename_all = "kebab-case")]
-    struct K3sDatastore {
-        datastore_endpoint: String,
-        datastore_cafile: String,
-        datastore_certfile: String,
-        datastore_keyfile: String,
-    }
-
-    if let Some(odd) =
-        endpoints.iter().find(|url| url.contains(|letter: char| letter.is_control() || letter == ','))
-    {
-        return Err(Failure::new(format!(
-            "the member gives {odd:?} as an endpoint, which is no URL; restart the member"
-        )));
-    }
-    let settings = K3sDatastore {
-        datastore_endpoint: endpoints.join(","),
-        datastore_cafile: format!("{CERTIFICATE_DIR}/ca.crt"),
-        datastore_certfile: format!("{CERTIFICATE_DIR}/client.crt"),
-        datastore_keyfile: format!("{CERTIFICATE_DIR}/client.key"),
-    };
-    Ok(HEADER.to_owned() + &serde_saphyr::to_string(&settings)?)
-}
-
 /// Returns the local member's endpoint, which outlives every change of addresses, and then those of all members.
-async fn endpoints(connection: &Connection) -> Result<Vec<String>, Failure> {
-    let session = Session::open(connection, &connection.endpoints).await?;
-    let request = session.request(MemberListRequest { linearizable: true });
-    let listed = session.with_deadline(session.cluster().member_list(request)).await;
-    let members = listed.map_err(CallFailure::from)?.members;
-
+async fn endpoints(cluster: &LocalCluster) -> Result<Vec<String>, Failure> {
+    let members = cluster.members().await?;
     let mut advertised: Vec<_> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
-    advertised.retain(|url| url.starts_with("https://") && url != session.endpoint());
+    advertised.retain(|url| url.starts_with("https://") && url != cluster.endpoint());
     advertised.sort();
-    Ok([vec![session.endpoint().to_owned()], advertised].concat())
+    Ok([vec![cluster.endpoint().to_owned()], advertised].concat())
 }
 
 fn missing_settings(service: &ServiceSettings) -> BTreeMap<String, String> {
@@ -237,7 +308,8 @@ async fn verify_certificate(connection: &Connection) -> Result<(), Failure> {
         key: file("client.key"),
         ..connection.clone()
     };
-    endpoints(&as_k3s).await.map(drop).map_err(|failure| {
+    let listed = async { LocalCluster::open(&as_k3s).await?.members().await };
+    listed.await.map(drop).map_err(|failure| {
         Failure::new(format!(
             "k3s's certificate does not work: {}. Run `sudo bramblectl cert renew --dir {CERTIFICATE_DIR}`, or remove \
              that directory and repeat this command",
@@ -246,25 +318,71 @@ async fn verify_certificate(connection: &Connection) -> Result<(), Failure> {
     })
 }
 
-async fn next_step(
-    config: &K3sConfig,
-    steps: &[ConnectStep],
-    supervisor: &Supervisor,
-) -> Result<Option<String>, Failure> {
-    if supervisor.unit_is("is-active", k3s::UNIT).await? {
-        let is_changed = steps.iter().any(|step| matches!(step, ConnectStep::Write(_)));
-        return Ok(is_changed
-            .then(|| "k3s reads its settings when it starts: sudo systemctl restart k3s".to_owned()));
+/// What decides the owner's next steps, once k3s is configured.
+struct NextSteps<'a> {
+    config: &'a K3sConfig,
+    link: &'a K3sLink,
+    steps: &'a [ConnectStep],
+    /// Whether a k3s has used the store.
+    has_data: bool,
+}
+
+impl NextSteps<'_> {
+    async fn notes(&self, supervisor: &Supervisor) -> Result<Vec<String>, Failure> {
+        let token = K3sToken::read(self.config)?;
+        if !Unit::is_installed(k3s::UNIT) {
+            return Ok(vec![self.installation(&token)]);
+        }
+
+        let mut notes = Vec::new();
+        if supervisor.unit_is("is-active", k3s::UNIT).await? {
+            record_installation(self.config, &token, supervisor).await?;
+            if self.steps.iter().any(ConnectStep::concerns_k3s) {
+                notes.push("k3s reads its settings when it starts: sudo systemctl restart k3s".to_owned());
+            }
+        } else {
+            notes.push("Start k3s: sudo systemctl start k3s".to_owned());
+        }
+
+        let has_peers = matches!(self.link, K3sLink::Tls { endpoints } if endpoints.len() > 2);
+        if let Some(installation) = K3sInstallation::read(&token.data_dir).filter(|_| has_peers) {
+            notes.push(format!(
+                "On a further board, run `sudo bramblectl connect k3s` and then this, with the content of this board's {} \
+                 as TOKEN:\n\n  {}\n",
+                self.config.token_file().display(),
+                installation.command(Some("TOKEN"))
+            ));
+        }
+        Ok(notes)
     }
 
-    Ok(Some(if config.token_file().exists() {
-        "k3s has its token. Install or start it now, without K3S_TOKEN.".to_owned()
-    } else {
-        "Install k3s now, with the same K3S_TOKEN on every server.".to_owned()
-    }))
+    fn installation(&self, token: &K3sToken) -> String {
+        let has_token = self.config.token_file().exists();
+        match K3sInstallation::read(&token.data_dir) {
+            Some(installation) if has_token => {
+                format!("k3s has its token. Install it as it was:\n\n  {}\n", installation.command(None))
+            }
+            None if has_token => format!(
+                "k3s has its token. Install it with the version and the flags that it had, which are in no backup:\n\n  {}\n",
+                K3sInstallation::default().command(None)
+            ),
+            _ if self.has_data => "k3s has data, but this board lacks its token. Install k3s with the command that `sudo \
+                 bramblectl connect k3s` prints on another server, or with your own copy of the token as K3S_TOKEN."
+                .to_owned(),
+            _ => "Install k3s now, with the same K3S_TOKEN on every server.".to_owned(),
+        }
+    }
 }
 
 impl ConnectStep {
+    fn concerns_k3s(&self) -> bool {
+        match self {
+            ConnectStep::Write(_) => true,
+            ConnectStep::ExchangeToken(exchange) => exchange.changes_k3s(),
+            _ => false,
+        }
+    }
+
     fn describe(&self) -> String {
         match self {
             ConnectStep::IssueCertificate => {
@@ -274,7 +392,8 @@ impl ConnectStep {
                 let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 format!("Add {} to {SETTINGS_FILE}, and restart the member", lines.join(" and "))
             }
-            ConnectStep::ExchangeToken(_, what) => what.clone(),
+            ConnectStep::EnableService => "Enable the service bramble".to_owned(),
+            ConnectStep::ExchangeToken(exchange) => exchange.describe(),
             ConnectStep::Write(edit) => format!("Write {}", edit.path.display()),
         }
     }
@@ -291,7 +410,8 @@ impl ConnectStep {
                 settings_file::append("For Kubernetes, from `bramblectl connect`.", variables)?;
                 systemctl(&["try-restart", service::UNIT]).await
             }
-            ConnectStep::ExchangeToken(token, _) => token.exchange(),
+            ConnectStep::EnableService => systemctl(&["enable", service::UNIT]).await,
+            ConnectStep::ExchangeToken(exchange) => exchange.perform(),
             ConnectStep::Write(edit) => {
                 edit.apply()?;
                 systemctl(&["daemon-reload"]).await
@@ -304,9 +424,11 @@ impl Report for ConnectReport {
     fn text(&self) -> String {
         let mut lines = self.steps.clone();
         lines.push(match (self.steps.is_empty(), self.is_planned) {
-            (true, _) => "k3s is already configured to use Bramble: nothing to do.".to_owned(),
+            (true, _) => {
+                format!("{} is already configured to use Bramble: nothing to do.", self.distribution)
+            }
             (false, true) => "Dry run: nothing was changed.".to_owned(),
-            (false, false) => "k3s is configured to use Bramble.".to_owned(),
+            (false, false) => format!("{} is configured to use Bramble.", self.distribution),
         });
         lines.extend(self.notes.iter().map(|note| format!("- {note}")));
         lines.join("\n") + "\n"
@@ -319,22 +441,5 @@ impl Report for ConnectReport {
             (false, false) => "connected",
         };
         json!({ "result": result, "steps": self.steps, "notes": self.notes })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_endpoint_stays_one_setting_of_k3s() {
-        let members = (1..=5).map(|number| format!("https://10.0.0.{number}:2379"));
-        for endpoints in [members.collect(), vec!["unix:///a #b: c".to_owned()]] {
-            let text = datastore_settings(&endpoints).expect("written");
-            let read: BTreeMap<String, String> = serde_saphyr::from_str(&text).expect("YAML");
-            assert_eq!((read.len(), &read["datastore-endpoint"]), (4, &endpoints.join(",")));
-            assert_eq!(text.lines().count(), 5, "{text}");
-        }
-        assert!(datastore_settings(&["unix:///a\nwrite-kubeconfig-mode: 644".to_owned()]).is_err());
     }
 }

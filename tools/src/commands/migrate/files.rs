@@ -141,6 +141,10 @@ impl Edit {
         Ok(Edit { path, before, after, new_dirs })
     }
 
+    pub(super) fn changes(&self) -> bool {
+        self.before != self.after
+    }
+
     /// Returns the inverse of this edit.
     pub(super) fn reversed(&self) -> Edit {
         let before = self.after.clone();

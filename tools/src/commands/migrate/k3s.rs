@@ -1,15 +1,12 @@
 //! Detects which datastore k3s uses, by the same rules as k3s, and plans the migration.
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-
-use serde_json::Value;
-
-use bramble_setup::systemd::Unit;
+use std::path::Path;
 
 use super::action::{Action, OldStore, SQLITE_FILES, snapshot_path};
 use super::api::KubeApi;
 use super::contents::etcd_members;
 use super::files::{self, Edit};
+use super::k3s_config::K3sConfig;
+use super::k3s_link::{K3sLink, ORIGIN};
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
 use super::{Distribution, Procedure, journal, token, unit};
@@ -19,31 +16,18 @@ pub(super) const UNIT: &str = "k3s";
 /// k3s uses its embedded etcd if this directory exists under `db/etcd`, regardless of its settings.
 pub(super) const ETCD_LOG: &str = "member/wal";
 pub(super) const ETCD_DATABASE: &str = "member/snap/db";
-/// Where `connect` puts the client certificate.
-pub(super) const CERTIFICATE_DIR: &str = "/etc/bramble";
-const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
-const DATA_DIR: &str = "/var/lib/rancher/k3s";
-/// The name of the drop-in file. k3s reads its drop-ins in alphabetical order, and the last value wins.
-const DROP_IN: &str = "zz-bramble.yaml";
-/// The prefix of the drop-in line that records the previous datastore.
-const ORIGIN: &str = "# --back returns to: ";
-const SLOW_ELECTION: &str = "\
-# k3s renews a lease of its own every 2 s. Remove these lines before you add a second server.
-[Service]
-Environment=CATTLE_ELECTION_RETRY_PERIOD=60s CATTLE_ELECTION_RENEW_DEADLINE=150s CATTLE_ELECTION_LEASE_DURATION=180s
-";
-const MANUAL: &str = "k3s.md in Bramble's manual";
+pub(super) const MANUAL: &str = "k3s.md in Bramble's manual";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Backend {
+pub(super) enum Backend {
     Sqlite,
     Etcd,
     Bramble,
 }
 
 impl Backend {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Backend::Sqlite => "SQLite",
             Backend::Etcd => "embedded etcd",
@@ -145,63 +129,7 @@ pub(super) fn refuse_several(members: usize) -> Result<(), UnsupportedK3s> {
     if members <= 1 { Ok(()) } else { Err(UnsupportedK3s::SeveralMembers { members }) }
 }
 
-/// The k3s settings. Flags override configuration files, which override environment variables.
-pub(super) struct K3sConfig {
-    unit: Unit,
-    in_files: BTreeMap<String, String>,
-    pub(super) drop_in: PathBuf,
-}
-
 impl K3sConfig {
-    pub(super) fn read() -> Result<K3sConfig, Failure> {
-        let unit = Unit::read(UNIT)?.unwrap_or_default();
-        let main =
-            unit.variable("K3S_CONFIG_FILE").or(unit.flag("config")).or(unit.flag("c")).unwrap_or(CONFIG);
-        if !main.starts_with('/') {
-            return Err(Failure::new(format!("the k3s configuration is not a local file: follow {MANUAL}")));
-        }
-
-        let folder = PathBuf::from(format!("{main}.d"));
-        let is_yaml = |name: &String| [".yaml", ".yml"].iter().any(|end| name.to_lowercase().ends_with(end));
-        let drop_ins = files::names(&folder)?.into_iter().filter(is_yaml).map(|name| folder.join(name));
-        let mut in_files = BTreeMap::new();
-        for path in [PathBuf::from(main)].into_iter().chain(drop_ins).filter(|path| path.is_file()) {
-            let read = scalars(&files::read(&path)?.unwrap_or_default());
-            in_files
-                .extend(read.map_err(|why| Failure::new(format!("cannot read {}: {why}", path.display())))?);
-        }
-        Ok(K3sConfig { unit, in_files, drop_in: folder.join(DROP_IN) })
-    }
-
-    /// Returns the value of a setting, or `None` if it is unset or empty.
-    fn text(&self, name: &str, variable: &str) -> Option<&str> {
-        let in_files = self.in_files.get(name).map(String::as_str);
-        self.unit.flag(name).or(in_files).or(self.unit.variable(variable)).filter(|text| !text.is_empty())
-    }
-
-    fn is_on(&self, name: &str, variable: &str) -> bool {
-        let is_true = |text| crate::cli::boolean::parse_bool(text) == Ok(true);
-        self.unit.flag(name) == Some("") || self.text(name, variable).is_some_and(is_true)
-    }
-
-    fn server_dir(&self) -> PathBuf {
-        let dir = self.unit.flag("d").or(self.text("data-dir", "K3S_DATA_DIR"));
-        Path::new(dir.unwrap_or(DATA_DIR)).join("server")
-    }
-
-    pub(super) fn token_file(&self) -> PathBuf {
-        self.server_dir().join("token")
-    }
-
-    pub(super) fn is_migrated(&self) -> bool {
-        self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT") == Some(ENDPOINT)
-    }
-
-    pub(super) fn uses_bramble(&self) -> bool {
-        let certificate = self.text("datastore-certfile", "K3S_DATASTORE_CERTFILE");
-        self.is_migrated() || certificate.is_some_and(|path| Path::new(path).starts_with(CERTIFICATE_DIR))
-    }
-
     /// Names the datastore other than Bramble that k3s uses, if it has one.
     pub(super) async fn other_datastore(
         &self,
@@ -244,7 +172,7 @@ impl K3sConfig {
             endpoint: self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT").map(str::to_owned),
             has_endpoint_flag: self.unit.flag("datastore-endpoint").is_some(),
             cluster_init: self.is_on("cluster-init", "K3S_CLUSTER_INIT"),
-            joins: self.unit.flag("s").or(self.text("server", "K3S_URL")).is_some(),
+            joins: self.text("server", "K3S_URL").is_some(),
             has_split_roles: self.is_on("disable-etcd", "") || self.is_on("disable-apiserver", ""),
         })
     }
@@ -262,46 +190,15 @@ impl K3sConfig {
     }
 }
 
-/// The first line of a YAML parser error. The remaining lines quote the file, which may contain the token.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-struct YamlError(String);
-
-/// Returns the scalar (non-list) settings in a file. A `+` after a key appends to a list.
-fn scalars(text: &str) -> Result<Vec<(String, String)>, YamlError> {
-    let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins };
-    let first_line = |error: serde_saphyr::Error| YamlError(error.to_string().lines().take(1).collect());
-    let settings: Option<BTreeMap<String, Value>> =
-        serde_saphyr::from_str_with_options(text, options).map_err(first_line)?;
-    let scalar = |(key, value): (String, Value)| {
-        let text = match value {
-            Value::Array(_) | Value::Object(_) => return None,
-            Value::Null => String::new(),
-            Value::String(text) => text,
-            other => other.to_string(),
-        };
-        Some((key.trim_end_matches('+').to_owned(), text))
-    };
-    Ok(settings.into_iter().flatten().filter_map(scalar).collect())
-}
-
-fn drop_in_text(from: Backend) -> String {
-    format!(
-        "# Written by `bramblectl migrate k3s`.\n{ORIGIN}{}\n\
-         datastore-endpoint: {ENDPOINT}\n\
-         # k3s turns leader elections on for any etcd. A single server needs none, and they double the writes.\n\
-         # Remove these lines before you add a second server.\n\
-         kube-controller-manager-arg+:\n  - leader-elect=false\n\
-         kube-scheduler-arg+:\n  - leader-elect=false\n\
-         kube-cloud-controller-manager-arg+:\n  - leader-elect=false\n",
-        from.name()
-    )
-}
-
 /// Plans the migration; `None` if k3s already uses the target datastore.
 pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<Procedure>, Failure> {
     let config = K3sConfig::read()?;
-    let backend = detect(&config.facts(supervisor).await?)?;
+    let facts = config.facts(supervisor).await?;
+    if !back && facts.etcd_members.is_none() && config.uses_bramble() {
+        return Ok(None);
+    }
+
+    let backend = detect(&facts)?;
     if back != (backend == Backend::Bramble) {
         return Ok(None);
     }
@@ -312,7 +209,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         check_version(&String::from_utf8_lossy(&output))?;
     }
 
-    let bramble = BrambleService::gather(supervisor).await?;
+    let bramble = BrambleService::gather(back, supervisor).await?;
     let is_active = supervisor.unit_is("is-active", UNIT).await?;
     let mut procedure = Procedure {
         distribution: Distribution::K3s,
@@ -363,8 +260,9 @@ fn plan_there(
 
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("systemctl", "stop", UNIT, Some("start"))]);
-    actions.extend(bramble.take_over(old, UNIT, &format!("{SLOW_ELECTION}{}", token::unit_line()))?);
-    let text = drop_in_text(from);
+    let link = K3sLink::Socket { origin: from };
+    actions.extend(bramble.take_over(old, UNIT, link.unit_drop_in())?);
+    let text = link.settings()?;
     actions
         .push(Action::configure(&config.drop_in, "use Bramble, without leader elections", |_| Some(text))?);
     *notes = bramble.notes();
@@ -385,6 +283,7 @@ fn plan_there(
         actions.push(Action::MoveAside { dir: db, names: vec!["etcd".into()], to });
     }
 
+    notes.push(bramble.growth_note().into());
     notes.push("To migrate back, keeping all later changes: sudo bramblectl migrate k3s --back".into());
     *switch = actions.len() - 1;
     Ok(())
@@ -479,18 +378,6 @@ mod tests {
                 (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{facts:?}"),
             }
         }
-    }
-
-    #[test]
-    fn configuration_files_are_read() {
-        let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        for empty in ["", "# nothing\n", "---\n"] {
-            assert_eq!(scalars(empty), Ok(Vec::new()));
-        }
-        assert_eq!(scalars(&drop_in_text(Backend::Etcd)), Ok(vec![pair("datastore-endpoint", ENDPOINT)]));
-        let text = "cluster-init: true\ndisable: [a]\nserver:\n\"data-dir\": '/old'\ndata-dir: /d # disk\n";
-        let read = vec![pair("cluster-init", "true"), pair("data-dir", "/d"), pair("server", "")];
-        assert_eq!(scalars(text), Ok(read));
     }
 
     #[test]

@@ -6,14 +6,14 @@ use super::api::KubeApi;
 use super::contents::LiveStore;
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
-use super::{Distribution, Procedure, files};
+use super::{Distribution, Procedure, files, unit};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 
 const SNAP_DATA: &str = "/var/snap/microk8s/current";
 const SNAP_MANIFEST: &str = "/snap/microk8s/current/meta/snap.yaml";
 const KUBELITE: &str = "microk8s.daemon-kubelite";
-const KUBELITE_UNIT: &str = "snap.microk8s.daemon-kubelite";
+pub(super) const KUBELITE_UNIT: &str = "snap.microk8s.daemon-kubelite";
 const DQLITE: &str = "microk8s.daemon-k8s-dqlite";
 const ARGUMENTS: &str = "args/kube-apiserver";
 /// The file that stores the API server's previous `--etcd-servers` value, for use by `--back`.
@@ -120,7 +120,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
     }
 
     ["snap", "microk8s"].into_iter().try_for_each(program::require)?;
-    let bramble = BrambleService::gather(supervisor).await?;
+    let bramble = BrambleService::gather(back, supervisor).await?;
     let (from, to) = if back { ("Bramble", "dqlite") } else { ("dqlite", "Bramble") };
     let mut procedure = Procedure {
         distribution: Distribution::Microk8s,
@@ -179,9 +179,10 @@ fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService)
     let Procedure { actions, switch, notes, .. } = procedure;
     let earlier =
         text(ARGUMENTS)?.lines().rfind(|line| is_endpoint_line(line)).map(|line| format!("{line}\n"));
+    let order = format!("# Written by `bramblectl migrate`.\n{}", unit::START_ORDER);
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("snap", "stop", KUBELITE, Some("start"))]);
-    actions.extend(bramble.take_over(OldStore::Dqlite(dqlite.into()), KUBELITE_UNIT, "")?);
+    actions.extend(bramble.take_over(OldStore::Dqlite(dqlite.into()), KUBELITE_UNIT, order)?);
     actions.extend(edit_elections("disable leader election", |text| files::with_block(text, NO_ELECTIONS))?);
     actions.push(Action::configure(&path(EARLIER), "save the current endpoint for --back", |_| earlier)?);
     *switch = actions.len();

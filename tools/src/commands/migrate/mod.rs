@@ -11,6 +11,10 @@ mod contents;
 mod files;
 mod journal;
 mod k3s;
+mod k3s_config;
+mod k3s_link;
+mod listeners;
+mod member;
 mod microk8s;
 mod program;
 mod service;
@@ -30,8 +34,12 @@ use crate::client::Connection;
 use action::Action;
 pub use connect::Connect;
 use journal::Journal;
+#[doc(hidden)]
+pub use listeners::add_tls_listener;
+pub(crate) use listeners::restore_socket_directory;
 use program::Supervisor;
-pub(crate) use token::{TokenBackup, keep as keep_k3s_token};
+pub(crate) use token::TokenBackup;
+pub(crate) use unit::distributions_starting_member;
 
 /// Arguments of `migrate`.
 #[derive(Debug, Args)]

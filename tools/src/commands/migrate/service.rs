@@ -1,21 +1,19 @@
 //! The actions on Bramble's own service, which are the same for all distributions.
 use std::path::{Path, PathBuf};
 
+use bramble_setup::internal::socket;
+pub(super) use bramble_setup::internal::socket::ENDPOINT;
+use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE as SETTINGS, variable_of};
 use bramble_setup::systemd::Unit;
 
 use super::action::{Action, OldStore};
-use super::files;
-use super::program::Supervisor;
-use super::unit;
+use super::program::{Invocation, Supervisor};
+use super::{files, listeners, member, unit};
 use crate::cli::report::Failure;
 use crate::files::installation;
 
 pub(super) const UNIT: &str = "bramble";
-pub(super) const ENDPOINT: &str = "unix:///run/bramble/bramble.sock";
-/// For a client's unit. With `Requires=`, each restart of Bramble would restart the client, too.
-pub(super) const START_ORDER: &str = "[Unit]\nWants=bramble.service\nAfter=bramble.service\n";
-const SOCKET_DIR: &str = "/run/bramble";
 const BACKUP_DIR: &str = "/var/backups/bramble";
 
 /// Settings that conflict with a migration because they open another port, configure other members, or store data
@@ -40,23 +38,14 @@ const ONLY_AS_VARIABLES: [&str; 7] = [
     "backup-to",
 ];
 
-const DROP_IN: &str = "\
-# Written by `bramblectl migrate`.
-[Unit]
-StartLimitIntervalSec=0
-
-[Service]
-# The socket's directory. Anyone with access to it can read all Secrets.
-RuntimeDirectory=bramble
-RuntimeDirectoryMode=0700
-# Kubernetes controllers exit if they cannot renew their leases for 10 s.
-RestartSec=1s
-";
-
 /// The state of Bramble's service before a migration.
 pub(super) struct BrambleService {
     unit: Unit,
     data_dir: PathBuf,
+    /// The lines of the settings that give it the socket.
+    listeners: String,
+    /// Whether it is the only member of a cluster from `bramble init`.
+    has_tls: bool,
     /// The user and group. For a user outside `/etc/passwd`, systemd sets the owner of the unit's directories.
     owner: (u32, u32),
     is_active: bool,
@@ -64,15 +53,19 @@ pub(super) struct BrambleService {
 }
 
 impl BrambleService {
-    pub(super) async fn gather(supervisor: &Supervisor) -> Result<BrambleService, Failure> {
+    pub(super) async fn gather(back: bool, supervisor: &Supervisor) -> Result<BrambleService, Failure> {
         let Some(settings) = installation::settings()?.filter(|_| Unit::is_installed(UNIT)) else {
             return Err(Failure::new(
                 "bramble.service is not installed: install the Bramble package, or the unit as described under \"The \
                  service\" in the manual",
             ));
         };
+        member::refuse_shared_store(settings.data_dir(), back).await?;
+
         Ok(BrambleService {
             data_dir: settings.data_dir().to_owned(),
+            listeners: listeners::with_socket(settings),
+            has_tls: layout::has_settings(settings.data_dir()),
             owner: settings.account().map_or((0, 0), |account| (account.user, account.group)),
             is_active: supervisor.unit_is("is-active", UNIT).await?,
             is_enabled: supervisor.unit_is("is-enabled", UNIT).await?,
@@ -95,7 +88,10 @@ impl BrambleService {
             Action::configure(Path::new(SETTINGS), "socket, progress notifications, backups", |text| {
                 Some(files::with_block(text, &self.settings(text)))
             })?,
-            Action::configure(&drop_in(), "private socket, restart after 1 s", |_| Some(DROP_IN.into()))?,
+            Action::Configure {
+                edit: listeners::socket_directory(true)?,
+                purpose: "private socket, restart after 1 s".into(),
+            },
         ];
 
         let owner = self.owner;
@@ -104,29 +100,41 @@ impl BrambleService {
         let missing = [dir.as_path()].into_iter().chain(backups).filter(|dir| !dir.exists());
         actions.extend(missing.map(|dir| Action::CreateDir { dir: dir.into(), owner }));
         if self.is_active || !files::store_names(dir)?.is_empty() {
-            actions.push(Action::MoveStore { dir: dir.clone(), to: files::unused(dir, "before-migration") });
+            actions.push(Action::MoveStore { dir: dir.clone(), to: self.aside() });
         }
         Ok(actions)
     }
 
-    /// Returns the actions that import the data, start Bramble, and make the systemd unit `client` start after Bramble.
-    /// `client_settings` are further lines for that unit.
+    /// Returns where the store that the service has now is moved.
+    fn aside(&self) -> PathBuf {
+        files::unused(&self.data_dir, "before-migration")
+    }
+
+    /// Returns the actions that import the data, start Bramble, and give the systemd unit `client` this drop-in.
     pub(super) fn take_over(
         &self,
         from: OldStore,
         client: &str,
-        client_settings: &str,
+        drop_in: String,
     ) -> Result<Vec<Action>, Failure> {
-        Ok(vec![
-            Action::Import { from: from.clone(), dir: self.data_dir.clone() },
-            Action::CreateDir { dir: SOCKET_DIR.into(), owner: self.owner },
+        let mut actions = vec![Action::Import { from: from.clone(), dir: self.data_dir.clone() }];
+        if self.has_tls {
+            // The CAs and the saved flags make it the same cluster. Undoing the import removes the copy.
+            let fixtures = self.aside().join(layout::FIXTURES);
+            let copy =
+                Invocation::of(&["cp", "-a", &fixtures.to_string_lossy(), &self.data_dir.to_string_lossy()]);
+            let flush = Invocation::of(&["sync", "-f", &self.data_dir.to_string_lossy()]);
+            actions.extend([copy, flush].map(|run| Action::Run { run, undo: None }));
+        }
+
+        actions.extend([
+            Action::CreateDir { dir: socket::DIRECTORY.into(), owner: self.owner },
             Action::control("systemctl", "start", UNIT, Some("stop")),
             Action::CompareKeys { with: from },
             Action::control("systemctl", "enable", UNIT, (!self.is_enabled).then_some("disable")),
-            Action::configure(&unit::drop_in(client, UNIT), "start after Bramble", |_| {
-                Some(format!("# Written by `bramblectl migrate`.\n{START_ORDER}{client_settings}"))
-            })?,
-        ])
+            Action::configure(&unit::drop_in(client, UNIT), "start after Bramble", |_| Some(drop_in))?,
+        ]);
+        Ok(actions)
     }
 
     /// Returns the action that starts Bramble for `--back`, if it is not running.
@@ -145,7 +153,10 @@ impl BrambleService {
             // Move the data away: once the migration's settings are removed, Bramble would serve the Secrets on a TCP
             // port if started.
             Action::MoveStore { dir: self.data_dir.clone(), to },
-            Action::configure(&drop_in(), "remove Bramble's socket", |_| None)?,
+            Action::Configure {
+                edit: listeners::socket_directory(false)?,
+                purpose: "remove Bramble's socket".into(),
+            },
             Action::configure(Path::new(SETTINGS), "restore the previous settings", |text| {
                 Some(files::without_block(text))
             })?,
@@ -164,6 +175,15 @@ impl BrambleService {
         ]
     }
 
+    /// Returns how k3s gets further servers.
+    pub(super) fn growth_note(&self) -> &'static str {
+        if self.has_tls {
+            "To add boards: sudo bramblectl member invite, and then sudo bramblectl connect k3s, first on this one"
+        } else {
+            "To add boards: sudo bramble init --service"
+        }
+    }
+
     fn backup_dir(&self) -> Option<&str> {
         let default = self.unit.variable("ETCD_BACKUP_TO").is_none().then_some(BACKUP_DIR);
         self.unit.variable("ETCD_BACKUP_DIR").or(default)
@@ -172,10 +192,7 @@ impl BrambleService {
     /// Returns the lines to add to the settings file. `text` is the file's current content. The user's own backup
     /// settings are preserved.
     fn settings(&self, text: &str) -> String {
-        let mut lines = format!(
-            "ETCD_LISTEN_CLIENT_URLS={ENDPOINT}\nETCD_ADVERTISE_CLIENT_URLS={ENDPOINT}\n\
-             ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL=5s\n"
-        );
+        let mut lines = format!("{}ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL=5s\n", self.listeners);
         let own = files::without_block(text);
         // Lines added by an earlier migration are about to be replaced.
         let is_earlier = |name: &str| text.matches(name).count() > own.matches(name).count();
@@ -192,10 +209,6 @@ impl BrambleService {
         }
         lines
     }
-}
-
-fn drop_in() -> PathBuf {
-    unit::drop_in(UNIT, "kubernetes")
 }
 
 /// Returns a setting that conflicts with the single-member setup that the migration creates.

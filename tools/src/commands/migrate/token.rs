@@ -1,49 +1,73 @@
-//! k3s cannot use its data without its token. The member keeps a copy, and saves that with its encrypted backups.
-use std::io::Write;
-use std::os::unix::fs::DirBuilderExt;
+//! k3s cannot use its data without its token. The member keeps copies, and saves them with its encrypted backups. The
+//! [data](BootstrapKeys) decides which token is the right one.
 use std::path::{Path, PathBuf};
 
 use bramble_setup::internal::installation::SWITCH;
-use bramble_setup::layout;
 
 use super::files;
-use super::k3s::K3sConfig;
+use super::k3s_config::K3sConfig;
+use super::member::LocalCluster;
 use crate::cli::report::Failure;
-use crate::files::atomic_file::AtomicFile;
+use crate::client::Connection;
+use crate::files::k3s_tokens::{BootstrapKeys, KeptTokens};
 use crate::files::{account, installation};
 
-/// The token's two places, and what they hold.
+/// The way out for a k3s that has made CAs and a token of its own.
+pub(super) const REINSTALL: &str =
+    "To use Bramble's data, run k3s-uninstall.sh, then this command, and only then install k3s again";
+
+/// The token's places, and what they hold.
+#[derive(Clone)]
 pub(super) struct K3sToken {
     path: PathBuf,
     of_k3s: Option<String>,
-    data_dir: PathBuf,
-    kept: Option<String>,
+    /// From k3s's settings, which it prefers to its file.
+    configured: Option<String>,
+    pub(super) data_dir: PathBuf,
+    kept: KeptTokens,
+}
+
+/// Gives k3s and the member the token that opens the data.
+pub(super) struct TokenExchange {
+    before: K3sToken,
+    token: String,
 }
 
 /// Whether the backups have the token that k3s uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TokenBackup {
+    /// k3s's token does not open the member's data.
+    DoesNotFit,
     /// The member has no copy.
     Missing,
     /// The member's copy differs.
     Outdated,
     /// The member has it, but no encrypted backups.
     NotEncrypted,
+    /// The data could not be read, for this reason.
+    NotCompared(String),
     /// The member saves it with each backup.
     Saved,
 }
 
 impl TokenBackup {
     /// Returns `None` unless this machine has a k3s with a token that uses Bramble, and this user can read that.
-    pub(crate) fn of_this_machine() -> Option<TokenBackup> {
+    pub(crate) async fn of_this_machine(connection: &Connection) -> Option<TokenBackup> {
         installation::get().data_dir()?;
         let config = K3sConfig::read().ok().filter(K3sConfig::uses_bramble)?;
-        let token = K3sToken::read(&config).ok()?;
-        Some(match (token.of_k3s?, token.kept) {
+        let K3sToken { of_k3s, configured, kept, .. } = K3sToken::read(&config).ok()?;
+        let token = of_k3s?;
+
+        let keys = async { LocalCluster::open(connection).await?.bootstrap_keys().await };
+        Some(match (keys.await, kept.current()) {
+            (Ok(keys), _) if !configured.iter().chain([&token]).all(|it| keys.accepts(it)) => {
+                TokenBackup::DoesNotFit
+            }
             (_, None) => TokenBackup::Missing,
-            (current, Some(kept)) if current != kept => TokenBackup::Outdated,
-            _ if has_encrypted_backups() => TokenBackup::Saved,
-            _ => TokenBackup::NotEncrypted,
+            (_, Some(kept)) if kept != token => TokenBackup::Outdated,
+            _ if !has_encrypted_backups() => TokenBackup::NotEncrypted,
+            (Err(failure), _) => TokenBackup::NotCompared(failure.text),
+            (Ok(_), _) => TokenBackup::Saved,
         })
     }
 }
@@ -66,59 +90,109 @@ pub(super) fn note(path: &Path) -> String {
     }
 }
 
-/// Returns the line for k3s's unit that keeps the member's copy current.
-pub(super) fn unit_line() -> String {
-    let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/bramblectl".into());
-    format!("ExecStartPost=-\"{}\" connect k3s --token-only\n", program.display())
-}
-
 impl K3sToken {
     pub(super) fn read(config: &K3sConfig) -> Result<K3sToken, Failure> {
         let path = config.token_file();
         let data_dir = installation::get().data_dir().map(Path::to_owned);
         let data_dir =
             data_dir.ok_or_else(|| Failure::new(format!("k3s uses the service: unset {SWITCH}")))?;
-        let kept = account::read_found(&data_dir.join(layout::K3S_TOKEN)).ok();
-        Ok(K3sToken { of_k3s: files::read(&path)?, path, data_dir, kept })
+
+        Ok(K3sToken {
+            of_k3s: files::read(&path)?,
+            configured: config.configured_token()?,
+            kept: KeptTokens::read(&data_dir),
+            path,
+            data_dir,
+        })
     }
 
-    /// Returns whether k3s has made a token of its own, although a backup has brought one.
-    pub(super) fn differs_from_kept(&self) -> bool {
-        self.of_k3s.is_some() && self.kept.is_some() && self.of_k3s != self.kept
+    /// Returns whether k3s has made a token of its own, although the member has others.
+    pub(super) fn is_unknown_to_member(&self) -> bool {
+        self.kept.current().is_some() && self.of_k3s.as_ref().is_some_and(|token| !self.kept.has(token))
     }
 
-    /// Describes what [`K3sToken::exchange`] would do, if anything.
-    pub(super) fn pending(&self) -> Option<String> {
-        let path = self.path.display();
-        match (&self.of_k3s, &self.kept) {
-            (Some(current), kept) if Some(current) != kept.as_ref() => {
-                Some(format!("Give {path} to the backups"))
-            }
-            (None, Some(_)) => Some(format!("Put the backup's token back into {path}")),
-            _ => None,
+    /// Makes k3s's token the member's current one.
+    pub(super) fn give_to_member(&self) -> Result<(), Failure> {
+        self.of_k3s.as_ref().map_or(Ok(()), |token| self.keep(token))
+    }
+
+    fn keep(&self, token: &str) -> Result<(), Failure> {
+        let mut kept = self.kept.clone();
+        kept.make_current(token);
+
+        let _owner = account::act_for_data_dir(&self.data_dir, None)?;
+        kept.write(&self.data_dir)
+    }
+
+    /// Returns what is to be done, if anything.
+    ///
+    /// # Errors
+    /// k3s would refuse the data.
+    pub(super) fn exchange(&self, keys: &BootstrapKeys) -> Result<Option<TokenExchange>, Failure> {
+        let Some(token) = self.choose(keys)? else { return Ok(None) };
+        let is_done = self.of_k3s.as_deref() == Some(token) && self.kept.current() == Some(token);
+        Ok((!is_done).then(|| TokenExchange { before: self.clone(), token: token.to_owned() }))
+    }
+
+    fn choose(&self, keys: &BootstrapKeys) -> Result<Option<&str>, Failure> {
+        if self.configured.as_ref().is_some_and(|token| !keys.accepts(token)) {
+            return Err(Failure::new(
+                "the token in k3s's settings does not open Bramble's data. Remove K3S_TOKEN from \
+                 /etc/systemd/system/k3s.service.env, and `token` or `token-file` from k3s's configuration and unit, and \
+                 repeat this command",
+            ));
         }
-    }
 
-    /// Copies k3s's token to the member, or back if k3s has none.
-    pub(super) fn exchange(&self) -> Result<(), Failure> {
-        match (&self.of_k3s, &self.kept) {
-            (Some(current), kept) if Some(current) != kept.as_ref() => {
-                let _owner = account::act_for_data_dir(&self.data_dir, None)?;
-                keep(&self.data_dir, current)
-            }
-            (None, Some(kept)) => {
-                self.path.parent().map_or(Ok(()), |server_dir| files::create_dir(server_dir, 0o700))?;
-                files::write(&self.path, kept, 0o600)
-            }
-            _ => Ok(()),
+        match (self.of_k3s.as_deref(), self.kept.fitting(keys)) {
+            (Some(token), _) if keys.accepts(token) => Ok(Some(token)),
+            (Some(_), Some(_)) if self.is_unknown_to_member() => Err(Failure::new(format!(
+                "{} does not open Bramble's data, so it is from another installation of k3s. {REINSTALL}",
+                self.path.display()
+            ))),
+            (_, Some(fitting)) => Ok(Some(fitting)),
+            _ if self.configured.is_some() => Ok(None),
+            (None, None) if self.kept.current().is_none() => Ok(None),
+            _ => Err(Failure::new(format!(
+                "no token on this board opens Bramble's data. Copy {} from another server, or from your own copy, to that \
+                 path, and repeat this command. Without one, restore an earlier backup",
+                self.path.display()
+            ))),
         }
     }
 }
 
-/// Writes the member's copy. The caller acts as the owner of the data directory.
-pub(crate) fn keep(data_dir: &Path, token: &str) -> Result<(), Failure> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir.join(layout::FIXTURES))?;
-    let mut file = AtomicFile::create(&data_dir.join(layout::K3S_TOKEN))?;
-    file.write_all(token.as_bytes())?;
-    Ok(file.finish()?)
+impl TokenExchange {
+    pub(super) fn changes_k3s(&self) -> bool {
+        self.before.of_k3s.as_ref() != Some(&self.token)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let path = self.before.path.display();
+        if self.changes_k3s() {
+            format!("Put the backup's token back into {path}")
+        } else {
+            format!("Give {path} to the backups")
+        }
+    }
+
+    /// Returns the advice for a k3s whose data is from before a rotation of its token.
+    pub(super) fn note(&self) -> Option<String> {
+        let is_replaced = self.before.of_k3s.is_some() && self.changes_k3s();
+        is_replaced.then(|| {
+            "The data needs another token than k3s had; the member keeps both. If k3s then names files that are newer \
+             than the datastore, move those away."
+                .to_owned()
+        })
+    }
+
+    pub(super) fn perform(&self) -> Result<(), Failure> {
+        self.before.keep(&self.token)?;
+        if !self.changes_k3s() {
+            return Ok(());
+        }
+
+        let path = &self.before.path;
+        path.parent().map_or(Ok(()), |server_dir| files::create_dir(server_dir, 0o700))?;
+        files::write(path, &self.token, 0o600)
+    }
 }

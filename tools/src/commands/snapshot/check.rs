@@ -1,9 +1,9 @@
 //! `backup check`: a restore test. Restores the newest backup into a scratch directory, and compares checksum and
 //! counts.
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bramble_store::snapshot::image::{open_image_as, prove_image};
+use bramble_store::snapshot::image::{open_image, open_image_as, prove_image};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -12,6 +12,7 @@ use super::{made_at, scratch};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
+use crate::files::k3s_tokens::{BootstrapKeys, KeptTokens};
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::service::{self, place_or_default};
@@ -99,6 +100,8 @@ impl BackupCheck {
         let inventory = interruption.run(backup.inventory(&by_size)).await?;
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
         let mut hash_kv = None;
+        let mut warnings =
+            Vec::from_iter(backups.warnings(&storage).into_iter().chain(chosen.warning.clone()));
 
         let missing =
             interruption.run(ClusterFolder::beside(&storage, backup).missing_attachments(backup)).await?;
@@ -119,8 +122,11 @@ impl BackupCheck {
                 }
                 fetched
             };
-            interruption.run(fetched).await?;
-            hash_kv = self.restore(image, interruption).await?.hash_kv;
+            let tokens = interruption.run(fetched).await?;
+            hash_kv = self.restore(image.clone(), interruption).await?.hash_kv;
+            if let Some(tokens) = tokens {
+                warnings.extend(check_k3s_token(&tokens, &image)?);
+            }
         }
 
         Ok(CheckedBackup {
@@ -131,7 +137,7 @@ impl BackupCheck {
             bytes: inventory.bytes,
             hash_kv,
             has_checksums: backup.has_checksums(),
-            warnings: backups.warnings(&storage).into_iter().chain(chosen.warning.clone()).collect(),
+            warnings,
         })
     }
 
@@ -159,6 +165,18 @@ impl BackupCheck {
         };
         interruption.run_reading(("restoring the backup".to_owned(), bytes), restore).await
     }
+}
+
+/// Fails if the backup has tokens, and k3s would refuse them all. Without any, the owner may keep a copy: that is a warning.
+fn check_k3s_token(tokens: &KeptTokens, image: &Path) -> Result<Option<String>, Failure> {
+    let keys = BootstrapKeys::of_image(&open_image(image)?)?;
+    if keys.is_empty() || tokens.fitting(&keys).is_some() {
+        return Ok(None);
+    }
+
+    let text = "the data can be restored, but the backup lacks the token that k3s needs for it: run `sudo bramblectl connect \
+                k3s` on a server that has the backup settings";
+    if tokens.current().is_some() { Err(Failure::new(text)) } else { Ok(Some(text.to_owned())) }
 }
 
 impl CheckedBackup {

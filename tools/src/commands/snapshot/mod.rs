@@ -14,6 +14,7 @@ mod restore;
 mod restore_job;
 mod restore_report;
 mod restored_access;
+mod restored_k3s;
 mod restored_settings;
 mod restored_trust;
 mod save;

@@ -16,6 +16,7 @@ use bramble_store::snapshot::image::{build_from_image, open_image, open_image_as
 
 use super::new_card::{self, NewCard};
 use super::restore_report::RestoreReport;
+use super::restored_k3s::RestoredK3s;
 use super::restored_trust::RestoredTrust;
 use super::{OnDisk, restored_settings};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
@@ -23,7 +24,6 @@ use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::commands::import;
-use crate::commands::migrate::keep_k3s_token;
 use crate::files::account::Acting;
 use crate::repository::{InheritedHistory, LocalImage};
 
@@ -45,7 +45,7 @@ struct RestorePlan {
     history: InheritedHistory,
     needs_tls: bool,
     credentials: Option<ClusterCredentials>,
-    k3s_token: Option<String>,
+    k3s: RestoredK3s,
     /// Set for a copy that the operator has asked for.
     copy: Option<CardPlan>,
     /// Set if the directory has never had peers, and the backup lists its members.
@@ -134,7 +134,7 @@ impl RestoreJob {
             history: InheritedHistory::of(&self.data_dir, &image, &local.replaced),
             needs_tls: self.wants_new_ca || layout::has_tls(&image.ended().label.version),
             credentials: local.credentials.clone(),
-            k3s_token: local.settings.as_ref().and_then(|settings| settings.k3s_token.clone()),
+            k3s: RestoredK3s::of(&image, local.settings.as_ref()),
             copy: None,
             card: None,
             replaces_new_card: earlier.awaits_first_start(),
@@ -204,14 +204,7 @@ impl RestoreJob {
         }
         let old = self.replacement.commit(Some(&self.former))?;
 
-        if let Some(token) = plan.k3s_token.take().filter(|_| !self.data_dir.join(layout::K3S_TOKEN).exists())
-        {
-            keep_k3s_token(&self.data_dir, &token)?;
-            plan.notes.push(
-                "The backup has k3s's token. After the start, run `sudo bramblectl connect k3s`, and only then install k3s."
-                    .to_owned(),
-            );
-        }
+        plan.notes.extend(plan.k3s.put_back(&self.data_dir)?.map(str::to_owned));
         Ok(Committed { trust, old })
     }
 

@@ -11,6 +11,8 @@ use clap::Args;
 
 use crate::cli::report::Failure;
 use crate::files::account;
+use crate::files::k3s_installation::K3sInstallation;
+use crate::files::k3s_tokens::KeptTokens;
 use crate::repository::service::ServiceBackups;
 use crate::repository::{Attachment, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings};
 
@@ -26,7 +28,7 @@ pub(super) struct ScheduledSave {
     /// With encryption, also saves this flag of the server
     #[arg(long, hide = true, value_name = "VARIABLE=VALUE", requires = "of")]
     setting: Vec<String>,
-    /// With encryption, also saves this file, if it exists
+    /// With encryption, also saves this token of k3s, and what the member keeps beside it
     #[arg(long, hide = true, value_name = "FILE", requires = "of")]
     k3s_token: Option<PathBuf>,
     /// The incarnation of the store whose place new cards have given to this one
@@ -105,8 +107,14 @@ impl ScheduledSave {
         let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
         saved.map_err(|failure| without("the settings", failure))?;
 
-        if let Some(token) = files.k3s_token {
-            let json = serde_json::to_vec(&SavedSettings::of_k3s_token(token, cluster.incarnation))?;
+        if let Some(installation) = &files.k3s_installation {
+            let json = serde_json::to_vec(installation)?;
+            let saved = folder.attach(Attachment::K3sInstallation, &json, Some(recipients), precedence).await;
+            saved.map_err(|failure| without("k3s's settings", failure))?;
+        }
+        for token in files.k3s_tokens.iter() {
+            let json =
+                serde_json::to_vec(&SavedSettings::of_k3s_token(token.to_owned(), cluster.incarnation))?;
             let saved = folder.attach(Attachment::K3sToken, &json, Some(recipients), precedence).await;
             saved.map_err(|failure| without("k3s's token", failure))?;
         }
@@ -122,9 +130,13 @@ impl ScheduledSave {
     fn read_files(&self, cluster: SavedCluster) -> Result<MemberFiles, Failure> {
         let data_dir = self.credentials_of.as_deref();
         let _owner = data_dir.map(|dir| account::act_for_data_dir(dir, None)).transpose()?;
+        // A member without TLS names its directory only in the path of the token.
+        let k3s_dir = self.k3s_token.as_deref().and_then(|token| token.ancestors().nth(2));
+
         Ok(MemberFiles {
             settings: SavedSettings::of_member(&self.setting, data_dir, cluster.incarnation),
-            k3s_token: self.k3s_token.as_ref().and_then(|path| std::fs::read_to_string(path).ok()),
+            k3s_tokens: k3s_dir.map(KeptTokens::read).unwrap_or_default(),
+            k3s_installation: k3s_dir.and_then(K3sInstallation::read),
             credentials: data_dir.map_or(Ok(None), ClusterCredentials::read),
         })
     }
@@ -132,6 +144,7 @@ impl ScheduledSave {
 
 struct MemberFiles {
     settings: SavedSettings,
-    k3s_token: Option<String>,
+    k3s_tokens: KeptTokens,
+    k3s_installation: Option<K3sInstallation>,
     credentials: std::io::Result<Option<ClusterCredentials>>,
 }

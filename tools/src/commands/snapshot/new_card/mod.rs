@@ -28,6 +28,7 @@ use crate::cli::confirm::{ask_interruptibly, confirm_interruptibly, has_terminal
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
+use crate::commands::migrate::restore_socket_directory;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
 use choice::CourseProposal;
 use place::{Place, Standing, ThisMachine};
@@ -280,7 +281,12 @@ impl NewCard {
         }
 
         let mut lines = match restored_settings::service_of(&self.data_dir)? {
-            Some(service) => restored_settings::put_back(service, &self.settings, self.own().filter(|_| !self.has_tls))?,
+            Some(service) => {
+                let socket = self.own().map(restore_socket_directory).transpose()?.flatten();
+                let mut lines = restored_settings::put_back(service, &self.settings, self.own().filter(|_| !self.has_tls))?;
+                lines.extend(socket);
+                lines
+            }
             None if self.settings.variables.is_empty() => Vec::new(),
             None => vec![
                 "The backup's settings are restored only for the service, so start with your own for scheduled backups."

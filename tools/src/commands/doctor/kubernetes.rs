@@ -1,0 +1,50 @@
+//! Checks how the Kubernetes on this machine is tied to the member.
+use bramble_setup::service::SETTINGS_FILE;
+
+use super::fact::{Fact, Facts};
+use super::machine::HERE;
+use crate::client::Connection;
+use crate::commands::migrate::{TokenBackup, distributions_starting_member};
+use crate::files::installation;
+
+pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
+    let mut all = Vec::new();
+    let mut facts = Facts::new(HERE, &mut all);
+    if let Some(backup) = TokenBackup::of_this_machine(connection).await {
+        k3s_token(&mut facts, backup);
+    }
+
+    for distribution in distributions_starting_member().filter(|_| installation::get().exists()) {
+        facts.look(
+            "start order",
+            format!("each restart of {distribution} starts the member, also while you restore or recover it"),
+            format!("run `sudo bramblectl connect {distribution}`"),
+        );
+    }
+    all
+}
+
+fn k3s_token(facts: &mut Facts<'_>, backup: TokenBackup) {
+    const NAME: &str = "k3s token";
+    const CONNECT: &str = "run `sudo bramblectl connect k3s`";
+    match backup {
+        TokenBackup::Saved => facts.ok(NAME, "the member saves it with its encrypted backups"),
+        TokenBackup::DoesNotFit => {
+            facts.bad(NAME, "does not open the member's data, so k3s cannot start", CONNECT)
+        }
+        TokenBackup::Outdated => facts.look(NAME, "the backups get an outdated one", CONNECT),
+        TokenBackup::Missing => {
+            facts.look(NAME, "in no backup, and k3s cannot use its data without it", CONNECT)
+        }
+        TokenBackup::NotEncrypted => facts.look(
+            NAME,
+            "in no backup of this member, and k3s cannot use its data without it",
+            format!("set ETCD_BACKUP_SCHEDULE, ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}"),
+        ),
+        TokenBackup::NotCompared(why) => facts.unknown(
+            NAME,
+            format!("not compared with the data: {why}"),
+            "run the doctor while the member serves",
+        ),
+    }
+}

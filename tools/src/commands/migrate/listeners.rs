@@ -1,0 +1,120 @@
+//! The listeners of a service that serves Kubernetes on its socket.
+use std::path::Path;
+use std::process::Command;
+
+use bramble_setup::internal::socket::{self, ENDPOINT};
+use bramble_setup::layout;
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_store::members::RosterMember;
+
+use super::files::Edit;
+use super::unit;
+use crate::cli::report::{CommandResult, Failure};
+use crate::files::account;
+
+const LISTENERS: &str = "ETCD_LISTEN_CLIENT_URLS=";
+const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS=";
+/// Where a member of a cluster from `bramble init` listens by default.
+const TLS_LISTENER: &str = "https://0.0.0.0:2379";
+
+const DROP_IN: &str = "\
+# Written by `bramblectl migrate`.
+[Unit]
+StartLimitIntervalSec=0
+
+[Service]
+# The socket's directory. Anyone with access to it can read all Secrets.
+RuntimeDirectory=bramble
+RuntimeDirectoryMode=0700
+# Kubernetes controllers exit if they cannot renew their leases for 10 s.
+RestartSec=1s
+";
+
+/// Returns the change to the service's unit that gives the socket its directory, or takes it away.
+pub(super) fn socket_directory(is_wanted: bool) -> Result<Edit, Failure> {
+    Edit::of(&unit::drop_in(super::service::UNIT, "kubernetes"), |_| is_wanted.then(|| DROP_IN.to_owned()))
+}
+
+/// Returns the lines of the settings that add the socket. A member with TLS keeps its listeners; any other gets no more.
+pub(super) fn with_socket(service: &ServiceSettings) -> String {
+    if !layout::has_settings(service.data_dir()) {
+        return format!("{LISTENERS}{ENDPOINT}\n{ADVERTISED}{ENDPOINT}\n");
+    }
+
+    let own = service.value("listen-client-urls").or_else(|| saved_listeners(service.data_dir()));
+    let is_url = |letter: char| letter.is_ascii_alphanumeric() || ":/.,-_[]".contains(letter);
+    let own = own.filter(|urls| urls.chars().all(is_url)).unwrap_or_else(|| TLS_LISTENER.to_owned());
+    let others: String = own.split(',').filter(|url| *url != ENDPOINT).flat_map(|url| [",", url]).collect();
+    format!("{LISTENERS}{ENDPOINT}{others}\n")
+}
+
+fn saved_listeners(data_dir: &Path) -> Option<String> {
+    let text = account::read_found(&data_dir.join(layout::SETTINGS)).ok()?;
+    let saved: serde_json::Value = serde_json::from_str(&text).ok()?;
+    saved["flags"]["listen-client-urls"].as_str().map(str::to_owned)
+}
+
+/// Gives the service on a new card the directory for a socket that `own` has had. Returns the line that reports it.
+pub(crate) fn restore_socket_directory(own: &RosterMember) -> Result<Option<String>, Failure> {
+    let recorded = own.access.as_ref().and_then(|flags| flags.get("listen-client-urls"));
+    if !recorded.into_iter().chain(&own.client_urls).any(|urls| socket::is_among(urls)) {
+        return Ok(None);
+    }
+
+    let _root = account::as_root()?;
+    let edit = socket_directory(true)?;
+    if !edit.changes() {
+        return Ok(None);
+    }
+    edit.apply()?;
+
+    // Without a running systemd there is nothing to reload.
+    let _ = Command::new("systemctl").arg("daemon-reload").output();
+    Ok(Some(format!("Added {}, for the private socket.", edit.path.display())))
+}
+
+/// Lets a service that has only the socket listen with TLS too.
+///
+/// # Errors
+/// The member has no certificates, or its listeners are set somewhere else.
+#[doc(hidden)]
+pub fn add_tls_listener() -> CommandResult {
+    if !ServiceSettings::read()?.is_some_and(|service| layout::has_settings(service.data_dir())) {
+        return Err(Failure::new("the service has no certificates: run `sudo bramble init --service`"));
+    }
+    Edit::of(Path::new(SETTINGS_FILE), |text| Some(with_tls_listener(text)))?.apply()?;
+
+    let is_socket = |flag| {
+        let service = ServiceSettings::read().ok().flatten();
+        service.and_then(|service| service.value(flag)).as_deref() == Some(ENDPOINT)
+    };
+    if is_socket("listen-client-urls") || is_socket("advertise-client-urls") {
+        return Err(Failure::new(format!(
+            "the service's client URLs are not set in {SETTINGS_FILE}: where they are, add {TLS_LISTENER} to the listeners, \
+             remove the advertised URL, and repeat this command"
+        )));
+    }
+
+    println!(
+        "The member keeps its socket, and also listens on {TLS_LISTENER}. When the other boards have joined, run \
+         `sudo bramblectl connect k3s`, first on this one."
+    );
+    Ok(None)
+}
+
+fn with_tls_listener(settings: &str) -> String {
+    let sets_socket = |line: &str, variable| {
+        let value = line.trim().strip_prefix(variable);
+        value.is_some_and(|value| value.trim_matches(['"', '\'']) == ENDPOINT)
+    };
+
+    let mut text = String::new();
+    for line in settings.split_inclusive('\n').filter(|line| !sets_socket(line, ADVERTISED)) {
+        if sets_socket(line, LISTENERS) {
+            text += &format!("{LISTENERS}{ENDPOINT},{TLS_LISTENER}\n");
+        } else {
+            text += line;
+        }
+    }
+    text
+}
