@@ -14,6 +14,7 @@ mod failover;
 mod faults;
 mod guards;
 mod invited;
+mod k3s;
 mod lagging;
 mod large_delete;
 mod listeners;

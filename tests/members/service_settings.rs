@@ -11,7 +11,12 @@ const AS_USER: &str = "--reuid=1235 --regid=1235 --clear-groups";
 /// Returns a machine with the service, whose programs every user can run.
 pub fn with_service(settings: &str) -> Option<Cluster> {
     let mut machine = Cluster::machines(1)?;
-    let home = machine.home(0);
+    install_service(&mut machine, 0, settings);
+    Some(machine)
+}
+
+pub fn install_service(machines: &mut Cluster, at: usize, settings: &str) {
+    let home = machines.home(at);
     for dir in ["etc/default", "etc/systemd/system", "lib/bin", "lib/backups", "lib/user"] {
         fs::create_dir_all(home.join(dir)).expect("a directory");
     }
@@ -24,8 +29,7 @@ pub fn with_service(settings: &str) -> Option<Cluster> {
     fs::copy(tools::bramblectl(), home.join("lib/bin/bramblectl")).expect("copied");
     std::os::unix::fs::chown(home.join("lib/backups"), Some(987), Some(987)).expect("this is root");
     std::os::unix::fs::chown(home.join("lib/user"), Some(1235), Some(1235)).expect("this is root");
-    machine.set_setup(&Setup::bramble_at("/var/lib/bin/bramble".as_ref()));
-    Some(machine)
+    machines.set_setup(&Setup::bramble_at("/var/lib/bin/bramble".as_ref()));
 }
 
 fn refuses(machine: &mut Cluster, line: &str, why: &str) {
@@ -110,7 +114,7 @@ fn commands_without_sudo_say_so() {
     assert!(without_sudo(&machine, "bramblectl backup check").contains("with sudo"));
 }
 
-const BACKUPS: &str = "ETCD_BACKUP_SCHEDULE=@daily\nETCD_BACKUP_TO=file:///var/lib/backups\nETCD_BACKUP_ENCRYPT_TO=passphrase\n\
+pub const BACKUPS: &str = "ETCD_BACKUP_SCHEDULE=@daily\nETCD_BACKUP_TO=file:///var/lib/backups\nETCD_BACKUP_ENCRYPT_TO=passphrase\n\
                        BRAMBLE_BACKUP_PASSPHRASE=plum\n";
 pub const RESTORE: &str = "snapshot restore file:///var/lib/backups";
 

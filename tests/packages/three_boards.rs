@@ -82,7 +82,8 @@ fn four_commands_lead_to_k3s_and_a_new_card_gets_its_token_back() {
 
     let new = board(&debian, files.path(), &switch, 1);
     new.sh(&format!("echo '{backups}' | base64 -d | tar -C / -xz"));
-    follow(&new, "A new card", 0);
+    let connected = follow(&new, "A new card", 0);
+    new.sh(&format!("{SHELL}\n{}", printed(&connected, "curl -sfL")));
     assert_eq!(new.sh(&format!("cat {TOKEN}")), token);
     new.until("kubectl get configmap before");
 }

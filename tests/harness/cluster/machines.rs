@@ -120,6 +120,7 @@ impl Cluster {
         let host_name = &self.members[at].host_name;
         let script = format!(
             r#"[ ! -d etc ] || mount --bind etc /etc
+            [ ! -d run ] || mount --bind run /run
             [ ! -d etc -a ! -d lib/bramble ] || unset BRAMBLE_SERVICE
             [ ! -f ../hosts ] || mount --bind ../hosts /etc/hosts
             mount --bind lib /var/lib && echo {host_name} >/proc/sys/kernel/hostname && exec "$0" "$@""#

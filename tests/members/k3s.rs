@@ -1,0 +1,266 @@
+//! k3s on the service, from its first datastore through the events of its life. The scripts in `k3s/` stand in for k3s, its
+//! installer and systemd; `tests/packages` has the real systemd.
+use std::fs;
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::tools;
+use bramble_tests::wait::retry;
+
+use crate::service_settings::{BACKUPS, RESTORE, install_service};
+
+const INSTALL: &str = "curl -sfL https://get.k3s.io | sh -s - server --disable traefik --secrets-encryption";
+const UNINSTALL: &str =
+    "systemctl stop k3s && rm -rf /etc/rancher /var/lib/rancher /etc/systemd/system/k3s.service";
+const CONNECT: &str = "bramblectl connect k3s";
+const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+const DROP_INS: &str = "cat /etc/rancher/k3s/config.yaml.d/* /etc/systemd/system/k3s.service.d/*";
+const DOCTOR: &str = "bramblectl doctor --data-dir /var/lib/bramble --time 0s || true";
+
+struct Boards {
+    machines: Cluster,
+    count: usize,
+}
+
+impl Boards {
+    /// The first board has encrypted backups.
+    fn new(count: usize) -> Option<Boards> {
+        let mut machines = Cluster::machines(count)?;
+        machines.environment = vec!["PATH=/var/lib/bin:/usr/bin:/bin".into()];
+
+        for at in 0..count {
+            install_service(&mut machines, at, if at == 0 { BACKUPS } else { "" });
+            fs::create_dir(machines.home(at).join("run")).expect("a directory");
+            for name in ["curl", "k3s", "systemctl"] {
+                let script = tools::workspace().join("tests/members/k3s").join(name);
+                fs::copy(script, machines.home(at).join("lib/bin").join(name)).expect("copied");
+            }
+        }
+        Some(Boards { machines, count })
+    }
+
+    /// Like [`Boards::new`], with k3s and a Secret in SQLite on the first.
+    fn with_sqlite(count: usize) -> Option<Boards> {
+        let mut boards = Boards::new(count)?;
+        boards.machines.found("--data-dir=seed");
+        boards.sh(0, "bramblectl put $(k3s key first) x && bramblectl put /registry/secrets/a plum");
+        boards.sh(0, "bramblectl snapshot save seed.image");
+        boards.machines.kill(0);
+
+        let db = "/var/lib/rancher/k3s/server/db";
+        boards.sh(
+            0,
+            &format!("mkdir -p {db} && bramblectl export seed.image --to {db}/state.db --format kine"),
+        );
+        boards.sh(0, &format!("rm -r seed; export K3S_TOKEN=first; {INSTALL}"));
+        Some(boards)
+    }
+
+    fn attempt(&self, at: usize, script: &str) -> Result<String, String> {
+        fs::write(self.machines.home(at).join("script"), script).expect("written");
+        self.machines.run(at, "bash".as_ref(), "-e script")
+    }
+
+    #[track_caller]
+    fn sh(&self, at: usize, script: &str) -> String {
+        self.attempt(at, script).unwrap_or_else(|printed| panic!("`{script}` failed: {printed}"))
+    }
+
+    #[track_caller]
+    fn refuses(&self, at: usize, script: &str, why: &str) {
+        let printed = self.attempt(at, script).expect_err("it is refused");
+        assert!(printed.contains(why), "{printed}");
+    }
+
+    /// Checks that k3s has its data, and that an ordinary account does not get it.
+    #[track_caller]
+    fn serves_only_k3s(&self, at: usize) {
+        assert!(self.sh(at, "systemctl is-active k3s && k3s ctl get /registry/secrets/a").contains("plum"));
+
+        for endpoint in
+            ["http://127.0.0.1:2379", "https://127.0.0.1:2379", "unix:///run/bramble/bramble.sock"]
+        {
+            let stranger =
+                "setpriv --reuid=1235 --regid=1235 --clear-groups bramblectl --insecure-skip-tls-verify";
+            let read =
+                format!("{stranger} --command-timeout=1s --endpoints={endpoint} get /registry/secrets/a");
+            assert!(self.attempt(at, &read).is_err(), "{endpoint}");
+        }
+    }
+
+    /// Saves, waits for this many tokens at the URL, and returns the backup's revision.
+    fn back_up(&self, tokens: usize) -> String {
+        self.sh(0, "bramblectl snapshot save file:///var/lib/backups");
+        let has_all = format!(
+            "ls /var/lib/backups/*/k3sflags-*; [ $(ls /var/lib/backups/*/k3s-*.age | wc -l) = {tokens} ]"
+        );
+        retry("the tokens", || self.attempt(0, &has_all));
+        self.sh(0, r#"bramblectl get a -w json | sed 's/.*"revision":\([0-9]*\).*/\1/'"#).trim().to_owned()
+    }
+
+    /// Follows the manual on a blank card for the first board, and returns k3s's new unit.
+    fn new_card(&self, choice: &str) -> String {
+        self.sh(0, &format!("systemctl stop bramble; {UNINSTALL}; : >/etc/default/bramble"));
+        self.sh(
+            0,
+            "rm -rf /var/lib/bramble /etc/bramble /etc/systemd/system/*.d /etc/systemd/system/*.enabled",
+        );
+
+        self.sh(0, &format!("BRAMBLE_BACKUP_PASSPHRASE=plum bramblectl {RESTORE} {choice}"));
+        self.sh(0, "systemctl enable --now bramble");
+        self.sh(0, printed(&self.sh(0, CONNECT), "curl "));
+        self.sh(0, "cat /etc/systemd/system/k3s.service")
+    }
+}
+
+impl Drop for Boards {
+    fn drop(&mut self) {
+        for at in 0..self.count {
+            let _ = self.attempt(at, "systemctl stop bramble");
+        }
+    }
+}
+
+#[track_caller]
+fn printed<'a>(output: &'a str, start: &str) -> &'a str {
+    let at = output.find(start).unwrap_or_else(|| panic!("no `{start}` in {output}"));
+    output[at..].split(['`', '\n']).next().unwrap_or_default()
+}
+
+#[test]
+fn a_migrated_board_keeps_its_socket_through_a_reinstallation_and_a_new_card() {
+    let Some(boards) = Boards::with_sqlite(1) else { return };
+    boards.sh(0, "bramblectl migrate k3s");
+    boards.serves_only_k3s(0);
+    assert!(boards.sh(0, CONNECT).contains("nothing to do"));
+    let drop_ins = boards.sh(0, DROP_INS);
+
+    boards.sh(0, UNINSTALL);
+    boards.sh(0, printed(&boards.sh(0, CONNECT), "curl "));
+    boards.serves_only_k3s(0);
+
+    boards.back_up(1);
+    let unit = boards.new_card("");
+    boards.serves_only_k3s(0);
+    assert!(unit.contains("server --disable=traefik --secrets-encryption"), "{unit}");
+    assert_eq!(boards.sh(0, DROP_INS), drop_ins);
+}
+
+#[test]
+fn a_migrated_board_grows_to_three_with_printed_commands() {
+    let Some(boards) = Boards::with_sqlite(3) else { return };
+    let migrated = boards.sh(0, "bramblectl migrate k3s");
+    let founded = boards.sh(0, printed(&migrated, "bramble init"));
+    boards.serves_only_k3s(0);
+
+    for at in 1..3 {
+        boards.sh(at, printed(&founded, "bramble join"));
+    }
+    boards.refuses(0, "bramblectl migrate k3s --back", "one of 3 members");
+
+    let connected = boards.sh(0, printed(&founded, "bramblectl connect"));
+    boards.sh(0, printed(&connected, "systemctl restart"));
+    let drop_ins = boards.sh(0, DROP_INS);
+    assert!(!drop_ins.contains("leader-elect") && !drop_ins.contains("CATTLE"), "{drop_ins}");
+
+    let install = printed(&connected, "curl ")
+        .replace("=TOKEN", &format!("={}", boards.sh(0, &format!("cat {TOKEN}")).trim()));
+    assert!(
+        install.contains("INSTALL_K3S_VERSION=v1.35.3+k3s1") && install.contains("--disable=traefik"),
+        "{install}"
+    );
+    for at in 1..3 {
+        assert!(boards.sh(at, CONNECT).contains("this board lacks its token"));
+        boards.sh(at, &install);
+    }
+
+    boards.sh(0, "systemctl stop bramble");
+    for at in 1..3 {
+        retry("a quorum", || boards.attempt(at, "k3s ctl put lamp on"));
+        boards.serves_only_k3s(at);
+    }
+}
+
+#[test]
+fn a_migration_never_takes_a_board_out_of_its_cluster() {
+    let Some(boards) = Boards::with_sqlite(2) else { return };
+    let founded = boards.sh(0, "bramble init --service");
+    let authority = boards.sh(0, "cat /var/lib/bramble/fixtures/pki/ca.crt");
+    boards.sh(1, printed(&founded, "bramble join"));
+    boards.refuses(0, "bramblectl migrate k3s", "one of 2 members");
+
+    boards.sh(1, "bramblectl put lamp on");
+    boards.sh(0, "bramblectl member remove $(bramblectl member list | grep b1 | cut -d , -f 1)");
+    boards.refuses(0, "bramblectl migrate k3s", "has keys");
+
+    boards.sh(0, "bramblectl del lamp && bramblectl migrate k3s");
+    boards.serves_only_k3s(0);
+    assert_eq!(boards.sh(0, "cat /var/lib/bramble/fixtures/pki/ca.crt"), authority);
+
+    boards.sh(1, "systemctl stop bramble && bramblectl set-aside --data-dir /var/lib/bramble");
+    boards
+        .sh(1, &format!("{} --service", printed(&boards.sh(0, "bramblectl member invite"), "bramble join")));
+    assert!(boards.sh(1, "bramblectl get /registry/secrets/a").contains("plum"));
+}
+
+#[test]
+fn the_data_chooses_the_token() {
+    let Some(boards) = Boards::new(1) else { return };
+    boards.sh(
+        0,
+        &format!("bramble init --service; {CONNECT}; {INSTALL}; k3s ctl put /registry/secrets/a plum"),
+    );
+    let before_rotation = format!("--revision {}", boards.back_up(1));
+
+    // The backups cannot have a token that k3s has not started with.
+    boards.sh(0, "k3s rotate second && bramblectl snapshot save file:///var/lib/backups");
+    boards.refuses(0, "bramblectl backup check", "lacks the token");
+    boards.sh(0, "systemctl restart k3s");
+    boards.back_up(2);
+    boards.sh(0, "bramblectl backup check");
+
+    boards.sh(0, &format!("{UNINSTALL}; {INSTALL}"));
+    boards.refuses(0, CONNECT, "has begun a cluster of its own");
+    boards.sh(0, "rm -r /var/lib/rancher/k3s/server/db");
+    boards.refuses(0, CONNECT, "from another installation");
+    boards.sh(0, &format!("{UNINSTALL}; {CONNECT}; {INSTALL}; grep second {TOKEN}"));
+
+    let rollback = format!("bramblectl {RESTORE} {before_rotation} --data-dir /var/lib/bramble");
+    let restored = boards.sh(0, &format!("systemctl stop bramble; {rollback}; systemctl start bramble"));
+    boards.refuses(0, "systemctl restart k3s", "another token");
+    assert!(boards.sh(0, DOCTOR).contains("does not open the member's data"));
+
+    boards.sh(0, "echo 'token: second' >/etc/rancher/k3s/config.yaml");
+    boards.refuses(0, CONNECT, "the token in k3s's settings");
+    boards.sh(0, "rm /etc/rancher/k3s/config.yaml");
+    boards.sh(0, printed(&boards.sh(0, printed(&restored, "bramblectl connect")), "systemctl start"));
+    boards.serves_only_k3s(0);
+
+    boards.new_card(&before_rotation);
+    boards.serves_only_k3s(0);
+}
+
+#[test]
+fn drop_ins_that_start_a_stopped_member_are_reported_and_repaired() {
+    let Some(boards) = Boards::new(1) else { return };
+    boards.sh(0, "bramble init --service");
+
+    for (distribution, unit) in [("k3s", "k3s"), ("microk8s", "snap.microk8s.daemon-kubelite")] {
+        let drop_in = format!("/etc/systemd/system/{unit}.service.d/bramble.conf");
+        let released = r"[Unit]\nWants=bramble.service\nAfter=bramble.service\n";
+        boards.sh(
+            0,
+            &format!(
+                "printf '{released}' | install -D /dev/stdin {drop_in}; rm /etc/systemd/system/*.enabled"
+            ),
+        );
+
+        assert!(boards.sh(0, DOCTOR).contains(&format!("each restart of {distribution}")));
+        boards.sh(
+            0,
+            &format!(
+                "bramblectl connect {distribution}; systemctl is-enabled bramble; grep After= {drop_in}"
+            ),
+        );
+        assert!(!boards.sh(0, DOCTOR).contains("each restart"));
+    }
+}
