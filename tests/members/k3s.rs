@@ -91,7 +91,7 @@ impl Boards {
     fn back_up(&self, tokens: usize) -> String {
         self.sh(0, "bramblectl snapshot save file:///var/lib/backups");
         let has_all = format!(
-            "ls /var/lib/backups/*/k3sflags-*; [ $(ls /var/lib/backups/*/k3s-*.age | wc -l) = {tokens} ]"
+            "cd $(ls -dt /var/lib/backups/*/ | head -n 1); ls k3sflags-*; [ $(ls k3s-*.age | wc -l) = {tokens} ]"
         );
         retry("the tokens", || self.attempt(0, &has_all));
         self.sh(0, r#"bramblectl get a -w json | sed 's/.*"revision":\([0-9]*\).*/\1/'"#).trim().to_owned()
@@ -143,6 +143,12 @@ fn a_migrated_board_keeps_its_socket_through_a_reinstallation_and_a_new_card() {
     boards.serves_only_k3s(0);
     assert!(unit.contains("server --disable=traefik --secrets-encryption"), "{unit}");
     assert_eq!(boards.sh(0, DROP_INS), drop_ins);
+
+    boards.sh(0, &format!("bramble init --service; {CONNECT}; systemctl restart k3s"));
+    boards.back_up(1);
+    retry("the CAs", || boards.attempt(0, "bramblectl snapshot list | grep 'with the CAs'"));
+    boards.new_card("");
+    boards.serves_only_k3s(0);
 }
 
 #[test]

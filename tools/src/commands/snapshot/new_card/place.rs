@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bramble_machine::addresses;
 use bramble_setup::internal::access::{self, AccessFlags};
-use bramble_setup::internal::survey::{MachineState, Survey};
+use bramble_setup::internal::survey::{MachineState, Survey, are_local};
 use bramble_setup::layout;
 use bramble_setup::service::{ServiceSettings, is_default_name};
 use bramble_setup::startup::shares_url;
@@ -174,7 +174,8 @@ fn is_alone(member: &RosterMember) -> bool {
     member.peer_urls.iter().all(|url| is_loopback(url))
 }
 
+/// `localhost` counts also on a card whose resolver does not know it.
 fn is_loopback(url: &str) -> bool {
     let is_own = |ip: &IpAddr| ip.is_loopback() || ip.is_unspecified();
-    url.starts_with("unix") || addresses::of_url(url).is_some_and(|all| all.iter().all(is_own))
+    are_local(&[url.to_owned()]) || addresses::of_url(url).is_some_and(|all| all.iter().all(is_own))
 }
