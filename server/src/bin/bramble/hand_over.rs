@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bramble_server::config::Settings;
+use bramble_setup::internal::installation::Installation;
 use bramble_setup::internal::socket;
 use bramble_setup::service::ServiceSettings;
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,9 +29,9 @@ pub fn take_flag(argv: &mut Vec<String>) -> bool {
 }
 
 /// Runs this command line, which no longer has the flag.
-pub fn run(argv: &[String], settings: &Settings) -> ExitCode {
+pub fn run(argv: &[String], settings: &Settings, installation: &Installation) -> ExitCode {
     let result = match settings.secure() {
-        Some(setup) if setup.runs_as_service => hand_over(argv, setup.is_init),
+        Some(setup) if setup.runs_as_service => hand_over(argv, setup.is_init, installation),
         Some(_) => Err(io::Error::other(format!(
             "{FLAG} needs sudo, the installed package, and the service's own data directory"
         ))),
@@ -43,14 +44,14 @@ pub fn run(argv: &[String], settings: &Settings) -> ExitCode {
     })
 }
 
-fn hand_over(argv: &[String], is_init: bool) -> io::Result<ExitCode> {
+fn hand_over(argv: &[String], is_init: bool, installation: &Installation) -> io::Result<ExitCode> {
     let program = std::env::current_exe()?;
-    let service = ServiceSettings::read().map_err(io::Error::other)?;
+    let service = installation.settings().map_err(|error| io::Error::other(error.to_string()))?;
     let serves_only_socket =
         |service: &ServiceSettings| service.value("listen-client-urls").as_deref() == Some(socket::ENDPOINT);
 
     let failure = match service.filter(|service| is_init && serves_only_socket(service)) {
-        Some(service) => grow(&program, argv, &service)?,
+        Some(service) => grow(&program, argv, service)?,
         None => first_run(&program, argv)?,
     };
     if let Some(code) = failure {

@@ -80,7 +80,7 @@ fn execute(
 
     let mut settings = line.settings_beside(installation)?;
     if let Some(argv) = for_service {
-        return Ok(hand_over::run(argv, &settings));
+        return Ok(hand_over::run(argv, &settings, installation));
     }
     if settings.take_question().is_some_and(|question| !is_confirmed(&question, &settings.log)) {
         return Ok(ExitCode::FAILURE);

@@ -10,7 +10,7 @@ use bramble_store::members::RosterMember;
 use super::files::Edit;
 use super::unit;
 use crate::cli::report::{CommandResult, Failure};
-use crate::files::account;
+use crate::files::{account, installation};
 
 const LISTENERS: &str = "ETCD_LISTEN_CLIENT_URLS=";
 const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS=";
@@ -79,15 +79,15 @@ pub(crate) fn restore_socket_directory(own: &RosterMember) -> Result<Option<Stri
 /// The member has no certificates, or its listeners are set somewhere else.
 #[doc(hidden)]
 pub fn add_tls_listener() -> CommandResult {
-    if !ServiceSettings::read()?.is_some_and(|service| layout::has_settings(service.data_dir())) {
+    if !installation::settings()?.is_some_and(|service| layout::has_settings(service.data_dir())) {
         return Err(Failure::new("the service has no certificates: run `sudo bramble init --service`"));
     }
     Edit::of(Path::new(SETTINGS_FILE), |text| Some(with_tls_listener(text)))?.apply()?;
 
-    let is_socket = |flag| {
-        let service = ServiceSettings::read().ok().flatten();
-        service.and_then(|service| service.value(flag)).as_deref() == Some(ENDPOINT)
-    };
+    // The settings that the program began with do not have this change.
+    let changed = ServiceSettings::read()?;
+    let is_socket =
+        |flag| changed.as_ref().and_then(|service| service.value(flag)).as_deref() == Some(ENDPOINT);
     if is_socket("listen-client-urls") || is_socket("advertise-client-urls") {
         return Err(Failure::new(format!(
             "the service's client URLs are not set in {SETTINGS_FILE}: where they are, add {TLS_LISTENER} to the listeners, \
