@@ -127,7 +127,7 @@ mod tests {
 
         for honest in [
             "webdavs://nas:8443/dav/me@example.org/home",
-            "sftp://me@nas:22/users/me@domain",
+            "sftp://me@nas:22/backups/me@domain",
             "sftp://me@[fd00::1]:22/a@b",
             "file:///mnt/a:b@c",
             "s3://bucket/a:b@c?endpoint=http://nas:9000",
