@@ -40,34 +40,30 @@ impl Reader {
     /// # Errors
     /// `Fatal::Io` or `Fatal::Damaged` when the entries cannot be read.
     pub fn read(&self, indexes: Range<u64>, bytes_max: u64) -> Result<Vec<Entry>, Fatal> {
-        let mut entries: Vec<Entry> = Vec::new();
-        let mut left = bytes_max;
-        loop {
+        let mut read = BoundedRead { entries: Vec::new(), bytes_left: bytes_max, is_full: false };
+        while !read.is_full {
             let mut wanted = indexes.clone();
-            if let Some(last) = entries.last() {
+            if let Some(last) = read.entries.last() {
                 wanted.start = last.id.index + 1;
             }
 
-            let more = match self.find(wanted.clone(), left)? {
-                EntrySource::Nowhere => return Ok(entries),
-                EntrySource::Memory(more) => more,
-                EntrySource::Device(group) => match read_group(&group) {
-                    Ok(more) => more,
-                    // Ignore the error if the writer has purged and overwritten the frame in the meantime.
-                    Err(_) if self.is_purged(&group) => continue,
-                    Err(e) => return Err(e),
-                },
+            let group = match self.find(wanted.clone(), read.bytes_left)? {
+                EntrySource::Nowhere => return Ok(read.entries),
+                EntrySource::Memory(more) => {
+                    read.add(more, &wanted);
+                    continue;
+                }
+                EntrySource::Device(group) => group,
             };
 
-            for entry in more.into_iter().filter(|entry| wanted.contains(&entry.id.index)) {
-                let bytes = entry_bytes(&entry).len() as u64;
-                if !entries.is_empty() && bytes > left {
-                    return Ok(entries);
-                }
-                left = left.saturating_sub(bytes);
-                entries.push(entry);
+            // Ignore an error if the writer has purged and overwritten the frame in the meantime.
+            if let Err(error) = read.add_frames(&group, &wanted)
+                && !self.is_purged(&group)
+            {
+                return Err(error);
             }
         }
+        Ok(read.entries)
     }
 
     /// Finds where to read the first entry in `indexes`. Entries that have already been read remain valid even if they
@@ -113,21 +109,46 @@ pub(crate) fn refuse_if_failed(index: &Index) -> Result<(), Fatal> {
     }
 }
 
-/// Reads adjacent frames and returns their entries that have not been truncated.
-fn read_group(group: &FrameGroup) -> Result<Vec<Entry>, Fatal> {
-    let extents = group.runs.iter().map(|run| run.location.extent as usize);
-    let mut buf = AlignedBuf::zeroed(extents.sum());
-    let io = |source| Fatal::Io { call: "read", path: group.path.clone(), source };
-    group.file.read_at(group.runs[0].location.offset, &mut buf).map_err(io)?;
+/// The entries that a read has collected.
+struct BoundedRead {
+    entries: Vec<Entry>,
+    bytes_left: u64,
+    /// Whether an entry did not fit.
+    is_full: bool,
+}
 
-    let mut entries = Vec::new();
-    let mut at = 0;
-    for run in &group.runs {
-        let extent = run.location.extent as usize;
-        entries.extend(frame_entries(group, run, &buf[at..at + extent])?);
-        at += extent;
+impl BoundedRead {
+    fn add(&mut self, more: impl IntoIterator<Item = Entry>, wanted: &Range<u64>) {
+        for entry in more.into_iter().filter(|entry| wanted.contains(&entry.id.index)) {
+            let bytes = entry_bytes(&entry).len() as u64;
+            self.is_full = !self.entries.is_empty() && bytes > self.bytes_left;
+            if self.is_full {
+                return;
+            }
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            self.entries.push(entry);
+        }
     }
-    Ok(entries)
+
+    /// Reads adjacent frames. Their size on the device says nothing about that of their entries, so each is decompressed only
+    /// while there is room.
+    fn add_frames(&mut self, group: &FrameGroup, wanted: &Range<u64>) -> Result<(), Fatal> {
+        let extents = group.runs.iter().map(|run| run.location.extent as usize);
+        let mut buf = AlignedBuf::zeroed(extents.sum());
+        let io = |source| Fatal::Io { call: "read", path: group.path.clone(), source };
+        group.file.read_at(group.runs[0].location.offset, &mut buf).map_err(io)?;
+
+        let mut at = 0;
+        for run in &group.runs {
+            let extent = run.location.extent as usize;
+            self.add(frame_entries(group, run, &buf[at..at + extent])?, wanted);
+            if self.is_full {
+                break;
+            }
+            at += extent;
+        }
+        Ok(())
+    }
 }
 
 fn frame_entries(group: &FrameGroup, run: &Run, bytes: &[u8]) -> Result<VecDeque<Entry>, Fatal> {
