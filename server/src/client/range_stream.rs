@@ -218,7 +218,6 @@ impl RangeStream {
             size.more = true;
             size.count += self.count(behind).await?;
         }
-        self.ahead.iter_mut().for_each(ReadAhead::note_use);
         Ok(size)
     }
 
@@ -287,9 +286,8 @@ impl RangeStream {
     async fn page_from_ahead(&mut self, request: &PageRequest) -> Result<Option<(Page, Loan)>, Error> {
         // A reader learns of a compaction regardless of how much was read ahead.
         let is_compacted = self.view()?.compacted() > self.read_at;
-        let is_unwanted = |ahead: &ReadAhead| ahead.has_slow_reader() || self.permit.others_wait();
         let mut ahead = match self.ahead.take() {
-            Some(ahead) if is_compacted || is_unwanted(&ahead) => None,
+            Some(_) if is_compacted || self.permit.others_wait() => None,
             Some(ahead) if !ahead.records().is_empty() => Some(ahead),
             Some(_) | None => {
                 let wanted = self.ahead_bytes;

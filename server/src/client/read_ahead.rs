@@ -1,21 +1,17 @@
 //! The records that a streamed range has read beyond its current chunk.
 //!
 //! Keys that are adjacent have their records in different blocks, so small pages decompress the same blocks again and
-//! again. Large pages use only spare memory, and are dropped when their reader is slow or others need that memory.
+//! again. Large pages use only spare memory, and are dropped when others need that memory.
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bramble_store::mvcc::{Page, PageRequest};
 use bramble_store::types::KeyValue;
-use tokio::time::Instant;
 
 use crate::limits::budget::Loan;
 use crate::replica::COPIES;
 
 /// The memory of a record besides [`Page::bytes_of`]: its struct, its allocations, and its revision while it is read.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 160;
-/// A reader that takes longer than this for one chunk is slower than reading the records again.
-const SLOW_AFTER: Duration = Duration::from_millis(250);
 
 /// Records in key order, with their memory.
 pub(super) struct ReadAhead {
@@ -23,14 +19,13 @@ pub(super) struct ReadAhead {
     /// Whether live keys follow the last record.
     more: bool,
     memory: Loan,
-    used_at: Instant,
 }
 
 impl ReadAhead {
     /// Keeps a page, if `memory` can be made to hold it.
     pub(super) fn of(page: Page, mut memory: Loan) -> Option<ReadAhead> {
         let fits = memory.resize(memory_bytes(&page));
-        fits.then(|| ReadAhead { kvs: page.kvs.into(), more: page.more, memory, used_at: Instant::now() })
+        fits.then(|| ReadAhead { kvs: page.kvs.into(), more: page.more, memory })
     }
 
     pub(super) fn records(&self) -> &VecDeque<KeyValue> {
@@ -39,15 +34,6 @@ impl ReadAhead {
 
     pub(super) fn has_more(&self) -> bool {
         self.more
-    }
-
-    /// Starts timing the reader anew.
-    pub(super) fn note_use(&mut self) {
-        self.used_at = Instant::now();
-    }
-
-    pub(super) fn has_slow_reader(&self) -> bool {
-        self.used_at.elapsed() > SLOW_AFTER
     }
 
     /// Removes the first page, with the memory to encode it. After `None`, the other records are of no use.
@@ -59,7 +45,6 @@ impl ReadAhead {
             page.push(kv);
         }
         page.more = self.more || !self.kvs.is_empty();
-        self.note_use();
 
         let mut memory = self.memory.split_off(memory_bytes(&page));
         memory.resize(COPIES * page.bytes).then_some((page, memory))
