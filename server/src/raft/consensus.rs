@@ -290,6 +290,7 @@ impl Consensus {
             single: self.single.clone(),
             witness: self.witness.clone(),
             log: self.log.clone(),
+            lagging: self.lagging.clone(),
             clock: self.clock.clone(),
             entropy,
             heartbeat,

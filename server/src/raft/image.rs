@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::lagging::Lagging;
+use super::lagging::{CopyPosition, Lagging};
 use super::messages;
 use super::types::RaftVote;
 use crate::peer::greeting::DISK_FULL;
@@ -256,14 +256,16 @@ async fn transfer(
     images.keep(member, &offer);
 
     let mut parts = images.parts(&offer, offset);
+    let mut position = CopyPosition { image: offer.image, bytes: offset };
     drop(offer);
     let feed = async move {
         while let Some(part) = parts.next().await {
             let cost = Duration::from_secs_f64(part.bytes.len() as f64 / images.bytes_per_s as f64);
+            position.bytes += part.bytes.len() as u64;
             if sender.send_timeout(part, STALL_TIMEOUT).await.is_err() {
                 break;
             }
-            target.lagging.note_sent(member, last_index, cost);
+            target.lagging.note_sent(member, last_index, cost, position);
         }
     };
 

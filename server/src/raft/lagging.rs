@@ -36,6 +36,15 @@ struct CatchUp {
     backoff: SnapshotBackoff,
     /// Whether writes wait for this member.
     is_needed: bool,
+    /// How far it has ever got in its current snapshot, and when.
+    furthest: Option<(CopyPosition, Instant)>,
+}
+
+/// The end of a part of a snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct CopyPosition {
+    pub(super) image: u64,
+    pub(super) bytes: u64,
 }
 
 /// What must stay the same for a member's past snapshots to count.
@@ -94,7 +103,7 @@ impl Lagging {
         let now = self.log_sample();
         let purged = self.purged();
         let mut catching_up = self.catching_up.lock();
-        let Some(CatchUp { backoff, is_needed }) = catching_up.get_mut(&member) else { return true };
+        let Some(CatchUp { backoff, is_needed, .. }) = catching_up.get_mut(&member) else { return true };
 
         if let Some(delay) = backoff.note_needed(now, purged) {
             tracing::warn!(
@@ -108,7 +117,13 @@ impl Lagging {
     }
 
     /// Records that a member was sent a part of the snapshot that ends at `last_index`.
-    pub(super) fn note_sent(self: &Arc<Lagging>, member: u64, last_index: u64, cost: Duration) {
+    pub(super) fn note_sent(
+        self: &Arc<Lagging>,
+        member: u64,
+        last_index: u64,
+        cost: Duration,
+        position: CopyPosition,
+    ) {
         let now = self.log_sample();
         let mut catching_up = self.catching_up.lock();
         let catch_up = catching_up.entry(member).or_insert_with(|| {
@@ -116,6 +131,26 @@ impl Lagging {
             CatchUp::default()
         });
         catch_up.backoff.note_sent(now, last_index, cost);
+
+        // A link that drops large packets still takes the same parts into its buffers at each attempt.
+        let is_repeated =
+            |known: CopyPosition| known.image == position.image && known.bytes >= position.bytes;
+        if !catch_up.furthest.is_some_and(|(known, _)| is_repeated(known)) {
+            catch_up.furthest = Some((position, now.at));
+        }
+    }
+
+    /// Returns whether the next commit waits for snapshots that have made progress in the last `within`.
+    pub(super) fn commit_awaits_copy(&self, metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
+        let committed = metrics.local_committed.map_or(0, |id| id.index);
+        let catching_up = self.catching_up.lock();
+        let is_copying = |member: u64| {
+            catching_up.get(&member).and_then(|it| it.furthest).is_some_and(|(_, at)| at.elapsed() < within)
+        };
+
+        let replication = replication(metrics, self.election);
+        !replication.has_quorum_of(|one| one.matched > committed)
+            && replication.has_quorum_of(|one| one.matched > committed || is_copying(one.id))
     }
 
     fn log_sample(&self) -> LogSample {

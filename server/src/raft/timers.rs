@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::elections::Elections;
 use super::eligibility::Eligibility;
+use super::lagging::Lagging;
 use super::log_thread::SharedLog;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
@@ -90,6 +91,7 @@ pub(super) struct Timers {
     pub(super) single: Arc<SingleMember>,
     pub(super) witness: Arc<WitnessState>,
     pub(super) log: Arc<SharedLog>,
+    pub(super) lagging: Arc<Lagging>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) heartbeat: Duration,
@@ -131,7 +133,7 @@ impl Timers {
 
             let before = std::mem::replace(&mut committed, self.with_metrics(|now| now.local_committed));
             // Only progress resets the count. Otherwise a follower on a flapping link would keep this leader for ever.
-            if before != committed || !self.with_metrics(awaits_commit) {
+            if before != committed || !self.with_metrics(awaits_commit) || self.awaits_copy() {
                 without_commit = Duration::ZERO;
             } else if self.with_metrics(|now| is_replaceable(now, self.election * 2)) {
                 without_commit += self.heartbeat;
@@ -155,6 +157,11 @@ impl Timers {
         if has_resigned && self.with_metrics(|now| awaits_commit(now) && has_two_voting_peers(now)) {
             self.make_way().await;
         }
+    }
+
+    /// Stepping down would cancel the snapshots, and the next leader would begin them again.
+    fn awaits_copy(&self) -> bool {
+        self.with_metrics(|now| self.lagging.commit_awaits_copy(now, self.election * STUCK_AFTER))
     }
 
     /// Returns how long a write may take on a follower whose disk is as slow as this member's. Another leader would not
