@@ -106,7 +106,7 @@ pub(super) struct WaitTimer {
     /// The number of callers that wait for a proposal.
     callers: usize,
     applied: IndexTimer,
-    /// A leader commits the writes of its followers without flushing or applying them, so they depend only on this.
+    /// A leader commits the writes of its followers without flushing or applying them, so small ones depend only on this.
     committed: IndexTimer,
     storage_stalled_at: Option<Instant>,
 }

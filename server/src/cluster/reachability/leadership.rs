@@ -15,7 +15,7 @@ const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
 /// unaffected, because the followers persist the writes and the leader buffers them in memory.
 const DISK_STALL_ELECTIONS: u32 = 5;
-/// Number of election timeouts for which a leader's store may stop all writes, after the request timeout has passed.
+/// Number of election timeouts for which a leader's store may make no progress, after the request timeout has passed.
 const STORE_STALL_ELECTIONS: u32 = 10;
 
 /// Tells a leader's stalled disk from a cluster whose disks are all slow. There, transfers would only restart the TTLs
@@ -55,13 +55,13 @@ impl StallDetector {
         }
     }
 
-    /// A store that does not apply or flush entries keeps the log from being purged, although the log's disk works.
+    /// A store that does not apply or flush entries keeps the log from being purged, although the log's disk works. Commits
+    /// prove nothing: a follower's proposals count against its limit until the leader has applied them.
     fn is_store_stalled(&mut self, replica: &Replica) -> bool {
-        let stops_cluster = replica.write_wait().stall.is_some_and(|stall| {
-            stall.stops_cluster && matches!(stall.cause, StallCause::Apply | StallCause::LogFull)
-        });
-        self.store_stalled_since =
-            stops_cluster.then(|| self.store_stalled_since.unwrap_or_else(Instant::now));
+        let stall = replica.write_wait().stall;
+        let is_stalled =
+            stall.is_some_and(|stall| matches!(stall.cause, StallCause::Apply | StallCause::LogFull));
+        self.store_stalled_since = is_stalled.then(|| self.store_stalled_since.unwrap_or_else(Instant::now));
 
         let limit = replica.timing.election * STORE_STALL_ELECTIONS;
         self.store_stalled_since.take_if(|since| since.elapsed() >= limit).is_some()
