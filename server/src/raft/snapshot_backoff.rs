@@ -2,7 +2,8 @@
 //!
 //! A member that cannot keep up with the writes would otherwise keep the leader sending snapshots for ever, and wear out
 //! its own card. The first wasted snapshot causes no delay, because an interruption or a change of the membership wastes
-//! one too. The delay triples with each further one. It ends early if the writes that outran the member slow down.
+//! one too. The delay triples with each further one. It ends early if the writes that outran the member slow down, or
+//! if the member returns from a restart.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,6 +11,8 @@ use tokio::time::Instant;
 /// The first delay, unless the wasted snapshot took longer to send.
 const DELAY_MIN: Duration = Duration::from_secs(5);
 const DELAY_MAX: Duration = Duration::from_secs(15 * 60);
+/// A restart ends a delay at most this often, because a member may crash at each snapshot.
+const RESTART_TRUSTED_EVERY: Duration = Duration::from_secs(5 * 60);
 const GROWTH: u32 = 3;
 const WASTED_BEFORE_DELAY: u32 = 2;
 
@@ -25,6 +28,10 @@ pub(super) struct LogSample {
 pub(super) struct SnapshotBackoff {
     wasted: u32,
     phase: BackoffPhase,
+    /// Whether the last heartbeat has found the member down.
+    is_down: bool,
+    /// When a restart has last ended a delay.
+    restart_trusted_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +125,17 @@ impl SnapshotBackoff {
         Some(delay)
     }
 
+    /// Records the outcome of a heartbeat. A member that was down may have been repaired.
+    pub(super) fn note_heartbeat(&mut self, at: Instant, is_down: bool) {
+        let has_returned = std::mem::replace(&mut self.is_down, is_down) && !is_down;
+        let is_trusted = self.restart_trusted_at.is_none_or(|last| at - last >= RESTART_TRUSTED_EVERY);
+
+        if has_returned && is_trusted && self.delayed_until().is_some() {
+            self.phase = BackoffPhase::Ready;
+            self.restart_trusted_at = Some(at);
+        }
+    }
+
     /// Returns whether a new snapshot may be sent now.
     pub(super) fn is_due(&mut self, now: LogSample) -> bool {
         if let BackoffPhase::Delayed { until, outrun_by } = &mut self.phase
@@ -199,6 +217,21 @@ mod tests {
         leader.waste(200, 200);
         assert!(leader.backoff.cannot_keep_up());
         assert_eq!(leader.wait(1000), 200);
+    }
+
+    #[test]
+    fn a_restart_ends_the_delay_but_a_crash_loop_does_not() {
+        let mut leader = Leader::new();
+        leader.waste(200, 100);
+
+        let mut delays = Vec::new();
+        for has_restarted in [false, true, true, true] {
+            leader.waste(200, 100);
+            leader.backoff.note_heartbeat(leader.now.at, has_restarted);
+            leader.backoff.note_heartbeat(leader.now.at, false);
+            delays.push(leader.wait(1000));
+        }
+        assert_eq!(delays, [200, 0, 900, 0]);
     }
 
     #[test]
