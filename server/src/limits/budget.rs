@@ -29,7 +29,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::refusals::{Exceeded, RefusalCounts};
 pub(crate) use calls::{CallClass, POOLED, WAITING_CALL_BYTES, WaitingCharge};
-use elements::ElementLimit;
 pub(crate) use elements::{ElementMemory, ElementsRefused};
 pub(crate) use queue::SMALL_BYTES;
 use queue::WaitQueue;
@@ -54,10 +53,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn is_bytes(self) -> bool {
-        matches!(self, Kind::RequestBytes | Kind::AnswerBytes)
-    }
-
     /// Returns the memory used by one item, as measured with `tests/hostile`.
     pub(super) fn bytes_of_one(self) -> usize {
         match self {
@@ -94,6 +89,39 @@ pub const KINDS: [Kind; 7] = [
     Kind::Watches,
 ];
 
+/// What a call can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resource {
+    Of(Kind),
+    /// Bytes of decoded list elements: see `elements`. [`Kind`] is released, and cannot get a variant.
+    ElementBytes,
+}
+
+const RESOURCES: usize = KINDS.len() + 1;
+
+impl From<Kind> for Resource {
+    fn from(kind: Kind) -> Resource {
+        Resource::Of(kind)
+    }
+}
+
+impl Resource {
+    fn all() -> impl Iterator<Item = Resource> {
+        KINDS.into_iter().map(Resource::Of).chain([Resource::ElementBytes])
+    }
+
+    fn index(self) -> usize {
+        match self {
+            Resource::Of(kind) => kind as usize,
+            Resource::ElementBytes => KINDS.len(),
+        }
+    }
+
+    fn is_bytes(self) -> bool {
+        matches!(self, Resource::Of(Kind::RequestBytes | Kind::AnswerBytes) | Resource::ElementBytes)
+    }
+}
+
 /// The limits for one resource kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
@@ -127,13 +155,12 @@ pub struct Usage {
 /// A member's budget.
 #[derive(Debug)]
 pub struct Budget {
-    limits: [Limit; KINDS.len()],
-    used: [AtomicUsize; KINDS.len()],
-    queues: [WaitQueue; KINDS.len()],
+    limits: [Limit; RESOURCES],
+    used: [AtomicUsize; RESOURCES],
+    queues: [WaitQueue; RESOURCES],
     /// The memory for streams, watchers and waiting calls together.
     pool_bytes: usize,
     waiting_bytes: AtomicUsize,
-    elements: ElementLimit,
     pub(crate) refusals: RefusalCounts,
 }
 
@@ -148,12 +175,11 @@ impl Budget {
     /// Like [`Budget::new`], with a limit on the memory of streams, watchers and waiting calls together.
     pub(crate) fn with_pool(limits: [Limit; KINDS.len()], pool_bytes: usize) -> Arc<Budget> {
         Arc::new(Budget {
-            limits,
+            limits: std::array::from_fn(|at| limits.get(at).copied().unwrap_or(elements::limit(pool_bytes))),
             used: Default::default(),
             queues: Default::default(),
             pool_bytes,
             waiting_bytes: AtomicUsize::new(0),
-            elements: ElementLimit::of_pool(pool_bytes),
             refusals: RefusalCounts::default(),
         })
     }
@@ -167,24 +193,28 @@ impl Budget {
         }
     }
 
-    fn used(&self, kind: Kind) -> usize {
-        self.used[kind as usize].load(Ordering::SeqCst)
+    fn used(&self, resource: impl Into<Resource>) -> usize {
+        self.used[resource.into().index()].load(Ordering::SeqCst)
     }
 
-    fn queue(&self, kind: Kind) -> &WaitQueue {
-        &self.queues[kind as usize]
+    fn queue(&self, resource: impl Into<Resource>) -> &WaitQueue {
+        &self.queues[resource.into().index()]
     }
 
     /// Returns the limits for a resource kind.
     pub fn limit(&self, kind: Kind) -> Limit {
-        self.limits[kind as usize]
+        self.limit_of(kind.into())
+    }
+
+    fn limit_of(&self, resource: Resource) -> Limit {
+        self.limits[resource.index()]
     }
 
     /// Returns the member's limit for a connection that would use `own`. It must leave as many bytes free as it uses, up to
     /// a tenth. However many slow transfers there are, a call of half their size then still fits.
-    fn limit_for(&self, kind: Kind, own: usize) -> usize {
-        let all = self.limit(kind).all;
-        if kind.is_bytes() { all - own.min(all / 10) } else { all }
+    fn limit_for(&self, resource: Resource, own: usize) -> usize {
+        let all = self.limit_of(resource).all;
+        if resource.is_bytes() { all - own.min(all / 10) } else { all }
     }
 
     /// Returns the share of a new connection; `None` if there are too many connections.
@@ -222,7 +252,7 @@ impl Budget {
 #[derive(Debug)]
 pub struct Share {
     budget: Arc<Budget>,
-    used: [AtomicUsize; KINDS.len()],
+    used: [AtomicUsize; RESOURCES],
     connection: bool,
     waiting_bytes: AtomicUsize,
     /// See [`Share::note_transfer`].
@@ -246,8 +276,8 @@ impl Share {
         })
     }
 
-    fn used(&self, kind: Kind) -> usize {
-        self.used[kind as usize].load(Ordering::SeqCst)
+    fn used(&self, resource: impl Into<Resource>) -> usize {
+        self.used[resource.into().index()].load(Ordering::SeqCst)
     }
 
     /// Counts and logs a refusal.
@@ -296,14 +326,19 @@ impl Share {
         self.open_calls()
     }
 
-    fn most(&self, kind: Kind) -> usize {
-        let Limit { all, one, .. } = self.budget.limit(kind);
+    fn most(&self, resource: Resource) -> usize {
+        let Limit { all, one, .. } = self.budget.limit_of(resource);
         if self.connection { one } else { all }
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
+        debug_assert!(
+            Resource::all().all(|it| self.used(it) == 0),
+            "a share outlives its permits: {:?}",
+            self.used
+        );
         if self.connection {
             self.budget.used[Kind::Connections as usize].fetch_sub(1, Ordering::Relaxed);
         }
@@ -319,7 +354,7 @@ pub type Place = BudgetPermit;
 pub struct BudgetPermit {
     share: Arc<Share>,
     kind: Kind,
-    taken: [AtomicUsize; KINDS.len()],
+    taken: [AtomicUsize; RESOURCES],
     /// Whether the call ends at its client's deadline, so that waiting needs no other timeout.
     pub(crate) has_deadline: AtomicBool,
     /// The request bytes that have their memory but have not arrived. Flow control lets the client send them at once.
@@ -356,14 +391,19 @@ impl BudgetPermit {
     /// Reserves an additional `amount`. Returns false and reserves nothing if the connection or the member has too
     /// little budget left.
     pub fn take(&self, kind: Kind, amount: usize) -> bool {
-        let limit = self.share.budget.limit(kind);
-        let (own, all) = self.add(kind, amount);
+        self.take_of(kind.into(), amount)
+    }
+
+    fn take_of(&self, resource: Resource, amount: usize) -> bool {
         let budget = &self.share.budget;
-        let is_within_limits =
-            own <= self.share.most(kind) && all <= budget.limit_for(kind, own) && !budget.is_pool_short(kind);
-        let fits = amount == 0 || own <= limit.sure || is_within_limits;
+        let (own, all) = self.add(resource, amount);
+        let is_within_limits = own <= self.share.most(resource)
+            && all <= budget.limit_for(resource, own)
+            && !budget.is_pool_short(resource);
+
+        let fits = amount == 0 || own <= budget.limit_of(resource).sure || is_within_limits;
         if !fits {
-            self.give(kind, amount);
+            self.release(resource, amount);
         }
         fits
     }
@@ -378,7 +418,7 @@ impl BudgetPermit {
     /// at least `needed`, to others. Fails if another request is waiting.
     pub(crate) fn borrow_spare(self: &Arc<BudgetPermit>, wanted: usize, needed: usize) -> Option<Loan> {
         let budget = &self.share.budget;
-        let limit = self.most(Kind::AnswerBytes).min(budget.limit_for(Kind::AnswerBytes, usize::MAX));
+        let limit = self.most(Kind::AnswerBytes).min(budget.limit_for(Kind::AnswerBytes.into(), usize::MAX));
         let bytes = limit.checked_sub(budget.used(Kind::AnswerBytes) + needed.max(limit / 2))?.min(wanted);
         let is_taken = !self.others_wait() && self.take(Kind::AnswerBytes, bytes);
         is_taken.then(|| self.loan_of_taken(Kind::AnswerBytes, bytes))
@@ -388,12 +428,12 @@ impl BudgetPermit {
     /// allocated.
     pub fn borrow_anyway(self: &Arc<BudgetPermit>, bytes: usize) -> Loan {
         self.add(Kind::AnswerBytes, bytes);
-        Loan { permit: self.clone(), kind: Kind::AnswerBytes, amount: bytes }
+        self.loan_of_taken(Kind::AnswerBytes, bytes)
     }
 
     /// Returns a guard that releases `amount`, which the caller has already taken.
     pub(crate) fn loan_of_taken(self: &Arc<BudgetPermit>, kind: Kind, amount: usize) -> Loan {
-        Loan { permit: self.clone(), kind, amount }
+        Loan { permit: self.clone(), resource: kind.into(), amount }
     }
 
     /// Counts a refusal for `kind`.
@@ -407,8 +447,8 @@ impl BudgetPermit {
     }
 
     /// Adds `amount`. Returns the new usage of the connection and of the member.
-    fn add(&self, kind: Kind, amount: usize) -> (usize, usize) {
-        let n = kind as usize;
+    fn add(&self, resource: impl Into<Resource>, amount: usize) -> (usize, usize) {
+        let n = resource.into().index();
         let budget = &self.share.budget;
         self.taken[n].fetch_add(amount, Ordering::Relaxed);
         let own = self.share.used[n].fetch_add(amount, Ordering::Relaxed) + amount;
@@ -418,23 +458,33 @@ impl BudgetPermit {
     /// Releases `amount`. Several callers may share a permit, so each must track its own amount, preferably with a
     /// [`Loan`].
     pub fn give(&self, kind: Kind, amount: usize) {
-        let n = kind as usize;
+        self.release(kind.into(), amount);
+    }
+
+    fn release(&self, resource: Resource, amount: usize) {
+        let n = resource.index();
         let budget = &self.share.budget;
-        self.taken[n].fetch_sub(amount, Ordering::Relaxed);
+        let held = self.taken[n].fetch_sub(amount, Ordering::Relaxed);
+        debug_assert!(amount <= held, "a permit releases {amount} of {resource:?}, but holds {held}");
+
         // Either a call that enters the queue sees these changes, or `serve` sees that call.
         self.share.used[n].fetch_sub(amount, Ordering::SeqCst);
         budget.used[n].fetch_sub(amount, Ordering::SeqCst);
-        budget.queue(kind).serve(kind);
+        budget.queue(resource).serve(resource);
     }
 
     /// Returns how much of a resource kind this permit holds.
     pub fn taken(&self, kind: Kind) -> usize {
-        self.taken[kind as usize].load(Ordering::Relaxed)
+        self.taken_of(kind.into())
+    }
+
+    fn taken_of(&self, resource: Resource) -> usize {
+        self.taken[resource.index()].load(Ordering::Relaxed)
     }
 
     /// Returns the per-connection limit for a resource kind.
     pub fn most(&self, kind: Kind) -> usize {
-        self.share.most(kind)
+        self.share.most(kind.into())
     }
 
     /// Returns the amount of a resource kind that is guaranteed to the connection.
@@ -463,10 +513,10 @@ impl BudgetPermit {
 
 impl Drop for BudgetPermit {
     fn drop(&mut self) {
-        for kind in KINDS {
-            let taken = self.taken(kind);
+        for resource in Resource::all() {
+            let taken = self.taken_of(resource);
             if taken > 0 {
-                self.give(kind, taken);
+                self.release(resource, taken);
             }
         }
     }
@@ -476,7 +526,7 @@ impl Drop for BudgetPermit {
 #[derive(Debug)]
 pub struct Loan {
     permit: Arc<BudgetPermit>,
-    kind: Kind,
+    resource: Resource,
     amount: usize,
 }
 
@@ -491,14 +541,14 @@ impl Loan {
         let spare = self.amount.saturating_sub(bytes);
         if spare > 0 {
             self.amount -= spare;
-            self.permit.give(self.kind, spare);
+            self.permit.release(self.resource, spare);
         }
     }
 
     /// Changes the reservation to `bytes`, unless that needs more than is available now.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         self.shrink(bytes);
-        let fits = self.permit.try_reserve(self.kind, bytes - self.amount);
+        let fits = self.permit.try_reserve(self.resource, bytes - self.amount);
         if fits {
             self.amount = bytes;
         }
@@ -509,7 +559,7 @@ impl Loan {
     pub(crate) fn split_off(&mut self, bytes: usize) -> Loan {
         let amount = bytes.min(self.amount);
         self.amount -= amount;
-        Loan { permit: self.permit.clone(), kind: self.kind, amount }
+        Loan { permit: self.permit.clone(), resource: self.resource, amount }
     }
 
     /// Returns bytes that keep as much of a reservation as they need, until they are dropped.

@@ -95,7 +95,7 @@ pub(crate) async fn reserve(
     elements: usize,
 ) -> Result<Option<ElementMemory>, Status> {
     let Some(permit) = permit else { return Ok(None) };
-    permit.share().reserve_elements(elements).await.map_err(|refused| match refused {
+    permit.reserve_elements(elements).await.map_err(|refused| match refused {
         ElementsRefused::NotNow(why) => status::of(why),
         ElementsRefused::TooMany if path == TXN_PATH => {
             status::of(Invalid::TooManyOps { count: elements, max: 0 })

@@ -1,12 +1,9 @@
 //! Bounds the memory of decoded requests.
 //!
 //! An element of a list, such as an operation of a transaction, can have two bytes on the wire and hundreds in memory. So
-//! a request's elements are counted before it is decoded, and charged to the pool of waiting calls.
-use std::sync::Arc;
-
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use super::{Share, WaitingCharge};
+//! a request's elements are counted before it is decoded, and charged to the pool of waiting calls. Requests wait for
+//! their part of it in the same way as for any other resource, so that a burst of them does not exhaust the pool.
+use super::{BudgetPermit, Limit, Loan, Resource, WaitingCharge};
 use crate::error::NotNow;
 use crate::limits::refusals::Exceeded;
 
@@ -15,14 +12,11 @@ const ELEMENT_BYTES: usize = 512;
 /// This many elements are part of the fixed cost of a call.
 const FREE_ELEMENTS: usize = 16;
 
-/// Lets requests with many elements wait for each other, so that a burst of them does not exhaust the pool.
-#[derive(Debug)]
-pub(super) struct ElementLimit {
-    /// The limit for one request.
-    one_max: usize,
-    /// The limit for several requests together. A larger one runs alone.
-    together_max: usize,
-    free: Arc<Semaphore>,
+/// Returns the limits of [`Resource::ElementBytes`]. A request that needs more than its connection's limit counts as that
+/// much, so two of them never run at once.
+pub(super) fn limit(pool_bytes: usize) -> Limit {
+    let all = pool_bytes / 8;
+    Limit { all, one: all / 5 * 3, sure: 2 * FREE_ELEMENTS * ELEMENT_BYTES }
 }
 
 /// Why a request's elements get no memory.
@@ -36,36 +30,77 @@ pub(crate) enum ElementsRefused {
 #[derive(Debug)]
 pub(crate) struct ElementMemory {
     _charge: WaitingCharge,
-    _turn: OwnedSemaphorePermit,
+    _turn: Loan,
 }
 
-impl ElementLimit {
-    pub(super) fn of_pool(pool_bytes: usize) -> ElementLimit {
-        let one_max = (pool_bytes / 2 / ELEMENT_BYTES).min(u32::MAX as usize);
-        let together_max = one_max / 4;
-        ElementLimit { one_max, together_max, free: Arc::new(Semaphore::new(together_max)) }
-    }
-}
-
-impl Share {
+impl BudgetPermit {
     /// Waits for the memory of so many elements. Returns `None` if they need none.
     pub(crate) async fn reserve_elements(
-        self: &Arc<Share>,
+        &self,
         elements: usize,
     ) -> Result<Option<ElementMemory>, ElementsRefused> {
         if elements <= FREE_ELEMENTS {
             return Ok(None);
         }
-        let ElementLimit { one_max, together_max, free } = &self.budget.elements;
-        if elements > *one_max {
-            self.refuse(Exceeded::RequestBytes, format_args!("{one_max} operations or other list elements"));
+
+        let share = &self.share;
+        let one_max = share.budget.pool_bytes / 2 / ELEMENT_BYTES;
+        if elements > one_max {
+            share.refuse(Exceeded::RequestBytes, format_args!("{one_max} operations or other list elements"));
             return Err(ElementsRefused::TooMany);
         }
 
-        let turn = free.clone().acquire_many_owned(elements.min(*together_max) as u32).await;
-        let turn = turn.expect("the semaphore is never closed");
-        let mut charge = WaitingCharge::new(self.clone());
-        charge.set(elements * ELEMENT_BYTES).map_err(ElementsRefused::NotNow)?;
+        // Few calls come here, so the future of each need not have room for the wait.
+        let bytes = elements * ELEMENT_BYTES;
+        let turn = Box::pin(self.part().reserve(Resource::ElementBytes, bytes)).await;
+        let mut charge = WaitingCharge::new(share.clone());
+        charge.set(bytes).map_err(ElementsRefused::NotNow)?;
         Ok(Some(ElementMemory { _charge: charge, _turn: turn }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::super::{Budget, KINDS, Kind};
+    use super::*;
+
+    /// Returns a call on each of so many connections. The pool holds 8,192 elements, and 1,024 may be decoded at once.
+    fn calls<const COUNT: usize>() -> [std::sync::Arc<BudgetPermit>; COUNT] {
+        let budget =
+            Budget::with_pool([Limit { all: 100, one: 100, sure: 1 }; KINDS.len()], 8192 * ELEMENT_BYTES);
+        [(); COUNT]
+            .map(|()| budget.connection().and_then(|share| share.permit(Kind::Requests)).expect("a permit"))
+    }
+
+    fn at_once(call: &BudgetPermit, elements: usize) -> Option<ElementMemory> {
+        call.reserve_elements(elements).now_or_never()?.expect("not refused")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_that_keep_their_elements_do_not_block_smaller_requests() {
+        let [first, second, other] = calls();
+        let mut held = Vec::from_iter(std::iter::from_fn(|| at_once(&first, 128)));
+        assert!(at_once(&other, 128).is_some());
+
+        held.extend(std::iter::from_fn(|| at_once(&second, 128)));
+        let mut waiting = Box::pin(second.reserve_elements(128));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(at_once(&other, 20).is_some());
+
+        drop(held);
+        assert!(waiting.now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_largest_requests_run_one_after_the_other() {
+        let [one, other] = calls();
+        let held = at_once(&one, 4096).expect("granted");
+        assert!(at_once(&other, 4096).is_none());
+
+        drop(held);
+        assert!(at_once(&other, 4096).is_some());
+        assert!(matches!(other.reserve_elements(4097).await, Err(ElementsRefused::TooMany)));
     }
 }

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::{Budget, BudgetPermit, KINDS, Kind, Loan, Share};
+use super::{Budget, BudgetPermit, Loan, Resource, Share};
 
 /// A message of this size is part of the fixed cost of its call, so it never waits.
 pub(crate) const SMALL_BYTES: usize = 4 << 10;
@@ -92,15 +92,18 @@ impl WaitQueue {
     }
 
     /// Opens the queue whenever it has been closed, and has hardly drained, for [`DRAIN_CHECK`].
-    async fn watch_drain(&self, budget: &Budget, kind: Kind) -> Infallible {
+    async fn watch_drain(&self, budget: &Budget, resource: Resource) -> Infallible {
         loop {
             let was_open = self.is_open();
-            let used = budget.used(kind);
+            let used = budget.used(resource);
             sleep(DRAIN_CHECK).await;
 
-            if !was_open && !self.is_open() && budget.used(kind) + budget.limit(kind).all / 16 > used {
+            if !was_open
+                && !self.is_open()
+                && budget.used(resource) + budget.limit_of(resource).all / 16 > used
+            {
                 *self.open_until.lock() = Some(Instant::now() + OPEN_FOR);
-                self.serve(kind);
+                self.serve(resource);
             }
         }
     }
@@ -130,24 +133,24 @@ impl WaitQueue {
     }
 
     /// Grants the resource to all calls whose turn it is.
-    pub(super) fn serve(&self, kind: Kind) {
+    pub(super) fn serve(&self, resource: Resource) {
         while self.len() > 0
-            && let Some(WaitingCall { permit, amount, granted, .. }) = self.charge_next(kind)
+            && let Some(WaitingCall { permit, amount, granted, .. }) = self.charge_next(resource)
         {
             // Outside the lock, because a loan that nobody takes serves the queue again.
-            let _ = granted.send(Loan { permit, kind, amount });
+            let _ = granted.send(Loan { permit, resource, amount });
         }
     }
 
     /// Removes the next call that may proceed, and charges its amount.
-    fn charge_next(&self, kind: Kind) -> Option<WaitingCall> {
+    fn charge_next(&self, resource: Resource) -> Option<WaitingCall> {
         let mut lines = self.lines.lock();
         let mut is_held_up = false;
         let is_open = self.is_open();
         let (at, ticket) = lines.iter().enumerate().find_map(|(at, line)| {
             let mut candidates = line.calls.iter().take(if is_open { usize::MAX } else { 1 });
             let (ticket, _) = candidates.find(|(ticket, call)| {
-                let shortage = line.share.shortage(kind, call.amount);
+                let shortage = line.share.shortage(resource, call.amount);
                 is_held_up |= shortage == Shortage::OfMember && !is_open;
                 shortage == Shortage::None && (!is_held_up || ticket.urgency == Urgency::Passes)
             })?;
@@ -160,18 +163,18 @@ impl WaitQueue {
         if !line.calls.is_empty() {
             lines.push_back(line);
         }
-        call.permit.add(kind, call.amount);
+        call.permit.add(resource, call.amount);
         self.waiting.fetch_sub(1, SeqCst);
         Some(call)
     }
 
     /// Returns whether a call has long been waiting for something that `holder` could free.
-    fn is_held_up_by(&self, holder: &Share, kind: Kind) -> bool {
+    fn is_held_up_by(&self, holder: &Share, resource: Resource) -> bool {
         self.lines.lock().iter().any(|line| {
             let Some((_, call)) = line.calls.first_key_value() else { return false };
             let is_same_connection = std::ptr::eq(&*line.share, holder);
             call.since.elapsed() >= HELD_UP_AFTER
-                && (is_same_connection || line.share.shortage(kind, call.amount) == Shortage::OfMember)
+                && (is_same_connection || line.share.shortage(resource, call.amount) == Shortage::OfMember)
         })
     }
 }
@@ -179,32 +182,32 @@ impl WaitQueue {
 /// Removes a cancelled call from its queue.
 struct Queued<'a> {
     share: &'a Arc<Share>,
-    kind: Kind,
+    resource: Resource,
     ticket: Ticket,
 }
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        let queue = self.share.budget.queue(self.kind);
+        let queue = self.share.budget.queue(self.resource);
         if queue.leave(self.share, self.ticket).is_some() {
-            queue.serve(self.kind);
+            queue.serve(self.resource);
         }
     }
 }
 
 impl Share {
-    fn shortage(&self, kind: Kind, amount: usize) -> Shortage {
+    fn shortage(&self, resource: Resource, amount: usize) -> Shortage {
         // Small amounts keep passing, so a call that needs the whole limit cannot wait until nothing at all is in use.
         let fits = |used: usize, limit: usize| used + amount <= limit || used <= limit / 16;
-        let limit = self.budget.limit(kind);
-        let own = self.used(kind);
+        let limit = self.budget.limit_of(resource);
+        let own = self.used(resource);
 
         if own + amount <= limit.sure {
             Shortage::None
-        } else if !fits(own, self.most(kind)) {
+        } else if !fits(own, self.most(resource)) {
             Shortage::OfConnection
-        } else if !fits(self.budget.used(kind), self.budget.limit_for(kind, own + amount))
-            || self.budget.is_pool_short(kind)
+        } else if !fits(self.budget.used(resource), self.budget.limit_for(resource, own + amount))
+            || self.budget.is_pool_short(resource)
         {
             Shortage::OfMember
         } else {
@@ -214,60 +217,65 @@ impl Share {
 
     /// Returns whether calls are waiting for something of which this connection has more than its guaranteed amount.
     pub(crate) fn holds_up_others(&self) -> bool {
-        let mut held = KINDS.into_iter().filter(|kind| self.used(*kind) > self.budget.limit(*kind).sure);
-        held.any(|kind| self.budget.queue(kind).is_held_up_by(self, kind))
+        let mut held =
+            Resource::all().filter(|resource| self.used(*resource) > self.budget.limit_of(*resource).sure);
+        held.any(|resource| self.budget.queue(resource).is_held_up_by(self, resource))
     }
 }
 
 impl BudgetPermit {
     /// Returns the largest amount that may be taken while others wait.
-    pub(crate) fn passing_max(&self, kind: Kind) -> usize {
-        let limit = self.share.budget.limit(kind);
+    pub(crate) fn passing_max(&self, resource: impl Into<Resource>) -> usize {
+        let resource = resource.into();
+        let limit = self.share.budget.limit_of(resource);
         limit.sure.max(limit.all / 64)
     }
 
     /// Reserves `amount` if that is possible now, and fair to those that wait.
-    pub(crate) fn try_reserve(&self, kind: Kind, amount: usize) -> bool {
-        if kind.is_bytes() && amount <= SMALL_BYTES {
-            self.add(kind, amount);
+    pub(crate) fn try_reserve(&self, resource: impl Into<Resource>, amount: usize) -> bool {
+        let resource = resource.into();
+        if resource.is_bytes() && amount <= SMALL_BYTES {
+            self.add(resource, amount);
             return true;
         }
-        let is_in_turn = self.share.budget.queue(kind).len() == 0 || amount <= self.passing_max(kind);
-        is_in_turn && self.take(kind, amount)
+        let is_in_turn = self.share.budget.queue(resource).len() == 0 || amount <= self.passing_max(resource);
+        is_in_turn && self.take_of(resource, amount)
     }
 
     /// Waits until `amount` is reserved, or the per-connection limit if that is less. Dropping the future gives up.
-    pub(crate) async fn reserve(self: &Arc<Self>, kind: Kind, amount: usize) -> Loan {
-        let amount = amount.min(self.most(kind));
-        if self.try_reserve(kind, amount) {
-            return Loan { permit: self.clone(), kind, amount };
+    pub(crate) async fn reserve(self: &Arc<Self>, resource: impl Into<Resource>, amount: usize) -> Loan {
+        let resource = resource.into();
+        let amount = amount.min(self.share.most(resource));
+        if self.try_reserve(resource, amount) {
+            return Loan { permit: self.clone(), resource, amount };
         }
-        self.queue_for(kind, amount).await
+        self.queue_for(resource, amount).await
     }
 
     /// Like [`BudgetPermit::reserve`], but even a small amount waits while the limit is exceeded.
-    pub(crate) async fn queue_for(self: &Arc<Self>, kind: Kind, amount: usize) -> Loan {
+    pub(crate) async fn queue_for(self: &Arc<Self>, resource: impl Into<Resource>, amount: usize) -> Loan {
+        let resource = resource.into();
         // A call that already holds some of the resource must not wait behind one that waits for that very part.
-        let passes = amount <= self.passing_max(kind) || self.taken(kind) > 0;
+        let passes = amount <= self.passing_max(resource) || self.taken_of(resource) > 0;
         let urgency = if passes { Urgency::Passes } else { Urgency::InTurn };
         let (granted, mut loan) = oneshot::channel();
 
-        let queue = self.share.budget.queue(kind);
+        let queue = self.share.budget.queue(resource);
         let ticket = queue
             .enter(urgency, WaitingCall { permit: self.clone(), amount, since: Instant::now(), granted });
-        let _queued = Queued { share: &self.share, kind, ticket };
-        queue.serve(kind);
+        let _queued = Queued { share: &self.share, resource, ticket };
+        queue.serve(resource);
         tokio::select! {
             biased;
             loan = &mut loan => loan.expect("a call leaves the queue only with its loan, or when this future is dropped"),
-            never = queue.watch_drain(&self.share.budget, kind), if kind.is_bytes() => match never {},
+            never = queue.watch_drain(&self.share.budget, resource), if resource.is_bytes() => match never {},
         }
     }
 
     /// Returns whether calls are waiting for something that this permit holds.
     pub(crate) fn holds_up_others(&self) -> bool {
-        let mut held = KINDS.into_iter().filter(|kind| self.taken(*kind) > 0);
-        held.any(|kind| self.share.budget.queue(kind).is_held_up_by(&self.share, kind))
+        let mut held = Resource::all().filter(|resource| self.taken_of(*resource) > 0);
+        held.any(|resource| self.share.budget.queue(resource).is_held_up_by(&self.share, resource))
     }
 }
 
@@ -276,7 +284,7 @@ mod tests {
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
 
-    use super::super::{Budget, Limit};
+    use super::super::{Budget, KINDS, Kind, Limit};
     use super::*;
 
     const MB: usize = 1_000_000;
