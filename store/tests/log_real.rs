@@ -78,6 +78,29 @@ fn a_first_start_writes_one_mebibyte_and_is_small() {
     assert_eq!(bytes("00000000.seg"), (1 << 20) + (256 << 10), "one step is bounded");
 }
 
+/// A damaged frame shows whether a read has decompressed it.
+#[test]
+fn a_read_decompresses_no_more_frames_than_its_limit_needs() {
+    use std::os::unix::fs::FileExt;
+
+    let temp = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp.path().join("log");
+    let options = LogOptions { frame_align: 4096, recent_bytes: 0, ..LogOptions::default() };
+    let (mut log, _) = Log::open(Arc::new(RealDisk), &dir, options).expect("a new log");
+    for index in 0..20 {
+        let zeros = Entry { payload: Payload::Command(vec![0; 100_000].into()), ..entry(index) };
+        log.append(&[zeros]).expect("it follows");
+        log.flush().expect("the disk works");
+    }
+
+    let segment = std::fs::File::options().write(true).open(dir.join("00000000.seg")).expect("a segment");
+    segment.write_all_at(&[0xff; 4096], 12 * 4096).expect("written");
+    segment.sync_all().expect("flushed");
+
+    assert_eq!(log.read(0..20, 250_000).expect("only the first frames are needed").len(), 2);
+    assert!(log.read(0..20, u64::MAX).is_err());
+}
+
 /// The device turned out to be of another kind, for which the ring is smaller.
 #[test]
 fn a_log_that_is_given_a_smaller_ring_is_not_full_by_that() {

@@ -95,3 +95,35 @@ async fn a_member_behind_a_slow_link_is_reported_and_waits_for_its_snapshots() {
     catches_up(&urls, 2).await;
     until_status_says(&urls[1], "No problem found");
 }
+
+#[tokio::test]
+async fn a_leader_stays_while_its_quorum_waits_for_a_slow_copy() {
+    if !tools::require_namespaces() {
+        return;
+    }
+    let setup = Setup::bramble().probing_device().arg("--media=sd-a1").arg("--election-timeout=2000");
+    let mut cluster = Cluster::start_in_networks(&setup.in_memory(), 5);
+    let urls = cluster.all_endpoints();
+    move_leader(&cluster, 0).await;
+    cluster.kill(3);
+    cluster.kill(4);
+
+    let mut kv = Wire::connect(&urls[0]).await.kv();
+    for number in 0..12 {
+        let large = pb::PutRequest { value: incompressible_mib().into(), ..put(&format!("k{number}"), "") };
+        eventually("a large write", async || kv.put(large.clone()).await.ok()).await;
+    }
+    wrap_log(&urls[0]).await;
+    move_leader(&cluster, 0).await;
+
+    // Each copy takes more than ten election timeouts.
+    for away in [3, 4] {
+        cluster.networks().limit_rate(away, Some("4mbit"));
+        cluster.restart(away);
+    }
+    eventually("a copy", async || cluster.log(0).contains("sending a snapshot").then_some(())).await;
+    cluster.kill(2);
+
+    eventually("a write", async || kv.put(put("after", "v")).await.ok()).await;
+    assert!(!cluster.log(0).contains("do not acknowledge entries"), "{}", cluster.log(0));
+}
