@@ -109,21 +109,20 @@ async fn a_leader_stays_while_its_quorum_waits_for_a_slow_copy() {
     cluster.kill(4);
 
     let mut kv = Wire::connect(&urls[0]).await.kv();
-    for number in 0..12 {
+    for number in 0..48 {
         let large = pb::PutRequest { value: incompressible_mib().into(), ..put(&format!("k{number}"), "") };
         eventually("a large write", async || kv.put(large.clone()).await.ok()).await;
     }
-    wrap_log(&urls[0]).await;
-    move_leader(&cluster, 0).await;
 
-    // Each copy takes more than ten election timeouts.
+    // Only this leader has kept the entries for those that are away. Each copy takes about ten election timeouts.
+    cluster.kill(0);
     for away in [3, 4] {
-        cluster.networks().limit_rate(away, Some("4mbit"));
+        cluster.networks().limit_rate(away, Some("20mbit"));
         cluster.restart(away);
     }
-    eventually("a copy", async || cluster.log(0).contains("sending a snapshot").then_some(())).await;
-    cluster.kill(2);
 
+    let mut kv = Wire::connect(&urls[1]).await.kv();
     eventually("a write", async || kv.put(put("after", "v")).await.ok()).await;
-    assert!(!cluster.log(0).contains("do not acknowledge entries"), "{}", cluster.log(0));
+    let logs = cluster.log(1) + &cluster.log(2);
+    assert!(!logs.contains("do not acknowledge entries"), "{logs}");
 }

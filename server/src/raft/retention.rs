@@ -53,6 +53,15 @@ impl Replication {
         self.voters.iter().all(|set| 2 * set.intersection(&counted).count() > set.len())
     }
 
+    /// Returns the last entry that a quorum of responding members has acknowledged.
+    pub(super) fn matched_by_quorum(&self) -> u64 {
+        let positions = self.followers.iter().map(|follower| follower.matched);
+        positions
+            .filter(|position| self.has_quorum_of(|follower| follower.matched >= *position))
+            .max()
+            .unwrap_or(0)
+    }
+
     pub(super) fn is_voter(&self, id: u64) -> bool {
         self.voters.iter().any(|set| set.contains(&id))
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::elections::Elections;
 use super::eligibility::Eligibility;
-use super::lagging::Lagging;
+use super::lagging::{Lagging, replication};
 use super::log_thread::SharedLog;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
@@ -120,6 +120,7 @@ impl Timers {
         let mut without_quorum = Duration::ZERO;
         let mut without_commit = Duration::ZERO;
         let mut committed = None;
+        let mut matched = 0;
         let mut due = Instant::now();
         let term = self.with_metrics(|now| now.vote.leader_id.term);
 
@@ -133,7 +134,10 @@ impl Timers {
 
             let before = std::mem::replace(&mut committed, self.with_metrics(|now| now.local_committed));
             // Only progress resets the count. Otherwise a follower on a flapping link would keep this leader for ever.
-            if before != committed || !self.with_metrics(awaits_commit) || self.awaits_copy() {
+            if before != committed
+                || !self.with_metrics(awaits_commit)
+                || self.quorum_catches_up(&mut matched)
+            {
                 without_commit = Duration::ZERO;
             } else if self.with_metrics(|now| is_replaceable(now, self.election * 2)) {
                 without_commit += self.heartbeat;
@@ -159,9 +163,14 @@ impl Timers {
         }
     }
 
-    /// Stepping down would cancel the snapshots, and the next leader would begin them again.
-    fn awaits_copy(&self) -> bool {
-        self.with_metrics(|now| self.lagging.commit_awaits_copy(now, self.election * STUCK_AFTER))
+    /// Returns whether the members that the quorum needs get further, in the log or in a snapshot. Stepping down would cancel
+    /// that, and the next leader would begin again. `matched` is the furthest entry that a quorum has had so far.
+    fn quorum_catches_up(&self, matched: &mut u64) -> bool {
+        self.with_metrics(|now| {
+            let before = *matched;
+            *matched = before.max(replication(now, self.election).matched_by_quorum());
+            *matched > before || self.lagging.commit_awaits_copy(now, self.election * STUCK_AFTER)
+        })
     }
 
     /// Returns how long a write may take on a follower whose disk is as slow as this member's. Another leader would not
