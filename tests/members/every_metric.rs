@@ -67,6 +67,24 @@ fn ctl(cluster: &Cluster, at: usize, words: &str) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
+/// A member that is rebuilt may be a learner for less than the time between two samples.
+fn keep_a_learner(cluster: &mut Cluster, moved: &Moved) {
+    let (at, peer_url) = cluster.add_member_slot();
+    let added =
+        retry("a learner", || ctl(cluster, 0, &format!("member add n4 --learner --peer-urls={peer_url}")));
+    cluster.join(at);
+
+    let address = cluster.server(at).address();
+    until("the learner's gauge", || {
+        moved.sample(address);
+        moved.has("etcd_server_is_learner")
+    });
+
+    let id = added.split_whitespace().nth(1).expect("its ID");
+    retry("its removal", || ctl(cluster, 0, &format!("member remove {id}")));
+    cluster.kill(at);
+}
+
 /// The third member loses its data and gets a snapshot.
 #[tokio::main]
 async fn live(cluster: &mut Cluster, moved: &Moved) {
@@ -138,6 +156,7 @@ fn every_metric_moves_or_has_a_reason_not_to() {
     let moved = Moved::default();
     let sample_all = || addresses.into_iter().for_each(|address| moved.sample(address));
 
+    keep_a_learner(&mut cluster, &moved);
     std::thread::scope(|scope| {
         let life = scope.spawn(|| live(&mut cluster, &moved));
         while !life.is_finished() {
