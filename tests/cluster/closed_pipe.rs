@@ -38,7 +38,8 @@ fn a_closed_pipe_ends_output_quietly_and_no_other_work() {
     for (line, code) in cases {
         let output = command(line).stdout(closed()).output().expect("it runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let complaint = stderr.lines().find(|line| !line.starts_with("Using image: "));
+        let of_restore = ["Using image: ", "Warning: this machine takes the cluster's place", "For a drill"];
+        let complaint = stderr.lines().find(|line| !of_restore.iter().any(|start| line.starts_with(start)));
         assert_eq!((output.status.code(), complaint), (Some(code), None), "{line}");
     }
 

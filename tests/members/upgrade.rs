@@ -130,7 +130,7 @@ fn clusters_from_init_of_earlier_releases_are_upgraded() {
 /// member continues while the other is down, and a client keeps its certificate.
 fn upgrade_with_a_witness(release: Release) {
     let Some((old_server, old_witness)) = release.server().zip(release.witness()) else { return };
-    let Some(mut cluster) = Cluster::secure_with(old_server, 2) else { return };
+    let Some(mut cluster) = Cluster::secure_with(old_server.clone(), 2) else { return };
     let mut witness = Witness::start_program_in(old_witness, cluster.networks(), 0);
     let add_witness = witness.invite();
     until("the witness is added", || cluster.ctl(0, &add_witness).is_ok());
@@ -148,9 +148,13 @@ fn upgrade_with_a_witness(release: Release) {
 
     cluster.set_setup(&Setup::bramble());
     restart(&mut cluster, 0, "old-member");
-    until("the mixed versions are reported", || {
-        let status = cluster.ctl_output(0, "doctor --time=1s");
-        status.contains("different versions")
+    // The last release has the present version number until that is raised.
+    let number_of = |server: &std::path::Path| {
+        cluster.run(0, server, "--version").expect("a version").lines().next().map(str::to_owned)
+    };
+    let is_mixed = number_of(&old_server) != number_of(&bramble_tests::tools::bramble());
+    until("the versions are reported", || {
+        cluster.ctl_output(0, "doctor --time=1s").contains("different versions") == is_mixed
     });
     restart(&mut cluster, 1, "old-witness");
     witness.program = Witness::program();
