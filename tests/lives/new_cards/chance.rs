@@ -18,15 +18,19 @@ struct Life<'a> {
     rng: &'a mut Rng,
     cluster: &'static str,
     count: usize,
+    /// A restore does not bring the witness back.
+    has_witness: bool,
     words: Vec<String>,
 }
 
 pub fn life(rng: &mut Rng) -> String {
     let (cluster, count) = *rng.pick(&CLUSTERS);
-    let mut life = Life { rng, cluster, count, words: vec![cluster.to_owned()] };
+    let has_witness = cluster.contains("witness");
+    let mut life = Life { rng, cluster, count, has_witness, words: vec![cluster.to_owned()] };
     for _ in 0..INCIDENTS {
         life.prelude();
         life.incident();
+        life.has_witness = false;
     }
     life.words.join(" ")
 }
@@ -86,7 +90,7 @@ impl Life<'_> {
 
     /// The spared boards can be started, but may be off, or behind.
     fn lose(&mut self, dead: &[usize], spared: &[usize]) {
-        let keeps_quorum = spared.len() == 2 || spared.len() == 1 && self.cluster.contains("witness");
+        let keeps_quorum = spared.len() == 2 || spared.len() == 1 && self.has_witness;
         match self.rng.below(4) {
             0 if !spared.is_empty() => {
                 self.add("off", spared);

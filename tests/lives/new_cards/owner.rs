@@ -42,13 +42,27 @@ fn command_in<'a>(text: &'a str, verb: &str) -> Option<&'a str> {
     commands.find(|words| words.starts_with(verb))
 }
 
+/// Returns the URL with the newest backup, if a restore has asked the owner to choose one.
+fn newest_offered(text: &str) -> Option<&str> {
+    let offers = text.lines().filter_map(|line| line.split_once("  newest backup: "));
+    offers.max_by_key(|(_, date)| *date).map(|(url, _)| url.trim())
+}
+
 /// Runs the restore that the owner has on paper. On a terminal, `answer` is typed.
 fn restore(site: &Site, at: usize, flags: &str, answer: Option<&str>) -> Restored {
-    let words = format!("snapshot restore {} {flags}", site.url());
-    let result = match answer {
-        Some(answer) => site.machines.ctl_on_terminal(at, &words, answer),
-        None => site.machines.ctl(at, &words),
+    let from = |url: &str| {
+        let words = format!("snapshot restore {url} {flags}");
+        match answer {
+            Some(answer) => site.machines.ctl_on_terminal(at, &words, answer),
+            None => site.machines.ctl(at, &words),
+        }
     };
+
+    // Only two stores that have both run, after the owner has confirmed the second, leave a choice.
+    let result = from(&site.url()).or_else(|printed| match newest_offered(&printed) {
+        Some(url) if site.has_confirmed_second_store => from(url),
+        _ => Err(printed),
+    });
     Restored { is_done: result.is_ok(), printed: result.unwrap_or_else(|printed| printed) }
 }
 
@@ -131,6 +145,7 @@ impl Owner {
         for at in self.site.all() {
             let board = &self.site.boards[at];
             if board.power == Power::Away && names(&restored.printed, board.address) {
+                self.site.has_confirmed_second_store = true;
                 self.site.oracle.exempt.insert(at);
                 self.site.oracle.forget(at);
             }

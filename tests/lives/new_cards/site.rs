@@ -54,6 +54,8 @@ pub struct Site {
     serial: u8,
     diary: String,
     begun: Instant,
+    /// Whether the owner has let a restore go on although it named a board that was away.
+    pub has_confirmed_second_store: bool,
     _witness: Option<Witness>,
     pub machines: Cluster,
 }
@@ -76,6 +78,7 @@ impl Site {
             serial: 0,
             diary: String::new(),
             begun: Instant::now(),
+            has_confirmed_second_store: false,
             _witness: None,
             machines,
         };
