@@ -10,6 +10,8 @@ mod cluster;
 mod copy;
 mod facts;
 mod finding;
+#[doc(hidden)]
+pub mod internal;
 mod machine;
 mod network;
 mod observations;

@@ -2,6 +2,7 @@
 use crate::LinkCause;
 use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
+use crate::internal::RECONNECT_TIME;
 use crate::network::{Network, link};
 use crate::text::{latency, list};
 use crate::{store, witness};
@@ -10,6 +11,7 @@ use crate::{store, witness};
 const REMOVAL_AFTER_S: u64 = 3600;
 /// Warning and fault thresholds for the round-trip time, as fractions of the election timeout.
 const ROUND_TRIP_SHARES: [f64; 2] = [0.25, 1.0];
+const RECONNECTING: &str = "The link is slow, so a new connection takes some seconds. If this recurs, raise --election-timeout on all members.";
 
 pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     let of_member = |member: &MemberFacts| {
@@ -26,6 +28,19 @@ pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
 /// Returns the peers that cannot connect to `member`, each with the reason.
 fn failures_to<'a>(network: &Network<'a>, member: &MemberFacts) -> Vec<(&'a MemberFacts, LinkFailure)> {
     network.facts.members.iter().filter_map(|from| Some((from, network.failure(from, member)?))).collect()
+}
+
+/// A short pause ends the connections of a slow link. Nothing points to another cause until they have had time to return.
+fn is_reconnecting(network: &Network<'_>, member: &MemberFacts) -> bool {
+    let is_slow = |from: &MemberFacts, to: &MemberFacts| {
+        let timeout_s = from.report.as_ref().map_or(0.0, |report| report.election_timeout_s);
+        let round_trip_s = link(from, to).and_then(|link| link.round_trip_s);
+        round_trip_s.is_some_and(|trip_s| trip_s >= timeout_s * ROUND_TRIP_SHARES[0])
+    };
+
+    let failures = failures_to(network, member);
+    let is_recent = failures.iter().all(|(_, failure)| failure.for_s < RECONNECT_TIME.as_secs_f64());
+    is_recent && failures.iter().any(|(from, _)| is_slow(from, member) || is_slow(member, from))
 }
 
 /// Shortens an error message for use in a sentence that already lists the member's URLs and says that the member is
@@ -101,7 +116,8 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
         failures.first().map_or_else(|| "no answer".to_owned(), |(_, it)| without_urls(&it.reason, member));
     let cause = cause(network, member);
 
-    let mut advice = advice_for_missing(cause).to_owned();
+    let is_transient = cause == LinkCause::Other && is_reconnecting(network, member);
+    let mut advice = if is_transient { RECONNECTING } else { advice_for_missing(cause) }.to_owned();
     if network.leader.is_some() && since_s >= Some(REMOVAL_AFTER_S) {
         advice += &format!(" If it will not return, run `bramblectl member remove {:x}`.", member.id);
     }
@@ -165,6 +181,8 @@ fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
 
     let advice = if cause(network, member) != LinkCause::Other {
         "Check the peer certificates and the clocks of these members.".to_owned()
+    } else if is_reconnecting(network, member) {
+        RECONNECTING.to_owned()
     } else {
         format!("Check the firewall of {name} and of {sources}, and that {name} listens at that address.")
     };
@@ -216,6 +234,9 @@ pub fn why_no_leader(facts: &Facts) -> Option<String> {
     let cause = |other: &MemberFacts| {
         let why = match (network.failure(own, other), network.failure(other, own)) {
             (Some(failure), _) => format!("cannot be reached: {}", without_urls(&failure.reason, other)),
+            (None, Some(_)) if is_reconnecting(&network, own) => {
+                "is reconnecting over a slow link".to_owned()
+            }
             (None, Some(_)) => format!(
                 "answers, but cannot connect to this member at {}: check the firewall, the address and the \
                  certificate of this member",

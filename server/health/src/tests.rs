@@ -186,6 +186,20 @@ fn states_tell_a_dead_member_from_a_blocked_one() {
 }
 
 #[test]
+fn a_slow_link_gets_time_to_reconnect_before_a_firewall_is_suspected() {
+    let suspects_firewall = |round_trip_s, for_s| {
+        let mut facts = healthy(3);
+        let link = link(&mut facts, 1, 3);
+        link.round_trip_s = Some(round_trip_s);
+        link.failure = Some(LinkFailure { reason: "timed out".into(), for_s });
+        assess(&facts).problems().iter().any(|problem| problem.advice.contains("firewall"))
+    };
+    assert!(!suspects_firewall(0.6, 3.0));
+    assert!(suspects_firewall(0.6, 10.0));
+    assert!(suspects_firewall(0.001, 3.0));
+}
+
+#[test]
 fn removal_is_advised_only_after_a_quorum_has_missed_a_member_for_long() {
     let advises =
         |facts: &Facts| assess(facts).problems().iter().any(|it| it.advice.contains("member remove 3"));

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bramble_health::internal::RECONNECT_TIME;
 use bramble_health::{Link, LinkFailure};
 use bramble_store::data_dir::start::may_follow;
 use bramble_store::members::Members;
@@ -330,13 +331,13 @@ impl AddressBook {
                 |since: &Instant| contact.error.is_some() || now >= *since + self.unreachable_after;
             let reason = || contact.error.clone().unwrap_or_else(|| "did not answer".to_owned());
             let elsewhere = contact.route.as_ref().filter(|route| route.urls != self.recorded(to));
+
+            let is_current = contact.route.is_some()
+                || contact.unanswered_since.is_some_and(|since| now < since + RECONNECT_TIME);
+            let round_trip = if is_current { contact.round_trips.iter().min() } else { None };
             Link {
                 to,
-                round_trip_s: contact
-                    .route
-                    .as_ref()
-                    .and(contact.round_trips.iter().min())
-                    .map(Duration::as_secs_f64),
+                round_trip_s: round_trip.map(Duration::as_secs_f64),
                 failure: contact
                     .unanswered_since
                     .filter(has_failed)
