@@ -32,7 +32,10 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
     let answer_of =
         |machine: &RosterMember| situation.peers.iter().position(|it| it.is_at(&machine.peer_urls));
     match situation.survey(&[]).finding() {
-        SurveyFinding::Serves(serving) => Some(StartVerdict::Join(answer_of(&serving.machine)?).into()),
+        SurveyFinding::Serves(serving) => {
+            let index = answer_of(&serving.machine)?;
+            (!situation.is_late_founder(&situation.peers[index])).then(|| StartVerdict::Join(index).into())
+        }
         SurveyFinding::Survivor(survivor) if situation.yielded.is_none() && !situation.overrules() => {
             // The old store on a cofounder yields to this one instead.
             let peer =
@@ -78,6 +81,12 @@ impl Situation {
 
     pub(super) fn course(&self) -> Option<&Course> {
         self.plan.as_ref().map(|plan| &plan.course)
+    }
+
+    /// Returns whether this card's cofounders serve its backup already. Their cluster counts on its vote, which a member
+    /// that sets its data aside does not have.
+    fn is_late_founder(&self, peer: &PeerAnswer) -> bool {
+        self.yielded.is_none() && self.is_own(peer) && peer.backup.is_some() && peer.backup == self.backup
     }
 
     /// Lists the other machines.

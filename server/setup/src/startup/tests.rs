@@ -1,6 +1,6 @@
 use bramble_store::data_dir::Ids;
 use bramble_store::disk::real::RealDisk;
-use bramble_store::members::Incarnation;
+use bramble_store::members::{Incarnation, RosterMember};
 
 use super::PeerPhase::{Running, Serving, Starting, Waiting};
 use super::*;
@@ -70,6 +70,27 @@ fn one_store_serves_beside_earlier_versions() {
     ] {
         let situation = Situation { peers, ..with_store(own) };
         assert_verdict(&situation, expected);
+    }
+}
+
+#[test]
+fn a_new_card_keeps_its_data_if_its_cofounders_serve_the_same_backup() {
+    let urls = |name: &str| vec![format!("http://{name}:2380")];
+    let mut card = Situation { own_urls: urls("a"), ..with_store(UNSTARTED) };
+    card.former.incarnation = OLD;
+    card.former.roster.add(["a", "b"].map(|name| RosterMember::new(name, &urls(name), &[])));
+
+    for (backup, is_cofounder, expected) in [(7, true, "Serve"), (8, true, "Join(0)"), (7, false, "Join(0)")]
+    {
+        card.peers = vec![PeerAnswer {
+            incarnation: RESTORED,
+            phase: Serving,
+            listing: Listed::Awaited,
+            backup: Some(backup),
+            is_cofounder,
+            ..PeerAnswer::at(&urls("b"))
+        }];
+        assert_verdict(&card, expected);
     }
 }
 
