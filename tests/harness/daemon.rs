@@ -42,6 +42,23 @@ impl Daemon {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
+    /// Kills it together with its children, which would otherwise finish their work.
+    pub fn cut_power(&self) {
+        self.signal(Signal::STOP);
+        let own = self.pid().to_string();
+
+        for entry in fs::read_dir("/proc").expect("/proc is mounted").flatten() {
+            let status = fs::read_to_string(entry.path().join("status")).unwrap_or_default();
+            let is_child = status.lines().any(|line| line.strip_prefix("PPid:\t") == Some(&own));
+            if is_child
+                && let Some(pid) = entry.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw)
+            {
+                kill_process(pid, Signal::KILL).ok();
+            }
+        }
+        self.signal(Signal::KILL);
+    }
+
     /// Returns `None` while it runs.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("our own child can be waited for")

@@ -54,8 +54,6 @@ pub struct Site {
     serial: u8,
     diary: String,
     begun: Instant,
-    /// Whether the owner has let a restore go on although it named a board that was away.
-    pub has_confirmed_second_store: bool,
     _witness: Option<Witness>,
     pub machines: Cluster,
 }
@@ -78,7 +76,6 @@ impl Site {
             serial: 0,
             diary: String::new(),
             begun: Instant::now(),
-            has_confirmed_second_store: false,
             _witness: None,
             machines,
         };
@@ -250,6 +247,9 @@ impl Site {
     /// Stops the member, and moves its problems to the diary.
     fn keep_log(&mut self, at: usize) {
         if self.machines.members[at].is_up() {
+            if !self.machines.members[at].has_ended() {
+                self.machines.members[at].daemon().cut_power();
+            }
             self.machines.kill(at);
             self.note(&format!("board {at} had logged:\n{}", self.problems_in_log(at)));
         }
