@@ -16,6 +16,7 @@ use bramble_setup::startup::{PeerPhase, Situation, StartVerdict, TokenState, dec
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, DirectoryState, note};
+use bramble_store::repair::former_cluster;
 use tokio::time::{Instant, sleep};
 
 use super::client_tls;
@@ -37,6 +38,8 @@ pub(super) use evidence::{local_situation, look_for_backups};
 /// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
 const PAUSE: Duration = Duration::from_millis(500);
 const STORAGE_PAUSE: Duration = Duration::from_secs(5);
+/// A machine that is starting cannot be asked either. So a new card gives no advice about one until this time has passed.
+const START_OF_PEER: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A member that may serve.
@@ -61,6 +64,7 @@ pub(super) async fn run(
         choice: DescribedStore::default(),
         last_wait: None,
         silent_since: None,
+        unasked_since: None,
     };
 
     loop {
@@ -87,6 +91,8 @@ struct Admission<'a> {
     last_wait: Option<LoggedWait>,
     /// See [`Situation::awaits_voters`].
     silent_since: Option<Instant>,
+    /// Since when a new card has had a machine that it cannot ask.
+    unasked_since: Option<Instant>,
 }
 
 struct LoggedWait {
@@ -168,6 +174,14 @@ impl Admission<'_> {
         }
 
         match verdict {
+            StartVerdict::Wait(_)
+                if self.unasked_since.is_some_and(|since| since.elapsed() < START_OF_PEER) =>
+            {
+                let urls: Vec<_> =
+                    evidence.situation.unverified.iter().map(|peer| peer.urls.as_str()).collect();
+                let why = format!("no usable answer yet from {}", urls.join(", "));
+                self.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await
+            }
             StartVerdict::Wait(why) => {
                 let pause = if evidence.situation.backups.is_some() { STORAGE_PAUSE } else { PAUSE };
                 self.wait(why, verdict_without_figures(&evidence.situation), pause).await
@@ -191,6 +205,8 @@ impl Admission<'_> {
         let disk = self.context.disk();
         let decision = decision(situation);
         self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
+        let has_unasked = situation.is_new_card() && !situation.unverified.is_empty();
+        self.unasked_since = has_unasked.then(|| self.unasked_since.unwrap_or_else(Instant::now));
 
         if let Some(change) = decision.record {
             change.apply(&*disk, situation)?;
@@ -321,9 +337,13 @@ impl Admission<'_> {
             client_tls::save_settings(self.context)?;
         }
 
-        if let Some(aside) =
-            set_aside_for(&*disk, dir, PeerNote::after_replacement(&*disk, dir, None), belongs)?
-        {
+        let mut former = PeerNote::after_replacement(&*disk, dir, None);
+        if Situation::of_directory(&*disk, dir)?.may_set_aside {
+            // The backups of this store are given up as far as its data goes.
+            former.revision = former.revision.max(former_cluster(dir).revision);
+        }
+
+        if let Some(aside) = set_aside_for(&*disk, dir, former, belongs)? {
             tracing::warn!(aside = %aside.display(), "this member copies the data of the cluster that it joins; its own was moved aside");
         }
         Ok(())
