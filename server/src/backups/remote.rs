@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
+use bramble_setup::internal::abandoned::AbandonedStore;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::{self, quoted};
 use bramble_setup::pasted::without_secrets;
@@ -439,9 +440,12 @@ impl Uploader {
             {
                 sleep(POLL_INTERVAL).await;
                 waited += POLL_INTERVAL;
+
+                // If one of these fails, the backup at the end of the wait tries again, and reports the error.
                 if self.has_new_token().await {
-                    // If this fails, the backup at the end of the wait tries again, and reports the error.
                     let _ = self.send(0, false).await;
+                } else if self.has_unreported_abandonment() {
+                    let _ = self.send(0, true).await;
                 }
             }
 
@@ -456,6 +460,20 @@ impl Uploader {
                 None => yields += 1,
             }
         }
+    }
+
+    /// Counts only for a member that has joined. One that was restored or recovered in place may be a drill.
+    fn abandoned_store(&self) -> Option<AbandonedStore> {
+        let situation = &self.cluster.situation;
+        if !situation.has_joined || situation.made_at.is_some() {
+            return None;
+        }
+        AbandonedStore::of(&situation.former, self.maker.replica.raft.incarnation())
+    }
+
+    /// Only the members that had that store know of it, so each reports it without waiting for its turn.
+    fn has_unreported_abandonment(&self) -> bool {
+        self.sent_roster.lock().is_none() && self.abandoned_store().is_some()
     }
 
     fn followers(&self) -> Vec<u64> {
@@ -491,6 +509,7 @@ impl Uploader {
         let replaced = (situation.is_successor() && !situation.former.others.is_empty())
             .then_some(situation.former.incarnation.id);
         arguments.extend(replaced.map(|id| format!("--successor-of={id}")));
+        arguments.extend(self.abandoned_store().map(|store| format!("--abandoned={store}")));
         arguments.push(format!("--k3s-token={}", self.token_file().display()));
         *self.sent_roster.lock() = Some(roster.clone());
 

@@ -83,6 +83,9 @@ fn new_cards_in_chosen_lives() {
         "init1 isolated die0 restore0 settle",
         "init3+follower passphrase die012 address0 restore012 settle",
         "init3 away12 die0 address0 restore0 back12 settle",
+        "init3 away20 die1 address1 name1 script1 back20 settle address0 settle die1 remove1 restore1 settle",
+        "init2+witness away1 die0 address0 restore0 back1 settle die01 name0 address1 restore01 settle",
+        "init3 address1 settle off12 die0 address0 restore0 settle",
     ];
     let lives = std::env::var("BRAMBLE_CARDS").unwrap_or_else(|_| usual.join(","));
     live_all(lives.split(',').map(str::to_owned).collect());

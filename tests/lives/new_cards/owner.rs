@@ -23,6 +23,8 @@ pub enum Console {
 pub struct Owner {
     pub site: Site,
     rng: Rng,
+    /// Whether data was set aside since the last backup. Its member reports that at the URL a little later.
+    has_chosen_a_store: bool,
 }
 
 /// What a restore has printed, and whether it has written a store.
@@ -42,38 +44,28 @@ fn command_in<'a>(text: &'a str, verb: &str) -> Option<&'a str> {
     commands.find(|words| words.starts_with(verb))
 }
 
-/// Returns the URL with the newest backup, if a restore has asked the owner to choose one.
-fn newest_offered(text: &str) -> Option<&str> {
-    let offers = text.lines().filter_map(|line| line.split_once("  newest backup: "));
-    offers.max_by_key(|(_, date)| *date).map(|(url, _)| url.trim())
-}
-
 /// Runs the restore that the owner has on paper. On a terminal, `answer` is typed.
 fn restore(site: &Site, at: usize, flags: &str, answer: Option<&str>) -> Restored {
-    let from = |url: &str| {
-        let words = format!("snapshot restore {url} {flags}");
-        match answer {
-            Some(answer) => site.machines.ctl_on_terminal(at, &words, answer),
-            None => site.machines.ctl(at, &words),
-        }
+    let words = format!("snapshot restore {} {flags}", site.url());
+    let result = match answer {
+        Some(answer) => site.machines.ctl_on_terminal(at, &words, answer),
+        None => site.machines.ctl(at, &words),
     };
-
-    // Only two stores that have both run, after the owner has confirmed the second, leave a choice.
-    let result = from(&site.url()).or_else(|printed| match newest_offered(&printed) {
-        Some(url) if site.has_confirmed_second_store => from(url),
-        _ => Err(printed),
-    });
     Restored { is_done: result.is_ok(), printed: result.unwrap_or_else(|printed| printed) }
 }
 
 impl Owner {
     pub fn new(site: Site, rng: Rng) -> Owner {
-        Owner { site, rng }
+        Owner { site, rng, has_chosen_a_store: false }
+    }
+
+    fn passphrase_variable(&self) -> Vec<String> {
+        vec![format!("BRAMBLE_BACKUP_PASSPHRASE={}", self.site.passphrase)]
     }
 
     /// Runs a step that needs the passphrase in the owner's shell. A service does not have that shell's variables.
     fn with_passphrase<T>(&mut self, step: impl FnOnce(&Site) -> T) -> T {
-        self.site.machines.environment = vec![format!("BRAMBLE_BACKUP_PASSPHRASE={}", self.site.passphrase)];
+        self.site.machines.environment = self.passphrase_variable();
         let result = step(&self.site);
         self.site.machines.environment.clear();
         result
@@ -145,7 +137,6 @@ impl Owner {
         for at in self.site.all() {
             let board = &self.site.boards[at];
             if board.power == Power::Away && names(&restored.printed, board.address) {
-                self.site.has_confirmed_second_store = true;
                 self.site.oracle.exempt.insert(at);
                 self.site.oracle.forget(at);
             }
@@ -197,6 +188,7 @@ impl Owner {
     }
 
     fn run_printed(&mut self, at: usize, words: &str) {
+        self.has_chosen_a_store |= words.starts_with("set-aside");
         let printed = self.site.machines.ctl_output(at, words);
         self.site.note(&format!("the owner runs `{words}` on board {at}:\n{printed}"));
     }
@@ -376,6 +368,12 @@ impl Owner {
         self.site.until("a backup", |site| site.ctl(at, &format!("snapshot save {url}")));
         self.site.oracle.saved = keys;
         self.site.observe();
+
+        if std::mem::take(&mut self.has_chosen_a_store) {
+            self.site.machines.environment = self.passphrase_variable();
+            self.site.until("one store at the URL", |site| site.machines.ctl(SPARE, &format!("keys {url}")));
+            self.site.machines.environment.clear();
+        }
     }
 
     /// The URL on paper still leads to the cluster's data, and to no drill's.

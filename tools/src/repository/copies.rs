@@ -1,33 +1,74 @@
 //! Tells a drill from a successor. Both continue a store's backups, but only after a drill does that store still run. It
 //! then leaves a marker in its own directory, so that no restore takes the copy for its replacement.
+//!
+//! The operator ends the competition by setting one store's data aside. Its members then say so in that store's directory.
+use bramble_setup::internal::abandoned::AbandonedStore;
 use bytes::Bytes;
 
 use super::ClusterFolder;
 use crate::cli::report::Failure;
 
 /// Followed by the name of the copy's directory.
-const MARKER: &str = "outlived-";
+const OUTLIVED: &str = "outlived-";
+/// Followed by a revision, and the directory of the store that was chosen.
+const ABANDONED: &str = "abandoned-";
+
+/// The names of the files in a store's directory.
+#[derive(Default)]
+pub(super) struct CopyMarkers(Vec<String>);
+
+impl CopyMarkers {
+    pub(super) fn outlived(&self) -> Vec<String> {
+        self.0.iter().filter_map(|name| name.strip_prefix(OUTLIVED)).map(str::to_owned).collect()
+    }
+
+    /// Returns the directories of the stores for which the operator has given up this revision.
+    pub(super) fn abandoned_for(&self, revision: i64) -> Vec<String> {
+        let chosen = |name: &String| {
+            let (last, directory) = name.strip_prefix(ABANDONED)?.split_once('-')?;
+            (revision <= last.parse().ok()?).then(|| directory.to_owned())
+        };
+        self.0.iter().filter_map(chosen).collect()
+    }
+}
 
 impl ClusterFolder {
-    pub(super) async fn outlived(&self) -> Result<Vec<String>, Failure> {
+    pub(super) async fn copy_markers(&self) -> Result<CopyMarkers, Failure> {
         let entries = self.storage.list(&self.path).await?;
-        Ok(entries.iter().filter_map(|entry| entry.name.strip_prefix(MARKER)).map(str::to_owned).collect())
+        Ok(CopyMarkers(entries.into_iter().map(|entry| entry.name).collect()))
+    }
+
+    fn name(&self) -> &str {
+        self.path.trim_end_matches('/')
+    }
+
+    async fn add_marker(&self, name: String) -> Result<(), Failure> {
+        if !self.copy_markers().await?.0.contains(&name) {
+            let path = format!("{}{name}", self.path);
+            let content = Bytes::from_static(b"\n");
+            self.storage.retried(|| self.storage.create(&path, &content)).await?;
+        }
+        Ok(())
+    }
+
+    /// Records that a member has left another store for this one.
+    pub(crate) async fn mark_abandoned(&self, store: AbandonedStore) -> Result<(), Failure> {
+        match ClusterFolder::of_incarnation(&self.storage, store.incarnation).await? {
+            Some(left) => left.add_marker(format!("{ABANDONED}{}-{}", store.revision, self.name())).await,
+            None => Ok(()),
+        }
     }
 
     /// Marks the stores that continue this one, which is running. Returns a warning for each.
     pub(crate) async fn mark_copies(&self) -> Result<Vec<String>, Failure> {
         let mut warnings = Vec::new();
         for other in ClusterFolder::all(&self.storage).await? {
-            if other.path == self.path || !other.continues(self).await? {
+            if other.path == self.path || !other.competes_with(self).await? {
                 continue;
             }
 
-            let copy = other.path.trim_end_matches('/').to_owned();
-            if !self.outlived().await?.contains(&copy) {
-                let marker = format!("{}{MARKER}{copy}", self.path);
-                let content = Bytes::from_static(b"\n");
-                self.storage.retried(|| self.storage.create(&marker, &content)).await?;
-            }
+            let copy = other.name();
+            self.add_marker(format!("{OUTLIVED}{copy}")).await?;
             warnings.push(format!(
                 "another store was restored from these backups and saves to {copy}, so a restore must choose between \
                  the two; if that was a drill, stop it and delete that directory"
@@ -36,15 +77,17 @@ impl ClusterFolder {
         Ok(warnings)
     }
 
-    async fn continues(&self, original: &ClusterFolder) -> Result<bool, Failure> {
+    /// Returns whether this store continues `original`, and has not been given up for it.
+    async fn competes_with(&self, original: &ClusterFolder) -> Result<bool, Failure> {
         let Some(newest) = self.backups().await?.into_iter().map(|(backup, _)| backup).max() else {
             return Ok(false);
         };
         let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(false) };
-        Ok(manifest
-            .descent
-            .history
-            .as_ref()
-            .is_some_and(|history| history.includes(original.path.trim_end_matches('/'), 0)))
+        if !manifest.descent.history.as_ref().is_some_and(|history| history.includes(original.name(), 0)) {
+            return Ok(false);
+        }
+
+        let chosen = self.copy_markers().await?.abandoned_for(newest.revision);
+        Ok(!chosen.iter().any(|name| name == original.name()))
     }
 }

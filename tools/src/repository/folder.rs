@@ -140,6 +140,11 @@ impl ClusterFolder {
         Ok(paths.collect::<BTreeSet<_>>().into_iter().map(|path| ClusterFolder::at(storage, path)).collect())
     }
 
+    pub(super) async fn of_incarnation(storage: &Storage, id: u64) -> Result<Option<ClusterFolder>, Failure> {
+        let ending = format!("-{}/", super::folder_suffix(id));
+        Ok(ClusterFolder::all(storage).await?.into_iter().find(|folder| folder.path.ends_with(&ending)))
+    }
+
     pub(super) fn piece_path(&self, name: &str) -> String {
         format!("{}{PIECES}{name}", self.path)
     }

@@ -35,9 +35,20 @@ impl Backup {
             || is_assumed && self.folder == earlier.folder && earlier.rank() <= self.rank()
     }
 
-    /// Returns whether this backup's cluster was restored or recovered after `earlier` was created. `earlier` must be
-    /// in another directory for this to be true.
+    fn is_abandoned_for(&self, other: &Backup) -> bool {
+        self.abandoned_for.iter().any(|chosen| chosen == other.cluster())
+    }
+
+    /// Returns whether this backup's cluster was restored or recovered after `earlier` was created, or the operator has
+    /// preferred it. `earlier` must be in another directory for this to be true.
     fn replaces(&self, earlier: &Backup) -> bool {
+        if self.is_abandoned_for(earlier) {
+            return false;
+        }
+        if earlier.is_abandoned_for(self) {
+            return self.folder != earlier.folder;
+        }
+
         if self.folder == earlier.folder || earlier.outlived.iter().any(|copy| copy == self.cluster()) {
             return false;
         }

@@ -8,6 +8,7 @@ use bramble_setup::layout::quoted;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
+use super::copies::CopyMarkers;
 use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
 use super::{IDENTITY_VARIABLE, SavedCluster};
@@ -32,6 +33,8 @@ pub struct Backup {
     pub(super) file: Option<PathBuf>,
     /// The directories of stores that were restored from this one while it kept running.
     pub(super) outlived: Vec<String>,
+    /// The directories of stores that the operator has preferred to this backup's data.
+    pub(super) abandoned_for: Vec<String>,
 }
 
 /// A manifest without the list of pieces.
@@ -57,6 +60,7 @@ impl Backup {
             summary: None,
             file: None,
             outlived: Vec::new(),
+            abandoned_for: Vec::new(),
         }
     }
 
@@ -202,9 +206,11 @@ impl BackupList {
     async fn of(folders: Vec<ClusterFolder>) -> Result<BackupList, Failure> {
         let mut backups = Vec::new();
         for folder in &folders {
-            let outlived = &if folders.len() > 1 { folder.outlived().await? } else { Vec::new() };
+            let markers =
+                &if folders.len() > 1 { folder.copy_markers().await? } else { CopyMarkers::default() };
             let read = |(backup, _): (Backup, _)| async move {
-                let backup = Backup { outlived: outlived.clone(), ..backup };
+                let abandoned_for = markers.abandoned_for(backup.revision);
+                let backup = Backup { outlived: markers.outlived(), abandoned_for, ..backup };
                 let read = folder.manifest_if_readable(&backup).await?;
                 Ok::<_, Failure>(read.map(|decoded| backup.described_by(decoded.as_deref().ok())))
             };

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::manifest::short_hash;
 use super::storage::PART;
-use super::{ClusterFolder, Storage, folder_suffix};
+use super::{ClusterFolder, Storage};
 use crate::cli::report::Failure;
 
 const CLAIM: &str = "claim-";
@@ -212,9 +212,7 @@ impl ClusterFolder {
         own: &Roster,
     ) -> Result<Vec<Vec<String>>, Failure> {
         let storage = &self.storage;
-        let ending = format!("-{}/", folder_suffix(replaced));
-        let mut folders = ClusterFolder::all(storage).await?.into_iter();
-        let Some(place) = folders.find(|folder| folder.path.ends_with(&ending)) else {
+        let Some(place) = ClusterFolder::of_incarnation(storage, replaced).await? else {
             return Ok(Vec::new());
         };
 

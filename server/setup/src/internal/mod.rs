@@ -1,4 +1,5 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub mod abandoned;
 pub mod access;
 pub mod backup_url;
 pub mod card_plan;

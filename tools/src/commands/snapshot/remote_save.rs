@@ -243,6 +243,10 @@ impl RemoteSave {
 
         // The login may be limited to the cluster's own directory.
         saved.successors = self.scheduled.meet_successors(folder).await.unwrap_or_default();
+        if let Some(store) = self.scheduled.abandoned {
+            // If this fails, a restore asks which of the two stores is meant.
+            let _ = folder.mark_abandoned(store).await;
+        }
         let copies = folder.mark_copies().await.unwrap_or_default();
         if copies.is_empty()
             && is_leader

@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 
 use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::internal::abandoned::AbandonedStore;
 use bramble_setup::layout;
 use bramble_setup::startup::Markers;
 use bramble_store::data_dir::member_ids;
@@ -34,6 +35,9 @@ pub(super) struct ScheduledSave {
     /// The incarnation of the store whose place new cards have given to this one
     #[arg(long, hide = true, value_name = "NUMBER", requires = "roster")]
     successor_of: Option<u64>,
+    /// The store that this member has left for this one
+    #[arg(long, hide = true, value_name = "INCARNATION:REVISION", requires = "of")]
+    pub(super) abandoned: Option<AbandonedStore>,
 }
 
 /// The member on this machine, whose settings a manual save uses.
@@ -66,6 +70,7 @@ impl ScheduledSave {
             setting: settings.portable_flags(),
             k3s_token: Some(dir.join(layout::K3S_TOKEN)),
             successor_of: None,
+            abandoned: None,
         };
         folder.is_of(cluster).then_some(AdoptedMember { save, cluster })
     }
