@@ -32,6 +32,7 @@ use crate::commands::migrate::restore_socket_directory;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
 use choice::CourseProposal;
 use place::{Place, Standing, ThisMachine};
+use roll_call::BackupOrigin;
 
 pub(super) struct NewCard {
     data_dir: PathBuf,
@@ -112,7 +113,8 @@ impl NewCard {
         let credentials =
             local.credentials.clone().or_else(|| ClusterCredentials::read(data_dir).ok().flatten());
         let caller = PeerCaller::new(credentials.as_ref().map(|it| &it.authorities), connection);
-        let mut survey = roll_call::survey(&mut roster, origin, &caller).await;
+        let backup = BackupOrigin { store: origin, revision: image.head().revision };
+        let mut survey = roll_call::survey(&mut roster, backup, &caller).await;
 
         let machine = ThisMachine::read(restored_settings::service_of(data_dir)?, data_dir);
         let place = machine.take_place(

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local};
-use bramble_setup::startup::PeerAnswer;
+use bramble_setup::startup::{PeerAnswer, PeerPhase};
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -18,12 +18,19 @@ const PAUSE: Duration = Duration::from_millis(500);
 struct Round {
     answers: Vec<PeerAnswer>,
     unasked: Vec<PeerAnswer>,
-    /// The roster of a machine that serves.
+    /// The roster of a machine that serves, or else of one that is at least as far as the backup.
     current: Option<Roster>,
 }
 
-/// Asks all machines at once. If the cluster serves, brings the roster up to date.
-pub(super) async fn survey(roster: &mut Roster, origin: Incarnation, caller: &PeerCaller) -> Survey {
+/// The state that a backup holds.
+#[derive(Clone, Copy)]
+pub(super) struct BackupOrigin {
+    pub(super) store: Incarnation,
+    pub(super) revision: i64,
+}
+
+/// Asks all machines at once, and brings the roster up to date. A board may have moved since the backup.
+pub(super) async fn survey(roster: &mut Roster, origin: BackupOrigin, caller: &PeerCaller) -> Survey {
     // The member itself may be running this command, or be about to move to the new directory.
     if matches!(&roster.members[..], [only] if is_on_this_machine(only)) {
         return Survey::default();
@@ -40,7 +47,7 @@ pub(super) async fn survey(roster: &mut Roster, origin: Incarnation, caller: &Pe
             }
         }
 
-        let survey = Survey::of(roster, origin, &round.answers, &round.unasked);
+        let survey = Survey::of(roster, origin.store, &round.answers, &round.unasked);
         if !matches!(survey.finding(), SurveyFinding::Survivor(_)) || Instant::now() > deadline {
             return survey;
         }
@@ -48,7 +55,7 @@ pub(super) async fn survey(roster: &mut Roster, origin: Incarnation, caller: &Pe
     }
 }
 
-async fn ask_all(roster: &Roster, origin: Incarnation, caller: &PeerCaller) -> Round {
+async fn ask_all(roster: &Roster, origin: BackupOrigin, caller: &PeerCaller) -> Round {
     let replies = join_all(roster.members.iter().map(|member| ask(member, caller))).await;
 
     let mut round = Round::default();
@@ -56,8 +63,14 @@ async fn ask_all(roster: &Roster, origin: Incarnation, caller: &PeerCaller) -> R
         match reply {
             PeerReply::Answers(seen) => {
                 let answer = seen.seen_by(&[], None);
-                if MachineState::of(&answer, origin, roster) == MachineState::Serves {
-                    round.current = Some(seen.roster());
+                match MachineState::of(&answer, origin.store, roster) {
+                    MachineState::Serves => round.current = Some(seen.roster()),
+                    MachineState::HasData { revision }
+                        if revision >= origin.revision && answer.phase == PeerPhase::Running =>
+                    {
+                        round.current.get_or_insert_with(|| seen.roster());
+                    }
+                    _ => {}
                 }
                 round.answers.push(answer);
             }
