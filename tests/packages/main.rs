@@ -3,6 +3,7 @@
 //! The packages have the programs of this workspace. With `BRAMBLE_PACKAGES=DIR` the tests take those that
 //! `.ci/package` has made, and also run those for other processors.
 mod board;
+mod k3s_lives;
 mod kubeadm;
 mod machine;
 mod migrate;

@@ -9,28 +9,34 @@ use crate::pages::{blocks, files};
 use crate::prepared;
 use crate::recovery::printed;
 
-const URL: &str = "file:///var/backups/bramble";
-const BACKUPS: &str = "printf '%s\\n' ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_TO=file:///var/backups/bramble \
+pub(crate) const URL: &str = "file:///var/backups/bramble";
+pub(crate) const BACKUPS: &str = "printf '%s\\n' ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_TO=file:///var/backups/bramble \
     ETCD_BACKUP_ENCRYPT_TO=passphrase BRAMBLE_BACKUP_PASSPHRASE=plum >>/etc/default/bramble";
 /// The owner types the passphrase when the restore asks for it.
-const SHELL: &str =
+pub(crate) const SHELL: &str =
     "set -e; curl() { cat /packages/install-k3s; }; sudo() { BRAMBLE_BACKUP_PASSPHRASE=plum \"$@\"; }";
-const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+pub(crate) const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 const DROP_IN: &str = "/etc/rancher/k3s/config.yaml.d/zz-bramble.yaml";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ApiServer {
+    Real,
+    Absent,
+}
+
 /// Returns a board with the package.
-fn board(debian: &Path, files: &Path, switch: &Machine, number: usize) -> Machine {
+pub(crate) fn board(debian: &Path, files: &Path, switch: &Machine, number: usize, api: ApiServer) -> Machine {
     let board = Machine::boot(debian, files);
     board.plug_into(switch, &format!("10.0.0.{number}/24"));
-    if number > 1 {
-        board.sh("touch /no-api");
+    if api == ApiServer::Absent {
+        board.sh("touch /no-api; echo 1 >/uid");
     }
     board.sh(&format!("hostname pi{number} && /packages/prepare nothing"));
     board
 }
 
 /// Runs the block with this number under a heading.
-fn follow(board: &Machine, heading: &str, number: usize) -> String {
+pub(crate) fn follow(board: &Machine, heading: &str, number: usize) -> String {
     let page = fs::read_to_string(tools::workspace().join("server/docs/three-boards.md")).expect("a page");
     let block = blocks(&page, heading)[number].replace("URL", URL);
     board.sh(&format!("{SHELL}\n{block}"))
@@ -46,7 +52,8 @@ fn four_commands_lead_to_k3s_and_a_new_card_gets_its_token_back() {
     let Some(files) = files(packages) else { return };
     let switch = Machine::boot(&debian, files.path());
     switch.become_switch("10.0.0.9/24");
-    let mut boards: Vec<_> = (1..=3).map(|number| board(&debian, files.path(), &switch, number)).collect();
+    let mut boards = vec![board(&debian, files.path(), &switch, 1, ApiServer::Real)];
+    boards.extend((2..=3).map(|number| board(&debian, files.path(), &switch, number, ApiServer::Absent)));
 
     boards[0].sh(BACKUPS);
     let initialized = follow(&boards[0], "Start Bramble", 1);
@@ -72,15 +79,15 @@ fn four_commands_lead_to_k3s_and_a_new_card_gets_its_token_back() {
 
     assert!(token_check(&boards[0]).contains("encrypted backups"));
     assert!(token_check(&boards[1]).contains("in no backup"));
-    boards[1].sh(&format!("echo rotated >{TOKEN}"));
-    assert!(token_check(&boards[1]).contains("outdated"));
+    boards[1].sh(&format!("echo wrong >{TOKEN}"));
+    assert!(token_check(&boards[1]).contains("does not open"));
 
     boards[0].until("ls /var/backups/bramble/*/k3s-*.age");
     let token = boards[0].sh(&format!("cat {TOKEN}"));
     let backups = boards[0].sh("tar -C / -cz var/backups/bramble | base64");
     drop(boards.remove(0));
 
-    let new = board(&debian, files.path(), &switch, 1);
+    let new = board(&debian, files.path(), &switch, 1, ApiServer::Real);
     new.sh(&format!("echo '{backups}' | base64 -d | tar -C / -xz"));
     let connected = follow(&new, "A new card", 0);
     new.sh(&format!("{SHELL}\n{}", printed(&connected, "curl -sfL")));

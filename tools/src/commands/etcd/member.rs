@@ -155,13 +155,17 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
 
     // The new machine is most likely set up like this one.
     let service_dir = crate::files::installation::get().data_dir();
-    let sudo = if service_dir.is_some_and(layout::has_settings) { "sudo " } else { "" };
+    let is_service = service_dir.is_some_and(layout::has_settings);
+    let sudo = if is_service { "sudo " } else { "" };
     let join = |url| shell::command("bramble join {} --token {}", &[url, &token]);
     let lines = peer_urls.iter().map(|url| format!("  {sudo}{}\n", join(url)));
     println!("{}", lines.collect::<Vec<_>>().join("\nor, to reach this member at another address:\n\n"));
-    println!(
-        "The new member copies the data, then becomes a voter. Use the same command for later restarts."
-    );
+    let restarts = if is_service {
+        "Add --service to let the service run it"
+    } else {
+        "Use the same command for later restarts"
+    };
+    println!("The new member copies the data, then becomes a voter. {restarts}.");
     if peer_urls.iter().all(|url| url.contains("//localhost")) {
         println!(
             "Other machines cannot reach localhost: restart this member with --initial-advertise-peer-urls first."
