@@ -106,6 +106,7 @@ const IN_CLUSTERS: &[&str] = &[
     "quorum confirmed a read",
     "long round trips",
     "a minority stayed full",
+    "a minority's store stayed hung",
     "a minority stayed hung",
     "a minority stayed slow",
     "a minority passed only small messages",
@@ -146,6 +147,8 @@ const WITH_SICK_MINORITY: &[&str] = &[
     "a minority stayed slow",
     "a minority passed only small messages",
     "a minority stayed behind a slow link",
+    "a minority's store stayed hung",
+    "the quorum waited for a long copy",
     "witness gave its promise",
     "snapshot sent",
 ];
@@ -158,7 +161,7 @@ impl Coverage {
     /// Counts an event.
     pub fn hit(&mut self, what: &'static str) {
         assert!(
-            [ALL, IN_CLUSTERS, WITH_WITNESS].iter().any(|list| list.contains(&what)),
+            [ALL, IN_CLUSTERS, WITH_WITNESS, WITH_SICK_MINORITY].iter().any(|list| list.contains(&what)),
             "{what:?} is not in the list"
         );
         self.count(what);

@@ -95,6 +95,7 @@ impl Machine {
             slow_sync: Duration::ZERO,
             stall: None,
             hangs: false,
+            store_hangs: false,
         };
         let disk = SimDisk::new(seed);
         let engine = Mem::new();
@@ -112,6 +113,12 @@ impl Machine {
             setup,
             left_behind: false,
         }
+    }
+
+    /// Gives it a log that holds more than a member's writes in flight, as a real one does.
+    pub fn enlarge_log(&mut self) {
+        self.log.segment_bytes = 1 << 20;
+        self.log.ring_segments = 16;
     }
 
     /// Opens a copy of the data and returns what the next start will find.
@@ -139,7 +146,11 @@ impl Machine {
         }
 
         let medium = self.medium();
-        let threads = SimThreads { handle: Handle::current(), invariants: self.invariants.clone() };
+        let threads = SimThreads {
+            handle: Handle::current(),
+            invariants: self.invariants.clone(),
+            disk: self.latency.clone(),
+        };
         let mut config = Config {
             profile: Profile::Pi,
             auto_compaction: Some(AutoCompaction::Revision(0)),

@@ -28,6 +28,8 @@ pub struct DiskLatency {
     pub stall: Option<Duration>,
     /// No write or sync returns while this is set.
     pub hangs: bool,
+    /// Whether the store neither applies nor flushes, while the log works.
+    pub store_hangs: bool,
 }
 
 /// The disk during one run of a member.

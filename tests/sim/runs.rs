@@ -17,7 +17,7 @@ const CLUSTERS: u64 = 40;
 const LONG: u64 = 2;
 const MINUTES: u64 = 10;
 const WITNESSED: u64 = 30;
-const SICK: u64 = 16;
+const SICK: u64 = 24;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.

@@ -2,8 +2,8 @@
 //! thread yields. It does that where the product's threads sleep: at their bells and at disk calls. So the threads
 //! share the runtime's virtual time, and the runtime decides the order of all steps.
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bramble_server::node::seams::{Body, Notifier, Tasks, Thread, Threads};
@@ -13,6 +13,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::coroutines::{self, CoroutineId};
 use crate::invariants::Invariants;
+use crate::medium::DiskLatency;
+
+/// The threads that stop when a store hangs, and how often they look whether it still does.
+const STORE_THREADS: [&str; 2] = ["apply", "background"];
+const HUNG_STORE_POLL: Duration = Duration::from_millis(100);
 
 /// Why a thread yields.
 pub enum Yield {
@@ -29,6 +34,7 @@ pub fn pass(time: Duration) {
 pub struct SimThreads {
     pub handle: Handle,
     pub invariants: Arc<Invariants>,
+    pub disk: Arc<Mutex<DiskLatency>>,
 }
 
 impl SimThreads {
@@ -37,7 +43,7 @@ impl SimThreads {
         let over = AtomicBool::new(false);
         let ended = Arc::default();
         let actor = Arc::new(Actor { name, coroutine, over, ended });
-        self.handle.spawn(drive(actor.clone(), self.invariants.clone()));
+        self.handle.spawn(drive(actor.clone(), self.invariants.clone(), self.disk.clone()));
         Ok(actor)
     }
 }
@@ -93,7 +99,7 @@ impl Actor {
 }
 
 /// The threads that get no turn, and until when. A process runs one world.
-static HELD: std::sync::Mutex<Option<(&str, tokio::time::Instant)>> = std::sync::Mutex::new(None);
+static HELD: Mutex<Option<(&str, tokio::time::Instant)>> = Mutex::new(None);
 
 /// Gives the threads with this name, on all members, no turn for some time: as if their next step took that long.
 pub fn hold(name: &'static str, time: Duration) {
@@ -101,7 +107,7 @@ pub fn hold(name: &'static str, time: Duration) {
 }
 
 /// Runs a thread, turn by turn.
-async fn drive(actor: Arc<Actor>, invariants: Arc<Invariants>) {
+async fn drive(actor: Arc<Actor>, invariants: Arc<Invariants>, disk: Arc<Mutex<DiskLatency>>) {
     let mut woken = true;
     loop {
         if let Some(pause) = invariants.preemption() {
@@ -111,6 +117,12 @@ async fn drive(actor: Arc<Actor>, invariants: Arc<Invariants>) {
         let held = *HELD.lock().expect("one thread runs at a time");
         if let Some((_, until)) = held.filter(|(name, _)| *name == actor.name) {
             tokio::time::sleep_until(until).await;
+        }
+
+        while STORE_THREADS.contains(&actor.name)
+            && disk.lock().expect("one thread runs at a time").store_hangs
+        {
+            sleep(HUNG_STORE_POLL).await;
         }
 
         invariants.turn_begins(actor.name, woken);

@@ -491,6 +491,18 @@ fn the_network_is_suspected_only_if_no_disk_has_hung() {
 }
 
 #[test]
+fn writes_that_wait_for_a_copy_are_no_fault_of_the_network() {
+    let mut cluster = ClusterReport::from(healthy(3));
+    stall(&mut cluster, 2, StallCause::Quorum, true);
+    cluster.observations.entry(3).or_default().copy =
+        Some(DataCopy::new(CopyStage::Receiving, GB / 10, GB / 2));
+
+    let assessment = cluster.assess();
+    let writes = assessment.problems().into_iter().find(|found| found.check == "writes").expect("a finding");
+    assert!(writes.advice.starts_with("Writes resume once the data is copied to n3"), "{writes:?}");
+}
+
+#[test]
 fn a_copy_is_shown_in_place_of_its_consequences() {
     let problems = |mut cluster: ClusterReport, stage| {
         cluster.observations.entry(1).or_default().copy = Some(DataCopy::new(stage, GB / 10, GB / 2));

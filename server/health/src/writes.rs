@@ -102,7 +102,7 @@ fn finding(network: &Network<'_>, member: &MemberFacts, stall: WriteStall) -> Fi
 }
 
 /// Returns the advice for requests that fail for no reason in the member itself. The network is suspected only if no
-/// disk is.
+/// disk is, and no voter is copying the data.
 pub(crate) fn advice_for_failures(network: &Network<'_>) -> String {
     let has_hung = |member: &&MemberFacts| {
         let ago_s = network.observations.get(&member.id).and_then(|seen| seen.storage_stalled_ago_s);
@@ -110,14 +110,21 @@ pub(crate) fn advice_for_failures(network: &Network<'_>) -> String {
             || member.report.as_ref().is_some_and(storage::is_stalled)
     };
     let hung = list(network.facts.members.iter().filter(has_hung).map(|member| &member.name));
+    let copying =
+        list(network.facts.voters().filter(|voter| network.copy(voter).is_some()).map(|voter| &voter.name));
 
-    if hung.is_empty() {
-        "If no other finding explains this, check that member's log, and that large packets pass between the machines \
-         (MTU)."
-            .to_owned()
-    } else {
+    if !hung.is_empty() {
         format!(
             "Writes have been waiting for the storage of {hung}. Check the kernel log there for I/O errors."
         )
+    } else if !copying.is_empty() && network.has_stalled_leader() {
+        format!(
+            "Writes resume once the data is copied to {copying}, or once an up-to-date voter returns. A restart of the \
+             leader would begin the copy again."
+        )
+    } else {
+        "If no other finding explains this, check that member's log, and that large packets pass between the machines \
+         (MTU)."
+            .to_owned()
     }
 }

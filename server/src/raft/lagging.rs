@@ -142,14 +142,12 @@ impl Lagging {
     }
 
     /// Returns whether the next commit waits for snapshots that have made progress in the last `within`.
-    pub(super) fn commit_awaits_copy(&self, metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
-        let committed = metrics.local_committed.map_or(0, |id| id.index);
+    pub(super) fn awaits_copy(&self, replication: &Replication, committed: u64, within: Duration) -> bool {
         let catching_up = self.catching_up.lock();
         let is_copying = |member: u64| {
             catching_up.get(&member).and_then(|it| it.furthest).is_some_and(|(_, at)| at.elapsed() < within)
         };
 
-        let replication = replication(metrics, self.election);
         !replication.has_quorum_of(|one| one.matched > committed)
             && replication.has_quorum_of(|one| one.matched > committed || is_copying(one.id))
     }

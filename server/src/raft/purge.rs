@@ -58,6 +58,16 @@ impl Consensus {
         }));
     }
 
+    /// Returns whether a full log is no fault of this leader's store, because it holds what the quorum has yet to receive.
+    pub(crate) fn log_awaits_quorum(&self) -> bool {
+        let Some(durable) = self.applied.durable() else { return false };
+        let purged = self.log.visible(|visible| visible.purged).map_or(0, |id| id.index);
+        let for_room = self.log.purge_for_room().map_or(0, |id| id.index);
+
+        let has_flushed_all = durable.index + 1 >= self.applied.next_index();
+        has_flushed_all || self.plan_purge(purged, durable.index).end < for_room.min(durable.index)
+    }
+
     fn plan_purge(&self, purged: u64, durable: u64) -> PurgePlan {
         // openraft purges all that was requested, or nothing.
         let requested = self.purge_requested.load(Ordering::Relaxed);

@@ -167,9 +167,13 @@ impl Timers {
     /// that, and the next leader would begin again. `matched` is the furthest entry that a quorum has had so far.
     fn quorum_catches_up(&self, matched: &mut u64) -> bool {
         self.with_metrics(|now| {
+            let replication = replication(now, self.election);
+            let committed = now.local_committed.map_or(0, |id| id.index);
+
             let before = *matched;
-            *matched = before.max(replication(now, self.election).matched_by_quorum());
-            *matched > before || self.lagging.commit_awaits_copy(now, self.election * STUCK_AFTER)
+            *matched = before.max(replication.matched_by_quorum());
+            *matched > before
+                || self.lagging.awaits_copy(&replication, committed, self.election * STUCK_AFTER)
         })
     }
 

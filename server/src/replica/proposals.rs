@@ -332,9 +332,13 @@ impl Proposer {
         // Raft's metrics may lag behind the state.
         let applied = self.applied();
         let committed = standing.committed.map_or(0, |id| id.index).max(applied);
+        let admission = admission(committed - applied, &raft.log_counts().usage);
         WritePath {
             role,
-            admission: admission(committed - applied, &raft.log_counts().usage),
+            admission,
+            log_awaits_quorum: role == WriteRole::Leader
+                && admission == Admission::Full
+                && raft.log_awaits_quorum(),
             has_backlog: raft.log_backlog_bytes() > self.limits.backlog_bytes_max,
             log_wait: raft.log_wait(),
             last_index: raft.last_index(),

@@ -42,6 +42,8 @@ pub(super) enum WriteRole {
 pub(super) struct WritePath {
     pub(super) role: WriteRole,
     pub(super) admission: Admission,
+    /// Whether the log is full only because it keeps entries for a member that the quorum needs.
+    pub(super) log_awaits_quorum: bool,
     /// Whether so many entries wait for the log's disk that proposals are held.
     pub(super) has_backlog: bool,
     /// How long the current write to the log has taken.
@@ -65,7 +67,7 @@ impl WritePath {
         match self.role {
             _ if self.has_backlog || self.log_wait >= timeout / 2 => Some(StallCause::Disk),
             _ if self.committed > self.applied => Some(StallCause::Apply),
-            _ if self.admission == Admission::Full => Some(StallCause::LogFull),
+            _ if self.admission == Admission::Full && !self.log_awaits_quorum => Some(StallCause::LogFull),
             WriteRole::OnlyMember { .. } => Some(StallCause::Apply),
             WriteRole::Leader => Some(StallCause::Quorum),
             WriteRole::Follower => Some(StallCause::Leader),
@@ -162,6 +164,7 @@ mod tests {
     const IDLE: WritePath = WritePath {
         role: WriteRole::Leader,
         admission: Admission::Free,
+        log_awaits_quorum: false,
         has_backlog: false,
         log_wait: Duration::ZERO,
         last_index: 1,
@@ -179,6 +182,7 @@ mod tests {
             (IDLE, None),
             (WritePath { admission: Admission::Slowed, ..IDLE }, None),
             (FULL, Some((LogFull, true))),
+            (WritePath { log_awaits_quorum: true, ..FULL }, Some((Quorum, true))),
             (WritePath { role: WriteRole::Follower, ..FULL }, Some((LogFull, false))),
             (WritePath { has_backlog: true, ..IDLE }, Some((Disk, true))),
             (WritePath { log_wait: TIMEOUT, role: WriteRole::Leaderless, ..IDLE }, Some((Disk, false))),

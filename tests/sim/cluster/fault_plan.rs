@@ -87,6 +87,8 @@ pub struct FaultPlan {
     relapses: bool,
     pub slow_watchers: bool,
     pub wrong_clocks: bool,
+    /// Whether the memory for writes in flight runs out before the log does.
+    pub has_real_proportions: bool,
     pub sync_ms: u64,
     pub preempt_percent: u64,
     pub conditions: Conditions,

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::heal::put;
 use super::probe;
-use super::sickness::{Sickness, Stalled, wrap_log};
+use super::sickness::{HUNG_STORE_DELAY, Sickness, wrap_log};
 use super::supervisor::Order;
 use super::world::World;
 use crate::clients::ask;
@@ -53,12 +53,15 @@ pub async fn check(world: &mut World) {
         }
         world.net.repair(majority.clone());
         shared.invariants.note(format_args!("the links between them are repaired"));
-        let within = SERVED + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
+        let mut within = SERVED + Duration::from_millis(2 * world.plan.conditions.distance_ms) * ROUND_TRIPS;
         // An earlier alarm may belong to a member that can no longer clear it.
         let needs_space = !shared.invariants.is_short() && !world.network.firewalls;
         for who in (0..world.orders.len()).filter(|who| !majority.contains(who)) {
             if let Some(sickness) = Sickness::draw(&mut world.network.rng) {
                 sickness.inflict(world, who);
+                if sickness == Sickness::HungStore {
+                    within += HUNG_STORE_DELAY;
+                }
             }
         }
 
@@ -68,7 +71,7 @@ pub async fn check(world: &mut World) {
             Some((who, _)) => format!("member {who} does not serve"),
             None => match wrap_log(world, &majority, WRAPS, within).await {
                 Ok(()) => return shared.invariants.hit("a majority served while other faults stayed"),
-                Err(Stalled { written_bytes }) => format!("writes stop after {written_bytes} bytes"),
+                Err(stalled) => stalled.to_string(),
             },
         };
 

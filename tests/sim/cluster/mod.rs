@@ -26,6 +26,7 @@ mod slowness;
 mod stalls;
 mod streams;
 mod supervisor;
+mod watchdogs;
 mod witness;
 mod witnessed;
 mod world;

@@ -22,6 +22,7 @@ pub struct Setup {
     pub joining: bool,
     /// Whether it starts with `--force-new-cluster`.
     pub forced: bool,
+    pub memory_max_bytes: Option<u64>,
 }
 
 impl Setup {
@@ -30,6 +31,7 @@ impl Setup {
         let url = |number: &usize| self.net.url(*number);
         config.name = name(self.number);
         config.advertise_peer = vec![url(&self.number)];
+        config.memory_max_bytes = self.memory_max_bytes;
         config.heartbeat = Some(HEARTBEAT);
         config.election = Some(ELECTION);
         let member = |number: &usize| InitialMember { name: name(*number), peer_urls: vec![url(number)] };

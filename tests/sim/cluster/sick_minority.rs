@@ -9,16 +9,16 @@ use bramble_store::types::PutRequest;
 use tokio::time::{sleep, timeout};
 
 use super::fault_plan::FaultPlan;
-use super::sickness::{Sickness, Stalled, incompressible, wrap_log};
+use super::sickness::{Sickness, incompressible, wrap_log};
 use super::supervisor::Order;
 use super::world::World;
-use super::{liveness, witnessed};
+use super::{liveness, watchdogs, witnessed};
 use crate::world::until;
 
 /// The longest write to a healthy card, in milliseconds.
-const SYNC_MS: u64 = 10;
+pub const SYNC_MS: u64 = 10;
 /// The time within which members elect their first leader, or a learner joins.
-const SETTLED: Duration = Duration::from_secs(10);
+pub const SETTLED: Duration = Duration::from_secs(10);
 /// The size of the store: so many values of so many bytes.
 const VALUES: usize = 16;
 const VALUE_BYTES: usize = 16 << 10;
@@ -26,7 +26,7 @@ const VALUE_BYTES: usize = 16 << 10;
 const WRAPS: u64 = 24;
 const SNAPSHOTS_MAX: usize = 5;
 /// The time within which the next write is acknowledged. It includes replacing a sick leader.
-const SERVED: Duration = Duration::from_secs(10);
+pub const SERVED: Duration = Duration::from_secs(10);
 /// The time within which a healed member has caught up, and within which it has if the quorum needs it.
 const CAUGHT_UP: Duration = Duration::from_secs(20);
 const CAUGHT_UP_IF_NEEDED: Duration = Duration::from_secs(5);
@@ -39,12 +39,20 @@ enum Topology {
     Learner,
 }
 
-/// Runs the world of a seed. Sixteen consecutive seeds have each pair of a topology and a sickness.
+/// Runs the world of a seed. Of 24 consecutive seeds, sixteen have each pair of a topology and a sickness.
 pub async fn live(seed: u64, verbose: bool) {
+    match seed % 24 {
+        0..16 => live_with_sickness(seed, verbose).await,
+        16..20 => watchdogs::with_hung_store(seed, verbose).await,
+        _ => watchdogs::with_slow_copies(seed, verbose).await,
+    }
+}
+
+async fn live_with_sickness(seed: u64, verbose: bool) {
     let topologies = [Topology::ThreeVoters, Topology::FiveVoters, Topology::Witness, Topology::Learner];
     let sicknesses = [Sickness::HungDisk, Sickness::SlowLink, Sickness::NarrowLink, Sickness::SlowDisk];
     let topology = topologies[(seed % 4) as usize];
-    let sickness = sicknesses[(seed / 4 % 4) as usize];
+    let sickness = sicknesses[(seed % 24 / 4) as usize];
 
     let mut world = start(seed, verbose, topology).await;
     let invariants = world.shared.invariants.clone();
@@ -53,10 +61,8 @@ pub async fn live(seed: u64, verbose: bool) {
     invariants.note(format_args!("{topology:?}, of which {sick:?} get a {sickness:?}"));
     sick.iter().for_each(|who| sickness.inflict(&world, *who));
 
-    if let Err(Stalled { written_bytes }) = wrap_log(&world, &healthy, WRAPS, SERVED).await {
-        invariants.violated(format_args!(
-            "{topology:?} stops all writes after {written_bytes} bytes, because {sick:?} has a {sickness:?}"
-        ));
+    if let Err(stalled) = wrap_log(&world, &healthy, WRAPS, SERVED).await {
+        invariants.violated(format_args!("{topology:?}, of which {sick:?} has a {sickness:?}: {stalled}"));
     }
     let snapshots = world.net.raft.snapshot_bytes() / (VALUES * VALUE_BYTES);
     if snapshots > SNAPSHOTS_MAX * sick.len() {
@@ -68,8 +74,15 @@ pub async fn live(seed: u64, verbose: bool) {
     if topology == Topology::ThreeVoters {
         check_that_it_completes_the_quorum(&world, &healthy).await;
     }
-    let revision = invariants.revision().max(put(&world, &healthy, "last", Vec::new()).await);
-    let have_caught_up = || sick.iter().all(|who| member(&world, *who).header().revision >= revision);
+    end(world, &healthy).await;
+}
+
+/// Waits until all members have caught up, and stops them.
+pub async fn end(mut world: World, healthy: &BTreeSet<usize>) {
+    let invariants = world.shared.invariants.clone();
+    let revision = invariants.revision().max(put(&world, healthy, "last", Vec::new()).await);
+    let have_caught_up =
+        || (0..world.orders.len()).all(|who| member(&world, who).header().revision >= revision);
     until(&invariants, "the healed members have caught up", CAUGHT_UP, have_caught_up).await;
 
     world.order_all(Order::End);
@@ -139,7 +152,7 @@ fn member(world: &World, who: usize) -> Client {
 }
 
 /// Writes through the first of these members, and returns the revision.
-async fn put(world: &World, through: &BTreeSet<usize>, key: &str, value: Vec<u8>) -> i64 {
+pub async fn put(world: &World, through: &BTreeSet<usize>, key: &str, value: Vec<u8>) -> i64 {
     let client = member(world, *through.first().expect("a member"));
     let request = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
     client.put(&Caller::default(), request).await.expect("a healthy quorum writes").header.revision

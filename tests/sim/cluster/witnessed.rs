@@ -10,7 +10,7 @@ use bramble_witness::{LogPosition, Secret, WitnessRecord, WitnessToken};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heal::put;
-use super::sickness::{Sickness, Stalled, wrap_log};
+use super::sickness::{Sickness, wrap_log};
 use super::supervisor::Order;
 use super::witness::WITNESS;
 use super::world::World;
@@ -283,8 +283,9 @@ async fn keeps_serving(world: &World, who: usize, within: Duration) {
     let invariants = &world.shared.invariants;
     match wrap_log(world, &BTreeSet::from([who]), liveness::WRAPS, within).await {
         Ok(()) => invariants.hit("one member served with the witness"),
-        Err(Stalled { written_bytes }) if can_continue(world, who) => invariants
-            .violated(format_args!("member {who} and the witness stop writing after {written_bytes} bytes")),
+        Err(stalled) if can_continue(world, who) => {
+            invariants.violated(format_args!("beside the witness: {stalled}"))
+        }
         Err(_) => {}
     }
 }

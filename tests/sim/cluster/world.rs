@@ -28,6 +28,7 @@ use crate::medium::DiskLatency;
 use crate::record::Recorder;
 use crate::world::{check_history, spawn_clients};
 
+const SMALLEST_MEMORY_BYTES: u64 = 80 << 20;
 /// The most thousandths by which a clock runs too fast or too slow.
 const CLOCKS_OFF: u64 = 10;
 /// The longest time for one fault and the pause after it.
@@ -148,10 +149,15 @@ impl World {
 
     /// Creates a machine and its supervisor.
     pub fn add_machine(&mut self, number: usize, initial: Vec<usize>, joining: bool) {
-        let setup = Setup { number, net: self.net.clone(), initial, joining, forced: false };
+        let memory_max_bytes = self.plan.has_real_proportions.then_some(SMALLEST_MEMORY_BYTES);
+        let setup =
+            Setup { number, net: self.net.clone(), initial, joining, forced: false, memory_max_bytes };
         let mut rng = Rng::new(self.seed.wrapping_mul(41).wrapping_add(number as u64));
         let mut machine = Machine::new(rng.number(), self.shared.invariants.clone(), Some(setup));
         machine.latency.lock().expect("one thread runs at a time").sync_ms = self.plan.sync_ms;
+        if self.plan.has_real_proportions {
+            machine.enlarge_log();
+        }
         if self.plan.wrong_clocks {
             machine.clock_rate = (1000 - CLOCKS_OFF + rng.below(2 * CLOCKS_OFF + 1)) as u32;
         }
@@ -178,11 +184,18 @@ impl World {
         self.disks[who].lock().expect("one thread runs at a time").hangs = true;
     }
 
+    /// Stops a machine's store until the faults end. Its log works on.
+    pub fn hang_store(&self, who: usize) {
+        self.disks[who].lock().expect("one thread runs at a time").store_hangs = true;
+    }
+
     /// Opens all links, and ends the faults of all machines.
     pub fn end_faults(&self) {
         self.net.mend();
         for disk in &self.disks {
-            disk.lock().expect("one thread runs at a time").hangs = false;
+            let mut disk = disk.lock().expect("one thread runs at a time");
+            disk.hangs = false;
+            disk.store_hangs = false;
         }
         self.order_all(Order::Calm);
     }
