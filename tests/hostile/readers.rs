@@ -136,7 +136,8 @@ fn a_client_that_cancels_its_requests_makes_little_work() {
     let server = test.address();
     let ended = test.meanwhile(async move {
         let mut raw = Raw::connect(2, server, &[]).await.expect("a connection");
-        raw.stream.write_all(&asked_and_taken_back(1, 4 * HONEST_BURST)).await.ok();
+        // The member slows the client down for ten seconds first.
+        raw.stream.write_all(&asked_and_taken_back(1, 12 * HONEST_BURST)).await.ok();
         raw.goaway().await
     });
 

@@ -12,6 +12,7 @@
 //! connections is also limited.
 //!
 //! A call that does not fit waits: see `queue`.
+mod arrivals;
 mod calls;
 mod elements;
 mod queue;
@@ -21,7 +22,7 @@ mod tests;
 use std::fmt::Display;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::Mutex;
@@ -257,6 +258,10 @@ pub struct Share {
     waiting_bytes: AtomicUsize,
     /// See [`Share::note_transfer`].
     transfers: AtomicU64,
+    /// The sum of its permits' `awaited_bytes`.
+    awaited_bytes: AtomicUsize,
+    /// The calls that were cancelled before they started, and that the flood guard has not counted yet.
+    pub(crate) cancelled_calls: AtomicU32,
     /// Held while a call waits for a thread for large reads, so that connections take turns.
     pub(crate) next_read: Mutex<()>,
     /// Held while a call checks a password, for the same reason.
@@ -271,6 +276,8 @@ impl Share {
             connection,
             waiting_bytes: AtomicUsize::new(0),
             transfers: AtomicU64::new(0),
+            awaited_bytes: AtomicUsize::new(0),
+            cancelled_calls: AtomicU32::new(0),
             next_read: Mutex::new(()),
             next_login: Mutex::new(()),
         })
@@ -283,15 +290,6 @@ impl Share {
     /// Counts and logs a refusal.
     pub(crate) fn refuse(&self, exceeded: Exceeded, limit: impl Display) {
         self.budget.refusals.record(exceeded, limit);
-    }
-
-    /// Records that a large request or response of this connection has made progress.
-    pub(crate) fn note_transfer(&self) {
-        self.transfers.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn transfers(&self) -> u64 {
-        self.transfers.load(Ordering::Relaxed)
     }
 
     /// Returns a permit for a request or a stream; `None` if a limit is reached.
@@ -339,6 +337,8 @@ impl Drop for Share {
             "a share outlives its permits: {:?}",
             self.used
         );
+        debug_assert_eq!(*self.waiting_bytes.get_mut(), 0, "a share outlives its waiting calls");
+        debug_assert_eq!(*self.awaited_bytes.get_mut(), 0, "a closed connection awaits no data");
         if self.connection {
             self.budget.used[Kind::Connections as usize].fetch_sub(1, Ordering::Relaxed);
         }
@@ -358,7 +358,9 @@ pub struct BudgetPermit {
     /// Whether the call ends at its client's deadline, so that waiting needs no other timeout.
     pub(crate) has_deadline: AtomicBool,
     /// The request bytes that have their memory but have not arrived. Flow control lets the client send them at once.
-    pub(crate) awaited_bytes: AtomicUsize,
+    awaited_bytes: AtomicUsize,
+    /// The size of a message that waits for its memory.
+    pub(crate) wanted_bytes: AtomicUsize,
 }
 
 impl BudgetPermit {
@@ -369,6 +371,7 @@ impl BudgetPermit {
             taken: Default::default(),
             has_deadline: AtomicBool::new(false),
             awaited_bytes: AtomicUsize::new(0),
+            wanted_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -513,6 +516,7 @@ impl BudgetPermit {
 
 impl Drop for BudgetPermit {
     fn drop(&mut self) {
+        self.await_bytes(0);
         for resource in Resource::all() {
             let taken = self.taken_of(resource);
             if taken > 0 {

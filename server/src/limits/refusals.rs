@@ -107,7 +107,7 @@ impl Exceeded {
                 "closed a connection that pings too often; lower --grpc-keepalive-min-time to allow that"
             }
             Exceeded::Frames => "closed a connection that sends too many HTTP/2 frames without content",
-            Exceeded::Resets => "closed a connection that cancels nearly all its calls before they start",
+            Exceeded::Resets => "closed a connection that keeps cancelling calls before they start",
             Exceeded::Protocol => "closed a connection that violates HTTP/2",
         })
     }

@@ -10,7 +10,7 @@ use super::refusals::Exceeded;
 
 /// Seconds without progress after which a client is stalled. They are counted one by one, so that a pause of this
 /// process counts as one. On a congested link, TCP's retransmissions alone take several seconds.
-const STALLED_AFTER_S: u32 = 8;
+pub(crate) const STALLED_AFTER_S: u32 = 8;
 /// A message times out unless this much of it arrives within each [`PROGRESS_TIMEOUT`].
 pub(crate) const PROGRESS_BYTES: usize = 16 << 10;
 pub(crate) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,16 +40,8 @@ impl StallTimer {
         share: &Share,
         holds_up_others: impl Fn() -> bool,
     ) -> Poll<()> {
-        let start =
-            || RunningTimer { next_check: Box::pin(sleep(SECOND)), transfers: share.transfers(), quiet_s: 0 };
-        let timer = self.0.get_or_insert_with(start);
         loop {
-            ready!(timer.next_check.as_mut().poll(context));
-            timer.next_check.as_mut().reset(Instant::now() + SECOND);
-
-            let before = std::mem::replace(&mut timer.transfers, share.transfers());
-            timer.quiet_s = if timer.transfers == before { timer.quiet_s + 1 } else { 0 };
-            if timer.quiet_s >= STALLED_AFTER_S && holds_up_others() {
+            if ready!(self.poll_second(context, share)) >= STALLED_AFTER_S && holds_up_others() {
                 share.refuse(
                     Exceeded::StalledClient,
                     format_args!("{STALLED_AFTER_S} s while others wait for its memory"),
@@ -57,5 +49,18 @@ impl StallTimer {
                 return Poll::Ready(());
             }
         }
+    }
+
+    /// Ready once a second, with the seconds for which the connection has made no progress.
+    pub(crate) fn poll_second(&mut self, context: &mut Context<'_>, share: &Share) -> Poll<u32> {
+        let start =
+            || RunningTimer { next_check: Box::pin(sleep(SECOND)), transfers: share.transfers(), quiet_s: 0 };
+        let timer = self.0.get_or_insert_with(start);
+        ready!(timer.next_check.as_mut().poll(context));
+        timer.next_check.as_mut().reset(Instant::now() + SECOND);
+
+        let before = std::mem::replace(&mut timer.transfers, share.transfers());
+        timer.quiet_s = if timer.transfers == before { timer.quiet_s + 1 } else { 0 };
+        Poll::Ready(timer.quiet_s)
     }
 }

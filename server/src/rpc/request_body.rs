@@ -89,6 +89,9 @@ impl<B> RequestBody<B> {
 
     fn receive(&mut self, piece: Bytes) {
         self.stall.reset();
+        if let Some(permit) = &self.messages.terms.permit {
+            permit.await_bytes(0);
+        }
         self.progress_bytes += piece.len();
         if self.progress_bytes >= PROGRESS_BYTES {
             self.progress_bytes = 0;
@@ -181,7 +184,7 @@ where
             }
 
             if let Some(permit) = &this.messages.terms.permit {
-                permit.awaited_bytes.store(this.messages.reader.message_left(), Ordering::Relaxed);
+                permit.await_bytes(this.messages.reader.message_left());
             }
             let is_complete = this.messages.is_complete();
             let polled = Pin::new(&mut this.body).poll_frame(context);
@@ -365,7 +368,12 @@ impl Messages {
             self.counted = bytes;
         } else {
             let permit = permit.clone();
-            self.reserving = Some(Box::pin(async move { permit.reserve(Kind::RequestBytes, bytes).await }));
+            self.reserving = Some(Box::pin(async move {
+                permit.wanted_bytes.store(PREFIX_BYTES + message_bytes, Ordering::Relaxed);
+                let loan = permit.reserve(Kind::RequestBytes, bytes).await;
+                permit.wanted_bytes.store(0, Ordering::Relaxed);
+                loan
+            }));
         }
         Ok(())
     }

@@ -8,7 +8,6 @@
 //! ```
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -68,7 +67,7 @@ impl BodyMemory {
     /// Lets the client send so many bytes at once.
     fn expect(&self, bytes: usize) {
         if let Some(permit) = &self.permit {
-            permit.awaited_bytes.store(bytes, Ordering::Relaxed);
+            permit.await_bytes(bytes);
         }
     }
 

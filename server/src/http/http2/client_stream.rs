@@ -15,6 +15,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -158,6 +159,7 @@ impl<S> ClientStream<S> {
         }
 
         let now = Instant::now();
+        self.guard.cancelled(self.share.cancelled_calls.swap(0, Ordering::Relaxed), now);
         self.incoming.read(rest, |part| {
             if let FramePart::Head(head) = part {
                 self.guard.received(head, now, || self.share.open_calls() > 0);

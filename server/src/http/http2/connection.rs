@@ -2,6 +2,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -26,11 +27,6 @@ const HEADER_LIST: u32 = 64 << 10;
 const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// The window of a stream as h2 knows it. The real windows are those of [`super::inbound`].
 const NOMINAL_WINDOW: u32 = 1 << 30;
-/// A connection is closed when this many calls were cancelled before they started. Each other call makes up for
-/// [`ABANDONED_PER_CALL`] of them. A client that is short of CPU time cancels thousands of calls in this way, when their
-/// deadlines pass together.
-const ABANDONED_MAX: usize = 16_384;
-const ABANDONED_PER_CALL: usize = 8;
 /// The cancelled calls that h2 may hold until they are accepted.
 const UNACCEPTED_RESETS_MAX: usize = 1024;
 
@@ -100,7 +96,6 @@ where
     let mut connection = Box::pin(settings.builder().handshake(socket)).await?;
     let mut keepalive = connection.ping_pong().and_then(|pings| Keepalive::new(pings, settings));
     let mut stopped = pin!(stop.cancelled().fuse());
-    let mut abandoned = 0_usize;
 
     poll_fn(|context| {
         announcements.register(context.waker());
@@ -118,9 +113,8 @@ where
         while let Poll::Ready(accepted) = connection.poll_accept(context) {
             let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
             if is_reset(&mut respond) {
-                abandoned += 1;
+                handler.share().cancelled_calls.fetch_add(1, Ordering::Relaxed);
             } else {
-                abandoned = abandoned.saturating_sub(ABANDONED_PER_CALL);
                 // Boxed, because the runtime moves the future several times.
                 tokio::spawn(Box::pin(stream::serve(
                     handler.clone(),
@@ -128,11 +122,6 @@ where
                     request,
                     respond,
                 )));
-            }
-
-            if abandoned == ABANDONED_MAX {
-                handler.share().refuse(Exceeded::Resets, ABANDONED_MAX);
-                connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
             }
         }
 

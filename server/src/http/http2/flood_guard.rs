@@ -7,8 +7,9 @@
 //! after this GOAWAY.
 //!
 //! **Rate limit.** Frames without content, such as settings, priorities and resets, cost a client almost nothing to send,
-//! so they are rate-limited. Headers and data frames earn credit against this limit. A client that keeps flooding is
-//! disconnected, because its backlog would keep the server busy for a long time.
+//! so they are rate-limited, and so are calls that are cancelled before they start. Headers and data frames earn credit
+//! against this limit. A client that keeps flooding is disconnected, because its backlog would keep the server busy for a
+//! long time.
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -29,6 +30,9 @@ const DEFAULT_PING_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const EMPTY_FRAME_COST: Duration = Duration::from_micros(50);
 /// The rate limit credit that a client earns for each frame with headers or data.
 const CONTENT_CREDIT: Duration = Duration::from_micros(100);
+/// The cost of a call that is cancelled before it starts. With the credit for its frames, that allows about 6,000 per
+/// second. A client that is short of CPU time cancels thousands in this way, when their deadlines pass together.
+const CANCELLED_CALL_COST: Duration = Duration::from_micros(300);
 /// The burst allowance: how far a client may run ahead of the rate limit.
 const BURST: Duration = Duration::from_millis(250);
 /// How long a client may be throttled continuously before it is disconnected. The limit is generous because a
@@ -41,12 +45,19 @@ pub(crate) struct FloodGuard {
     pings: Pings,
     pace: FrameRate,
     too_many_pings: bool,
+    /// Whether the client has cancelled calls since its last pause.
+    has_cancelled_calls: bool,
 }
 
 impl FloodGuard {
     /// `ping_interval_min` is the minimum ping interval for a client with open streams; zero = gRPC's default.
     pub(crate) fn new(ping_interval_min: Duration) -> FloodGuard {
-        FloodGuard { pings: Pings::new(ping_interval_min), pace: FrameRate::default(), too_many_pings: false }
+        FloodGuard {
+            pings: Pings::new(ping_interval_min),
+            pace: FrameRate::default(),
+            too_many_pings: false,
+            has_cancelled_calls: false,
+        }
     }
 
     /// Records a frame received from the client.
@@ -57,6 +68,12 @@ impl FloodGuard {
         }
     }
 
+    /// Records calls that were cancelled before they started.
+    pub(super) fn cancelled(&mut self, calls: u32, now: Instant) {
+        self.pace.charge(CANCELLED_CALL_COST * calls, now);
+        self.has_cancelled_calls |= calls > 0;
+    }
+
     /// Records a frame sent by the server.
     pub(super) fn sent(&mut self, head: Head) {
         self.pings.has_answer |= matches!(head.kind, HEADERS | DATA);
@@ -65,6 +82,7 @@ impl FloodGuard {
     /// Records that the socket has no more input for now.
     pub(super) fn paused(&mut self) {
         self.pace.slowed_down_since = None;
+        self.has_cancelled_calls = false;
     }
 
     /// If the connection must be closed, counts that and returns the GOAWAY debug data.
@@ -77,10 +95,8 @@ impl FloodGuard {
             );
             Some(b"too_many_pings")
         } else if self.pace.is_exceeded(now) {
-            share.refuse(
-                Exceeded::Frames,
-                format_args!("one in {EMPTY_FRAME_COST:?}, for {SLOWED_DOWN_MAX:?}"),
-            );
+            let exceeded = if self.has_cancelled_calls { Exceeded::Resets } else { Exceeded::Frames };
+            share.refuse(exceeded, format_args!("slowed down for {SLOWED_DOWN_MAX:?}"));
             Some(b"too_many_frames")
         } else {
             None
@@ -137,11 +153,14 @@ struct FrameRate {
 
 impl FrameRate {
     fn received(&mut self, kind: u8, now: Instant) {
-        let paid_at = self.paid_at.unwrap_or(now).max(now);
-        self.paid_at = match kind {
-            HEADERS | DATA => paid_at.checked_sub(CONTENT_CREDIT),
-            _ => Some(paid_at + EMPTY_FRAME_COST),
-        };
+        match kind {
+            HEADERS | DATA => self.paid_at = self.paid_at.and_then(|at| at.checked_sub(CONTENT_CREDIT)),
+            _ => self.charge(EMPTY_FRAME_COST, now),
+        }
+    }
+
+    fn charge(&mut self, cost: Duration, now: Instant) {
+        self.paid_at = Some(self.paid_at.unwrap_or(now).max(now) + cost);
     }
 
     fn is_exceeded(&self, now: Instant) -> bool {

@@ -4,6 +4,10 @@
 //! they take. Here it is contiguous and charged to the budget. The stream's window reopens only when the call asks for
 //! more, so a call that waits holds one window at most. A call that has the memory for a large message gets a window for
 //! all of it, which saves a round trip for each further window.
+//!
+//! Some proxies forward the frames of all streams in order. A closed window then also holds back the data of the calls
+//! that have memory, and that the waiting call waits for. So if a connection stands still in that state, the waiting call
+//! takes its whole message into the memory of waiting calls. If that has no room, it fails before the others time out.
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -18,11 +22,16 @@ use parking_lot::Mutex;
 
 use super::own_frames::Announcements;
 use crate::limits::budget::{BudgetPermit, SMALL_BYTES, Share, WaitingCharge};
+use crate::limits::refusals::Exceeded;
+use crate::limits::stall::{STALLED_AFTER_S, StallTimer};
 
 /// The window that a client assumes until it has the server's settings.
 const DEFAULT_WINDOW: u64 = 65_535;
 /// Keeps a window below the limit of HTTP/2, whatever the size of a message.
 const WINDOW_MAX: usize = 1 << 29;
+/// A sender may wait until a whole frame fits into its window.
+const FRAME_BYTES: u64 = 16 << 10;
+const GIVES_WAY_AFTER_S: u32 = STALLED_AFTER_S - 2;
 
 /// Why a stream ends before its response is complete.
 pub(super) enum Aborted {
@@ -54,14 +63,16 @@ struct UnreadData {
     is_unwanted: bool,
     reader: Option<Waker>,
     permit: Weak<BudgetPermit>,
+    /// The size of a message that may arrive although it still waits for its memory.
+    buffered_bytes: usize,
 }
 
 impl UnreadData {
     /// Returns how many more bytes the client may have in flight.
     fn room(&self, stream_window: usize) -> usize {
         let awaited = match (&self.reader, self.permit.upgrade()) {
-            (Some(_), Some(permit)) => permit.awaited_bytes.load(Ordering::Relaxed),
-            _ => 0,
+            (Some(_), Some(permit)) => permit.awaited_bytes(),
+            _ => self.buffered_bytes,
         };
         awaited.clamp(stream_window, WINDOW_MAX).saturating_sub(self.bytes.len() + self.in_use)
     }
@@ -88,6 +99,7 @@ pub(super) struct Inbound<'a> {
     granted: u64,
     /// The part of `received` for which the connection's window has reopened.
     released: u64,
+    standstill: StallTimer,
 }
 
 /// The body of a request.
@@ -113,6 +125,7 @@ impl<'a> Inbound<'a> {
             announcements,
             received: 0,
             released: 0,
+            standstill: StallTimer::default(),
             granted: announcements.stream_window.into(),
         };
         (inbound, body)
@@ -133,6 +146,7 @@ impl<'a> Inbound<'a> {
             self.receive(context)?;
             let polled = work.as_mut().poll(context);
             if polled.is_pending() {
+                self.end_standstill(context)?;
                 self.account()?;
             }
             polled
@@ -157,7 +171,8 @@ impl<'a> Inbound<'a> {
                 Some(chunk) => {
                     if chunk.len() > SMALL_BYTES {
                         self.share.note_transfer();
-                        data.bytes.reserve_exact(chunk.len());
+                        let rest = data.buffered_bytes.saturating_sub(data.bytes.len());
+                        data.bytes.reserve_exact(chunk.len().max(rest));
                     }
                     data.bytes.extend_from_slice(&chunk);
                 }
@@ -166,6 +181,33 @@ impl<'a> Inbound<'a> {
             // The task itself is about to poll its work.
             if let Some(reader) = data.reader.take().filter(|reader| !reader.will_wake(context.waker())) {
                 reader.wake();
+            }
+        }
+        Ok(())
+    }
+
+    fn end_standstill(&mut self, context: &mut Context<'_>) -> Result<(), Aborted> {
+        if self.received + FRAME_BYTES <= self.granted {
+            self.standstill.reset();
+            return Ok(());
+        }
+
+        let mut data = self.data.lock();
+        let wanted = data.permit.upgrade().map_or(0, |permit| permit.wanted_bytes.load(Ordering::Relaxed));
+        while wanted > data.buffered_bytes
+            && let Poll::Ready(quiet_s) = self.standstill.poll_second(context, self.share)
+        {
+            if quiet_s == 0 || !self.share.awaits_data() {
+                continue;
+            }
+            if self.charge.could_hold(wanted) {
+                data.buffered_bytes = wanted;
+            } else if quiet_s >= GIVES_WAY_AFTER_S {
+                self.share.refuse(
+                    Exceeded::WaitingBytes,
+                    "large requests behind a proxy that forwards them in order",
+                );
+                return Err(Aborted::Overflow);
             }
         }
         Ok(())
@@ -187,9 +229,14 @@ impl<'a> Inbound<'a> {
                 self.announcements
                     .open_window(self.stream.stream_id().into(), (wanted - self.granted) as u32);
                 self.granted = wanted;
+                debug_assert!(self.granted - self.received <= WINDOW_MAX as u64, "h2 would reset the stream");
             }
         }
-        self.charge.set(data.bytes.capacity() + data.in_use).map_err(|_| Aborted::Overflow)
+
+        debug_assert!(self.released <= self.received, "the window reopens only for data that has arrived");
+        self.charge
+            .set(data.bytes.capacity().max(data.buffered_bytes) + data.in_use)
+            .map_err(|_| Aborted::Overflow)
     }
 }
 
@@ -211,6 +258,7 @@ impl http_body::Body for InboundBody {
         let mut data = this.data.lock();
         let chunk = std::mem::take(&mut data.bytes);
         data.in_use = chunk.len();
+        data.buffered_bytes = 0;
 
         if !chunk.is_empty() {
             this.bytes_left = this.bytes_left.map(|left| left.saturating_sub(chunk.len() as u64));
@@ -233,6 +281,7 @@ impl Drop for InboundBody {
         let mut data = self.data.lock();
         data.bytes = Vec::new();
         data.in_use = 0;
+        data.buffered_bytes = 0;
         data.reader = None;
         data.is_unwanted = true;
     }

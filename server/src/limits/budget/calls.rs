@@ -123,6 +123,12 @@ impl WaitingCharge {
         WaitingCharge { share, bytes: 0 }
     }
 
+    /// Returns whether the pool has room for `bytes`, and keeps half of it for the calls that wait in the usual way.
+    pub(crate) fn could_hold(&self, bytes: usize) -> bool {
+        let budget = &self.share.budget;
+        budget.waiting_bytes() + bytes.saturating_sub(self.bytes) <= budget.waiting_bytes_max() / 2
+    }
+
     /// Changes the charge. After an error, the caller must free the memory and drop the charge.
     pub(crate) fn set(&mut self, bytes: usize) -> Result<(), NotNow> {
         let before = std::mem::replace(&mut self.bytes, bytes);

@@ -128,8 +128,13 @@ impl WaitQueue {
         if lines[at].calls.is_empty() {
             lines.remove(at);
         }
-        self.waiting.fetch_sub(1, SeqCst);
+        self.note_departure(&lines);
         Some(call)
+    }
+
+    fn note_departure(&self, lines: &VecDeque<ConnectionLine>) {
+        let before = self.waiting.fetch_sub(1, SeqCst);
+        debug_assert_eq!(before == 1, lines.is_empty(), "a call that is not counted is never served");
     }
 
     /// Grants the resource to all calls whose turn it is.
@@ -164,7 +169,7 @@ impl WaitQueue {
             lines.push_back(line);
         }
         call.permit.add(resource, call.amount);
-        self.waiting.fetch_sub(1, SeqCst);
+        self.note_departure(&lines);
         Some(call)
     }
 
