@@ -89,6 +89,11 @@ async fn revoke_due(leases: &Arc<Leases>, term: u64) {
     let replica = &leases.replica;
     let now = leases.clock.time.confirmed();
     let ended = leases.clock.lock().due(now, SCAN_MAX);
+    debug_assert!(
+        ended.is_empty() || leases.clock.leading_term() == Some(term),
+        "leases expire by the deadlines of another term"
+    );
+
     // A client may be waiting for a key to be deleted, so leases with keys are revoked immediately. Revoking leases
     // without keys can be deferred.
     let (bare, mut due) = by_keys(replica, ended).await;

@@ -86,6 +86,7 @@ impl LeaseTime {
         let clock_time = self.clock.now();
         let interval = state.last.map_or(Duration::ZERO, |last| now - last.at);
         let lease_time = state.lease_time_at(clock_time);
+        let earlier_expiry_time = state.expiry_time;
 
         if (thresholds.stall..thresholds.outage).contains(&interval) {
             state.expiry_time = state.lease_time;
@@ -94,6 +95,9 @@ impl LeaseTime {
         } else if now >= state.caught_up_at {
             state.expiry_time = lease_time;
         }
+
+        debug_assert!(state.expiry_time >= earlier_expiry_time, "an expired lease could be renewed");
+        debug_assert!(state.expiry_time <= lease_time, "leases expire by time that has not counted");
 
         let counts_below = if now < state.slow_until { thresholds.outage } else { thresholds.stall };
         state.lease_time = lease_time;

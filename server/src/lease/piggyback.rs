@@ -64,6 +64,7 @@ impl Piggyback for LeasePiggyback {
             return None;
         }
 
+        debug_assert!(ended.len() <= LEASES_MAX, "the entry has room for no more expiries");
         let command = codec::with_ended(&ended, command);
         let clock = self.clock.clone();
         let expired = self.expired.clone();

@@ -33,8 +33,9 @@ impl AppliedState {
 
     /// Replaces the status after a snapshot was installed. The new state is durable.
     pub(super) fn installed(&self, last: LogId, membership: RaftMembership) {
-        *self.inner.lock() =
-            AppliedIds { applied: Some(last), durable: Some(last), memberships: vec![membership] };
+        let mut inner = self.inner.lock();
+        debug_assert!(inner.applied <= Some(last), "a snapshot takes back applied entries");
+        *inner = AppliedIds { applied: Some(last), durable: Some(last), memberships: vec![membership] };
     }
 
     pub(super) fn note_durable(&self, durable: LogId) {

@@ -145,7 +145,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         let vote = types::vote(vote);
         let (done, saved) = oneshot::channel();
-        self.log.submit(LogOp::Vote(vote, done), |visible| visible.vote = Some(vote));
+        self.log.submit(LogOp::Vote(vote, done), |visible| {
+            debug_assert!(visible.vote.is_none_or(|old| old.term <= vote.term), "the term decreases");
+            visible.vote = Some(vote);
+        });
         saved.await.map_err(|_| io::Error::other("the log thread has stopped"))?
     }
 
@@ -177,6 +180,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let copy = entries.clone();
         let last = entries.last().map(|entry| entry.id);
         self.log.submit_to(self.single.executor(), LogOp::Append(entries, done), |visible| {
+            debug_assert!(
+                copy.first().is_none_or(|first| visible.last.is_none_or(|last| last.index < first.id.index)),
+                "an entry is replaced without a truncation"
+            );
             visible.tail.push(&copy);
             visible.last = last.or(visible.last);
         });
@@ -207,6 +214,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
         self.eligibility.purged(requested);
         self.log.submit(LogOp::Purge(requested), |visible| {
+            debug_assert!(visible.purged <= Some(requested), "purged entries do not return");
             visible.tail.purge(requested.index + 1);
             visible.purged = Some(requested);
             visible.last = visible.last.max(Some(requested));

@@ -83,6 +83,13 @@ impl Replication {
                 plan.left_behind.push(member.id);
             }
         }
+
+        debug_assert!(plan.end <= log.durable, "a restart needs the entries that the engine has not flushed");
+        debug_assert!(
+            self.has_quorum_of(|follower| !plan.left_behind.contains(&follower.id))
+                || !self.has_quorum_of(|_| true),
+            "a member that the quorum needs is left behind"
+        );
         plan
     }
 }

@@ -245,6 +245,7 @@ impl Outbox {
 
     fn open(&self, queued: QueuedResponse, mut unread: MutexGuard<'_, Unread>) -> Taken {
         unread.bytes -= queued.bytes;
+        debug_assert_eq!(unread.bytes == 0, unread.responses.is_empty(), "an outbox counts what it holds");
         self.backlog.bytes.fetch_sub(queued.bytes, Ordering::Relaxed);
         self.backlog.events.fetch_sub(queued.events(), Ordering::Relaxed);
         let room = unread.held_back && unread.bytes < self.bytes_max() / 2;

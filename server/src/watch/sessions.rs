@@ -28,6 +28,32 @@ struct ClientWatcher {
     fragment: bool,
     /// How much this watcher counts toward the watcher limit: see `watch_cost`.
     cost: usize,
+    /// The revision of the last event or progress notification that it was given.
+    told_revision: i64,
+}
+
+impl ClientWatcher {
+    /// A client resumes from the last revision that it was told, so anything at or below that would be a duplicate.
+    fn note_delivery(&mut self, delivery: &Delivery) {
+        match &delivery.what {
+            What::Events(events) => {
+                debug_assert!(
+                    events.is_sorted_by_key(|event| event.kv.mod_revision),
+                    "events are out of order"
+                );
+                debug_assert!(
+                    events.first().is_some_and(|first| first.kv.mod_revision > self.told_revision),
+                    "a watcher gets a revision that it was told already"
+                );
+                self.told_revision = events.last().map_or(0, |last| last.kv.mod_revision);
+            }
+            What::Progress => {
+                debug_assert!(delivery.header_revision >= self.told_revision, "progress goes back");
+                self.told_revision = delivery.header_revision;
+            }
+            What::Compacted { .. } => {}
+        }
+    }
 }
 
 struct WatchSession {
@@ -163,7 +189,7 @@ impl WatchSessions {
         session.ids.insert(id, watcher);
         let notify = create.progress_notify;
         let fragment = create.fragment;
-        session.watchers.insert(watcher, ClientWatcher { id, notify, fragment, cost });
+        session.watchers.insert(watcher, ClientWatcher { id, notify, fragment, cost, told_revision: 0 });
         if notify && session.tick.is_none() {
             let due = next_progress(now, self.progress_every);
             session.tick = Some(due);
@@ -270,7 +296,8 @@ impl WatchSession {
         let Some(watcher) = delivery.watcher else {
             return self.outbox.push(WatchResponse { header, watch_id: -1, ..WatchResponse::default() });
         };
-        let Some(known) = self.watchers.get(&watcher) else { return };
+        let Some(known) = self.watchers.get_mut(&watcher) else { return };
+        known.note_delivery(&delivery);
         let response = WatchResponse { header, watch_id: known.id, ..WatchResponse::default() };
 
         match delivery.what {
@@ -306,6 +333,7 @@ impl WatchSession {
             self.ids.remove(&gone.id);
             self.permit.give(Kind::Watches, gone.cost);
         }
+        debug_assert_eq!(self.ids.len(), self.watchers.len(), "each watcher has one ID");
     }
 }
 

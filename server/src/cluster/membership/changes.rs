@@ -165,6 +165,11 @@ async fn change_as_leader(cluster: &Cluster, requested: &MemberChange) -> Outcom
         }
     };
 
+    debug_assert!(
+        !matches!(changes.first(), Some(Change::Renew(id, _)) if members.is_voter(*id)),
+        "a new data directory inherits the vote of the lost one"
+    );
+
     let made = async {
         if let MemberChange::Witness(new) = requested {
             cluster.replica.raft.set_witness(witness_rules::from_row(new)).await?;

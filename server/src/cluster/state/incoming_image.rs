@@ -100,6 +100,7 @@ impl IncomingImage {
         let filled = std::mem::take(&mut self.filled);
         let file = self.file.clone();
         let at = self.written;
+        debug_assert!(at.is_multiple_of(ALIGN as u64), "only the last block of a snapshot is partial");
         let written = self.spool.run(move |_, _| {
             file.write_at(at, block.slice(0, filled.next_multiple_of(ALIGN)))?;
             file.sync()

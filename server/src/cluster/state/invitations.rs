@@ -98,6 +98,10 @@ impl Invitations {
         if found.guests.iter().all(|guest| guest.peer_urls != by) {
             found.guests.push(Guest { peer_urls: by.to_vec(), receipt: None });
         }
+        debug_assert!(
+            found.guests.len() <= found.machines,
+            "an invitation admits more machines than it was made for"
+        );
         Some(state)
     }
 
