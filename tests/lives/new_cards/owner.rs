@@ -148,7 +148,9 @@ impl Owner {
         let mut named = Vec::from_iter(self.site.all());
         named.retain(|at| {
             let board = &self.site.boards[*at];
-            board.power == Power::Off && !board.is_blank && names(printed, board.address)
+            // A board that has just moved is known only by its earlier address.
+            let has_name = printed.contains(&format!(" {} (", self.site.machines.members[*at].host_name));
+            board.power == Power::Off && !board.is_blank && (has_name || names(printed, board.address))
         });
 
         for at in &named {
