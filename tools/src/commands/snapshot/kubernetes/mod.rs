@@ -4,6 +4,7 @@
 //! using [`dependencies`] for objects outside the namespace; [`plan`] decides what is written, and in which order.
 //! Values are written back byte for byte, so objects keep their UIDs and encrypted values need no key.
 mod cbor;
+mod compression;
 mod dependencies;
 mod layout;
 mod object;

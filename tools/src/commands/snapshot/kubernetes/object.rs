@@ -1,8 +1,10 @@
-//! Reads individual fields of a stored Kubernetes object encoded as protobuf, JSON or CBOR.
+//! Reads individual fields of a stored Kubernetes object encoded as protobuf, JSON or CBOR, which may be compressed.
+use std::borrow::Cow;
+
 use prost::encoding::decode_varint;
 use serde_json::Value;
 
-use super::cbor;
+use super::{cbor, compression};
 
 /// The path to a field. Each element holds a JSON name and a protobuf field number, taken from `generated.proto` in
 /// k8s.io/api.
@@ -22,7 +24,7 @@ const ENCRYPTED_MAGIC: &[u8] = b"k8s:enc:";
 /// A decoded value.
 pub(super) enum StoredObject<'a> {
     /// The message inside the `runtime.Unknown` envelope.
-    Protobuf(&'a [u8]),
+    Protobuf(Cow<'a, [u8]>),
     /// JSON or CBOR.
     Tree(Value),
     /// Encrypted at rest with this provider and key, such as `aescbc:v1:key1`.
@@ -32,11 +34,25 @@ pub(super) enum StoredObject<'a> {
 
 impl StoredObject<'_> {
     pub(super) fn decode(value: &[u8]) -> StoredObject<'_> {
+        if !value.starts_with(compression::MAGIC) {
+            return StoredObject::decode_plain(value);
+        }
+
+        match compression::unpack(value).as_deref().map(StoredObject::decode_plain) {
+            Some(StoredObject::Protobuf(message)) => StoredObject::Protobuf(message.into_owned().into()),
+            Some(StoredObject::Tree(tree)) => StoredObject::Tree(tree),
+            _ => StoredObject::Unreadable,
+        }
+    }
+
+    fn decode_plain(value: &[u8]) -> StoredObject<'_> {
         let decoded = if let Some(rest) = value.strip_prefix(ENCRYPTED_MAGIC) {
             let parts: Vec<_> = rest.split(|byte| *byte == b':').take(3).collect();
             Some(StoredObject::Encrypted(parts.join(&b':').escape_ascii().to_string()))
         } else if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
-            fields(envelope, 2).find_map(WireValue::bytes).map(StoredObject::Protobuf)
+            fields(envelope, 2)
+                .find_map(WireValue::bytes)
+                .map(|message| StoredObject::Protobuf(message.into()))
         } else if value.starts_with(CBOR_MAGIC) {
             cbor::decode(value).map(StoredObject::Tree)
         } else {
