@@ -39,6 +39,23 @@ fn each_layer_lists_existing_modules_once() {
     }
 }
 
+#[test]
+fn the_manual_lists_each_marker_of_the_data_directory() {
+    let sources = tree::sources();
+    let text_of = |path: &str| &sources.iter().find(|source| source.path == path).expect(path).text;
+    let manual = text_of("server/docs/ports-and-files.md");
+
+    let definitions = ["data_dir/note.rs", "data_dir/peers.rs", "data_dir/start.rs", "internal.rs"];
+    let lines = definitions.into_iter().flat_map(|file| text_of(&format!("store/src/{file}")).lines());
+    let markers: Vec<_> =
+        lines.filter_map(|line| line.strip_prefix("pub const ")?.split('"').nth(1)).collect();
+    assert!(markers.len() > 20, "{markers:?}");
+
+    let is_marker = |name: &&&str| name.bytes().all(|letter| letter.is_ascii_uppercase());
+    let missing = markers.iter().filter(is_marker).filter(|name| !manual.contains(&format!("`{name}`")));
+    assert_eq!(Vec::from_iter(missing), Vec::<&&str>::new());
+}
+
 fn breaches_in(sources: &[Source]) -> Vec<String> {
     let per_file = sources.iter().flat_map(|source| {
         let mut found = names(source);

@@ -47,7 +47,7 @@ pub fn samples() {
 
     let place = temp.path().to_string_lossy().into_owned();
     let shown = |name: &str, arguments: &[&str], code: i32| {
-        in_the_manual(name, &session(arguments, code, (&place[..], "/var/lib")));
+        in_the_manual(name, &session(arguments, code, (&place[..], "/srv")));
     };
     shown("image-status", &["snapshot", "status", &monday], 0);
     shown("image-verify", &["snapshot", "verify", &monday, "--level", "restore"], 0);
