@@ -148,13 +148,8 @@ fn upgrade_with_a_witness(release: Release) {
 
     cluster.set_setup(&Setup::bramble());
     restart(&mut cluster, 0, "old-member");
-    // The last release has the present version number until that is raised.
-    let number_of = |server: &std::path::Path| {
-        cluster.run(0, server, "--version").expect("a version").lines().next().map(str::to_owned)
-    };
-    let is_mixed = number_of(&old_server) != number_of(&bramble_tests::tools::bramble());
     until("the versions are reported", || {
-        cluster.ctl_output(0, "doctor --time=1s").contains("different versions") == is_mixed
+        cluster.ctl_output(0, "doctor --time=1s").contains("different versions")
     });
     restart(&mut cluster, 1, "old-witness");
     witness.program = Witness::program();
