@@ -40,6 +40,7 @@ use std::sync::Arc;
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, LockError, LockGuard, Open};
+use crate::internal::{CARD, ROSTER, WRITTEN};
 
 pub mod aside;
 mod error;
@@ -322,9 +323,9 @@ pub fn is_ours(name: &str) -> bool {
         note::ORIGIN,
         note::FORCED,
         note::ROLLBACK,
-        note::CARD,
-        note::ROSTER,
-        note::WRITTEN,
+        CARD,
+        ROSTER,
+        WRITTEN,
         peers::PEERS,
         peers::FORMER,
         etcd_guard::MEMBER,

@@ -42,6 +42,8 @@ pub mod embedded;
 pub mod engine;
 #[doc(hidden)]
 pub mod error;
+#[doc(hidden)]
+pub mod internal;
 mod key_set;
 #[doc(hidden)]
 pub mod lease;

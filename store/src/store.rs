@@ -450,6 +450,7 @@ impl<E: Engine> Writer<E> {
     ///
     /// # Errors
     /// The engine failed.
+    #[deprecated(note = "renamed to `erase_compacted`")]
     pub fn scrub(&mut self, rows_max: usize) -> Result<Scrub, Fatal> {
         self.erase_compacted(rows_max)
     }

@@ -105,6 +105,7 @@ impl<V: Read> ReadView<V> {
     ///
     /// # Errors
     /// As for [`ReadView::range`].
+    #[deprecated(note = "read the range in pages instead")]
     pub fn estimate_range(&self, request: &RangeRequest) -> Result<usize, ReadError> {
         self.state_view().estimate(request)
     }

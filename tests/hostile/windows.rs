@@ -80,9 +80,9 @@ async fn stored_in_order(puts: u32) -> usize {
         let frame = raw.next().await.expect("the connection is open");
         match frame.kind {
             WINDOW_UPDATE => {
-                drop(windows.entry(frame.stream).and_modify(|window| *window += number(&frame.payload)))
+                windows.entry(frame.stream).and_modify(|window| *window += number(&frame.payload));
             }
-            HEADERS if frame.flags & END_STREAM != 0 => drop(windows.remove(&frame.stream)),
+            HEADERS if frame.flags & END_STREAM != 0 => windows.retain(|stream, _| *stream != frame.stream),
             DATA => stored += 1,
             _ => {}
         }

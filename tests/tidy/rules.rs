@@ -202,12 +202,12 @@ pub const LAYERS: &[Layers] = &[
     },
     Layers {
         folder: "tools/src",
-        layers: &[&["commands"], &["kine", "repository"], &["client"], &["files"], &["cli"]],
+        layers: &[&["internal"], &["commands"], &["kine", "repository"], &["client"], &["files"], &["cli"]],
     },
 ];
 
 const SERVER: &[&[&str]] = &[
-    &["node"],
+    &["internal", "node"],
     &["http"],
     &["rpc", "overview"],
     &["client"],

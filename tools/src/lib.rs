@@ -10,6 +10,8 @@ mod cli;
 pub mod client;
 mod commands;
 mod files;
+#[doc(hidden)]
+pub mod internal;
 pub mod kine;
 pub mod repository;
 #[cfg(test)]
@@ -24,6 +26,4 @@ pub use commands::{
     backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, page,
     recover, repair, set_aside, snapshot, status, wear, witness,
 };
-#[doc(hidden)]
-pub use files::handover;
 pub use files::{account, atomic_file, cluster_record, fixtures, owner, scratch_file};

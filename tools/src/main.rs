@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bramble_setup::pasted::without_secrets;
-use bramble_tools::account::{Acting, act_for_arguments, act_for_data_dir};
+use bramble_tools::account::{Acting, act_for_data_dir};
 use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
-use bramble_tools::handover::Handover;
+use bramble_tools::internal::{Handover, act_for_arguments, add_tls_listener};
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, done};
 use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
@@ -331,7 +331,7 @@ async fn run_bramble(
         Command::Migrate(migrate) if migrate.needs_member() => migrate.copy_back(connection, output).await,
         Command::Migrate(migrate) => migrate.run(output).await,
         Command::Connect(connect) => connect.run(connection, output).await,
-        Command::AddTlsListener => migrate::add_tls_listener(),
+        Command::AddTlsListener => add_tls_listener(),
         Command::InviteFirst { boards } => etcd::invite_first(connection, boards).await,
         Command::Page(page) => page.run(connection).await,
         Command::Cert(verb) => verb.run(connection).await,

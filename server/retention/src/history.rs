@@ -19,7 +19,7 @@ const NOTED_MAX: usize = 100;
 pub struct History {
     timeline: String,
     /// The ancestor timelines, oldest first, each with the last revision that it shares with this timeline.
-    earlier: Vec<(String, i64)>,
+    pub(crate) earlier: Vec<(String, i64)>,
 }
 
 /// The text is not a valid [`History`].
@@ -54,14 +54,6 @@ impl History {
     pub fn includes(&self, timeline: &str, revision: i64) -> bool {
         self.timeline == timeline
             || self.earlier.iter().any(|(name, last)| name == timeline && revision <= *last)
-    }
-
-    /// Like [`History::includes`], for all timelines of the incarnation whose hash begins with these digits.
-    #[doc(hidden)]
-    pub fn includes_incarnation(&self, digits: &str, revision: i64) -> bool {
-        let is_named =
-            |name: &str| name.strip_prefix("cluster-").is_some_and(|hash| hash.starts_with(digits));
-        self.earlier.iter().any(|(name, last)| is_named(name) && revision <= *last)
     }
 
     /// Records that this timeline continues `before`, starting at `revision`. Keeps the newest `limit` earlier

@@ -2,6 +2,8 @@
 //! on.
 mod files;
 mod history;
+#[doc(hidden)]
+pub mod internal;
 
 use std::collections::BTreeSet;
 use std::fmt;

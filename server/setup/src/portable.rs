@@ -73,12 +73,6 @@ pub fn flag_of(variable: &str) -> Option<&'static str> {
     FLAGS.into_iter().find(|flag| variable_of(flag) == variable)
 }
 
-/// Returns whether a variable's value must not be shown.
-#[doc(hidden)]
-pub fn is_secret(variable: &str) -> bool {
-    ["PASSPHRASE", "PASSWORD", "_KEY", "_TOKEN"].iter().any(|ending| variable.ends_with(ending))
-}
-
 /// Returns whether a restore may set this variable.
 pub fn includes(variable: &str) -> bool {
     flag_of(variable).is_some() || VARIABLES.iter().any(|(name, _)| *name == variable)

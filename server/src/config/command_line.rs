@@ -101,9 +101,8 @@ impl ServerCommand {
         self.settings_beside(&self.read_installation())
     }
 
-    /// Like [`ServerCommand::settings`], for the program, which needs the installation again later. Unstable.
-    #[doc(hidden)]
-    pub fn settings_beside(&self, installation: &Installation) -> Result<Settings, InvalidSettings> {
+    /// Like [`ServerCommand::settings`], for the program, which needs the installation again later.
+    pub(crate) fn settings_beside(&self, installation: &Installation) -> Result<Settings, InvalidSettings> {
         let invalid = |error| InvalidSettings { errors: vec![error], logs_json: self.logs_json };
         self.resolve(&self.sources(installation).map_err(invalid)?)
     }

@@ -532,11 +532,13 @@ impl Consensus {
     }
 
     /// The former name of [`Consensus::status`].
+    #[deprecated(note = "renamed to `status`")]
     pub fn standing(&self) -> Standing {
         self.status()
     }
 
     /// The former name of [`Consensus::rank`].
+    #[deprecated(note = "renamed to `rank`")]
     pub fn seat(&self) -> (u64, u64) {
         self.rank()
     }

@@ -35,6 +35,7 @@ pub fn has_data(dir: &Path) -> bool {
 ///
 /// # Errors
 /// [`DataDirError`]: an I/O error occurred.
+#[deprecated(note = "a member creates the placeholder when it starts")]
 pub fn leave_placeholder(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     if dir.join("member").exists() { Ok(()) } else { write_readme(disk, dir) }
 }

@@ -26,6 +26,7 @@ use super::{
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
 use crate::disk::{self, LockGuard};
+use crate::internal::{CARD, WRITTEN};
 
 const STAGING: &str = "replacement.new";
 const COMMITTED: &str = "replacement";
@@ -52,8 +53,8 @@ const STORE_FILES: [&str; 22] = [
     note::ASIDE,
     note::ORIGIN,
     note::ROLLBACK,
-    note::CARD,
-    note::WRITTEN,
+    CARD,
+    WRITTEN,
     peers::PEERS,
     START,
     REPLACED,

@@ -189,6 +189,7 @@ impl SimDisk {
     }
 
     /// Injects a one-time failure into the read operation numbered `read`, as counted by [`SimDisk::reads`].
+    #[deprecated(note = "no test of Bramble's uses it")]
     pub fn fail_at_read(&self, read: u64) {
         self.world().fail_read_at = Some(read);
     }

@@ -65,18 +65,19 @@ impl Examination {
         self.ids.member
     }
 
-    /// Applies all log entries and makes this member the sole member of the cluster. The old files are kept.
+    /// Like [`Examination::recover`], with the default options.
     ///
     /// # Errors
-    /// [`RepairError`]. Either the directory is unchanged, or the next repair completes the operation.
+    /// As for [`Examination::recover`].
+    #[deprecated(note = "use `recover`")]
     pub fn go_on_alone(self) -> Result<Repaired, RepairError> {
         self.recover(RecoveryOptions::default())
     }
 
-    /// Like [`Examination::go_on_alone`], with options.
+    /// Applies all log entries and makes this member the sole member of the cluster. The old files are kept.
     ///
     /// # Errors
-    /// As for [`Examination::go_on_alone`].
+    /// [`RepairError`]. Either the directory is unchanged, or the next repair completes the operation.
     pub fn recover(mut self, options: RecoveryOptions) -> Result<Repaired, RepairError> {
         let dir = self.dir.display().to_string();
         if !self.findings.damages.is_empty() {

@@ -89,7 +89,7 @@ fn both_engines_hold_the_same_rows() {
                     let rows_max = 1 + random.below(9) as usize;
                     let erased = mem_writer.erased();
                     let versions = history_rows(&mem.view());
-                    let both = (writer.erase_compacted(rows_max), mem_writer.scrub(rows_max));
+                    let both = (writer.erase_compacted(rows_max), mem_writer.erase_compacted(rows_max));
                     assert_eq!(both.0.expect("scrubs"), both.1.expect("scrubs"));
                     let gone = versions - history_rows(&mem.view());
                     assert_eq!(mem_writer.erased() - erased, gone as u64);

@@ -207,7 +207,7 @@ impl World {
 
         self.apply(Action::Compact { revision });
         loop {
-            let (step, work) = ReadWork::of(|| self.writer().scrub(200).expect("erases"));
+            let (step, work) = ReadWork::of(|| self.writer().erase_compacted(200).expect("erases"));
             check(&"a step of a compaction", work, 200);
             if step != Scrub::More {
                 return;

@@ -5,10 +5,9 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clap::{ArgMatches, Id};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::CapabilitySet;
 
@@ -80,37 +79,6 @@ pub(crate) fn act_for_links(paths: &[&Path]) -> io::Result<Acting> {
     linker.and_then(rights_of).map_or(Ok(Acting::default()), |rights| rights.assume())
 }
 
-/// Acts as the account that has a symbolic link on a path of the command line. This covers every argument that is a path, so
-/// no command can forget it. Those in `own_rules` are left to their commands, which act for them in other ways.
-///
-/// # Errors
-/// Root cannot act as that account, or the links belong to several.
-#[doc(hidden)]
-pub fn act_for_arguments(matches: &ArgMatches, own_rules: &[&str]) -> Result<Acting, Failure> {
-    let mut paths = Vec::new();
-    for level in std::iter::successors(Some(matches), |outer| Some(outer.subcommand()?.1)) {
-        let ids = level.ids().map(Id::as_str).filter(|id| !own_rules.contains(id));
-        paths.extend(ids.filter_map(|id| level.try_get_many::<PathBuf>(id).ok()?).flatten());
-    }
-
-    let mut linked = paths.into_iter().filter_map(|path| Some((path, control::foreign_link(path)?)));
-    let Some((path, linker)) = linked.next().filter(|_| geteuid().is_root()) else {
-        return Ok(Acting::default());
-    };
-
-    match rights_of(linker).filter(|_| linked.all(|(_, other)| other.user == linker.user)) {
-        Some(rights) => Ok(rights.assume()?),
-        None if !is_mapped(linker.user) || Rights::of_this_thread()?.capabilities.is_empty() => {
-            Ok(Acting::default())
-        }
-        None => Err(Failure::new(format!(
-            "{} leads through a symbolic link of the user {}, which root does not follow: name the path without that link",
-            path.display(),
-            linker.user
-        ))),
-    }
-}
-
 /// Reads a file that was found by searching.
 pub(crate) fn read_found(path: &Path) -> io::Result<String> {
     let _linker = act_for_links(&[path])?;
@@ -151,7 +119,7 @@ pub(super) fn can_act_as(owner: FileOwner) -> bool {
 
 /// Returns `None` unless this thread is root and can become that account. In a container it may have no such rights: see
 /// [`Handover`](super::handover::Handover).
-fn rights_of(owner: FileOwner) -> Option<Rights> {
+pub(super) fn rights_of(owner: FileOwner) -> Option<Rights> {
     let needed = CapabilitySet::SETUID | CapabilitySet::SETGID;
     let own = Rights::of_this_thread().ok()?;
     if !own.user.is_root() || !own.capabilities.contains(needed) || !is_mapped(owner.user) {
@@ -169,7 +137,7 @@ fn rights_of(owner: FileOwner) -> Option<Rights> {
 }
 
 /// Returns whether a user exists in this user namespace.
-fn is_mapped(user: u32) -> bool {
+pub(super) fn is_mapped(user: u32) -> bool {
     let Ok(map) = fs::read_to_string("/proc/self/uid_map") else { return true };
     map.lines().any(|line| {
         let numbers: Vec<u64> = line.split_whitespace().filter_map(|number| number.parse().ok()).collect();

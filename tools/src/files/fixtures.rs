@@ -12,6 +12,7 @@ impl Fixtures {
     ///
     /// # Errors
     /// The command fails.
+    #[deprecated(note = "await the command itself")]
     pub async fn keep_during(
         _data_dir: Option<&Path>,
         command: impl Future<Output = CommandResult>,

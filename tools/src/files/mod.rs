@@ -1,12 +1,12 @@
 //! Local files: atomic and temporary files, archives, and the contents of a stopped member's data directory.
 pub mod account;
+pub(crate) mod arguments;
 pub mod atomic_file;
 pub mod cluster_record;
 pub(crate) mod control;
 pub mod fixtures;
 pub(crate) mod former_witness;
-#[doc(hidden)]
-pub mod handover;
+pub(crate) mod handover;
 pub(crate) mod installation;
 pub(crate) mod k3s_installation;
 pub(crate) mod k3s_tokens;

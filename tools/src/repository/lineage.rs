@@ -1,6 +1,7 @@
 //! Determines the ancestry of backups. The result depends only on stored data, never on the local clock, because two
 //! prunes must agree on which backup is the newest.
 use bramble_retention::History;
+use bramble_retention::internal::includes_incarnation;
 
 use super::list::Backup;
 
@@ -59,7 +60,7 @@ impl Backup {
         let digits =
             earlier.cluster().rsplit_once('-').map(|(_, digits)| digits).filter(|digits| digits.len() == 8);
         names.any(|name| own.includes(name, earlier.revision))
-            || digits.is_some_and(|digits| own.includes_incarnation(digits, earlier.revision))
+            || digits.is_some_and(|digits| includes_incarnation(own, digits, earlier.revision))
     }
 }
 

@@ -2,8 +2,8 @@
 use std::collections::BTreeMap;
 
 use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::internal::secrets::is_secret;
 use bramble_setup::pasted::is_padding;
-use bramble_setup::portable;
 use parking_lot::Mutex;
 
 use super::Storage;
@@ -76,7 +76,7 @@ pub(crate) async fn open(url: &str) -> Result<Storage, Failure> {
 }
 
 fn prompt(name: &str) -> std::io::Result<String> {
-    if portable::is_secret(name) {
+    if is_secret(name) {
         return rpassword::prompt_password(format!("{name}: "));
     }
 

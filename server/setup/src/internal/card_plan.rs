@@ -3,6 +3,7 @@ use std::path::Path;
 
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
+use bramble_store::internal::CARD;
 use bramble_store::members::{Roster, RosterMember};
 
 /// The content of `CARD`.
@@ -48,7 +49,7 @@ impl Course {
 impl CardPlan {
     /// Reads the plan in a data directory. A damaged file counts as missing: `YIELDED` holds the store back.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Option<CardPlan> {
-        let body = note::read(disk, dir, note::CARD).ok()??;
+        let body = note::read(disk, dir, CARD).ok()??;
         let course = match body.lines().next()? {
             "separate" => Course::Separate,
             "joins" => Course::Joins,
@@ -80,7 +81,7 @@ impl CardPlan {
         let mut machines = Roster::default();
         machines.add(self.own.clone());
         machines.former.extend(self.example.clone());
-        note::write(disk, dir, note::CARD, &format!("{course}\n{}", machines.encode()))
+        note::write(disk, dir, CARD, &format!("{course}\n{}", machines.encode()))
     }
 
     /// Returns the member that the store was restored from, as far as the restore could tell.
@@ -92,6 +93,28 @@ impl CardPlan {
     pub fn copy_of(&self) -> Option<&str> {
         if let Course::Copy { of } = &self.course { Some(of) } else { None }
     }
+}
+
+/// What a restore's plan means for the [situation](crate::startup::Situation) of its store.
+pub trait RestoredStore {
+    /// Returns whether the operator has chosen the backup over members that have data, or cannot be asked.
+    fn overrules(&self) -> bool;
+
+    /// Returns what the store is a copy of, if its restore has made one.
+    fn copy_of(&self) -> Option<&str>;
+
+    /// Returns whether the store continues a backup that new cards have restored.
+    fn is_successor(&self) -> bool;
+
+    /// Records the operator's `keep`: a new card serves the backup unless its cluster serves, and a copy is a store in
+    /// its own right.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError>;
+
+    /// Like `is_new_card`, for a command that does not know the member's peer URLs.
+    fn awaits_first_start(&self) -> bool;
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use bramble_store::data_dir::note;
 use bramble_store::disk::Disk;
+use bramble_store::internal::WRITTEN;
 
 /// Returns the Unix time of the last write to a store that is not open.
 pub fn read(disk: &dyn Disk, dir: &Path) -> Option<u64> {
@@ -14,14 +15,14 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Option<u64> {
 
 /// Returns the time that is on record.
 pub fn recorded(disk: &dyn Disk, dir: &Path) -> Option<u64> {
-    note::read(disk, dir, note::WRITTEN).ok()??.trim_end().parse().ok()
+    note::read(disk, dir, WRITTEN).ok()??.trim_end().parse().ok()
 }
 
 /// Records the time, or with `None` that the store accepts writes again. It is only shown, so a failure is ignored.
 pub fn record(disk: &dyn Disk, dir: &Path, at_s: Option<u64>) {
     let _ = match at_s {
-        Some(at_s) => note::write(disk, dir, note::WRITTEN, &format!("{at_s}\n")),
-        None => note::remove(disk, dir, note::WRITTEN),
+        Some(at_s) => note::write(disk, dir, WRITTEN, &format!("{at_s}\n")),
+        None => note::remove(disk, dir, WRITTEN),
     };
 }
 

@@ -6,6 +6,7 @@ pub mod card_plan;
 pub mod installation;
 pub mod last_write;
 pub mod roll_call;
+pub mod secrets;
 pub mod socket;
 pub mod start_facts;
 pub mod survey;

@@ -3,6 +3,7 @@ use bramble_store::data_dir::DirectoryState;
 use bramble_store::members::Incarnation;
 
 use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
+use crate::internal::card_plan::RestoredStore;
 use crate::internal::roll_call::MemberNotes;
 
 impl Situation {

@@ -7,6 +7,7 @@ use std::path::Path;
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
 use bramble_store::data_dir::{DataDirError, DirectoryState};
 use bramble_store::disk::Disk;
+use bramble_store::internal::absent;
 use bramble_store::members::{Roster, RosterMember};
 
 use super::advice;
@@ -14,7 +15,7 @@ use super::claims::shares_url;
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
 use super::verdict::{Decision, RecordChange, StartVerdict};
-use crate::internal::card_plan::{CardPlan, Course};
+use crate::internal::card_plan::{CardPlan, Course, RestoredStore};
 use crate::internal::survey::{Survey, SurveyFinding, are_local};
 
 /// Returns the decision, unless the rules for all stores make it.
@@ -58,25 +59,6 @@ impl Situation {
             self.course().is_some_and(|course| !matches!(course, Course::Copy { .. } | Course::Separate));
         let is_listed = self.former.roster.member_at(&self.own_urls).is_some();
         self.state == DirectoryState::Restored && (is_planned || is_listed)
-    }
-
-    /// Returns whether the operator has chosen the backup over members that have data, or cannot be asked.
-    #[doc(hidden)]
-    pub fn overrules(&self) -> bool {
-        self.course() == Some(&Course::Overrules)
-    }
-
-    /// Returns what the store is a copy of, if its restore has made one.
-    #[doc(hidden)]
-    pub fn copy_of(&self) -> Option<&str> {
-        self.plan.as_ref()?.copy_of()
-    }
-
-    /// Returns whether the store continues a backup that new cards have restored.
-    #[doc(hidden)]
-    pub fn is_successor(&self) -> bool {
-        let has_taken_place = !self.former.roster.is_empty() && !self.former.own_urls.is_empty();
-        has_taken_place && self.candidate().was_restored_from(self.former.incarnation)
     }
 
     pub(super) fn course(&self) -> Option<&Course> {
@@ -145,31 +127,10 @@ impl Situation {
         self.former.write(disk, &self.dir, FORMER)
     }
 
-    /// Records the operator's `keep`: a new card serves the backup unless its cluster serves, and a copy is a store in
-    /// its own right.
-    ///
-    /// # Errors
-    /// A file cannot be written.
-    #[doc(hidden)]
-    pub fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
-        if self.copy_of().is_some() {
-            self.change_course(disk, Course::Separate)?;
-        } else if self.awaits_first_start() {
-            self.change_course(disk, Course::Overrules)?;
-        }
-        Ok(())
-    }
-
     fn change_course(&self, disk: &dyn Disk, course: Course) -> Result<CardPlan, DataDirError> {
         let (own, example) = self.plan.clone().map(|plan| (plan.own, plan.example)).unwrap_or_default();
         let plan = CardPlan { course, own, example };
         plan.write(disk, &self.dir).map(|()| plan)
-    }
-
-    /// Like [`Situation::is_new_card`], for a command that does not know the member's peer URLs.
-    #[doc(hidden)]
-    pub fn awaits_first_start(&self) -> bool {
-        self.is_new_card() || self.state == DirectoryState::Restored && self.is_successor()
     }
 
     /// Returns the machines that a store which was restored or recovered at this address has inherited. Its backups
@@ -180,12 +141,38 @@ impl Situation {
             return Vec::new();
         }
 
-        let absent = |urls: &Vec<String>| {
-            roster
-                .member_at(urls)
-                .map_or_else(|| RosterMember::new("", urls, &[]).absent(), RosterMember::absent)
+        let inherited = |urls: &Vec<String>| {
+            roster.member_at(urls).map_or_else(|| absent(&RosterMember::new("", urls, &[])), absent)
         };
-        others.iter().map(absent).collect()
+        others.iter().map(inherited).collect()
+    }
+}
+
+impl RestoredStore for Situation {
+    fn overrules(&self) -> bool {
+        self.course() == Some(&Course::Overrules)
+    }
+
+    fn copy_of(&self) -> Option<&str> {
+        self.plan.as_ref()?.copy_of()
+    }
+
+    fn is_successor(&self) -> bool {
+        let has_taken_place = !self.former.roster.is_empty() && !self.former.own_urls.is_empty();
+        has_taken_place && self.candidate().was_restored_from(self.former.incarnation)
+    }
+
+    fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
+        if self.copy_of().is_some() {
+            self.change_course(disk, Course::Separate)?;
+        } else if self.awaits_first_start() {
+            self.change_course(disk, Course::Overrules)?;
+        }
+        Ok(())
+    }
+
+    fn awaits_first_start(&self) -> bool {
+        self.is_new_card() || self.state == DirectoryState::Restored && self.is_successor()
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bramble_server::config::{
     Config, InvalidSettings, LogFormat, LogOutput, LogSettings, Notice, ServerCommand, Settings,
 };
+use bramble_server::internal::settings_beside;
 use bramble_server::node::{Node, StartError};
 use bramble_server::version;
 use bramble_setup::internal::installation::Installation;
@@ -75,10 +76,10 @@ fn execute(
         return Ok(ExitCode::SUCCESS);
     }
     if line.only_checks() {
-        return Ok(check_config::run(line.settings_beside(installation)));
+        return Ok(check_config::run(settings_beside(line, installation)));
     }
 
-    let mut settings = line.settings_beside(installation)?;
+    let mut settings = settings_beside(line, installation)?;
     if let Some(argv) = for_service {
         return Ok(hand_over::run(argv, &settings, installation));
     }

@@ -14,6 +14,7 @@ use crate::metrics::{Latency, open_descriptors, resident_bytes};
 use crate::tls::validities;
 use crate::upkeep::device_probe::DeviceSettings;
 use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::internal::card_plan::RestoredStore;
 
 /// A mean over fewer flushes is not meaningful.
 const RECENT_FLUSHES_MIN: u64 = 3;

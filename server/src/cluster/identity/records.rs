@@ -8,6 +8,7 @@ use bramble_setup::internal::last_write;
 use bramble_store::data_dir::note;
 use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use bramble_store::disk::Disk;
+use bramble_store::internal::{ROSTER, RosterHistory};
 use bramble_store::members::Roster;
 use futures_util::StreamExt;
 use tokio::time::sleep;
@@ -111,10 +112,9 @@ async fn save_roster(cluster: &Cluster, answers: &[Sighting]) {
     let before = std::mem::replace(&mut *cluster.known_roster.lock(), roster.clone());
     if roster != before && roster.machines().count() > 1 {
         // Without the file, a restore asks about a machine that it would have known.
-        let _ = in_directory(cluster, move |disk, dir| {
-            note::write(disk, dir, note::ROSTER, &within_limit(&roster))
-        })
-        .await;
+        let _ =
+            in_directory(cluster, move |disk, dir| note::write(disk, dir, ROSTER, &within_limit(&roster)))
+                .await;
     }
 }
 

@@ -8,6 +8,8 @@ use bramble_setup::credentials::{AuthoritySet, RotationStage};
 use bramble_setup::startup::{Situation, shares_url};
 use bramble_store::data_dir::note;
 use bramble_store::data_dir::start::Starts;
+use bramble_store::internal::absent;
+use bramble_store::internal::{ROSTER, RosterHistory};
 use bramble_store::members::{Roster, RosterMember};
 use parking_lot::Mutex;
 
@@ -97,7 +99,7 @@ pub(crate) struct ClusterParts {
 impl Cluster {
     pub(crate) fn new(parts: ClusterParts) -> Cluster {
         let ClusterParts { replica, config, restored, .. } = parts;
-        let recorded = note::read(&*parts.environment.disk, &config.data_dir, note::ROSTER).ok().flatten();
+        let recorded = note::read(&*parts.environment.disk, &config.data_dir, ROSTER).ok().flatten();
         Cluster {
             contacts: Contacts::new(&replica, config.advertise_peer.clone(), parts.routes),
             started_unrecorded: restored.is_none()
@@ -138,7 +140,7 @@ impl Cluster {
         let known = self.known_roster.lock();
         if !self.replica.raft.incarnation().is_original() {
             let named = |machine: RosterMember| match known.machine_at(&machine.peer_urls) {
-                Some(before) if machine.name.is_empty() => RosterMember::absent(before),
+                Some(before) if machine.name.is_empty() => absent(before),
                 _ => machine,
             };
             roster.add(self.situation.inherited_machines().into_iter().map(named));

@@ -77,7 +77,6 @@ pub(crate) fn restore_socket_directory(own: &RosterMember) -> Result<Option<Stri
 ///
 /// # Errors
 /// The member has no certificates, or its listeners are set somewhere else.
-#[doc(hidden)]
 pub fn add_tls_listener() -> CommandResult {
     if !installation::settings()?.is_some_and(|service| layout::has_settings(service.data_dir())) {
         return Err(Failure::new("the service has no certificates: run `sudo bramble init --service`"));

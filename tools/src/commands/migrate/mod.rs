@@ -13,7 +13,7 @@ mod journal;
 mod k3s;
 mod k3s_config;
 mod k3s_link;
-mod listeners;
+pub(crate) mod listeners;
 mod member;
 mod microk8s;
 mod program;
@@ -34,8 +34,6 @@ use crate::client::Connection;
 use action::Action;
 pub use connect::Connect;
 use journal::Journal;
-#[doc(hidden)]
-pub use listeners::add_tls_listener;
 pub(crate) use listeners::restore_socket_directory;
 use program::Supervisor;
 pub(crate) use token::TokenBackup;

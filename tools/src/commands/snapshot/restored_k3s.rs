@@ -35,7 +35,11 @@ impl RestoredK3s {
         let own = KeptTokens::read(data_dir);
         let all: KeptTokens = self.tokens.iter().chain(own.iter()).collect();
         let fitting = all.fitting(&self.keys);
-        KeptTokens::from_iter(all.iter().chain(fitting)).write(data_dir)?;
+        let mut kept = all.clone();
+        if let Some(token) = fitting {
+            kept.make_current(token);
+        }
+        kept.write(data_dir)?;
 
         Ok(match (fitting, own.current()) {
             (None, _) if self.keys.is_empty() => None,

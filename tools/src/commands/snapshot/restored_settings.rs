@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::internal::secrets::is_secret;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, variable_of};
 use bramble_setup::{layout, portable};
 use bramble_store::members::RosterMember;
@@ -56,7 +57,7 @@ pub(super) fn put_back(
         settings_file::append(COMMENT, &variables)?;
         lines.push(format!("Added to {SETTINGS_FILE}:"));
         lines.extend(variables.iter().map(|(name, value)| {
-            if portable::is_secret(name) { format!("  {name} (secret)") } else { format!("  {name}={value}") }
+            if is_secret(name) { format!("  {name} (secret)") } else { format!("  {name}={value}") }
         }));
     }
 

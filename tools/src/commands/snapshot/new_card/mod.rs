@@ -20,6 +20,7 @@ use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 use bramble_setup::startup::{YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::absent;
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 use bramble_store::repair::former_cluster;
 
@@ -107,7 +108,7 @@ impl NewCard {
         let mut claimants = Vec::new();
         if let Some(succession) = &succession {
             claimants = succession.claimants().await.unwrap_or_default();
-            roster.add(claimants.iter().map(RosterMember::absent));
+            roster.add(claimants.iter().map(absent));
         }
 
         let credentials =
@@ -218,7 +219,7 @@ impl NewCard {
         match outcome {
             Ok(ClaimOutcome::Won) => {}
             Ok(ClaimOutcome::Lost(claimant)) => {
-                self.roster.add([claimant.absent()]);
+                self.roster.add([absent(&claimant)]);
                 self.claimant = Some(claimant);
                 self.course = Course::FollowsClaimant;
             }

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local};
 use bramble_setup::startup::{PeerAnswer, PeerPhase};
+use bramble_store::internal::{RosterHistory, absent};
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -103,6 +104,6 @@ pub(super) fn update(roster: &mut Roster, later: Roster) {
         member.access = earlier.member_at(&member.peer_urls).and_then(|before| before.access.clone());
     }
 
-    roster.add(earlier.members.iter().map(RosterMember::absent));
+    roster.add(earlier.members.iter().map(absent));
     roster.remember(&earlier.former);
 }

@@ -1,0 +1,4 @@
+//! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub use crate::commands::migrate::listeners::add_tls_listener;
+pub use crate::files::arguments::act_for_arguments;
+pub use crate::files::handover::Handover;
