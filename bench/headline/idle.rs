@@ -13,7 +13,7 @@ use crate::Entrant;
 use crate::session::{self, Session};
 
 pub const IDLE: &str = "under an idle control plane";
-const WITH_ELECTIONS: &str = "with elections";
+pub const WITH_ELECTIONS: &str = "with elections";
 
 /// The API server renews its endpoint in the store, which must not be loopback. Nothing connects to it.
 pub const API_SERVER_FLAGS: &str = "--advertise-address=192.0.2.1 --authorization-mode=Node,RBAC";

@@ -12,6 +12,7 @@ mod idle;
 mod objects;
 mod report;
 mod session;
+mod summary;
 mod waits;
 
 use std::path::PathBuf;
@@ -119,7 +120,7 @@ enum Part {
     Cpu,
     /// Puts, gets, pages, updates and watchers on one member, without TLS
     Single,
-    /// Whole lists, a new member and a large put, with real Kubernetes objects and also with a memory limit
+    /// A start, whole lists, a new member and a large put, with real Kubernetes objects and also with a memory limit
     Waits,
     /// Memory, files and restart time with a million keys
     Million,

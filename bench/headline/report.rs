@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::goals;
 use crate::session::{MANY_CREATORS, Session};
-use crate::{CommandLine, Entrant, Part, card, waits};
+use crate::{CommandLine, Entrant, Part, card, summary, waits};
 
 /// When, where and on what the run took place.
 pub struct Setup {
@@ -57,16 +57,19 @@ impl Setup {
     }
 
     pub fn markdown(&self, session: &Session<'_>) -> String {
-        let mut text = "# Headline figures\n\n| | |\n|---|---|\n".to_owned();
+        let mut text = "# Headline figures\n\n".to_owned();
+        if session.has_failed {
+            text += "**Some measurements failed.** The reasons are below their tables.\n\n";
+        }
+        text += &summary::markdown(&session.report);
+
+        text += "## Setup\n\n| | |\n|---|---|\n";
         for (name, fact) in &self.facts {
             let _ = writeln!(text, "| {name} | {fact} |");
         }
 
         let _ =
             writeln!(text, "| duration | {:.1} minutes |\n", session.begun.elapsed().as_secs_f64() / 60.0);
-        if session.has_failed {
-            text += "**Some measurements failed.** The reasons are below their tables.\n\n";
-        }
 
         let _ = writeln!(text, "{DURABILITY}\n");
         for bramble in binaries(session).filter(|_| session.line.goals) {
@@ -75,7 +78,8 @@ impl Setup {
             }
         }
 
-        let _ = write!(text, "## Figures\n\n{}## Method\n\n", session.report.markdown_of("", main_figures));
+        let figures = session.report.merged(waits::LIST_OF, waits::CPU, "CPU time of a whole list, in ms");
+        let _ = write!(text, "## Figures\n\n{}## Method\n\n", figures.markdown_of("", main_figures));
         let line = session.line;
         let parts = line.parts.iter().map(|part| method(*part, line));
         for paragraph in common_method(line).into_iter().chain(parts) {
@@ -188,12 +192,13 @@ fn method(part: Part, line: &CommandLine) -> String {
             KIB.keys
         ),
         Part::Waits => format!(
-            "**Lists, a new member and a large put:** Bramble runs with `--profile=pi`, and in the columns *{}* also with \
-             `{}`. The values are objects that a real API server has stored, copied with new UIDs and digests, and \
-             written in random order. In each turn the server is restarted with a warm page cache, and lists all keys \
-             three times, without TLS. The *sender* is a single member, from the request that adds a learner until that \
-             has all keys, in one turn; its bytes are those of the loopback interface. The large put is the first on an open \
-             connection, through a proxy that delays the data.",
+            "**A start, lists, a new member and a large put:** Bramble runs with `--profile=pi`, and in the columns *{}* \
+             also with `{}`. The values are objects that a real API server has stored, copied with new UIDs and digests, \
+             and written in random order. Before a *start*, the server gets SIGKILL, and its data is evicted from the page \
+             cache; the figures are those at its first answer to a linearizable get. For the lists, it is restarted with a \
+             warm page cache in each turn, and lists all keys three times, without TLS. The *sender* is a single member, \
+             from the request that adds a learner until that has all keys; its bytes are those of the loopback interface. \
+             The large put is the first on an open connection, through a proxy that delays the data.",
             waits::LIMITED,
             waits::MEMORY_LIMIT
         ),

@@ -1,14 +1,17 @@
-//! Measures what an owner waits for: whole lists, a new member that catches up, and a large put over a long link.
+//! Measures what an owner waits for: a start after a power cut, whole lists, a new member that catches up, and a large put
+//! over a long link.
+use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble_bench::disk::Disk;
 use bramble_bench::versus::{Column, Figures, Rival, Running, at_rest};
-use bramble_bench::{BenchError, slow_link};
+use bramble_bench::{BenchError, memory_figures, slow_link};
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::{PutRequest, RangeRequest};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use rustix::fs::{Advice, fadvise};
 use tonic::transport::Channel;
 
 use crate::Entrant;
@@ -18,6 +21,8 @@ use crate::session::{self, MANY_CREATORS, Session};
 pub const CPU: &str = "CPU ms";
 pub const SENT: &str = "sent MB";
 pub const TIME: &str = "ms";
+/// The names of the scenes on lists begin with this.
+pub const LIST_OF: &str = "list of";
 pub const LARGE_PUT: &str = "put of 1 MB over a round trip of 40 ms";
 
 pub const MEMORY_LIMIT: &str = "--memory-max=128MiB";
@@ -36,6 +41,7 @@ const IDLE_CPU_S: f64 = 0.01;
 
 /// The names of the scenes on one set of keys.
 pub struct SceneNames {
+    pub start: String,
     pub cold: String,
     pub stream: String,
     pub pages: String,
@@ -49,13 +55,23 @@ pub enum ValueKind {
     Small,
 }
 
+impl ValueKind {
+    fn name(self) -> &'static str {
+        match self {
+            ValueKind::Pods => "pods",
+            ValueKind::Small => "small objects",
+        }
+    }
+}
+
 impl SceneNames {
     pub fn of(keys: u64, kind: ValueKind) -> SceneNames {
-        let what = format!("{keys} {}", if kind == ValueKind::Pods { "pods" } else { "small objects" });
+        let what = format!("{keys} {}", kind.name());
         SceneNames {
-            cold: format!("list of {what} after a restart"),
-            stream: format!("list of {what} as RangeStream"),
-            pages: format!("list of {what} in pages of {PAGE_KEYS}"),
+            start: format!("start with {what} after a kill, until the first read"),
+            cold: format!("{LIST_OF} {what} after a restart"),
+            stream: format!("{LIST_OF} {what} as RangeStream"),
+            pages: format!("{LIST_OF} {what} in pages of {PAGE_KEYS}"),
             catch_up: format!("sender of {what} to a new member"),
         }
     }
@@ -76,7 +92,7 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
     for keys in session.line.list_keys.clone() {
         for (kind, objects) in [(ValueKind::Pods, &objects.pods), (ValueKind::Small, &objects.small)] {
             let names = SceneNames::of(keys, kind);
-            let sizes = format!("the values have {} B on average", objects.mean_bytes());
+            let sizes = format!("the {} have {} B on average", kind.name(), objects.mean_bytes());
             session.report.note(&names.cold, Rival::Bramble, &sizes);
 
             session.progress(&format!("Waits: {}", names.stream));
@@ -86,6 +102,7 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
             }
             if kind == ValueKind::Pods {
                 catch_up(session, &servers, &names).await?;
+                starts(session, &mut servers, &names).await?;
             }
             lists(session, servers, keys, &names).await?;
         }
@@ -163,34 +180,32 @@ async fn cpu_of(
     Ok(Figures::from([(CPU, (server.process_usage()?.cpu_s - before) * 1e3)]))
 }
 
-/// Has one turn, because a second learner would also replay the membership changes of the first.
 async fn catch_up(
     session: &mut Session<'_>,
     servers: &[Filled],
     names: &SceneNames,
 ) -> Result<(), BenchError> {
-    for Filled { server, entrant, disk } in servers {
-        match sender_figures(server, &disk.files().join("learner")).await {
-            Ok(figures) => session.report.add(&names.catch_up, entrant.column.clone(), figures),
-            Err(why) => session.failed(&names.catch_up, &entrant.column, &why),
+    for _ in 0..session.line.turns {
+        for Filled { server, entrant, disk } in servers {
+            match sender_figures(server, &disk.files().join("learner")).await {
+                Ok(figures) => session.report.add(&names.catch_up, entrant.column.clone(), figures),
+                Err(why) => session.failed(&names.catch_up, &entrant.column, &why),
+            }
+            settled(server).await?;
         }
-        settled(server).await?;
     }
     Ok(())
 }
 
 async fn sender_figures(server: &Running, learner_dir: &Path) -> Result<Figures, BenchError> {
     let bytes_before = loopback_bytes()?;
-    let mut learner = None;
-    let mut figures = cpu_of(server, async {
-        learner = Some(server.add_learner(learner_dir).await?);
-        Ok(())
-    })
-    .await?;
-    figures.insert(SENT, (loopback_bytes()? - bytes_before) as f64 / 1e6);
+    let cpu_s_before = server.process_usage()?.cpu_s;
+    let learner = server.add_learner(learner_dir).await?;
+    let cpu_s = server.process_usage()?.cpu_s - cpu_s_before;
+    let bytes = (loopback_bytes()? - bytes_before).saturating_sub(learner.polled_bytes);
 
-    server.remove_learner(learner.ok_or("no learner")?).await?;
-    Ok(figures)
+    server.remove_learner(learner).await?;
+    Ok(Figures::from([(CPU, cpu_s * 1e3), (SENT, bytes as f64 / 1e6)]))
 }
 
 fn loopback_bytes() -> Result<u64, BenchError> {
@@ -198,6 +213,42 @@ fn loopback_bytes() -> Result<u64, BenchError> {
     let counters = interfaces.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
     let received = counters.and_then(|counters| counters.split_whitespace().next()?.parse().ok());
     received.ok_or_else(|| "/proc/net/dev has no counter for lo".into())
+}
+
+/// Starts each server as after a power cut: it has not shut down, and none of its files is cached.
+async fn starts(
+    session: &mut Session<'_>,
+    servers: &mut [Filled],
+    names: &SceneNames,
+) -> Result<(), BenchError> {
+    for _ in 0..session.line.turns {
+        for Filled { server, entrant, .. } in servers.iter_mut() {
+            server.kill()?;
+            evict_from_page_cache(server.data())?;
+            *server = Running::start(server.rival, &entrant.programs, server.data()).await?;
+
+            let usage = server.process_usage()?;
+            let mut figures = Figures::from(memory_figures!(usage, ""));
+            figures.insert(TIME, server.started_in.as_secs_f64() * 1e3);
+            figures.insert(CPU, usage.cpu_s * 1e3);
+            session.report.add(&names.start, entrant.column.clone(), figures);
+            settled(server).await?;
+        }
+    }
+    Ok(())
+}
+
+fn evict_from_page_cache(path: &Path) -> std::io::Result<()> {
+    if path.is_dir() {
+        return std::fs::read_dir(path)?.try_for_each(|entry| evict_from_page_cache(&entry?.path()));
+    }
+    if path.is_file() {
+        // The kernel keeps dirty pages.
+        let file = File::open(path)?;
+        file.sync_all()?;
+        fadvise(&file, 0, None, Advice::DontNeed)?;
+    }
+    Ok(())
 }
 
 async fn lists(

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod goals;
 mod learner;
 mod many;
+mod metrics;
 mod plots;
 pub mod programs;
 mod report;

@@ -39,6 +39,7 @@ impl fmt::Display for Column {
 }
 
 /// The results of one scene.
+#[derive(Clone)]
 pub(super) struct SceneResults {
     pub name: String,
     pub rivals: BTreeMap<Column, Vec<Figures>>,
@@ -46,6 +47,14 @@ pub(super) struct SceneResults {
     notes: Vec<String>,
     /// The latency distribution of the first run.
     pub curves: BTreeMap<Column, Curve>,
+}
+
+impl SceneResults {
+    fn add_note(&mut self, note: String) {
+        if !self.notes.contains(&note) {
+            self.notes.push(note);
+        }
+    }
 }
 
 /// The median, minimum and maximum of a figure.
@@ -71,6 +80,11 @@ impl Spread {
         let least = *seen.first()?;
         let most = *seen.last()?;
         Some(Spread { median: (seen[(seen.len() - 1) / 2] + seen[seen.len() / 2]) / 2.0, least, most })
+    }
+
+    /// Returns the spread in a unit that is `divisor` times as large.
+    pub fn divided_by(self, divisor: f64) -> Spread {
+        Spread { median: self.median / divisor, least: self.least / divisor, most: self.most / divisor }
     }
 
     /// Returns the median, with minimum and maximum in brackets if they differ. A spread above 2 % supports two digits.
@@ -114,9 +128,7 @@ impl Report {
         let column = column.into();
         let note = format!("{column}: {}", note.replace('\n', "; "));
         results.rivals.entry(column).or_default();
-        if !results.notes.contains(&note) {
-            results.notes.push(note);
-        }
+        results.add_note(note);
     }
 
     fn results(&mut self, name: &str) -> &mut SceneResults {
@@ -128,6 +140,27 @@ impl Report {
             self.scenes.len() - 1
         });
         &mut self.scenes[at]
+    }
+
+    /// Returns a copy that has one scene `table` for all scenes whose name begins with `prefix`. Each of them becomes a row,
+    /// with its `figure`.
+    pub fn merged(&self, prefix: &str, figure: &str, table: &str) -> Report {
+        let mut merged = Report::default();
+        for scene in &self.scenes {
+            let Some(row) = scene.name.strip_prefix(prefix) else {
+                merged.scenes.push(scene.clone());
+                continue;
+            };
+
+            let row: &'static str = row.trim().to_owned().leak();
+            for (column, runs) in &scene.rivals {
+                for value in runs.iter().filter_map(|run| run.get(figure)) {
+                    merged.add(table, column.clone(), Figures::from([(row, *value)]));
+                }
+            }
+            scene.notes.iter().for_each(|note| merged.results(table).add_note(note.clone()));
+        }
+        merged
     }
 
     /// Returns a Markdown table for each scene, with a column per server. `what` is in the corner of each table.
@@ -205,8 +238,7 @@ fn in_readable_unit(name: &str, spreads: Vec<Option<Spread>>) -> (String, Vec<Op
         return (name.to_owned(), spreads);
     }
 
-    let convert = |it: Spread| Spread { median: it.median / 1e3, least: it.least / 1e3, most: it.most / 1e3 };
-    (larger, spreads.into_iter().map(|spread| spread.map(convert)).collect())
+    (larger, spreads.into_iter().map(|spread| Some(spread?.divided_by(1e3))).collect())
 }
 
 fn figure_names(rivals: &BTreeMap<Column, Vec<Figures>>) -> Vec<&'static str> {
@@ -264,6 +296,19 @@ mod tests {
         let even = [1.0, 2.0, 4.0, 9.0].map(|value| Figures::from([("x", value)]));
         assert_eq!(Spread::of(&even, "x").map(|spread| spread.median), Some(3.0));
         assert_eq!(Spread::of(&even, "y"), None);
+    }
+
+    #[test]
+    fn merged_scenes_are_rows_of_one_table() {
+        let mut report = Report::default();
+        for (scene, value) in [("list of a", 1.0), ("other", 2.0), ("list of b", 3.0), ("list of b", 5.0)] {
+            report.add(scene, Rival::Bramble, Figures::from([("ms", value)]));
+            report.note(scene, Rival::Bramble, "warm");
+        }
+
+        let text = report.merged("list of", "ms", "lists").markdown("");
+        assert!(text.starts_with("### lists\n"), "{text}");
+        assert!(text.contains("| a | 1 |\n| b | 4 (3–5) |\n\nBramble: warm\n\n### other"), "{text}");
     }
 
     #[test]

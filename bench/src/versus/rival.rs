@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::Channel;
 
-use super::{ProcessUsage, Programs, peak_bytes, process_usage};
+use super::{ProcessUsage, Programs, metrics, peak_bytes, process_usage};
 use crate::load::Work;
 
 /// How long a server may take until it answers.
@@ -56,7 +56,11 @@ impl Seat {
     /// Returns a seat with ports that are not in use.
     pub(super) fn free(name: &str) -> io::Result<Seat> {
         let ports = free_ports(2)?;
-        Ok(Seat { name: name.to_owned(), client_port: ports[0], peer_port: ports[1], dialled_port: ports[1] })
+        Ok(Seat::on(name, ports[0], ports[1]))
+    }
+
+    pub(super) fn on(name: &str, client_port: u16, peer_port: u16) -> Seat {
+        Seat { name: name.to_owned(), client_port, peer_port, dialled_port: peer_port }
     }
 
     pub(super) fn peer_url(&self, programs: &Programs) -> String {
@@ -216,9 +220,7 @@ impl Running {
     pub(super) async fn ready(&mut self) -> io::Result<()> {
         let name = self.rival.name();
         while !self.answers().await {
-            if let Some(ended) = self.child.try_wait()? {
-                return Err(io::Error::other(format!("{name} exited: {ended} ({})", self.command)));
-            }
+            self.check_running()?;
             if self.begun.elapsed() > START_WITHIN {
                 return Err(io::Error::other(format!("{name} did not become ready within {START_WITHIN:?}")));
             }
@@ -226,6 +228,11 @@ impl Running {
         }
         self.started_in = self.begun.elapsed();
         Ok(())
+    }
+
+    pub(super) fn check_running(&mut self) -> io::Result<()> {
+        let Some(ended) = self.child.try_wait()? else { return Ok(()) };
+        Err(io::Error::other(format!("{} exited: {ended} ({})", self.rival.name(), self.command)))
     }
 
     async fn answers(&self) -> bool {
@@ -305,14 +312,7 @@ impl Running {
     /// # Errors
     /// The server does not answer.
     pub fn counter(&self, name: &str, labels: &str) -> io::Result<f64> {
-        use io::{Read as _, Write as _};
-        let mut stream = std::net::TcpStream::connect(("127.0.0.1", self.port()))?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        let lines = text.lines().filter_map(|line| line.strip_prefix(name));
-        let ours = lines.filter(|rest| rest.starts_with(['{', ' ']) && rest.contains(labels));
-        Ok(ours.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).sum())
+        Ok(metrics::sum(&metrics::fetch(self.port())?, name, labels))
     }
 
     /// Stops the server cleanly and starts it again on the same data.
