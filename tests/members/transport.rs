@@ -7,6 +7,7 @@ use bramble_server::peer::wire::{Timing, Wire};
 use bramble_server::peer::words::declined::Reason;
 use bramble_server::peer::{Address, Answer, Ask, Greeting, Inbox, PeerNet, Question, Say, Trouble, words};
 use bramble_tests::isolated::{blackhole, configure, isolated};
+use bramble_tests::slow_link;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -94,6 +95,23 @@ fn callers_share_an_attempt_that_recovers_soon_after_a_blackhole() {
         configure("ip addr add 10.77.0.50/32 dev lo");
         let took = until_answered(&net, &to).await;
         assert!(took < 2 * SECOND, "{took:?}");
+    });
+}
+
+#[test]
+fn a_handshake_may_take_longer_than_a_silence_but_not_for_ever() {
+    isolated(async || {
+        let _member = listening();
+        let net = net(Vec::new());
+        // The member's first bytes arrive after two round trips, of which the kernel knows nothing.
+        let proxy = format!("http://127.0.0.1:{}", slow_link::port_before(2380, SECOND * 4 / 5).await);
+        net.ask(&address(ID, &[&proxy]), question(ID, 0), 20 * SECOND).await.expect("an answer");
+
+        let _stopped_member = TcpListener::bind("127.0.0.1:2381").expect("a free port");
+        let to = address(ID, &["http://127.0.0.1:2381"]);
+        let asked = timeout(30 * SECOND, net.ask(&to, question(ID, 0), 60 * SECOND)).await;
+        let trouble = asked.expect("the attempt ends").expect_err("nobody answers");
+        assert!(matches!(&trouble, Trouble::Unreachable(why) if why.contains("handshake")), "{trouble}");
     });
 }
 

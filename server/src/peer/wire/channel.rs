@@ -101,7 +101,7 @@ impl PeerChannel {
             .keep_alive_timeout(PING_TIMEOUT)
             .initial_connection_window_size(WINDOW_BYTES)
             .initial_stream_window_size(WINDOW_BYTES / 2)
-            .handshake(TokioIo::new(WatchedSocket::new(stream, settings.timing, status.clone())))
+            .handshake(TokioIo::new(WatchedSocket::dialled(stream, settings.timing, status.clone())))
             .await
             .map_err(|error| status.closed().map_or_else(|| bramble_tls::explain(&error), str::to_owned))
             .map_err(DialError::Transport)?;

@@ -222,7 +222,7 @@ impl PeerListener {
         service: GrpcService,
         limits: ConnectionLimits,
     ) -> Result<(), BoxError> {
-        let socket = WatchedSocket::new(stream, self.settings.timing, Arc::default());
+        let socket = WatchedSocket::accepted(stream, self.settings.timing);
         let service = TowerToHyperService::new(service);
         let service = service_fn(move |request: http::Request<Incoming>| match probe(&request) {
             Some(response) => Either::Left(std::future::ready(Ok(response))),

@@ -107,15 +107,32 @@ pub(super) struct WatchedSocket<S> {
     timing: Timing,
     status: Arc<SocketStatus>,
     has_read: bool,
+    /// Whether this side has connected. Until the first bytes arrive, only the dialler's handshake timeout applies then: a
+    /// handshake takes several round trips, and behind a proxy the kernel does not know how long those are.
+    has_dialled: bool,
     /// The time of the last activity from the peer.
     last_activity: Instant,
     check: Pin<Box<Sleep>>,
 }
 
 impl<S: AsRawFd> WatchedSocket<S> {
-    pub(super) fn new(stream: S, timing: Timing, status: Arc<SocketStatus>) -> WatchedSocket<S> {
-        let check = Box::pin(sleep(timing.ping));
-        WatchedSocket { stream, timing, status, has_read: false, last_activity: Instant::now(), check }
+    pub(super) fn accepted(stream: S, timing: Timing) -> WatchedSocket<S> {
+        WatchedSocket {
+            stream,
+            timing,
+            status: Arc::default(),
+            has_read: false,
+            has_dialled: false,
+            last_activity: Instant::now(),
+            check: Box::pin(sleep(timing.ping)),
+        }
+    }
+
+    pub(super) fn dialled(stream: S, timing: Timing, status: Arc<SocketStatus>) -> WatchedSocket<S> {
+        let mut socket = WatchedSocket::accepted(stream, timing);
+        socket.status = status;
+        socket.has_dialled = true;
+        socket
     }
 
     /// Polls the stream, unless the connection is closed or has timed out.
@@ -146,6 +163,10 @@ impl<S: AsRawFd> WatchedSocket<S> {
     }
 
     fn check_silence(&mut self, context: &mut Context<'_>) {
+        if self.has_dialled && !self.has_read {
+            return;
+        }
+
         let Timing { ping, silence } = self.timing;
         while self.check.as_mut().poll(context).is_ready() {
             let now = Instant::now();
