@@ -182,7 +182,7 @@ impl<S> ClientStream<S> {
         }
 
         if matches!(self.end, End::Open)
-            && let Some(why) = self.guard.violation(now, &self.share)
+            && let Some(why) = self.guard.violation(&self.share)
         {
             self.end = End::Goaway(goaway(self.last_stream, ENHANCE_YOUR_CALM, why));
         }
@@ -272,7 +272,8 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
         ready!(self.guard.poll_turn(context));
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if polled.is_pending() {
+        // The runtime also makes a read wait when this task has had its turn.
+        if polled.is_pending() && tokio::task::coop::has_budget_remaining() {
             self.guard.paused();
         }
 

@@ -35,9 +35,10 @@ const CONTENT_CREDIT: Duration = Duration::from_micros(100);
 const CANCELLED_CALL_COST: Duration = Duration::from_micros(300);
 /// The burst allowance: how far a client may run ahead of the rate limit.
 const BURST: Duration = Duration::from_millis(250);
-/// How long a client may be throttled continuously before it is disconnected. The limit is generous because a
-/// well-behaved client may cancel thousands of RPCs at once.
-const SLOWED_DOWN_MAX: Duration = Duration::from_secs(10);
+/// The cost that a client may run up without a pause before it is disconnected. It is not measured by the clock, because a
+/// slow machine never reaches the permitted rate. It is generous because a well-behaved client may cancel thousands of RPCs
+/// at once.
+const FLOOD_COST_MAX: Duration = Duration::from_secs(10);
 
 /// The ping and frame rate limits of one connection.
 #[derive(Debug)]
@@ -81,12 +82,12 @@ impl FloodGuard {
 
     /// Records that the socket has no more input for now.
     pub(super) fn paused(&mut self) {
-        self.pace.slowed_down_since = None;
+        self.pace.cost_since_pause = Duration::ZERO;
         self.has_cancelled_calls = false;
     }
 
     /// If the connection must be closed, counts that and returns the GOAWAY debug data.
-    pub(super) fn violation(&self, now: Instant, share: &Share) -> Option<&'static [u8]> {
+    pub(super) fn violation(&self, share: &Share) -> Option<&'static [u8]> {
         if self.too_many_pings {
             let interval = self.pings.interval_min;
             share.refuse(
@@ -94,9 +95,12 @@ impl FloodGuard {
                 format_args!("one in {interval:?}, or in {IDLE_PING_INTERVAL:?} without a call"),
             );
             Some(b"too_many_pings")
-        } else if self.pace.is_exceeded(now) {
+        } else if self.pace.cost_since_pause > FLOOD_COST_MAX {
             let exceeded = if self.has_cancelled_calls { Exceeded::Resets } else { Exceeded::Frames };
-            share.refuse(exceeded, format_args!("slowed down for {SLOWED_DOWN_MAX:?}"));
+            share.refuse(
+                exceeded,
+                format_args!("as many as are allowed in {FLOOD_COST_MAX:?}, without a pause"),
+            );
             Some(b"too_many_frames")
         } else {
             None
@@ -147,29 +151,30 @@ struct FrameRate {
     /// The time by which all frames received so far would have arrived, had they been sent at the permitted rate.
     paid_at: Option<Instant>,
     sleep: Option<Pin<Box<Sleep>>>,
-    /// When the current period of continuous throttling began.
-    slowed_down_since: Option<Instant>,
+    /// The cost, less the credit, of the frames since the socket last had no input.
+    cost_since_pause: Duration,
 }
 
 impl FrameRate {
     fn received(&mut self, kind: u8, now: Instant) {
         match kind {
-            HEADERS | DATA => self.paid_at = self.paid_at.and_then(|at| at.checked_sub(CONTENT_CREDIT)),
+            HEADERS | DATA => self.credit(CONTENT_CREDIT),
             _ => self.charge(EMPTY_FRAME_COST, now),
         }
     }
 
     fn charge(&mut self, cost: Duration, now: Instant) {
         self.paid_at = Some(self.paid_at.unwrap_or(now).max(now) + cost);
+        self.cost_since_pause += cost;
     }
 
-    fn is_exceeded(&self, now: Instant) -> bool {
-        self.slowed_down_since.is_some_and(|since| now > since + SLOWED_DOWN_MAX)
+    fn credit(&mut self, amount: Duration) {
+        self.paid_at = self.paid_at.and_then(|at| at.checked_sub(amount));
+        self.cost_since_pause = self.cost_since_pause.saturating_sub(amount);
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(paid_at) = self.paid_at.filter(|paid_at| *paid_at > Instant::now() + BURST) {
-            self.slowed_down_since.get_or_insert_with(Instant::now);
             let sleep = self.sleep.get_or_insert_with(|| Box::pin(sleep_until(paid_at - BURST)));
             ready!(sleep.as_mut().poll(context));
         }

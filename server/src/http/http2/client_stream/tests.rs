@@ -1,4 +1,5 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::task::coop;
 
 use super::super::frames::{ACK, DATA, PING};
 use super::*;
@@ -242,6 +243,17 @@ async fn frames_without_content_are_read_at_a_bounded_rate() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_floods_without_a_pause_is_disconnected() {
+    let took = flood_until_disconnected(Duration::ZERO).await;
+    assert!((9..20).contains(&took.as_secs()), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn so_is_one_that_floods_a_server_too_slow_for_the_permitted_rate() {
+    flood_until_disconnected(Duration::from_millis(5)).await;
+}
+
+/// Returns how long that takes if the server needs `work` for each 512 bytes.
+async fn flood_until_disconnected(work: Duration) -> Duration {
     let (client, mut server) = connected(1 << 16);
     let (mut hears, mut says) = tokio::io::split(client);
     let begun = Instant::now();
@@ -251,12 +263,20 @@ async fn a_client_that_floods_without_a_pause_is_disconnected() {
     });
 
     let mut buffer = [0; 512];
-    while server.read(&mut buffer).await.expect("read") > 0 {}
-    assert!((10..20).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+    while server.read(&mut buffer).await.expect("read") > 0 {
+        if !work.is_zero() {
+            tokio::time::sleep(work).await;
+            while coop::has_budget_remaining() {
+                coop::consume_budget().await;
+            }
+        }
+    }
+    let took = begun.elapsed();
     drop(server);
 
     let mut said = Vec::new();
     hears.read_to_end(&mut said).await.expect("a clean end");
     assert_eq!(said[9 + 8..], *b"too_many_frames");
     flood.await.expect("no panic");
+    took
 }
