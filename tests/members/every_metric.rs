@@ -143,6 +143,7 @@ async fn live(cluster: &mut Cluster, moved: &Moved) {
 
 #[test]
 fn every_metric_moves_or_has_a_reason_not_to() {
+    let _turn = crate::heavy_work();
     let backups = tempfile::tempdir().expect("a directory");
     let setup = Setup::bramble()
         .arg("--profile=pi")

@@ -49,6 +49,12 @@ use bramble_tests::process::Setup;
 use bramble_tests::wait::eventually;
 use bramble_tests::wire::Wire;
 
+/// Held by the tests that keep two CPUs busy for minutes. Together, they would make all others miss their deadlines.
+fn heavy_work() -> std::sync::MutexGuard<'static, ()> {
+    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
 /// Returns settings with which no member loses its leadership by chance on a busy machine.
 fn patient() -> Setup {
     Setup::bramble().arg("--heartbeat-interval=500").arg("--election-timeout=5000")

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
+use bramble_tests::wait::retry;
 use serde_json::Value;
 
 use super::{eventually, patient, status};
@@ -68,9 +69,9 @@ async fn an_election_has_a_reason() {
     })
     .await;
     cluster.server(third).resume();
-    eventually("the earlier leader knows that it was late", async || {
+    retry("the earlier leader knows that it was late", || {
         let reasons = reasons(cluster.server(third), "another member became the leader");
-        reasons.into_iter().find(|reason| reason.contains("this member was the leader and stalled"))
-    })
-    .await;
+        let knows = reasons.iter().any(|reason| reason.contains("this member was the leader and stalled"));
+        if knows { Ok(()) } else { Err(cluster.server(third).log()) }
+    });
 }

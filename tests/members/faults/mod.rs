@@ -141,6 +141,7 @@ fn page_and_doctor_name_each_fault() {
         return;
     }
 
+    let _turn = crate::heavy_work();
     let wanted = std::env::var("BRAMBLE_FAULT").unwrap_or_default();
     let rows = Mutex::new(ROWS.iter().filter(|row| row.name.contains(&wanted)));
     let next = || rows.lock().expect("no panic").next();

@@ -10,6 +10,8 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::small_disk::SmallDisk;
 use bramble_tests::wait::until;
 use bramble_tests::{cards, networks, slow_link, tools};
+use rustix::process::setpriority_process;
+use rustix::thread::gettid;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
@@ -18,6 +20,7 @@ use super::terminal::{PAGE_ADDRESS, Terminal};
 /// Enough for the log and far more than the reserve. Only what is written takes memory.
 const DISK_BYTES: u64 = 512 << 20;
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(600);
+const SLOW_LINKS_NICENESS: i32 = -15;
 
 /// How a cluster is built. It has three members unless the name says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +80,12 @@ impl Rig {
             if build == Build::OnCard { Some(Arc::new(cards::card(CardOptions::ext4())?)) } else { None };
         if build == Build::ClientTls {
             tools::faketime()?;
+        }
+
+        if build == Build::SlowLinks {
+            // The link leaves 0.3 s of the leader's lease, and waits for the CPU would add to its round trip. The relays and
+            // the members inherit this priority.
+            setpriority_process(Some(gettid()), SLOW_LINKS_NICENESS).ok();
         }
 
         let boards = Cluster::machines(count)?;
