@@ -95,11 +95,22 @@ pub fn client_without_tls(rig: &mut Rig) {
 
 pub fn full_quota(rig: &mut Rig) {
     let mut rng = Rng::from_seed(1);
-    until("a put is refused", || {
+    let terminal = rig.terminals[0].clone();
+    let mut is_put_refused = move || {
         // Random, so that compression does not help.
         let value: String = (0..7000).map(|_| format!("{:016x}", rng.next_u64())).collect();
-        let output = rig.terminals[0].ctl(&format!("put {} {value}", rng.next_u64()));
+        let output = terminal.ctl(&format!("put {} {value}", rng.next_u64()));
         String::from_utf8_lossy(&output.stderr).contains("database space exceeded")
+    };
+    until("a put is refused", &mut is_put_refused);
+
+    // The member defragments its store, which may free enough to end the first alarm.
+    rig.in_background(move |mut dropped| {
+        while dropped.try_recv() == Err(TryRecvError::Empty) {
+            if is_put_refused() {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        }
     });
 }
 

@@ -61,17 +61,22 @@ const fn fault(
     Row { inject, cause: Some(Cause { check, words }), ..healthy(name, Build::Listed(3)) }
 }
 
+const fn slow_link(election_timeout_ms: u32) -> Row {
+    Row {
+        build: Build::SlowLinks { election_timeout_ms },
+        never: &["firewall", "clock"],
+        ..fault("a 600 ms link", |_| {}, "round trips", &[])
+    }
+}
+
 /// The slowest rows come first.
 const ROWS: &[Row] = &[
     Row {
         build: Build::ClientTls,
         ..fault("a client without TLS", inject::client_without_tls, "handshakes", &["VICTIM", "127.0.0.1"])
     },
-    Row {
-        build: Build::SlowLinks,
-        never: &["firewall", "clock"],
-        ..fault("a 600 ms link", |_| {}, "round trips", &[])
-    },
+    // On a busy machine, this link's round trip exceeds what the default timing allows.
+    slow_link(2000),
     Row { build: Build::OnCard, ..fault("slow card", inject::slow_card, "flush time", &["VICTIM"]) },
     Row {
         build: Build::Invited,
@@ -160,4 +165,11 @@ fn page_and_doctor_name_each_fault() {
         }
     });
     assert_eq!(failed.into_inner().expect("no panic"), Vec::<&str>::new(), "these rows failed");
+}
+
+#[test]
+fn a_slow_link_is_named_with_the_default_timing() {
+    if tools::require_namespaces() {
+        check::run(&slow_link(1000));
+    }
 }

@@ -10,8 +10,6 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::small_disk::SmallDisk;
 use bramble_tests::wait::until;
 use bramble_tests::{cards, networks, slow_link, tools};
-use rustix::process::setpriority_process;
-use rustix::thread::gettid;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
@@ -20,7 +18,6 @@ use super::terminal::{PAGE_ADDRESS, Terminal};
 /// Enough for the log and far more than the reserve. Only what is written takes memory.
 const DISK_BYTES: u64 = 512 << 20;
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(600);
-const SLOW_LINKS_NICENESS: i32 = -15;
 
 /// How a cluster is built. It has three members unless the name says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +37,7 @@ pub enum Build {
     /// Listed, and the last member is on a simulated card.
     OnCard,
     /// Listed, and members and clients connect over links with [`SLOW_ROUND_TRIP`].
-    SlowLinks,
+    SlowLinks { election_timeout_ms: u32 },
 }
 
 /// A running cluster.
@@ -80,12 +77,6 @@ impl Rig {
             if build == Build::OnCard { Some(Arc::new(cards::card(CardOptions::ext4())?)) } else { None };
         if build == Build::ClientTls {
             tools::faketime()?;
-        }
-
-        if build == Build::SlowLinks {
-            // The link leaves 0.3 s of the leader's lease, and waits for the CPU would add to its round trip. The relays and
-            // the members inherit this priority.
-            setpriority_process(Some(gettid()), SLOW_LINKS_NICENESS).ok();
         }
 
         let boards = Cluster::machines(count)?;
@@ -203,11 +194,12 @@ impl Rig {
                 format!("{plain} {} --initial-cluster-state=existing", members(at + 1))
             }
             Build::ClientTls => format!("{} {} {all} {}", peer("http"), client("https"), self.use_tls(at)),
-            Build::SlowLinks => {
+            Build::SlowLinks { election_timeout_ms } => {
                 self.slow_down(at);
                 format!(
                     "--listen-peer-urls=http://127.0.0.1:2380 --initial-advertise-peer-urls=http://{host}:2380 \
-                     --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://{host}:2379 {all}"
+                     --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://{host}:2379 {all} \
+                     --election-timeout={election_timeout_ms}"
                 )
             }
         }
