@@ -136,8 +136,13 @@ fn a_client_that_cancels_its_requests_makes_little_work() {
     let server = test.address();
     let ended = test.meanwhile(async move {
         let mut raw = Raw::connect(2, server, &[]).await.expect("a connection");
-        // The member slows the client down for ten seconds first.
-        raw.stream.write_all(&asked_and_taken_back(1, 12 * HONEST_BURST)).await.ok();
+        // Several times the limit, because the gaps that a busy machine leaves in the flood count in the client's favour.
+        for burst in 0..50 {
+            let calls = asked_and_taken_back(2 * burst * HONEST_BURST + 1, HONEST_BURST);
+            if raw.stream.write_all(&calls).await.is_err() {
+                break;
+            }
+        }
         raw.goaway().await
     });
 

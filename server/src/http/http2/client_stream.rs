@@ -272,8 +272,10 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
         ready!(self.guard.poll_turn(context));
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
-        // The runtime also makes a read wait when this task has had its turn.
-        if polled.is_pending() && tokio::task::coop::has_budget_remaining() {
+        if polled.is_ready() {
+            self.guard.resumed();
+        } else if tokio::task::coop::has_budget_remaining() {
+            // Without a budget, the runtime makes the read wait although there may be input.
             self.guard.paused();
         }
 

@@ -8,8 +8,8 @@
 //!
 //! **Rate limit.** Frames without content, such as settings, priorities and resets, cost a client almost nothing to send,
 //! so they are rate-limited, and so are calls that are cancelled before they start. Headers and data frames earn credit
-//! against this limit. A client that keeps flooding is disconnected, because its backlog would keep the server busy for a
-//! long time.
+//! against this limit, in both directions, because clients acknowledge responses. A client that keeps flooding is
+//! disconnected, because its backlog would keep the server busy for a long time.
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -35,10 +35,9 @@ const CONTENT_CREDIT: Duration = Duration::from_micros(100);
 const CANCELLED_CALL_COST: Duration = Duration::from_micros(300);
 /// The burst allowance: how far a client may run ahead of the rate limit.
 const BURST: Duration = Duration::from_millis(250);
-/// The cost that a client may run up without a pause before it is disconnected. It is not measured by the clock, because a
-/// slow machine never reaches the permitted rate. It is generous because a well-behaved client may cancel thousands of RPCs
-/// at once.
-const FLOOD_COST_MAX: Duration = Duration::from_secs(10);
+/// The debt at which a client is disconnected. It is generous because a well-behaved client may cancel thousands of RPCs at
+/// once.
+const DEBT_MAX: Duration = Duration::from_secs(10);
 
 /// The ping and frame rate limits of one connection.
 #[derive(Debug)]
@@ -46,7 +45,7 @@ pub(crate) struct FloodGuard {
     pings: Pings,
     pace: FrameRate,
     too_many_pings: bool,
-    /// Whether the client has cancelled calls since its last pause.
+    /// Whether the client has cancelled calls since it last had no debt.
     has_cancelled_calls: bool,
 }
 
@@ -77,13 +76,25 @@ impl FloodGuard {
 
     /// Records a frame sent by the server.
     pub(super) fn sent(&mut self, head: Head) {
-        self.pings.has_answer |= matches!(head.kind, HEADERS | DATA);
+        if matches!(head.kind, HEADERS | DATA) {
+            self.pings.has_answer = true;
+            self.pace.credit(CONTENT_CREDIT);
+        }
     }
 
     /// Records that the socket has no more input for now.
     pub(super) fn paused(&mut self) {
-        self.pace.cost_since_pause = Duration::ZERO;
-        self.has_cancelled_calls = false;
+        if !self.pace.debt.is_zero() {
+            self.pace.paused_at.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Records that the socket has input.
+    pub(super) fn resumed(&mut self) {
+        if let Some(paused_at) = self.pace.paused_at.take() {
+            self.pace.debt = self.pace.debt.saturating_sub(paused_at.elapsed());
+        }
+        self.has_cancelled_calls &= !self.pace.debt.is_zero();
     }
 
     /// If the connection must be closed, counts that and returns the GOAWAY debug data.
@@ -95,11 +106,11 @@ impl FloodGuard {
                 format_args!("one in {interval:?}, or in {IDLE_PING_INTERVAL:?} without a call"),
             );
             Some(b"too_many_pings")
-        } else if self.pace.cost_since_pause > FLOOD_COST_MAX {
+        } else if self.pace.debt > DEBT_MAX {
             let exceeded = if self.has_cancelled_calls { Exceeded::Resets } else { Exceeded::Frames };
             share.refuse(
                 exceeded,
-                format_args!("as many as are allowed in {FLOOD_COST_MAX:?}, without a pause"),
+                format_args!("as many as are allowed in {DEBT_MAX:?}, with too few pauses"),
             );
             Some(b"too_many_frames")
         } else {
@@ -151,8 +162,11 @@ struct FrameRate {
     /// The time by which all frames received so far would have arrived, had they been sent at the permitted rate.
     paid_at: Option<Instant>,
     sleep: Option<Pin<Box<Sleep>>>,
-    /// The cost, less the credit, of the frames since the socket last had no input.
-    cost_since_pause: Duration,
+    /// The cost of the frames, less their credit and the time in which the socket had no input. Other time does not count,
+    /// because a slow machine never reaches the permitted rate.
+    debt: Duration,
+    /// Since when the socket has had no input, if there is a debt.
+    paused_at: Option<Instant>,
 }
 
 impl FrameRate {
@@ -165,12 +179,12 @@ impl FrameRate {
 
     fn charge(&mut self, cost: Duration, now: Instant) {
         self.paid_at = Some(self.paid_at.unwrap_or(now).max(now) + cost);
-        self.cost_since_pause += cost;
+        self.debt += cost;
     }
 
     fn credit(&mut self, amount: Duration) {
         self.paid_at = self.paid_at.and_then(|at| at.checked_sub(amount));
-        self.cost_since_pause = self.cost_since_pause.saturating_sub(amount);
+        self.debt = self.debt.saturating_sub(amount);
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {

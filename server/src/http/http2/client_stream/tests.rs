@@ -214,6 +214,7 @@ async fn read_slowly(bytes: &[u8]) {
 }
 
 const RST_STREAM: u8 = 3;
+const WINDOW_UPDATE: u8 = 8;
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const SOME_DATA: [u8; 10] = [0, 0, 1, DATA, 0, 0, 0, 0, 5, 7];
 
@@ -279,4 +280,51 @@ async fn flood_until_disconnected(work: Duration) -> Duration {
     assert_eq!(said[9 + 8..], *b"too_many_frames");
     flood.await.expect("no panic");
     took
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_pays_for_as_much_as_it_lasts() {
+    const BURSTS: usize = 15;
+    let one_second = SETTINGS.repeat(20_000);
+
+    for (pause, is_served) in [(Duration::from_millis(10), false), (Duration::from_secs(1), true)] {
+        let (mut client, mut server) = connected(1 << 20);
+        exchange(&mut client, &mut server, &[&PREFACE[..], &REQUEST].concat()).await.expect("read");
+
+        let mut served = 0;
+        while served < BURSTS && exchange(&mut client, &mut server, &one_second).await.is_ok() {
+            served += 1;
+            // The first second is for the rate limit.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let _ = tokio::time::timeout(pause, server.read(&mut [0])).await;
+        }
+        assert_eq!(served == BURSTS, is_served, "{served} bursts with pauses of {pause:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_may_acknowledge_every_response() {
+    let (mut client, mut server) = connected(1 << 20);
+    exchange(&mut client, &mut server, &[&PREFACE[..], &REQUEST].concat()).await.expect("read");
+
+    let window_update = [0, 0, 4, WINDOW_UPDATE, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+    let responses = SOME_DATA.repeat(1000);
+    let acknowledgements = window_update.repeat(2000);
+    let begun = Instant::now();
+    for _ in 0..200 {
+        server.write_all(&responses).await.expect("sent");
+        client.read_exact(&mut vec![0; responses.len()]).await.expect("received");
+        exchange(&mut client, &mut server, &acknowledgements).await.expect("the connection is open");
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}
+
+/// Sends these bytes, and lets the server read them. Fails if it has closed the connection.
+async fn exchange(
+    client: &mut DuplexStream,
+    server: &mut ClientStream<DuplexStream>,
+    bytes: &[u8],
+) -> io::Result<()> {
+    client.write_all(bytes).await?;
+    server.read_exact(&mut vec![0; bytes.len()]).await.map(drop)
 }
