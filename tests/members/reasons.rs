@@ -1,9 +1,11 @@
 //! The log of a cluster names causes: which member keeps it from forming, and why another member leads.
 use std::time::Duration;
 
+use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::wait::retry;
+use bramble_tests::wire::Wire;
 use serde_json::Value;
 
 use super::{eventually, patient, status};
@@ -59,19 +61,47 @@ async fn an_election_has_a_reason() {
     cluster.restart(second);
     cluster.wait_all();
 
-    // The log of the member that was stopped names itself, and not the one that suffered.
-    let third = cluster.leader().await;
+    let stalled = cluster.leader().await;
+    pause_until_replaced(&mut cluster, stalled).await;
+    resume_and_expect_its_own_stall(&mut cluster, stalled);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_in_a_missed_term_is_not_the_reason() {
+    let mut cluster = Cluster::start(&patient(), 3);
+    let stalled = cluster.leader().await;
+    pause_until_replaced(&mut cluster, stalled).await;
+
     let urls = cluster.all_endpoints();
-    let led = status(&urls[third]).await.expect("it answers").leader;
-    cluster.server(third).pause();
+    let mut others = [(stalled + 1) % 3, (stalled + 2) % 3];
+    let first = status(&urls[others[0]]).await.expect("it answers");
+    if first.header.is_some_and(|header| header.member_id != first.leader) {
+        others.reverse();
+    }
+
+    let [leader, follower] = others;
+    let header = status(&urls[follower]).await.and_then(|status| status.header).expect("it answers");
+    let transfer = pb::MoveLeaderRequest { target_id: header.member_id };
+    Wire::connect(&urls[leader]).await.maintenance().move_leader(transfer).await.expect("a transfer");
+    resume_and_expect_its_own_stall(&mut cluster, stalled);
+}
+
+async fn pause_until_replaced(cluster: &mut Cluster, leader: usize) {
+    let urls = cluster.all_endpoints();
+    let led = status(&urls[leader]).await.expect("it answers").leader;
+    cluster.server(leader).pause();
     eventually("another leader", async || {
-        status(&urls[(third + 1) % 3]).await.filter(|now| now.leader != 0 && now.leader != led)
+        status(&urls[(leader + 1) % 3]).await.filter(|now| now.leader != 0 && now.leader != led)
     })
     .await;
-    cluster.server(third).resume();
+}
+
+/// The log of the member that was paused names itself, and not the one that suffered.
+fn resume_and_expect_its_own_stall(cluster: &mut Cluster, stalled: usize) {
+    cluster.server(stalled).resume();
     retry("the earlier leader knows that it was late", || {
-        let reasons = reasons(cluster.server(third), "another member became the leader");
+        let reasons = reasons(cluster.server(stalled), "another member became the leader");
         let knows = reasons.iter().any(|reason| reason.contains("this member was the leader and stalled"));
-        if knows { Ok(()) } else { Err(cluster.server(third).log()) }
+        if knows { Ok(()) } else { Err(cluster.server(stalled).log()) }
     });
 }

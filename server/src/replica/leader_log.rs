@@ -16,9 +16,15 @@ use crate::raft::{Election, Standing};
 #[derive(Default)]
 pub(crate) struct LeaderLog {
     /// The last leader known to this member.
-    earlier: Option<u64>,
+    earlier: Option<Leader>,
     /// When this member lost its leader, if it currently has no leader.
     leaderless: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Leader {
+    id: u64,
+    term: u64,
 }
 
 impl LeaderLog {
@@ -32,15 +38,15 @@ impl LeaderLog {
             // Until the first leader is known, other log messages explain what this member is waiting for.
             let Some(earlier) = self.earlier else { return };
             self.leaderless.get_or_insert_with(Instant::now);
-            let reason = if earlier == replica.ids.member {
+            let reason = if earlier.id == replica.ids.member {
                 "this member was the leader and lost contact with a quorum".to_owned()
             } else {
-                format!("no heartbeat from {}", name(replica, earlier))
+                format!("no heartbeat from {}", name(replica, earlier.id))
             };
             return tracing::warn!(term = now.term, reason, "no leader");
         };
 
-        let earlier = self.earlier.replace(leader);
+        let earlier = self.earlier.replace(Leader { id: leader, term: now.term });
         let replica = replica.clone();
         let leaderless_s = self.leaderless.take().map_or(0, |since| since.elapsed().as_secs());
 
@@ -86,16 +92,19 @@ fn name(replica: &Replica, id: u64) -> String {
     }
 }
 
-async fn reason(replica: &Replica, earlier: Option<u64>, leader: u64, term: u64) -> String {
+async fn reason(replica: &Replica, earlier: Option<Leader>, leader: u64, term: u64) -> String {
     let Some(earlier) = earlier else { return "first leader since this member started".to_owned() };
-    let who = name(replica, earlier);
-    if earlier == leader {
+    let who = name(replica, earlier.id);
+    if earlier.id == leader {
         return format!("contact with {who} was temporarily lost");
     }
 
     let election = replica.raft.election(term).unwrap_or_default();
     let late = replica.lateness.longest();
-    if let Some(reason) = &election.handed_over {
+    // If this member has missed a term, the transfer was that of another leader.
+    if let Some(reason) = &election.handed_over
+        && earlier.term + 1 == term
+    {
         return if reason.is_empty() {
             format!("{who} transferred leadership")
         } else {
@@ -103,12 +112,12 @@ async fn reason(replica: &Replica, earlier: Option<u64>, leader: u64, term: u64)
         };
     }
 
-    if earlier == replica.ids.member {
+    if earlier.id == replica.ids.member {
         return own_loss(late, replica.timing.heartbeat);
     }
 
     let ask = PeerRequest::Condition(pb::GetCondition {});
-    let answer = replica.raft.ask(earlier, ask, replica.timing.election).await;
+    let answer = replica.raft.ask(earlier.id, ask, replica.timing.election).await;
     of_silence(&who, &election, late, answer)
 }
 
