@@ -1,8 +1,6 @@
 //! Runs the Kubernetes scene on the model of an SD card: alone, and while another program writes a container image.
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use bramble_bench::BenchError;
@@ -10,12 +8,13 @@ use bramble_bench::cardsim::cost::Preset;
 use bramble_bench::cardsim::{Card, CardOptions};
 use bramble_bench::load::{self, Plan};
 use bramble_bench::versus::scenes::KUBERNETES;
-use bramble_bench::versus::{Figures, Rival, Running, at_rest};
+use bramble_bench::versus::{Figures, Programs, Rival, Running, at_rest};
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::Entrant;
+use crate::image_pull::ImagePull;
 use crate::session::{Session, create};
+use crate::{CommandLine, Entrant};
 
 /// A card of the model, and the names of its scenes.
 pub struct CardScenes {
@@ -39,19 +38,29 @@ pub const CHEAP: CardScenes = CardScenes {
 };
 pub const CARDS: [CardScenes; 2] = [A1, CHEAP];
 
-/// An image is unpacked at up to this rate, and each layer is synced.
-pub const IMAGE_MIB_PER_S: u32 = 20;
-pub const LAYER_MIB: usize = 32;
-
 const CARD_BYTES: u64 = 4 << 30;
 /// The time without writes after which a server has finished its startup work, and the longest wait for that.
-const QUIET: Duration = Duration::from_secs(1);
-const QUIET_WITHIN: Duration = Duration::from_secs(120);
+pub const QUIET: Duration = Duration::from_secs(1);
+pub const QUIET_WITHIN: Duration = Duration::from_secs(120);
+
+/// Returns the cards that `--cards` selects.
+pub fn selected(line: &CommandLine) -> impl Iterator<Item = &'static CardScenes> {
+    CARDS.iter().filter(|card| line.cards.iter().any(|name| name == card.preset))
+}
+
+/// Returns the programs with the settings of a Raspberry Pi. Unlike in the other parts, Bramble detects the medium itself.
+pub fn programs(line: &CommandLine, entrant: &Entrant) -> io::Result<Programs> {
+    let mut programs = entrant.programs.with_tls()?;
+    programs.bramble_flags.clone_from(&line.programs.bramble_flag);
+    if !programs.bramble_flags.iter().any(|flag| flag.starts_with("--profile")) {
+        programs.bramble_flags.push("--profile=pi".into());
+    }
+    Ok(programs)
+}
 
 /// Measures one turn of a server, on a new card of each kind.
 pub async fn measure(session: &mut Session<'_>, entrant: &Entrant) {
-    let line = session.line;
-    for scenes in CARDS.iter().filter(|card| line.cards.iter().any(|name| name == card.preset)) {
+    for scenes in selected(session.line) {
         if let Err(why) = measure_on(scenes, session, entrant).await {
             session.failed(scenes.alone, &entrant.column, &why);
         }
@@ -73,13 +82,7 @@ async fn measure_on(
     let folder = card.files().join("data");
     std::fs::create_dir(&folder)?;
 
-    // Unlike in the other parts, Bramble detects the medium itself.
-    let mut programs = entrant.programs.with_tls()?;
-    programs.bramble_flags.clone_from(&line.programs.bramble_flag);
-    if !programs.bramble_flags.iter().any(|flag| flag.starts_with("--profile")) {
-        programs.bramble_flags.push("--profile=pi".into());
-    }
-    let mut server = Running::start(entrant.column.rival, &programs, &folder).await?;
+    let mut server = Running::start(entrant.column.rival, &programs(line, entrant)?, &folder).await?;
     if let Some(profile) = detected_profile(&folder) {
         session.report.note(
             scenes.alone,
@@ -110,12 +113,9 @@ async fn measure_on(
     figures.insert("programmed B/op", written.wear.nand_bytes as f64 / updates);
     session.report.add(scenes.alone, entrant.column.clone(), figures);
 
-    let (stop, stopped) = mpsc::channel();
-    let files = card.files();
-    let pull = tokio::task::spawn_blocking(move || write_image(&files, &stopped));
+    let pull = ImagePull::start(card.files());
     let figures = run(&server, &Plan { seed: 2 << 16, warm_up: line.warm_up_seconds, ..plan }).await;
-    drop(stop);
-    pull.await??;
+    pull.stop().await?;
     session.report.add(scenes.with_image, entrant.column.clone(), figures?);
 
     Ok(server.kill()?)
@@ -145,25 +145,7 @@ async fn run(server: &Running, plan: &Plan) -> Result<Figures, BenchError> {
     Ok(figures)
 }
 
-async fn term(server: &Running) -> Result<u64, BenchError> {
+pub async fn term(server: &Running) -> Result<u64, BenchError> {
     let status = MaintenanceClient::new(server.connect().await?).status(StatusRequest {}).await?;
     Ok(status.into_inner().raft_term)
-}
-
-/// Writes layers until `stopped` is closed.
-fn write_image(folder: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<()> {
-    let mebibyte = vec![b'x'; 1 << 20];
-    let pause = Duration::from_secs(1) / IMAGE_MIB_PER_S;
-
-    for number in 0.. {
-        let mut layer = File::create(folder.join(format!("layer-{number}")))?;
-        for _ in 0..LAYER_MIB {
-            if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                return Ok(());
-            }
-            layer.write_all(&mebibyte)?;
-        }
-        layer.sync_all()?;
-    }
-    Ok(())
 }

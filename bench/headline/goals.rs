@@ -1,11 +1,11 @@
 //! The goals for the scenes of this program.
-use bramble_bench::versus::goals::{Bound, COMMON, ETCD, Goal, goal};
+use bramble_bench::versus::goals::{Bound, COMMON, ETCD, Goal, goal, limit};
 use bramble_bench::versus::{Column, Rival};
 
 use crate::idle::IDLE;
 use crate::session::{AFTER_SCENES, THREE_IDLE, THREE_MEMBERS, UPDATES};
 use crate::waits::{self, SceneNames, ValueKind};
-use crate::{CommandLine, Part, card, fixed_rate};
+use crate::{CommandLine, Part, card, fixed_rate, overload};
 
 const KINE: &[Rival] = &[Rival::Kine];
 
@@ -47,6 +47,16 @@ pub fn of(bramble: &Column, line: &CommandLine) -> Vec<(Column, Vec<Goal>)> {
         }
         let catch_up = SceneNames::of(keys, ValueKind::Pods).catch_up;
         unlimited.extend([at_most(catch_up.clone(), waits::CPU, 2.0), at_most(catch_up, waits::SENT, 1.0)]);
+    }
+
+    for case in overload::cases(line) {
+        let scene = case.name.leak();
+        unlimited.extend([
+            limit(scene, overload::FAILED_SMALL, Bound::Zero),
+            limit(scene, overload::SMALL_P99, Bound::AtMost(2000.0)),
+            limit(scene, overload::LARGE_SHARE, Bound::AtLeast(0.7)),
+            limit(scene, overload::RECOVERY, Bound::AtMost(2.0)),
+        ]);
     }
 
     let mut columns = vec![(bramble.clone(), unlimited)];

@@ -9,7 +9,9 @@ mod chart;
 mod fixed_rate;
 mod goals;
 mod idle;
+mod image_pull;
 mod objects;
+mod overload;
 mod report;
 mod session;
 mod summary;
@@ -52,7 +54,7 @@ struct CommandLine {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "kubernetes,members,card,cpu,single,waits,million,idle"
+        default_value = "kubernetes,members,card,overload,cpu,single,waits,million,idle"
     )]
     parts: Vec<Part>,
     /// Runs only the scenes of the parts `cpu` and `single` whose name contains this; may be repeated
@@ -67,7 +69,7 @@ struct CommandLine {
     /// Seconds per scene on the card model
     #[arg(long, default_value = "60", value_parser = seconds)]
     card_seconds: Duration,
-    /// Cards of the part `card`
+    /// Cards of the parts `card` and `overload`
     #[arg(long, value_delimiter = ',', default_value = "a1,cheap", value_parser = card::CARDS.map(|card| card.preset))]
     cards: Vec<String>,
     /// Those of the rivals that take part in `card`
@@ -76,6 +78,15 @@ struct CommandLine {
     /// Also draws the part `card` into this SVG file
     #[arg(long)]
     chart: Option<PathBuf>,
+    /// Seconds of large writes in the part `overload`
+    #[arg(long, default_value = "60", value_parser = seconds)]
+    overload_seconds: Duration,
+    /// Numbers of members in the part `overload`
+    #[arg(long, value_delimiter = ',', default_value = "1,3", value_parser = value_parser!(u8).range(1..=5))]
+    overload_members: Vec<u8>,
+    /// Runs the part `overload` without the image pull
+    #[arg(long)]
+    overload_without_pull: bool,
     /// Seconds of load before each scene
     #[arg(long, default_value = "1", value_parser = seconds)]
     warm_up_seconds: Duration,
@@ -116,6 +127,8 @@ enum Part {
     Members,
     /// The same on one member with a modelled SD card, also during an image pull
     Card,
+    /// Small writes beside a burst of large ones, on modelled SD cards during an image pull
+    Overload,
     /// CPU time per request and per event at fixed rates, with Bramble and etcd running at the same time
     Cpu,
     /// Puts, gets, pages, updates and watchers on one member, without TLS

@@ -3,7 +3,7 @@ use std::fmt::Write as _;
 use std::process::Command;
 
 use bramble_bench::BenchError;
-use bramble_bench::load::RESOURCES;
+use bramble_bench::load::{RESOURCES, burst};
 use bramble_bench::machine::Board;
 use bramble_bench::versus::goals::{Outcome, outcomes, table};
 use bramble_bench::versus::programs::version;
@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::goals;
 use crate::session::{MANY_CREATORS, Session};
-use crate::{CommandLine, Entrant, Part, card, summary, waits};
+use crate::{CommandLine, Entrant, Part, image_pull, overload, summary, waits};
 
 /// When, where and on what the run took place.
 pub struct Setup {
@@ -38,10 +38,11 @@ impl Setup {
             ("command".to_owned(), format!("`{}`", command.join(" "))),
         ];
 
+        let has_only_cards = line.parts.iter().all(|part| matches!(part, Part::Card | Part::Overload));
         for Entrant { column, programs } in entrants {
             let Some(path) = programs.path(column.rival) else { continue };
             let flags = match column.rival {
-                Rival::Bramble if line.parts == [Part::Card] => &line.programs.bramble_flag[..],
+                Rival::Bramble if has_only_cards => &line.programs.bramble_flag[..],
                 Rival::Bramble => &programs.bramble_flags[..],
                 _ => &[],
             };
@@ -176,8 +177,25 @@ fn method(part: Part, line: &CommandLine) -> String {
              are counted. *elections* is the increase of the Raft term of the single member.",
             line.card_seconds,
             line.cards.join(", "),
-            card::IMAGE_MIB_PER_S,
-            card::LAYER_MIB
+            image_pull::IMAGE_MIB_PER_S,
+            image_pull::LAYER_MIB
+        ),
+        Part::Overload => format!(
+            "**Overload:** each member has its own simulated card, and an image pull writes to each card unless the \
+             scene's name lacks it. Bramble runs with `--profile=pi`, and detects the card itself. For {:?}, {} clients \
+             with mutual TLS create incompressible values of {} kB, and repeat a write after an error or after {:?}. On \
+             other connections, a write of {} B is sent every {:?}; one that fails counts with its timeout of {:?}. \
+             Clients use all members in turn. *One writer* has a run of its own, on new cards. The latency *before* \
+             and *after* is measured for {:?}, the latter from {:?} after the burst. Failed requests are counted.",
+            line.overload_seconds,
+            burst::WRITERS,
+            burst::LARGE.value_bytes / 1000,
+            burst::LARGE_TIMEOUT,
+            burst::SMALL.value_bytes,
+            burst::SMALL_EVERY,
+            burst::SMALL_TIMEOUT,
+            overload::CALM,
+            overload::RECOVERS,
         ),
         Part::Cpu => String::from(
             "**Fixed rates:** all servers run at the same time, and get the same requests in an open loop. \

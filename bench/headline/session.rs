@@ -9,7 +9,7 @@ use bramble_bench::versus::scenes::{GETS, KIB, KUBERNETES, LONE_PUT, PAGES, PUTS
 use bramble_bench::versus::{Column, Figures, ManyKeys, Report, Rival, Running, Scene, at_rest, data, scene};
 use bramble_bench::{BenchError, memory_figures};
 
-use crate::{CommandLine, Entrant, Part, card, fixed_rate, idle, waits};
+use crate::{CommandLine, Entrant, Part, card, fixed_rate, idle, overload, waits};
 
 pub const UPDATES: Scene = scene("update 4 KiB, 16 clients", Work::Update, data(KIB.keys, 4096), 16, &[]);
 /// The scenes of the part `single`. The reads come before the updates, which enlarge the values.
@@ -81,6 +81,7 @@ impl<'a> Session<'a> {
             (Part::Single, _) => true,
             (_, Rival::Echo) => false,
             (Part::Card, rival) => card_rivals.contains(&rival),
+            (Part::Overload, rival) => rival != Rival::Kine,
             _ => true,
         };
         let mut order: Vec<_> = self.entrants.iter().filter(takes_part).collect();
@@ -101,6 +102,10 @@ impl<'a> Session<'a> {
                     }
                     Part::Card => {
                         card::measure(self, entrant).await;
+                        continue;
+                    }
+                    Part::Overload => {
+                        overload::measure(self, entrant).await;
                         continue;
                     }
                     Part::Million => (self.many().name(), self.million(entrant, &self.disk()?).await),

@@ -3,6 +3,7 @@
 //! In a *closed loop*, each client sends its next request when the last one is answered. In an *open loop*, requests
 //! have fixed send times, and latency counts from these: a server that stalls for a second is charged for every request
 //! that waited. Keys look like an API server's; a given part of each value does not compress.
+pub mod burst;
 pub mod idle;
 mod kubernetes;
 mod tally;

@@ -1,4 +1,4 @@
-//! Runs a cluster of three members of Bramble or etcd, each with its own data directory.
+//! Runs a cluster of Bramble or etcd, each with its own data directory.
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use super::rival::Seat;
 use super::{ProcessUsage, Programs, Rival, Running, at_rest, free_ports, group_usage};
 use crate::BenchError;
 
-/// The number of members.
+/// The number of members, unless a cluster is started with [`Cluster::start_in`].
 pub const SIZE: usize = 3;
 /// How long rebuilding a member may take.
 const REBUILT_WITHIN: Duration = Duration::from_secs(900);
@@ -24,7 +24,8 @@ const QUIET: Duration = Duration::from_secs(1);
 pub struct Cluster {
     rival: Rival,
     programs: Programs,
-    folder: PathBuf,
+    /// The data directory of each member.
+    folders: Vec<PathBuf>,
     seats: Vec<Seat>,
     members: Vec<Running>,
 }
@@ -48,10 +49,30 @@ impl Cluster {
         folder: &Path,
         round_trip: Duration,
     ) -> Result<Cluster, BenchError> {
-        let ports = free_ports(2 * SIZE)?;
+        let folders = (0..SIZE).map(|at| folder.join(format!("n{at}"))).collect();
+        Cluster::start_members(rival, programs, folders, round_trip).await
+    }
+
+    /// Like [`Cluster::start`], with one member for each of these data directories.
+    pub async fn start_in(
+        rival: Rival,
+        programs: &Programs,
+        folders: Vec<PathBuf>,
+    ) -> Result<Cluster, BenchError> {
+        Cluster::start_members(rival, programs, folders, Duration::ZERO).await
+    }
+
+    async fn start_members(
+        rival: Rival,
+        programs: &Programs,
+        folders: Vec<PathBuf>,
+        round_trip: Duration,
+    ) -> Result<Cluster, BenchError> {
+        let size = folders.len();
+        let ports = free_ports(2 * size)?;
         let mut seats = Vec::new();
-        for at in 0..SIZE {
-            let peer_port = ports[SIZE + at];
+        for at in 0..size {
+            let peer_port = ports[size + at];
             let dialled_port = if round_trip.is_zero() {
                 peer_port
             } else {
@@ -60,14 +81,8 @@ impl Cluster {
             seats.push(Seat { name: format!("n{at}"), client_port: ports[at], peer_port, dialled_port });
         }
 
-        let mut cluster = Cluster {
-            rival,
-            programs: programs.clone(),
-            folder: folder.to_owned(),
-            seats,
-            members: Vec::new(),
-        };
-        for at in 0..SIZE {
+        let mut cluster = Cluster { rival, programs: programs.clone(), folders, seats, members: Vec::new() };
+        for at in 0..size {
             let member = cluster.spawn(at)?;
             cluster.members.push(member);
         }
@@ -92,8 +107,7 @@ impl Cluster {
     }
 
     fn spawn(&self, at: usize) -> std::io::Result<Running> {
-        let own = &self.seats[at];
-        Running::spawn(self.rival, &self.programs, &self.folder.join(&own.name), own, &self.seats)
+        Running::spawn(self.rival, &self.programs, &self.folders[at], &self.seats[at], &self.seats)
     }
 
     /// Connects to one member.
@@ -110,7 +124,7 @@ impl Cluster {
     pub async fn leader(&self) -> Result<usize, BenchError> {
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
-            for at in 0..SIZE {
+            for at in 0..self.members.len() {
                 let Some(status) = self.status(at).await else { continue };
                 if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader)
                 {
@@ -125,7 +139,7 @@ impl Cluster {
     /// Kills the leader (SIGKILL) and restarts it; returns how long it took until another member acknowledged a write.
     pub async fn fail_over(&mut self) -> Result<Duration, BenchError> {
         let leads = self.leader().await?;
-        let other = self.connect((leads + 1) % SIZE).await?;
+        let other = self.connect((leads + 1) % self.members.len()).await?;
         let begun = Instant::now();
         self.members[leads].kill()?;
 

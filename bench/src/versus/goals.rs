@@ -1,18 +1,20 @@
-//! The goals, as ratios of Bramble's figure to a rival's, and whether they are reached.
+//! The goals, as limits for Bramble's figure or for its ratio to a rival's, and whether they are reached.
 use crate::versus::scenes::{GETS, LONE_PUT, PAGES, PUTS, WATCHERS};
 use crate::versus::{Column, Report, Rival, Spread};
 use serde_json::{Value, json};
 
-/// The limit for a ratio.
+/// The limit for a ratio or a figure.
 #[derive(Clone, Copy)]
 pub enum Bound {
     /// For rates.
     AtLeast(f64),
     /// For costs.
     AtMost(f64),
+    /// For failures. It holds for every turn, whereas the other bounds hold for the median.
+    Zero,
 }
 
-/// A limit for the ratio of Bramble's figure to the sum of its rivals'.
+/// A limit for the ratio of Bramble's figure to the sum of its rivals'. Without rivals, it is a limit for the figure.
 #[derive(Clone, Copy)]
 pub struct Goal {
     /// The name of the scene.
@@ -25,6 +27,11 @@ pub struct Goal {
 /// Returns a row for a table of goals.
 pub const fn goal(scene: &'static str, figure: &'static str, rivals: &'static [Rival], bound: Bound) -> Goal {
     Goal { scene, figure, rivals, bound }
+}
+
+/// Returns a goal for Bramble's figure itself.
+pub const fn limit(scene: &'static str, figure: &'static str, bound: Bound) -> Goal {
+    goal(scene, figure, &[], bound)
 }
 
 /// The rival of most goals.
@@ -79,10 +86,12 @@ pub fn table(goals: &[Goal], report: &Report, bramble: &Column) -> String {
 
 impl Outcome {
     fn verdict(&self) -> &'static str {
-        match (self.ratio, self.goal.bound) {
+        let judged = if self.goal.rivals.is_empty() { self.ours } else { self.ratio };
+        match (judged, self.goal.bound) {
             (None, _) => "not measured",
-            (Some(ratio), Bound::AtLeast(bound)) if ratio.median >= bound => "reached",
-            (Some(ratio), Bound::AtMost(bound)) if ratio.median <= bound => "reached",
+            (Some(spread), Bound::AtLeast(bound)) if spread.median >= bound => "reached",
+            (Some(spread), Bound::AtMost(bound)) if spread.median <= bound => "reached",
+            (Some(spread), Bound::Zero) if spread.most == 0.0 => "reached",
             _ => "missed",
         }
     }
@@ -95,6 +104,7 @@ impl Outcome {
         match self.goal.bound {
             Bound::AtLeast(bound) => format!("≥ {bound}"),
             Bound::AtMost(bound) => format!("≤ {bound}"),
+            Bound::Zero => "0".to_owned(),
         }
     }
 
@@ -109,7 +119,7 @@ impl Outcome {
             Some(Spread { median, least, most }) => format!("{median:.2} ({least:.2}–{most:.2})"),
         };
 
-        let rivals = self.rivals();
+        let rivals = if self.goal.rivals.is_empty() { "–".to_owned() } else { self.rivals() };
         let bound = self.bound();
         let verdict = self.verdict();
         format!("| {scene}: {figure} | {ours} | {rivals} | {theirs} | {ratio} | {bound} | {verdict} |\n")
@@ -161,5 +171,28 @@ mod tests {
         );
         assert!(rows[2].ends_with("| 9 | etcd | – | – | ≥ 2.5 | not measured |\n"), "{}", rows[2]);
         assert!(rows[3].ends_with("| 3.00 | ≥ 2.5 | reached |\n"), "{}", rows[3]);
+    }
+
+    #[test]
+    fn a_limit_needs_no_rival_and_a_failure_in_one_turn_misses_it() {
+        let mut report = Report::default();
+        for failed in [0.0, 1.0, 0.0] {
+            report.add(
+                "scene",
+                Rival::Bramble,
+                Figures::from([("failed", failed), ("lost", 0.0), ("ms", 5.0)]),
+            );
+        }
+
+        let goals = [
+            limit("scene", "failed", Bound::Zero),
+            limit("scene", "lost", Bound::Zero),
+            limit("scene", "ms", Bound::AtMost(4.0)),
+            limit("scene", "ms", Bound::AtMost(5.0)),
+            limit("scene", "other", Bound::Zero),
+        ];
+        let verdicts: Vec<_> =
+            outcomes(&goals, &report, &Rival::Bramble.into()).iter().map(Outcome::verdict).collect();
+        assert_eq!(verdicts, ["missed", "reached", "missed", "reached", "not measured"]);
     }
 }
