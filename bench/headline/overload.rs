@@ -55,7 +55,6 @@ pub fn cases(line: &CommandLine) -> Vec<Case> {
 /// Measures one turn of a server in each scene.
 pub async fn measure(session: &mut Session<'_>, entrant: &Entrant) {
     for case in cases(session.line) {
-        session.progress(&case.name);
         if let Err(why) = measure_case(&case, session, entrant).await {
             session.failed(&case.name, &entrant.column, &why);
         }
@@ -70,7 +69,9 @@ async fn measure_case(case: &Case, session: &mut Session<'_>, entrant: &Entrant)
 
     // Each run gets new cards, so that neither pays for the compactions that the other has left.
     let alone_period = before.start..before.start + line.overload_seconds;
+    session.progress(&format!("{}: one writer", case.name));
     let alone = run(case, line, entrant, 1, &alone_period, alone_period.end).await?;
+    session.progress(&format!("{}: the burst", case.name));
     let Run { small, large, elections } =
         run(case, line, entrant, burst::WRITERS, &during, after.end).await?;
 
@@ -95,8 +96,10 @@ async fn measure_case(case: &Case, session: &mut Session<'_>, entrant: &Entrant)
         ("without the burst: mean latency before, ms", mean_before_ms),
         ("without the burst: mean latency after, ms", mean_after_ms),
         (RECOVERY, mean_after_ms / mean_before_ms),
-        ("elections", elections as f64),
     ]);
+    if let Some(elections) = elections {
+        figures.insert("elections", elections as f64);
+    }
     if alone_per_s > 0.0 {
         figures.insert(LARGE_SHARE, large_per_s / alone_per_s);
     }
@@ -115,7 +118,8 @@ async fn measure_case(case: &Case, session: &mut Session<'_>, entrant: &Entrant)
 struct Run {
     small: Attempts,
     large: Attempts,
-    elections: u64,
+    /// `None` if the member refused the request for its term, as an overloaded one may.
+    elections: Option<u64>,
 }
 
 /// Starts members on new cards. Small writes go on until `end`, and the large writers work during `period`.
@@ -157,7 +161,7 @@ async fn run(
     for pull in pulls {
         pull.stop().await?;
     }
-    let elections = card::term(&cluster.as_ref()[0]).await? - first_term;
+    let elections = card::term(&cluster.as_ref()[0]).await.ok().map(|term| term - first_term);
     Ok(Run { small, large, elections })
 }
 
