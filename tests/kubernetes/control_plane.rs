@@ -30,9 +30,14 @@ impl ControlPlane {
         let mut plane = ControlPlane::api_server(program, endpoints, more);
         // They end when they cannot renew their lease in time, and a busy machine is no fault of the store.
         let flags = "--leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s";
-        plane.parts.start_controllers(flags).expect("they start");
-        plane.parts.start_node("").expect("it starts");
+        plane.start_controllers_and_node(flags);
         plane
+    }
+
+    /// Starts the other parts beside the API server. `flags` go to the controller manager and the scheduler.
+    pub fn start_controllers_and_node(&mut self, flags: &str) {
+        self.parts.start_controllers(flags).expect("they start");
+        self.parts.start_node("").expect("it starts");
     }
 
     /// Starts only the API server.

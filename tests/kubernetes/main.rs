@@ -3,6 +3,7 @@ mod control_plane;
 mod leaders;
 mod moves;
 mod namespace;
+mod overload;
 mod small_board;
 
 use std::path::Path;

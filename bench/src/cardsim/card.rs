@@ -252,6 +252,13 @@ impl Card {
         self.medium.lock().set_grain(grain);
     }
 
+    /// Replaces the model by a new one with this transfer speed, and resets the statistics. Does nothing for a card
+    /// without a preset.
+    pub fn set_bytes_per_s(&self, bytes_per_s: f64) {
+        let preset = self.options.preset.map(|preset| Preset { bytes_per_s, ..preset });
+        *self.timing.lock() = preset.map(|preset| Timing::new(Model::new(preset)));
+    }
+
     /// Stalls the card for this long: it carries out writes and flushes, but answers only afterwards. Replaces
     /// an earlier stall.
     pub fn stall(&self, duration: Duration) -> Instant {
