@@ -106,6 +106,10 @@ impl Engine for AnyEngine {
         either!(self, AnyEngine, engine => engine.size())
     }
 
+    fn room_bytes(&self) -> Option<u64> {
+        either!(self, AnyEngine, engine => engine.room_bytes())
+    }
+
     fn parts(&self) -> Result<Vec<Part>, Fatal> {
         either!(self, AnyEngine, engine => engine.parts())
     }

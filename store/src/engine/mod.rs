@@ -248,6 +248,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the current sizes.
     fn size(&self) -> EngineSize;
 
+    /// Returns how many more bytes the engine takes before it stalls writes until its background work has caught up.
+    /// `None` while there is plenty of room.
+    #[doc(hidden)]
+    fn room_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns statistics about the background work done so far.
     fn work(&self) -> EngineWork;
 

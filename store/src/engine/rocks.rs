@@ -51,6 +51,7 @@ mod pinned;
 mod read_work;
 mod readback;
 mod record_cache;
+mod room;
 mod table_counts;
 pub(crate) mod table_writer;
 mod waste;
@@ -87,6 +88,7 @@ pub struct Rocks {
     /// Bytes of tables that were written outside of RocksDB and ingested.
     ingested_bytes: Arc<AtomicU64>,
     step_bytes: usize,
+    memory: Memory,
     waste: Arc<Waste>,
 }
 
@@ -135,7 +137,7 @@ impl Rocks {
 
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
         refuse_unless_atomic(path)?;
-        let rocks = Rocks::of(Database { db, folder }, blocks, records, options, step_bytes);
+        let rocks = Rocks::of(Database { db, folder }, blocks, records, options, step_bytes, memory);
         rocks.note_flushed()?;
         Ok(rocks)
     }
@@ -146,13 +148,14 @@ impl Rocks {
         records: RecordCache,
         options: Options,
         step_bytes: usize,
+        memory: Memory,
     ) -> Rocks {
         let db = Arc::new(db);
         let options = Arc::new(options);
         let records = Arc::new(records);
         let ingested_bytes = Arc::default();
         let waste = Arc::default();
-        let rocks = Rocks { db, blocks, records, options, ingested_bytes, step_bytes, waste };
+        let rocks = Rocks { db, blocks, records, options, ingested_bytes, step_bytes, memory, waste };
         rocks.resize_caches();
         rocks
     }
@@ -267,6 +270,10 @@ impl Engine for Rocks {
             in_use_bytes: self.sum(properties::ESTIMATE_LIVE_DATA_SIZE),
             unflushed_bytes: self.sum(properties::CUR_SIZE_ALL_MEM_TABLES),
         }
+    }
+
+    fn room_bytes(&self) -> Option<u64> {
+        self.backlog().room_bytes(self.memory)
     }
 
     fn work(&self) -> EngineWork {

@@ -43,6 +43,12 @@ impl<E: Engine> Flusher<E> {
         self.engine.now().size()
     }
 
+    /// Returns how many more bytes the engine takes before it stalls writes; `None` while there is plenty of room.
+    #[doc(hidden)]
+    pub fn room_bytes(&self) -> Option<u64> {
+        self.engine.now().room_bytes()
+    }
+
     /// Returns the parts of the database that should be defragmented, one after another. The caller must flush first.
     ///
     /// # Errors

@@ -137,6 +137,7 @@ impl Rocks {
             RecordCache::new(0),
             options,
             MIB,
+            memory,
         ))
     }
 }

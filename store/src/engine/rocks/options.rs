@@ -102,7 +102,7 @@ pub(super) fn database_options(
 
 /// Returns RocksDB's combined limit for both memtables. RocksDB starts a flush at 7/8 of this limit, which is one sixth
 /// above the configured memtable budget.
-fn hard_memtable_bytes(memory: Memory) -> usize {
+pub(super) fn hard_memtable_bytes(memory: Memory) -> usize {
     memory.memtable_bytes / 3 * 4
 }
 
