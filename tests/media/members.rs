@@ -134,7 +134,6 @@ async fn everything_follows_from_the_kind_that_is_remembered() {
     assert_eq!(shortest_ttl_s(&node).await, 8);
     // Four segments of 64 MiB, and an old one that is still needed.
     assert_eq!(metric(&node, "bramble_log_ring_bytes"), 268_435_456.0 + 16_777_216.0);
-    assert_eq!(metric(&node, "bramble_proposals_in_flight_max_bytes"), 8_388_608.0);
     let frame = frame_of_a_put(&node).await;
     assert!(frame >= 16384.0 && frame % 16384.0 == 0.0, "{frame} bytes for a put");
     node.shutdown().await;

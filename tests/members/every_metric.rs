@@ -18,10 +18,11 @@ const MANUAL: &str = include_str!("../../server/docs/metrics.md");
 const CHECKED_ELSEWHERE: &str = include_str!("../observability/moves.rs");
 const UNMOVED: &str = include_str!("unmoved.txt");
 /// These are above zero only while requests are in progress.
-const UNDER_LOAD: [&str; 4] = [
+const UNDER_LOAD: [&str; 5] = [
     "bramble_log_write_wait_seconds",
     "bramble_peer_lag_entries",
     "bramble_proposals_in_flight_bytes",
+    "bramble_proposals_waiting",
     "bramble_queue_depth",
 ];
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
@@ -103,7 +104,10 @@ async fn live(cluster: &mut Cluster, moved: &Moved) {
 
     // Readers queue behind the barrier that is in progress.
     let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let large = pb::PutRequest { key: "k".into(), value: vec![0; 300_000].into(), ..Default::default() };
     let client = async |_| {
+        // Together, these exceed the largest window.
+        let _ = wire.kv().put(large.clone()).await;
         for _ in 0..10 {
             let _ = wire.kv().put(crate::put("k", "v")).await;
             let _ = wire.kv().range(read.clone()).await;

@@ -99,6 +99,7 @@ impl Parts {
             raft.spawn(corruption_check::run(cluster.clone())),
             raft.spawn(quota::keep(replica.clone(), quota.clone())),
             raft.spawn(replica.clone().time_write_waits()),
+            raft.spawn(replica.clone().pace_writes()),
             raft.spawn(replica.clone().limit_pins()),
             raft.spawn(out_of_service::run(cluster.clone())),
             raft.spawn(withdrawal::run(cluster.clone(), quota.clone())),

@@ -38,7 +38,7 @@ use super::single_member::SingleMember;
 use super::standing::{ConsensusError, Metrics, Standing};
 use super::tail::Tail;
 use super::timers::{Timers, has_quorum, leader_lease, timer_slack};
-use super::types::{self, CompletionCallback, EncodedCommand, TypeConfig};
+use super::types::{self, CompletionCallback, EncodedCommand, OnCommit, TypeConfig};
 use super::witness::{Keeper, WitnessClient, WitnessState};
 use crate::environment::Environment;
 use crate::failure::Failure;
@@ -363,13 +363,28 @@ impl Consensus {
         command: Bytes,
         on_done: impl FnOnce(Option<ConsensusError>) + Send + 'static,
     ) {
+        self.append_here(term, command, None, on_done).await;
+    }
+
+    /// Like [`Consensus::propose_here`], and also reports the commit.
+    pub(crate) async fn append_here(
+        &self,
+        term: u64,
+        command: Bytes,
+        on_commit: Option<OnCommit>,
+        on_done: impl FnOnce(Option<ConsensusError>) + Send + 'static,
+    ) {
         let responder =
-            CompletionCallback::new(move |result: Option<ClientWriteResult<TypeConfig>>| match result {
-                Some(Err(ClientWriteError::ForwardToLeader(_))) => on_done(Some(ConsensusError::NotLeader)),
-                // openraft discards a command when leadership changes, but the new leader may still have the entry.
-                Some(Ok(_) | Err(_)) => on_done(None),
-                // A stopped openraft drops the callback. The command may have been committed, so it counts as lost.
-                None => on_done(Some(ConsensusError::Lost)),
+            CompletionCallback::new(on_commit, move |result: Option<ClientWriteResult<TypeConfig>>| {
+                match result {
+                    Some(Err(ClientWriteError::ForwardToLeader(_))) => {
+                        on_done(Some(ConsensusError::NotLeader))
+                    }
+                    // openraft discards a command when leadership changes, but the new leader may still have the entry.
+                    Some(Ok(_) | Err(_)) => on_done(None),
+                    // A stopped openraft drops the callback. The command may have been committed, so it counts as lost.
+                    None => on_done(Some(ConsensusError::Lost)),
+                }
             });
 
         if self.lease_has_expired(&self.metrics.borrow_watched()) {

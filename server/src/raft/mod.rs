@@ -60,4 +60,5 @@ pub use standing::ConsensusError as Setback; // the released name
 pub use standing::{ConsensusError, Standing};
 pub use stored::{Arrived, Pace, Stored};
 pub use tail::entry_bytes;
+pub(crate) use types::OnCommit;
 pub(crate) use witness::WitnessStatus;

@@ -4,7 +4,7 @@
 //!   proposals ─► queue ══════ stream ══════► the leader's log
 //!   callbacks ◄─ sent proposals ◄ answers ◄─ when they are committed, in their order
 //! ```
-//! A proposal counts towards the limit on in-flight bytes until its outcome is known. This limit also bounds the queue.
+//! A proposal keeps its slot in `replica::write_queue` until its outcome is known, which bounds this queue.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

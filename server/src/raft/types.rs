@@ -60,18 +60,30 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
+/// Called when an entry is committed, which is before this member applies it. Dropped if that does not happen here.
+pub(crate) type OnCommit = Box<dyn FnOnce() + Send>;
+
 /// A callback that is called exactly once: with openraft's result, or with `None` if openraft drops the callback.
-pub struct CompletionCallback<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
+pub struct CompletionCallback<T> {
+    on_commit: Option<OnCommit>,
+    on_done: Option<Box<dyn FnOnce(Option<T>) + Send>>,
+}
 
 impl<T> CompletionCallback<T> {
-    pub fn new(call: impl FnOnce(Option<T>) + Send + 'static) -> Self {
-        CompletionCallback(Some(Box::new(call)))
+    pub(super) fn new(on_commit: Option<OnCommit>, on_done: impl FnOnce(Option<T>) + Send + 'static) -> Self {
+        CompletionCallback { on_commit, on_done: Some(Box::new(on_done)) }
     }
 }
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for CompletionCallback<T> {
+    fn on_commit(&mut self, _: RaftLogId) {
+        if let Some(call) = self.on_commit.take() {
+            call();
+        }
+    }
+
     fn on_complete(mut self, result: T) {
-        if let Some(call) = self.0.take() {
+        if let Some(call) = self.on_done.take() {
             call(Some(result));
         }
     }
@@ -79,7 +91,7 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for CompletionCallback<
 
 impl<T> Drop for CompletionCallback<T> {
     fn drop(&mut self) {
-        if let Some(call) = self.0.take() {
+        if let Some(call) = self.on_done.take() {
             call(None);
         }
     }

@@ -1,21 +1,20 @@
-//! Admission control for proposals. Proposals are delayed when they arrive faster than entries can be
-//! applied or the log can be purged.
-//!
-//! ```text
-//!   ring of the log  0 ─────────────── 75 % ──────── 90 % ──── 100 %
-//!                      at once          slowed down    held
-//! ```
+//! Holds all proposals when they arrive faster than entries can be applied or the log can be purged. Before the log
+//! is that full, `pacing` slows them down.
 use bramble_store::log::Usage;
 
 /// Maximum number of committed entries waiting for the apply thread. Above this limit, proposals wait.
 const UNAPPLIED_MAX: u64 = 5000;
+/// The usage of the log's ring from which proposals are slowed down.
+const SLOWED_PERCENT: u64 = 75;
+/// The usage of the log's ring from which proposals are held.
+const FULL_PERCENT: u64 = 90;
 
 /// The admission decision for a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// The proposal proceeds immediately.
     Free,
-    /// The proposal is delayed a little, so that the log is purged faster than it grows.
+    /// Proposals are paced, so that the log is purged faster than it grows.
     Slowed,
     /// The proposal waits: the log's ring buffer is full and must be purged first.
     Full,
@@ -28,10 +27,19 @@ pub(crate) enum Admission {
 pub(crate) fn admission(unapplied: u64, log: &Usage) -> Admission {
     match () {
         () if unapplied > UNAPPLIED_MAX => Admission::Behind,
-        () if log.is_above(90) => Admission::Full,
-        () if log.is_above(75) => Admission::Slowed,
+        () if log.is_above(FULL_PERCENT) => Admission::Full,
+        () if log.is_above(SLOWED_PERCENT) => Admission::Slowed,
         () => Admission::Free,
     }
+}
+
+/// Returns how many bytes the log takes before proposals are held; `None` while there is plenty of room.
+pub(super) fn log_room_bytes(log: &Usage) -> Option<u64> {
+    if !log.is_above(SLOWED_PERCENT) {
+        return None;
+    }
+    let free_percent = (SLOWED_PERCENT..FULL_PERCENT).filter(|percent| !log.is_above(percent + 1)).count();
+    Some(log.ring_bytes * free_percent as u64 / 100)
 }
 
 #[cfg(test)]
@@ -62,6 +70,14 @@ mod tests {
         for (unapplied, used_bytes, expected) in cases {
             assert_eq!(of(unapplied, used_bytes, 0), expected, "{unapplied} unapplied, {used_bytes} of 1000");
             assert_eq!(of(unapplied, used_bytes + 5000, 5000), expected, "with 5000 kept for others");
+        }
+    }
+
+    #[test]
+    fn the_room_ends_where_proposals_are_held() {
+        for (owed_bytes, room_bytes) in [(749, None), (750, Some(150)), (890, Some(10)), (900, Some(0))] {
+            let log = Usage { owed_bytes, ring_bytes: 1000, most_bytes: 1000, ..Usage::default() };
+            assert_eq!(log_room_bytes(&log), room_bytes, "{owed_bytes} of 1000");
         }
     }
 }

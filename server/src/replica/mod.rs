@@ -2,7 +2,7 @@
 //! state.
 //!
 //! ```text
-//! client ─ propose ─► access ─► space ─► raft ─► log thread (one write, one flush) ─► committed
+//! client ─ propose ─► access ─► queue ─► raft ─► log thread (one write, one flush) ─► committed
 //!    ▲                                                                                    │
 //!    └── answer ◄── apply thread (one engine batch per group) ◄───────────────────────────┘
 //!                        └─ observers: leases, tokens, wear, watches
@@ -19,6 +19,7 @@ mod lateness;
 mod leader_log;
 mod lookups;
 mod observers;
+mod pacing;
 mod pending;
 mod pins;
 mod proposals;
@@ -28,6 +29,7 @@ mod revocations;
 mod rounds;
 mod start;
 mod state;
+mod write_queue;
 mod write_wait;
 
 use std::ops::Deref;
@@ -64,6 +66,8 @@ pub(crate) use reads::{COPIES, Larger, Reads, Size};
 pub(crate) use rounds::Rounds;
 pub(crate) use start::{Beginning, Hooks, OpenedStore, ReplicaThreads, Setup, start};
 pub(crate) use state::{ReplicaState, View};
+pub(crate) use write_queue::Episode;
+use write_queue::Source;
 pub(crate) use write_wait::WriteWait;
 
 /// How often the path of a write is checked for obstacles.
@@ -162,14 +166,18 @@ impl Replica {
     /// outcome.
     pub(crate) async fn append_for_another(&self, term: u64, command: Bytes) -> Option<ConsensusError> {
         // The follower repeats the proposal, so it learns well within its request timeout that nothing was appended.
-        if tokio::time::timeout(self.timing.election, self.proposer.wait_for_log_space()).await.is_err() {
+        let admitted = self.proposer.admit(Source::Forwarded, command.len());
+        let Ok(slot) = tokio::time::timeout(self.timing.election, admitted).await else {
             return Some(ConsensusError::Busy);
-        }
+        };
+
+        // The follower applies the entry itself, so the slot does not wait for this member's store.
+        let on_commit = Box::new(move || slot.committed());
         let (settle, settled) = oneshot::channel();
         let on_settled = move |error| {
             let _ = settle.send(error);
         };
-        self.proposer.append(term, command, on_settled).await;
+        self.proposer.append(term, command, Some(on_commit), on_settled).await;
         settled.await.ok().flatten()
     }
 
@@ -216,6 +224,11 @@ impl Replica {
     /// Returns for how long writes have made no progress, and why.
     pub(crate) fn write_wait(&self) -> WriteWait {
         self.proposer.write_wait()
+    }
+
+    /// Returns the latest period in which clients wrote more than could be committed.
+    pub(crate) fn saturation(&self) -> Option<Episode> {
+        self.proposer.queue.saturation()
     }
 
     /// Notices when writes begin to wait although this member has no client. Runs until the member stops.

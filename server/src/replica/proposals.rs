@@ -9,7 +9,6 @@ use bramble_store::codec;
 use bramble_store::command::{Action, Command, Origin, RequestId};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::admission::{Admission, admission};
@@ -18,17 +17,16 @@ use super::pending::{PendingProposals, Settled};
 use super::replies::KeptReply;
 use super::revocations::UnappliedRevocations;
 use super::state::ReplicaState;
+use super::write_queue::{Slot, Source, WriteQueue};
 use super::write_wait::{WaitTimer, WritePath, WriteRole, WriteWait};
 use crate::error::{Error, NotNow, Unknown};
 use crate::limits::budget::BudgetPermit;
 use crate::limits::refusals::Exceeded;
 use crate::metrics::{Metrics, Scrape};
-use crate::raft::ConsensusError;
+use crate::raft::{ConsensusError, OnCommit};
 
 /// Pause before retrying a proposal that Raft did not accept.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// The delay applied to each proposal while the log's ring buffer is three quarters full.
-const SLOW_PAUSE: Duration = Duration::from_millis(20);
 /// How often a proposal that must wait checks whether it may proceed.
 const HELD_PAUSE: Duration = Duration::from_millis(50);
 
@@ -63,9 +61,8 @@ pub(super) struct Proposal {
 pub(crate) struct ProposalLimits {
     /// Maximum command size in bytes: the configured limit or the capacity of a log segment, whichever is smaller.
     pub(crate) command_bytes_max: u64,
-    /// Maximum total size of in-flight proposals in KiB; depends on the device and memory. Proposals over the limit
-    /// wait.
-    pub(crate) in_flight_kib_max: usize,
+    /// Upper bound on the window of the write queue, in bytes; depends on the device and memory.
+    pub(crate) window_bytes_max: usize,
     /// Maximum size in bytes of the entries that wait in memory for this leader's own disk.
     pub(crate) backlog_bytes_max: usize,
 }
@@ -77,8 +74,7 @@ pub(super) struct Proposer {
     engine: EngineTasks,
     piggyback: Arc<dyn Piggyback>,
     limits: ProposalLimits,
-    /// The remaining in-flight budget, in KiB.
-    in_flight: Arc<Semaphore>,
+    pub(super) queue: Arc<WriteQueue>,
     /// The counter of the next proposal. It starts at a random number, so that replayed entries from an earlier run are
     /// not matched to callers in the current run.
     counter: AtomicU64,
@@ -97,7 +93,7 @@ impl Proposer {
         first_counter: u64,
         metrics: Arc<Metrics>,
     ) -> Proposer {
-        let in_flight = Arc::new(Semaphore::new(limits.in_flight_kib_max));
+        let queue = WriteQueue::new(limits.window_bytes_max, state.request_timeout());
         let counter = AtomicU64::new(first_counter);
         Proposer {
             state,
@@ -105,7 +101,7 @@ impl Proposer {
             engine,
             piggyback,
             limits,
-            in_flight,
+            queue,
             counter,
             revocations: UnappliedRevocations::default(),
             wait_timer: Mutex::default(),
@@ -145,14 +141,14 @@ impl Proposer {
         let mut timeout = None;
 
         loop {
-            let in_flight = tokio::select! {
+            let slot = tokio::select! {
                 biased;
-                in_flight = self.admit(proposal.bytes.len()) => in_flight,
+                slot = self.admit(Source::Local, proposal.bytes.len()) => Arc::new(slot),
                 refusal = &mut admission_failure => return Err(refusal.into()),
             };
             let deadline = *timeout.get_or_insert_with(|| self.state.deadline());
 
-            match self.attempt(&proposal, permit, in_flight, deadline).await? {
+            match self.attempt(&proposal, permit, slot, deadline).await? {
                 Settled::Applied(outcome) => {
                     caller.is_answered = true;
                     let reply = outcome.map_err(Error::from)?;
@@ -181,11 +177,10 @@ impl Proposer {
     }
 
     /// Waits until a command of this size may be proposed.
-    async fn admit(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let kib = bytes.div_ceil(1024).min(self.limits.in_flight_kib_max) as u32;
-        let in_flight = self.in_flight.clone().acquire_many_owned(kib).await;
+    pub(super) async fn admit(&self, source: Source, bytes: usize) -> Slot {
+        let slot = self.queue.admit(source, bytes).await;
         self.wait_for_log_space().await;
-        in_flight.expect("the semaphore is never closed")
+        slot
     }
 
     /// Completes when a proposal should stop waiting for admission: the node stops, or its caller has no deadline and no
@@ -215,7 +210,7 @@ impl Proposer {
         &self,
         proposal: &Proposal,
         permit: Option<&Arc<BudgetPermit>>,
-        in_flight: OwnedSemaphorePermit,
+        slot: Arc<Slot>,
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let counter = proposal.counter;
@@ -224,18 +219,19 @@ impl Proposer {
         let mut proposal = self.pending.wait_for(counter, standing.term, permit.cloned());
         let pending = self.pending.clone();
 
-        // The bytes are released when Raft releases the entry, even if the caller has already given up.
+        // If the caller gives up, the entry still takes the disk's time, so it keeps the slot until Raft releases it.
+        let slot_of_entry = slot.clone();
         let on_settled = move |error: Option<ConsensusError>| {
             if let Some(error) = error {
                 pending.fail(counter, standing.term, error);
             }
-            drop(in_flight);
+            drop(slot_of_entry);
         };
 
         let within = deadline.saturating_duration_since(Instant::now());
         match timeout_at(deadline, async {
             if standing.leader == Some(self.state.ids.member) {
-                self.append(standing.term, bytes, on_settled).await
+                self.append(standing.term, bytes, None, on_settled).await
             } else {
                 self.state.raft.propose(standing, bytes, within, on_settled).await
             }
@@ -243,18 +239,24 @@ impl Proposer {
         })
         .await
         {
-            Ok(Some(settled)) => Ok(settled),
+            Ok(Some(settled)) => {
+                if let Settled::Applied(_) = settled {
+                    slot.committed();
+                }
+                Ok(settled)
+            }
             Ok(None) => Err(Unknown::Stopped.into()),
             Err(_) => Err(Unknown::TimedOut.into()),
         }
     }
 
     /// Appends a command, together with any queued [`Piggyback`] changes, to the log if this member is the leader in
-    /// `term`. Calls `on_settled` as [`crate::raft::Consensus::propose_here`] does.
+    /// `term`. Calls `on_commit` and `on_settled` as [`crate::raft::Consensus::append_here`] does.
     pub(super) async fn append(
         &self,
         term: u64,
         command: Bytes,
+        on_commit: Option<OnCommit>,
         on_settled: impl FnOnce(Option<ConsensusError>) + Send + 'static,
     ) {
         let revocation = self.revocations.track(&command);
@@ -270,17 +272,17 @@ impl Proposer {
             None
         };
         let Some((command, settle_attached)) = attached else {
-            return self.state.raft.propose_here(term, command, on_settled).await;
+            return self.state.raft.append_here(term, command, on_commit, on_settled).await;
         };
         let settle_both = move |error| {
             settle_attached(error);
             on_settled(error);
         };
-        self.state.raft.propose_here(term, command, settle_both).await;
+        self.state.raft.append_here(term, command, on_commit, settle_both).await;
     }
 
-    /// Delays a proposal while flushing, applying or purging the log is falling behind.
-    pub(super) async fn wait_for_log_space(&self) {
+    /// Holds a proposal while flushing, applying or purging the log has fallen too far behind.
+    async fn wait_for_log_space(&self) {
         let raft = &self.state.raft;
         loop {
             let committed = raft.status().committed.map_or(0, |id| id.index);
@@ -290,7 +292,7 @@ impl Proposer {
                 Admission::Free if !has_backlog => return,
                 Admission::Slowed if !has_backlog => {
                     self.engine.nudge();
-                    return sleep(SLOW_PAUSE).await;
+                    return self.queue.request_review();
                 }
                 Admission::Slowed | Admission::Full => {
                     tracing::trace!(target: "full_log", "a proposal waits for space in the log");
@@ -323,9 +325,9 @@ impl Proposer {
         let role = match standing.leader {
             None => WriteRole::Leaderless,
             Some(leader) if leader != self.state.ids.member => WriteRole::Follower,
-            Some(_) if raft.sole_leader().is_some() => WriteRole::OnlyMember {
-                has_proposals: self.in_flight.available_permits() < self.limits.in_flight_kib_max,
-            },
+            Some(_) if raft.sole_leader().is_some() => {
+                WriteRole::OnlyMember { has_proposals: self.queue.usage().in_flight_bytes > 0 }
+            }
             Some(_) => WriteRole::Leader,
         };
 
@@ -359,16 +361,26 @@ impl Proposer {
             self.pending.len() as f64,
         );
 
-        let in_flight = (self.limits.in_flight_kib_max - self.in_flight.available_permits()) << 10;
+        let usage = self.queue.usage();
         scrape.gauge(
             "bramble_proposals_in_flight_bytes",
-            "Size of in-flight proposals in bytes, rounded up to 1 KiB each.",
-            in_flight as f64,
+            "Size of in-flight proposals in bytes.",
+            usage.in_flight_bytes as f64,
         );
         scrape.gauge(
             "bramble_proposals_in_flight_max_bytes",
-            "Limit on the size of in-flight proposals in bytes.",
-            (self.limits.in_flight_kib_max << 10) as f64,
+            "Upper bound on the window for in-flight proposals in bytes.",
+            self.limits.window_bytes_max as f64,
+        );
+        scrape.gauge(
+            "bramble_proposals_window_bytes",
+            "Window for in-flight proposals in bytes, from the measured commit rate.",
+            usage.window_bytes as f64,
+        );
+        scrape.gauge(
+            "bramble_proposals_waiting",
+            "Number of writes that wait for their turn outside the log.",
+            usage.waiting as f64,
         );
     }
 }

@@ -198,12 +198,14 @@ pub(crate) async fn start(
 }
 
 fn proposal_limits(setup: &Setup, log: &Log) -> ProposalLimits {
-    let in_flight_bytes = setup.media.settings().in_flight_bytes.min(setup.memory.proposals_bytes as u64);
+    // The other half of the memory is for what each lane of the queue may have in flight beyond the window.
+    let window_bytes_max =
+        (setup.media.settings().in_flight_bytes as usize).min(setup.memory.proposals_bytes / 2);
     warn_of_request_limit(setup, log);
     ProposalLimits {
         command_bytes_max: log.entry_bytes_max().min(setup.config.request_bytes_max as u64),
         backlog_bytes_max: setup.memory.proposals_bytes,
-        in_flight_kib_max: (in_flight_bytes >> 10) as usize,
+        window_bytes_max,
     }
 }
 

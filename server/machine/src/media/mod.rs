@@ -68,8 +68,8 @@ pub struct Settings {
     /// The number of additional segments that may be created while a follower lags. These segments must be read at
     /// startup.
     pub spare_segments: u32,
-    /// Maximum bytes of proposals in flight: the amount that the device can write within the request timeout, even with
-    /// a competing writer.
+    /// Upper bound on the bytes of proposals in flight. The measured rate sets the limit below it, so this only bounds
+    /// the delay when the device suddenly slows down. More would not make the device any faster.
     pub in_flight_bytes: u64,
     /// The rate limit for scheduled backups, in bytes per second; `None` means no limit.
     pub background_bytes_per_s: Option<u64>,
@@ -95,7 +95,7 @@ const SSD: Settings = Settings {
     segment_bytes: 16 * MIB,
     ring_segments: 4,
     spare_segments: 12,
-    in_flight_bytes: 32 * MIB,
+    in_flight_bytes: 4 * MIB,
     background_bytes_per_s: None,
     image_bytes_per_s: 32 * MIB,
     step_bytes: 256 << 10,
@@ -108,7 +108,6 @@ const EMMC: Settings = Settings { partition_align: 4 * MIB, ..SSD };
 /// An A1 card writes at least 10 MB/s sequentially, and sometimes stalls for 15 to 200 ms.
 const SD_A1: Settings = Settings {
     spare_segments: 4,
-    in_flight_bytes: 16 * MIB,
     background_bytes_per_s: Some(8 * MIB),
     image_bytes_per_s: 8 * MIB,
     step_bytes: 1 << 20,
@@ -122,7 +121,6 @@ const SD_BASIC: Settings = Settings {
     frame_align: 16 << 10,
     segment_bytes: 64 * MIB,
     spare_segments: 1,
-    in_flight_bytes: 8 * MIB,
     background_bytes_per_s: Some(4 * MIB),
     image_bytes_per_s: 4 * MIB,
     timing: timing(500, 5000),

@@ -1,0 +1,310 @@
+//! Decides when a write may enter the log. Until then it waits here, where a cancellation removes it at no cost.
+//!
+//! ```text
+//!   writes ─► one lane for each size class ─► window ─► the log ─► committed
+//!                       ▲                       ▲                     │
+//!                   `pacing`                    └── measured rate ────┘
+//! ```
+//! The rules:
+//! - The writes in flight fit into the [`Window`]: what the quorum has lately committed in a small fraction of the
+//!   request timeout. So a write that is admitted does not time out behind the others.
+//! - Each lane may always have one write in flight, or [`GUARANTEED_BYTES`]. So small writes pass large ones, and the
+//!   largest write is admitted in the end.
+//! - While [`Brakes`] apply, each lane is limited to a rate. A small write takes little of that, so it hardly waits.
+mod lane;
+mod saturation;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use lane::{Lane, Ticket};
+pub(crate) use saturation::Episode;
+use saturation::Episodes;
+use window::Window;
+
+/// The largest write of each size class, in bytes.
+const CLASS_BYTES: [usize; 6] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, usize::MAX];
+/// Writes above this size are slowed down for the sake of a voter that is behind.
+const LARGE_BYTES: usize = CLASS_BYTES[2];
+/// What an entry takes in the log and in memory, besides its command.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// What a lane may have in flight even if the window is full.
+const GUARANTEED_BYTES: usize = 32 << 10;
+/// The brakes are reviewed after this many bytes were admitted.
+const REVIEW_AFTER_BYTES: usize = 256 << 10;
+/// While a voter is behind, large writes get this fraction of the measured rate.
+const SPARING_DIVISOR: f64 = 8.0;
+/// No brake limits a lane to less. If background work hangs, its room is therefore used up, and the stall is reported.
+const BYTES_PER_S_MIN: f64 = 32e3;
+
+/// Where a write comes from. Each source has its own lanes, because a follower has already queued its writes, and a
+/// leader that does not apply its own must still commit those of the others.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    Local,
+    Forwarded,
+}
+
+/// The reasons to admit writes more slowly than the log could take them.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Brakes {
+    /// The rate of each lane at which this member's background work keeps up; `None` if it has room.
+    pub(super) bytes_per_s: Option<f64>,
+    /// Whether a voter needs its disk to catch up.
+    pub(super) spares_a_voter: bool,
+}
+
+/// What the queue holds at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct QueueUsage {
+    pub(super) in_flight_bytes: usize,
+    pub(super) window_bytes: usize,
+    pub(super) waiting: usize,
+}
+
+/// See the module documentation.
+pub(super) struct WriteQueue {
+    state: Mutex<QueueState>,
+    review_is_due: Notify,
+    is_saturated: Notify,
+}
+
+struct QueueState {
+    /// The size classes of [`Source::Local`], followed by those of [`Source::Forwarded`].
+    lanes: [Lane; 2 * CLASS_BYTES.len()],
+    window: Window,
+    brakes: Brakes,
+    /// The longest time for which the brakes hold a lane.
+    pause_max: Duration,
+    episodes: Episodes,
+    in_flight_bytes: usize,
+    waiting: usize,
+    waiting_bytes: usize,
+    unreviewed_bytes: usize,
+}
+
+/// A write's place in its lane, and then its part of the window. Dropping it gives up either.
+pub(super) struct Slot {
+    queue: Arc<WriteQueue>,
+    lane: usize,
+    bytes: usize,
+    /// `None` if the write did not have to wait.
+    ticket: Option<Ticket>,
+    arrived_at: Instant,
+    admitted_at: Instant,
+    is_released: AtomicBool,
+}
+
+impl WriteQueue {
+    /// Creates a queue whose window never exceeds `bytes_max`.
+    pub(super) fn new(bytes_max: usize, request_timeout: Duration) -> Arc<WriteQueue> {
+        let now = Instant::now();
+        let state = QueueState {
+            lanes: std::array::from_fn(|_| Lane::new(now)),
+            window: Window::new(bytes_max, request_timeout, now),
+            brakes: Brakes::default(),
+            // A caller without a deadline is refused if nothing is applied for a whole request timeout.
+            pause_max: request_timeout * 3 / 4,
+            episodes: Episodes::new(request_timeout),
+            in_flight_bytes: 0,
+            waiting: 0,
+            waiting_bytes: 0,
+            unreviewed_bytes: 0,
+        };
+        Arc::new(WriteQueue {
+            state: Mutex::new(state),
+            review_is_due: Notify::new(),
+            is_saturated: Notify::new(),
+        })
+    }
+
+    /// Waits until a command of this size may be proposed.
+    pub(super) async fn admit(self: &Arc<Self>, source: Source, command_bytes: usize) -> Slot {
+        let now = Instant::now();
+        let bytes = command_bytes + ENTRY_OVERHEAD_BYTES;
+        let class = CLASS_BYTES.partition_point(|class_bytes| *class_bytes < bytes);
+        let mut slot = Slot {
+            queue: self.clone(),
+            lane: source as usize * CLASS_BYTES.len() + class,
+            bytes,
+            ticket: None,
+            arrived_at: now,
+            admitted_at: now,
+            is_released: AtomicBool::new(false),
+        };
+
+        if let Some(admitted) = self.enter(&mut slot) {
+            admitted.await.expect("a write leaves its lane only if it is admitted, or its slot is dropped");
+            slot.admitted_at = Instant::now();
+        }
+        slot
+    }
+
+    /// Admits the write at once, or returns the signal for its turn.
+    fn enter(&self, slot: &mut Slot) -> Option<oneshot::Receiver<()>> {
+        let Slot { lane, bytes, arrived_at: now, .. } = *slot;
+        let mut state = self.state.lock();
+        if state.lanes[lane].is_empty() && state.may_admit(lane, bytes, now) {
+            state.charge(lane, bytes, now);
+            if state.unreviewed_bytes >= REVIEW_AFTER_BYTES {
+                self.review_is_due.notify_one();
+            }
+            return None;
+        }
+
+        let (ticket, admitted) = state.lanes[lane].push(bytes, now);
+        slot.ticket = Some(ticket);
+        state.waiting += 1;
+        state.waiting_bytes += bytes;
+        self.review_is_due.notify_one();
+        Some(admitted)
+    }
+
+    /// Asks for a review of the brakes, for a reason that the queue cannot see.
+    pub(super) fn request_review(&self) {
+        self.review_is_due.notify_one();
+    }
+
+    /// Completes when the brakes need a review. An idle member needs none.
+    pub(super) async fn review_is_due(&self) {
+        let is_active = {
+            let state = self.state.lock();
+            state.waiting > 0 || state.brakes != Brakes::default()
+        };
+        if !is_active {
+            self.review_is_due.notified().await;
+        }
+    }
+
+    /// Sets the brakes, and admits the writes whose pause has ended.
+    pub(super) fn review(&self, brakes: Brakes) {
+        let mut state = self.state.lock();
+        state.brakes = brakes;
+        state.unreviewed_bytes = 0;
+        state.admit_waiting(Instant::now());
+    }
+
+    pub(super) fn usage(&self) -> QueueUsage {
+        let state = self.state.lock();
+        QueueUsage {
+            in_flight_bytes: state.in_flight_bytes,
+            window_bytes: state.window.bytes(Instant::now()),
+            waiting: state.waiting,
+        }
+    }
+
+    /// Returns the latest period in which clients wrote more than could be committed.
+    pub(super) fn saturation(&self) -> Option<Episode> {
+        self.state.lock().episodes.latest(Instant::now())
+    }
+
+    /// Completes at the next evidence of saturation.
+    pub(super) async fn until_saturated(&self) {
+        self.is_saturated.notified().await;
+    }
+}
+
+impl QueueState {
+    fn may_admit(&self, lane: usize, bytes: usize, now: Instant) -> bool {
+        let own_bytes = self.lanes[lane].in_flight_bytes;
+        let is_guaranteed = own_bytes == 0 || own_bytes + bytes <= GUARANTEED_BYTES;
+        // Rounding down would keep a window of less than two writes at one, where it could never measure a higher rate.
+        let has_room = is_guaranteed || self.window.holds(self.in_flight_bytes + bytes / 2, now);
+        has_room && self.lanes[lane].has_paused_for(self.pause(bytes, now), now)
+    }
+
+    /// Returns for how long the brakes hold a lane before a write of this size.
+    fn pause(&self, bytes: usize, now: Instant) -> Duration {
+        let mut bytes_per_s = self.brakes.bytes_per_s;
+        if self.brakes.spares_a_voter && bytes > LARGE_BYTES {
+            let sparing = self.window.bytes_per_s(now) / SPARING_DIVISOR;
+            bytes_per_s = Some(bytes_per_s.map_or(sparing, |own| own.min(sparing)));
+        }
+
+        let Some(bytes_per_s) = bytes_per_s else { return Duration::ZERO };
+        Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(BYTES_PER_S_MIN)).min(self.pause_max)
+    }
+
+    fn charge(&mut self, lane: usize, bytes: usize, now: Instant) {
+        let pause = self.pause(bytes, now);
+        self.lanes[lane].charge(bytes, pause, now);
+
+        if self.in_flight_bytes == 0 {
+            self.window.became_busy(now);
+        }
+        self.in_flight_bytes += bytes;
+        self.unreviewed_bytes += bytes;
+    }
+
+    /// Admits all writes whose turn it is. The lane with the least in flight goes first, so that lanes share the window.
+    fn admit_waiting(&mut self, now: Instant) {
+        while self.waiting > 0 {
+            let candidates =
+                self.lanes.iter().enumerate().filter_map(|(at, lane)| Some((at, lane.next(now)?)));
+            let chosen = candidates
+                .filter(|(at, next)| self.may_admit(*at, next.bytes, now))
+                .min_by_key(|(at, _)| self.lanes[*at].in_flight_bytes);
+            let Some((at, next)) = chosen else { return };
+
+            self.waiting -= 1;
+            self.waiting_bytes -= next.bytes;
+            self.charge(at, next.bytes, now);
+            self.lanes[at].admit(next.ticket);
+        }
+    }
+
+    fn note_commit(&mut self, slot: &Slot, now: Instant) {
+        let took = now - slot.admitted_at;
+        self.lanes[slot.lane].commit_time = took;
+        self.window.note_commit(slot.bytes, took, now);
+
+        let demand_bytes = self.in_flight_bytes + self.waiting_bytes;
+        if saturation::is_evidence(demand_bytes, now - slot.arrived_at) {
+            self.episodes.note_evidence(slot.bytes, now);
+            slot.queue.is_saturated.notify_one();
+        }
+    }
+
+    fn release(&mut self, slot: &Slot, now: Instant) {
+        let lane = &mut self.lanes[slot.lane];
+        if slot.ticket.is_some_and(|ticket| lane.cancel(ticket, now)) {
+            self.waiting -= 1;
+            self.waiting_bytes -= slot.bytes;
+        } else {
+            lane.in_flight_bytes -= slot.bytes;
+            self.in_flight_bytes -= slot.bytes;
+            if self.in_flight_bytes == 0 {
+                self.window.became_idle(now);
+            }
+        }
+        self.admit_waiting(now);
+    }
+}
+
+impl Slot {
+    /// Releases the slot of a write that was committed, and counts it towards the measured rate.
+    pub(super) fn committed(&self) {
+        if !self.is_released.swap(true, Ordering::Relaxed) {
+            let mut state = self.queue.state.lock();
+            let now = Instant::now();
+            state.note_commit(self, now);
+            state.release(self, now);
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if !*self.is_released.get_mut() {
+            self.queue.state.lock().release(self, Instant::now());
+        }
+    }
+}

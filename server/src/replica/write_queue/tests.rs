@@ -1,0 +1,217 @@
+//! Clients write through the queue to a disk that commits in batches at a fixed rate, in simulated time.
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
+const WINDOW_MAX: usize = 4 << 20;
+const FOREVER: Duration = Duration::from_secs(1 << 20);
+
+struct Write {
+    slot: Slot,
+    done: oneshot::Sender<()>,
+}
+
+#[derive(Clone, Copy)]
+struct Speed {
+    bytes_per_s: f64,
+    flush: Duration,
+}
+
+const CARD: Speed = Speed { bytes_per_s: 1e6, flush: Duration::from_millis(20) };
+const SSD: Speed = Speed { bytes_per_s: 300e6, flush: Duration::from_millis(2) };
+
+#[derive(Clone)]
+struct Member {
+    queue: Arc<WriteQueue>,
+    log: mpsc::UnboundedSender<Write>,
+    speed: Arc<Mutex<Speed>>,
+    brakes: Arc<Mutex<Brakes>>,
+}
+
+/// What a group of clients has seen.
+#[derive(Debug, Default)]
+struct Tally {
+    succeeded: usize,
+    failed: usize,
+    slowest: Duration,
+}
+
+impl Member {
+    fn start(speed: Speed) -> Member {
+        let (log, writes) = mpsc::unbounded_channel();
+        let queue = WriteQueue::new(WINDOW_MAX, REQUEST_TIMEOUT);
+        let member = Member { queue, log, speed: Arc::new(Mutex::new(speed)), brakes: Arc::default() };
+        tokio::spawn(member.clone().flush(writes));
+        tokio::spawn(member.clone().review());
+        member
+    }
+
+    async fn flush(self, mut writes: mpsc::UnboundedReceiver<Write>) {
+        let mut batch = Vec::new();
+        while writes.recv_many(&mut batch, usize::MAX).await > 0 {
+            let Speed { bytes_per_s, flush } = *self.speed.lock();
+            let bytes: usize = batch.iter().map(|write| write.slot.bytes).sum();
+            sleep(flush + Duration::from_secs_f64(bytes as f64 / bytes_per_s)).await;
+
+            for write in batch.drain(..) {
+                write.slot.committed();
+                let _ = write.done.send(());
+            }
+        }
+    }
+
+    async fn review(self) {
+        loop {
+            self.queue.review_is_due().await;
+            self.queue.review(*self.brakes.lock());
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    async fn write(&self, source: Source, bytes: usize) {
+        let slot = self.queue.admit(source, bytes).await;
+        let (done, committed) = oneshot::channel();
+        assert!(self.log.send(Write { slot, done }).is_ok());
+        committed.await.expect("the disk runs");
+    }
+
+    /// Lets clients write one value after the other for a minute. They give up after `patience`, and try again.
+    async fn load(&self, source: Source, clients: usize, bytes: usize, patience: Duration) -> Tally {
+        let tally = Arc::new(Mutex::new(Tally::default()));
+        let mut tasks = JoinSet::new();
+        for _ in 0..clients {
+            let member = self.clone();
+            let tally = tally.clone();
+            tasks.spawn(async move {
+                loop {
+                    let begun = Instant::now();
+                    let outcome = timeout(patience, member.write(source, bytes)).await;
+                    let mut tally = tally.lock();
+                    tally.slowest = tally.slowest.max(begun.elapsed());
+                    match outcome {
+                        Ok(()) => tally.succeeded += 1,
+                        Err(_) => tally.failed += 1,
+                    }
+                }
+            });
+        }
+
+        sleep(60 * SECOND).await;
+        tasks.shutdown().await;
+        std::mem::take(&mut tally.lock())
+    }
+
+    async fn renewals(&self) -> Tally {
+        self.load(Source::Local, 1, 200, 10 * SECOND).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_writes_pass_a_flood_of_any_larger_size() {
+    for (clients, bytes) in [(2000, 3_000), (200, 20_000), (20, 200_000), (20, 1_500_000)] {
+        let member = Member::start(CARD);
+        let (flood, small) =
+            tokio::join!(member.load(Source::Local, clients, bytes, FOREVER), member.renewals());
+
+        let bound = SECOND + Duration::from_secs_f64(2.0 * bytes as f64 / CARD.bytes_per_s);
+        assert!(small.failed == 0 && small.slowest < bound, "beside {bytes} bytes: {small:?}");
+        assert!(flood.succeeded * bytes > 50_000_000, "the card takes 60 MB, in {bytes} bytes: {flood:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_small_nor_forwarded_writes_starve_the_largest() {
+    let member = Member::start(CARD);
+    let (_, forwarded, largest) = tokio::join!(
+        member.load(Source::Local, 5000, 500, FOREVER),
+        member.load(Source::Forwarded, 20, 1_500_000, FOREVER),
+        member.load(Source::Local, 1, 1_500_000, REQUEST_TIMEOUT),
+    );
+    assert!(largest.failed == 0 && largest.succeeded >= 8, "{largest:?}");
+    assert!(forwarded.succeeded >= 8, "{forwarded:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_disk_does_not_work_for_clients_that_give_up() {
+    for patience_s in [2, 5, 10] {
+        let member = Member::start(CARD);
+        let (impatient, patient) = tokio::join!(
+            member.load(Source::Local, 100, 200_000, patience_s * SECOND),
+            member.load(Source::Local, 1, 200_000, FOREVER),
+        );
+
+        assert!(impatient.succeeded + patient.succeeded > 220, "of 272, with {patience_s} s: {impatient:?}");
+        assert!(patient.succeeded >= 4, "{patient:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_window_follows_the_disk_in_both_directions() {
+    let member = Member::start(SSD);
+    let window_after = async |seconds: u32| {
+        sleep(seconds * SECOND).await;
+        member.queue.usage().window_bytes
+    };
+    let changes = async {
+        assert_eq!(window_after(1).await, WINDOW_MAX);
+        *member.speed.lock() = CARD;
+        assert!(window_after(10).await < 500_000);
+        *member.speed.lock() = SSD;
+        assert_eq!(window_after(2).await, WINDOW_MAX);
+    };
+    tokio::join!(member.load(Source::Local, 100, 200_000, FOREVER), changes);
+
+    assert!(window_after(20).await < 300_000, "an old measurement counts for nothing");
+    let usage = member.queue.usage();
+    assert_eq!((usage.in_flight_bytes, usage.waiting), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_round_trip_is_not_taken_for_a_low_rate() {
+    let member = Member::start(Speed { flush: Duration::from_millis(500), ..SSD });
+    member.renewals().await;
+    let large = member.load(Source::Local, 20, 200_000, FOREVER).await;
+    assert!(large.succeeded > 1000, "one for each round trip would be 120: {large:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn brakes_slow_large_writes_but_stop_none() {
+    let own = Brakes { bytes_per_s: Some(100e3), spares_a_voter: false };
+    let without_room = Brakes { bytes_per_s: Some(0.0), ..own };
+    let sparing = Brakes { bytes_per_s: None, spares_a_voter: true };
+
+    for (brakes, expected) in [(own, 27..=32), (without_room, 8..=11), (sparing, 20..=45)] {
+        let member = Member::start(CARD);
+        *member.brakes.lock() = brakes;
+        let (large, small) =
+            tokio::join!(member.load(Source::Local, 20, 200_000, FOREVER), member.renewals());
+
+        assert!(expected.contains(&large.succeeded), "{brakes:?}: {large:?}");
+        assert!(small.slowest < SECOND && small.succeeded > 1000, "{brakes:?}: {small:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_many_bytes_on_a_working_disk_are_saturation() {
+    let slow = Speed { flush: SECOND, ..CARD };
+    let hung = Speed { flush: FOREVER, ..CARD };
+    for (speed, bytes, is_saturated) in
+        [(CARD, 200_000, true), (SSD, 200_000, false), (slow, 500, false), (hung, 200_000, false)]
+    {
+        let member = Member::start(speed);
+        member.load(Source::Local, 20, bytes, FOREVER).await;
+        let episode = member.queue.saturation();
+        assert_eq!(
+            episode.is_some_and(|it| it.ended_ago.is_none()),
+            is_saturated,
+            "{bytes} bytes: {episode:?}"
+        );
+
+        sleep(7 * SECOND).await;
+        assert!(member.queue.saturation().is_none_or(|it| it.ended_ago.is_some()));
+    }
+}
