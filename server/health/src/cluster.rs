@@ -207,7 +207,7 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
     let lagging = reports(network.facts).filter_map(|(member, report)| {
         let name = &member.name;
         let lag = network.lag(member)?;
-        let is_stalled = storage::is_stalled(report);
+        let is_stalled = storage::is_stalled(network, report);
         if lag <= LAG_ENTRIES && !(is_stalled && lag > 0) || is_copying(member) {
             return None;
         }

@@ -17,6 +17,7 @@ mod network;
 mod observations;
 mod outcomes;
 mod reachability;
+mod saturation;
 mod storage;
 mod store;
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub use machine::throttling;
 use network::Network;
 pub use observations::*;
 pub use reachability::why_no_leader;
+pub use saturation::Saturation;
 pub use storage::{device_setting, emmc_life, flush_time, is_slow, lack_of_space};
 pub use store::damage;
 use witness::WitnessViews;
@@ -148,6 +150,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(reachability::check(&network));
     findings.extend(store::waiting_outsiders(&network));
     findings.extend(writes::check(&network));
+    findings.extend(saturation::check(&network));
     findings.extend(copy::check(&network));
     findings.extend(cluster::check(&network));
     findings.extend(certificates::rotation(&network));
@@ -159,7 +162,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
         let own = [
             store::check(&member.name, &seen),
             certificates::check(member, report),
-            storage::check(facts, member, report),
+            storage::check(&network, member, report),
             storage::inodes(&member.name, &seen),
             machine::check(facts, member, report),
             reachability::round_trips(facts, member, report),

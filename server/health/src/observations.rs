@@ -5,7 +5,9 @@ use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Assessment, BackupRow, DataCopy, Facts, MemberReport, Network, Rollback, WriteStall};
+use crate::{
+    Assessment, BackupRow, DataCopy, Facts, MemberReport, Network, Rollback, Saturation, WriteStall,
+};
 
 /// Everything that is known about a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -151,6 +153,10 @@ pub struct Observations {
     pub write_stall: Option<WriteStall>,
     /// Seconds since its own storage last caused such a stall.
     pub storage_stalled_ago_s: Option<u64>,
+    /// The latest period in which writes through it were more than could be committed.
+    pub saturation: Option<Saturation>,
+    /// Whether its engine will soon stall writes, because flushes or compactions are behind.
+    pub is_engine_behind: bool,
     /// Set while it copies the cluster's data from the leader.
     pub copy: Option<DataCopy>,
     /// The members that cannot keep up with it as their leader, by ID.

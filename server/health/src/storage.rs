@@ -1,8 +1,9 @@
 //! Checks a member's storage device: latency, settings, space and wear.
 use crate::Observations;
-use crate::facts::{DeviceFacts, DeviceSetting, Facts, MemberFacts, MemberReport, Resources};
+use crate::facts::{DeviceFacts, DeviceSetting, MemberFacts, MemberReport, Resources};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
+use crate::saturation::{self, Load};
 use crate::text::{device, latency, list, size};
 
 /// Thresholds for the p99 flush latency, matching the alert rules.
@@ -14,6 +15,8 @@ const FLUSHES_MIN: u64 = 100;
 const FLUSH_RECENT_S: [f64; 2] = [0.25, 1.0];
 /// A single write that takes at least this long is reported as a stall.
 const STALL_S: f64 = 1.0;
+/// The same while clients saturate the disk, where the largest write can take seconds.
+const SATURATED_STALL_S: f64 = 5.0;
 /// A member that has run out of space accepts writes again once this much space is free.
 pub(crate) const FREE_BYTES_AGAIN: u64 = 80 << 20;
 /// Below this much free space, the disk counts as nearly full.
@@ -71,8 +74,9 @@ pub(crate) fn inodes(name: &str, seen: &Observations) -> Vec<Finding> {
     vec![Finding::new(Severity::Warning, "inodes", text, advice)]
 }
 
-pub(crate) fn is_stalled(report: &MemberReport) -> bool {
-    report.log_wait_s >= STALL_S
+pub(crate) fn is_stalled(network: &Network<'_>, report: &MemberReport) -> bool {
+    let is_saturated = saturation::load(network) == Load::Saturating;
+    report.log_wait_s >= if is_saturated { SATURATED_STALL_S } else { STALL_S }
 }
 
 /// Returns whether a device's flush latency is too high.
@@ -92,7 +96,8 @@ fn slowness(facts: &DeviceFacts) -> Option<(Severity, String)> {
     recent.into_iter().chain(p99).max_by_key(|(severity, _)| *severity)
 }
 
-pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
+pub(crate) fn check(network: &Network<'_>, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
+    let facts = network.facts;
     let name = &member.name;
     let own = &report.resources.device;
     let subject = format!("The {} of {name}", device(&own.media));
@@ -108,14 +113,22 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
         let profile = if own.media.is_empty() { "default" } else { &own.media };
         found.push(Finding::ok("card", format!("{kernel_name}, device profile {profile}")));
     }
-    if is_stalled(report) {
+    if is_stalled(network, report) {
         let text = format!("{subject} is slow: one write has taken {} so far", latency(report.log_wait_s));
         found.push(Finding::new(Severity::Outage, "log", text, &slow_advice));
     }
 
     found.push(match slowness(own) {
         Some((severity, value)) => {
-            Finding::graded(severity, "flush time", value, format!("{subject} is slow"), &slow_advice)
+            let problem = format!("{subject} is slow");
+            match saturation::load(network) {
+                Load::Normal => Finding::graded(severity, "flush time", value, problem, &slow_advice),
+                Load::Saturating => Finding::ok("flush time", format!("{value}, under saturation")),
+                Load::WasSaturating(ago_s) => {
+                    let advice = saturation::advice_after(ago_s);
+                    Finding::graded(severity.min(Severity::Warning), "flush time", value, problem, &advice)
+                }
+            }
         }
         None => Finding::unknown(
             "flush time",

@@ -107,7 +107,7 @@ pub(crate) fn advice_for_failures(network: &Network<'_>) -> String {
     let has_hung = |member: &&MemberFacts| {
         let ago_s = network.observations.get(&member.id).and_then(|seen| seen.storage_stalled_ago_s);
         ago_s.is_some_and(|ago_s| ago_s <= EXPLAINS_FOR_S)
-            || member.report.as_ref().is_some_and(storage::is_stalled)
+            || member.report.as_ref().is_some_and(|report| storage::is_stalled(network, report))
     };
     let hung = list(network.facts.members.iter().filter(has_hung).map(|member| &member.name));
     let copying =

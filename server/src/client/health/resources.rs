@@ -13,6 +13,7 @@ use crate::media::MediaSource;
 use crate::metrics::{Latency, open_descriptors, resident_bytes};
 use crate::tls::validities;
 use crate::upkeep::device_probe::DeviceSettings;
+use crate::wear::Prefixes;
 use bramble_setup::internal::card_plan::CardPlan;
 use bramble_setup::internal::card_plan::RestoredStore;
 
@@ -34,6 +35,7 @@ pub(crate) struct Sensors {
 struct SensorMark {
     throttling: Reading,
     flushes: Latency,
+    prefixes: Prefixes,
 }
 
 impl Sensors {
@@ -51,6 +53,7 @@ impl Sensors {
         let mark = SensorMark {
             throttling: self.throttling().look(),
             flushes: services.replica.metrics.log.latency(),
+            prefixes: services.wear.prefixes(),
         };
         self.marks.push_back(mark);
         if self.marks.len() > MARKS {
@@ -91,6 +94,10 @@ impl Sensors {
     fn observe(&self, services: &Services) {
         let health = &services.cluster.health;
         health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
+
+        let busiest =
+            self.marks.front().and_then(|mark| services.wear.prefixes().top_since(&mark.prefixes, 1).pop());
+        health.lock().busiest_prefix = busiest.map(|(prefix, _)| prefix);
 
         let folder = services.backups.iter().map(|backups| backups.details());
         let url = services.remote_backups.iter().map(|backups| {

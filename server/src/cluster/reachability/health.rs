@@ -1,7 +1,7 @@
 //! Members report their health to each other, so that any member can describe the whole cluster.
 use std::time::Duration;
 
-use bramble_health::{CopyStage, DataCopy, StallCause, WitnessObstacle};
+use bramble_health::{CopyStage, DataCopy, Saturation, StallCause, WitnessObstacle};
 use bramble_health::{
     DeviceFacts, ElectionFacts, FullReport, LinkFailure, MemberReport, Observations, Resources, Usage,
     WitnessFacts,
@@ -15,7 +15,7 @@ use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::raft::{Standing, WitnessStatus, vote_timeout};
-use crate::replica::WriteWait;
+use crate::replica::{Episode, WriteWait};
 use crate::version;
 
 /// The window over which leader changes are counted.
@@ -132,6 +132,8 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.write_wait_ms = writes.waited.as_millis() as u64;
     seen.write_stall = writes.stall;
     seen.storage_stalled_ago_s = writes.since_storage_stall.map(|ago| ago.as_secs());
+    seen.saturation = replica.saturation().map(|episode| saturation(episode, own.busiest_prefix.clone()));
+    seen.is_engine_behind = replica.engine_room_bytes().is_some();
     seen.copy = copy;
     seen.outrun = replica.raft.wasted_snapshots();
 
@@ -161,6 +163,15 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
         };
     }
     seen
+}
+
+fn saturation(episode: Episode, prefix: Option<String>) -> Saturation {
+    let mut saturation = Saturation::default();
+    saturation.for_s = episode.length.as_secs();
+    saturation.ended_ago_s = episode.ended_ago.map(|ago| ago.as_secs());
+    saturation.bytes_per_s = (episode.committed_bytes as f64 / episode.length.as_secs_f64().max(1.0)) as u64;
+    saturation.prefix = prefix;
+    saturation
 }
 
 fn witness_facts(status: WitnessStatus, now_s: u64) -> WitnessFacts {

@@ -1,0 +1,83 @@
+//! Checks for clients that write more than the disks take. Such disks are slow to flush, but nothing is wrong with them.
+use serde::{Deserialize, Serialize};
+
+use crate::finding::{Finding, Severity};
+use crate::network::Network;
+use crate::text::{device, duration, size};
+
+/// A shorter burst is not reported, although it explains slow flushes.
+const REPORTED_AFTER_S: u64 = 5;
+/// The p99 flush latency covers this period.
+const EXPLAINS_FOR_S: u64 = 600;
+
+/// A period in which writes through a member waited for their turn, while others were committed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Saturation {
+    /// Its length in seconds.
+    pub for_s: u64,
+    /// Seconds since its end; `None` while it lasts.
+    pub ended_ago_s: Option<u64>,
+    /// The rate at which these writes were committed.
+    pub bytes_per_s: u64,
+    /// The key prefix that has lately received the most bytes; empty for keys without a slash.
+    pub prefix: Option<String>,
+}
+
+/// What the load of the clients says about slow flushes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// It does not explain them.
+    Normal,
+    /// It saturates the disks now.
+    Saturating,
+    /// It did so this many seconds ago.
+    WasSaturating(u64),
+}
+
+/// All voters store the same writes, so the saturation that one member sees concerns the disks of all.
+pub(crate) fn load(network: &Network<'_>) -> Load {
+    let episodes = network.observations.values().filter_map(|seen| seen.saturation.as_ref());
+    match episodes.map(|episode| episode.ended_ago_s).min() {
+        Some(None) => Load::Saturating,
+        Some(Some(ago_s)) if ago_s < EXPLAINS_FOR_S => Load::WasSaturating(ago_s),
+        _ => Load::Normal,
+    }
+}
+
+/// Returns the advice for a disk whose slow flushes date from a saturation.
+pub(crate) fn advice_after(ago_s: u64) -> String {
+    format!(
+        "Clients saturated it until {} ago. If this finding outlasts that by ten minutes, check the kernel log for I/O \
+         errors.",
+        duration(ago_s)
+    )
+}
+
+pub(crate) fn check(network: &Network<'_>) -> Option<Finding> {
+    let episodes = network.observations.values().filter_map(|seen| seen.saturation.as_ref());
+    let ongoing =
+        episodes.filter(|episode| episode.ended_ago_s.is_none() && episode.for_s >= REPORTED_AFTER_S);
+    // The leader commits the writes of all members, so it sees the whole rate.
+    let episode = ongoing.max_by_key(|episode| episode.bytes_per_s)?;
+
+    let subject = match &network.facts.members[..] {
+        [only] => {
+            let media = only.report.as_ref().map_or("", |report| &report.resources.device.media);
+            format!("The {} of {} is", device(media), only.name)
+        }
+        _ => "The disks of the members are".to_owned(),
+    };
+    let mut text =
+        format!("{subject} saturated: large writes wait, and {}/s are committed", size(episode.bytes_per_s));
+    match episode.prefix.as_deref() {
+        Some("") => text += ", mostly to keys without a slash",
+        Some(prefix) => text += &format!(", mostly under {prefix:?}"),
+        None => {}
+    }
+
+    let advice = "Nothing hangs, and small writes pass the large ones. Let the clients write less, stop other programs \
+                  that use the disk, or use a faster disk.";
+    Some(Finding::new(Severity::Warning, "saturation", text, advice).since(Some(episode.for_s)))
+}
