@@ -25,6 +25,7 @@ mod names;
 mod new_card;
 mod old_copy;
 mod one_store;
+mod overload;
 mod pauses;
 mod peer_checks;
 mod pressure;

@@ -1,0 +1,108 @@
+//! Clients write more than the cards take, and repeat after an error. Large writes then wait, and nothing stops.
+use std::cell::Cell;
+use std::time::Duration;
+
+use bramble_bench::cardsim::cost::Preset;
+use bramble_bench::cardsim::{Card, CardOptions};
+use bramble_proto::etcdserverpb as pb;
+use bramble_tests::cards;
+use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
+use bramble_tests::rng::Rng;
+use bramble_tests::wire::Wire;
+use bramble_tests::witness::bramblectl;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::put;
+
+const LARGE_BYTES: usize = 200_000;
+/// Kubernetes' controllers exit if they cannot renew their lease for this long.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Members on cards that are slower than their class.
+struct SlowCards {
+    /// Dropped before the cards.
+    cluster: Cluster,
+    _cards: Vec<Card>,
+}
+
+impl SlowCards {
+    fn start(members: usize, bytes_per_s: f64) -> Option<SlowCards> {
+        let preset = Preset::named("a1").map(|a1| Preset { bytes_per_s, ..a1 });
+        let card = |_| cards::card(CardOptions { bytes: 1 << 30, preset, ..CardOptions::ext4() });
+        let cards: Vec<Card> = (0..members).map(card).collect::<Option<_>>()?;
+
+        let dirs: Vec<_> = cards.iter().map(|card| card.files().join("data")).collect();
+        let cluster = Cluster::start_in(&Setup::bramble().arg("--media=sd-a1"), &dirs);
+        Some(SlowCards { cluster, _cards: cards })
+    }
+
+    /// Writes large values through the first member, and small ones through each, until `is_done` accepts the number of
+    /// large writes that have succeeded. Panics if a small write fails.
+    async fn burst(&self, clients: usize, mut is_done: impl AsyncFnMut(usize) -> bool) {
+        let urls = self.cluster.all_endpoints();
+        let succeeded = Cell::new(0);
+        let wire = Wire::connect(&urls[0]).await;
+        let large = join_all((0..clients).map(|client| write_reports(&wire, client, &succeeded)));
+        let small = join_all(urls.iter().map(|url| renew(url)));
+
+        let done = async {
+            while !is_done(succeeded.get()).await {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            _ = large => {}
+            _ = small => {}
+            ended = timeout(Duration::from_secs(900), done) => ended.expect("large writes keep succeeding"),
+        }
+    }
+}
+
+async fn write_reports(wire: &Wire, client: usize, succeeded: &Cell<usize>) {
+    let mut rng = Rng::from_seed(client as u64);
+    for number in 0_u64.. {
+        let value: Bytes = (0..LARGE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let key = format!("/registry/reports/{client}/{number}").into();
+        let request = pb::PutRequest { key, value, ..Default::default() };
+        if let Ok(Ok(_)) = timeout(PATIENCE, wire.kv().put(request)).await {
+            succeeded.set(succeeded.get() + 1);
+        }
+    }
+}
+
+async fn renew(url: &str) {
+    let wire = Wire::connect(url).await;
+    loop {
+        let renewed = timeout(PATIENCE, wire.kv().put(put("/registry/leases/controller", "held"))).await;
+        assert!(matches!(renewed, Ok(Ok(_))), "a small write through {url} fails: {renewed:?}");
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_saturated_card_takes_small_writes_and_is_not_called_hung() {
+    let Some(rig) = SlowCards::start(1, 1e6) else { return };
+    let url = rig.cluster.all_endpoints().remove(0);
+
+    let is_reported = async |succeeded| {
+        let url = url.clone();
+        let printed = tokio::task::spawn_blocking(move || bramblectl(&url, "status")).await.expect("it runs");
+        let status = printed.unwrap_or_else(|status| status);
+        assert!(!status.contains("cannot commit"), "{status}");
+
+        let is_named = status.contains("is saturated") && status.contains(r#""/registry/reports/""#);
+        assert!(!is_named || !status.contains("replace"), "{status}");
+        is_named && succeeded >= 30
+    };
+    rig.burst(60, is_reported).await;
+}
+
+/// The burst outlasts the memtables and the log's ring.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_takes_small_writes_through_a_long_burst() {
+    let Some(rig) = SlowCards::start(3, 2e6) else { return };
+    rig.burst(20, async |succeeded| succeeded * LARGE_BYTES > 80 << 20).await;
+}
