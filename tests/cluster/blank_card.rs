@@ -176,8 +176,10 @@ fn the_last_release_marks_a_drill_so_that_this_one_knows_it() {
 
 #[test]
 fn earlier_releases_mark_a_drill_so_that_this_one_knows_it() {
-    let Some(released) = tools::Release::FIFTH.server() else { return };
-    drill_beside(&released);
+    for release in [tools::Release::FIFTH, tools::Release::SIXTH] {
+        let Some(released) = release.server() else { return };
+        drill_beside(&released);
+    }
 }
 
 /// Restores a spare from a store's backups, and then runs the original store again with this server.

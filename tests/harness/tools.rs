@@ -124,8 +124,10 @@ impl Release {
     pub const FOURTH: Release = Release { commit: "42117901" };
     /// The release 0.1.2, which added `YIELDED` and the `outlived-` markers of backups.
     pub const FIFTH: Release = Release { commit: "e08d4c8b" };
-    /// The most recent release, 0.1.3, which added `ROLLBACK`, and the roster, settings and token to backups.
-    pub const LAST: Release = Release { commit: "04ac37e9" };
+    /// The release 0.1.3, which added `ROLLBACK`, and the roster, settings and token to backups.
+    pub const SIXTH: Release = Release { commit: "04ac37e9" };
+    /// The most recent release, 0.1.4, which added `CARD`, `ROSTER` and `WRITTEN`, and claims and k3s's settings to backups.
+    pub const LAST: Release = Release { commit: "df2812eb" };
 
     /// Returns its server.
     pub fn server(self) -> Option<PathBuf> {

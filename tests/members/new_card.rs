@@ -338,7 +338,16 @@ fn a_member_names_the_url_that_selects_its_backups_once_another_cluster_saves_th
 
 #[test]
 fn the_last_release_restores_the_new_backups() {
-    let Some(released) = Release::LAST.bramblectl() else { return };
+    restores_the_new_backups(Release::LAST);
+}
+
+#[test]
+fn earlier_releases_restore_the_new_backups() {
+    restores_the_new_backups(Release::SIXTH);
+}
+
+fn restores_the_new_backups(release: Release) {
+    let Some(released) = release.bramblectl() else { return };
     let Some(boards) = three_boards() else { return };
 
     for (source, dir) in [(url(&boards), "from-url"), ("image".to_owned(), "from-file")] {

@@ -86,6 +86,7 @@ async fn members_of_earlier_releases_are_upgraded_and_go_back() {
     upgrade_and_go_back(Release::THIRD).await;
     upgrade_and_go_back(Release::FOURTH).await;
     upgrade_and_go_back(Release::FIFTH).await;
+    upgrade_and_go_back(Release::SIXTH).await;
 }
 
 async fn upgrade_and_go_back(release: Release) {
@@ -124,6 +125,7 @@ fn clusters_from_init_of_earlier_releases_are_upgraded() {
     upgrade_with_a_witness(Release::THIRD);
     upgrade_with_a_witness(Release::FOURTH);
     upgrade_with_a_witness(Release::FIFTH);
+    upgrade_with_a_witness(Release::SIXTH);
 }
 
 /// The release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
@@ -148,8 +150,13 @@ fn upgrade_with_a_witness(release: Release) {
 
     cluster.set_setup(&Setup::bramble());
     restart(&mut cluster, 0, "old-member");
+    // The last release has the present version number until that is raised.
+    let number_of = |server: &std::path::Path| {
+        cluster.run(0, server, "--version").expect("a version").lines().next().map(str::to_owned)
+    };
+    let is_mixed = number_of(&old_server) != number_of(&bramble_tests::tools::bramble());
     until("the versions are reported", || {
-        cluster.ctl_output(0, "doctor --time=1s").contains("different versions")
+        cluster.ctl_output(0, "doctor --time=1s").contains("different versions") == is_mixed
     });
     restart(&mut cluster, 1, "old-witness");
     witness.program = Witness::program();
