@@ -7,6 +7,7 @@ use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::wire::Wire;
 use bramble_tests::{slow_link, tools};
 
+use super::mixed::move_leader;
 use super::reasons::reasons;
 use super::{eventually, put, status};
 
@@ -62,6 +63,25 @@ async fn a_leader_that_misses_one_follower_hands_over_to_the_member_that_reaches
         serves(&url).await;
     }
     assert_eq!(cluster.leader().await, (leader + 2) % 3);
+}
+
+/// A member with a slow card has longer timeouts, and so goes on reporting that it reaches the stopped one.
+#[tokio::test]
+async fn a_stopped_follower_does_not_move_the_leadership() {
+    let mut cluster = Cluster::start(&Setup::bramble().arg("--election-timeout=2500"), 3);
+    cluster.set_setup(&Setup::bramble().arg("--election-timeout=10000"));
+    cluster.restart(1);
+    let urls = cluster.all_endpoints();
+    for url in &urls {
+        serves(url).await;
+    }
+    let term = move_leader(&cluster, 0).await;
+    // Each member must have reported that it reaches the others.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    cluster.kill(2);
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    assert_eq!(status(&urls[0]).await.expect("it answers").raft_term, term, "{}", cluster.log(0));
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ use crate::cluster::call::PeerCallError;
 use crate::cluster::identity::exchange;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::address_book::{ProbeResult, Process};
+use crate::cluster::state::connectivity::Connectivity;
 use crate::cluster::state::members;
 use crate::peer::greeting::{check, greeting, unheard};
 use crate::peer::proto as pb;
@@ -68,18 +69,22 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let explore = |to| async move { drop(probe(cluster, contacts.routes.direct(), &to).await) }.boxed();
         pending.extend(alternatives.into_iter().map(explore));
 
-        let replicated = |id| cluster.replica.raft.progress(id).map_or(0, |(matched, _)| matched);
         // Followers run this timer too, so that a follower that has just become leader can transfer leadership again
         // without another delay.
-        let better = connectivity.better_leader(&members.voters, cluster.replica.ids.member, replicated);
-        better_since = better.map(|_| better_since.unwrap_or(now));
+        let has_better = |connectivity: &Connectivity| {
+            connectivity.better_leader(&members.voters, cluster.replica.ids.member, |_| Some(0)).is_some()
+        };
+        better_since = has_better(&connectivity).then(|| better_since.unwrap_or(now));
 
-        if let Some(better) = better
-            && better_since.is_some_and(|since| now >= since + TRANSFER_DELAY)
+        if let Some(since) = better_since
+            && now >= since + TRANSFER_DELAY
             && cluster.replica.leads()
         {
-            better_since = None;
-            pending.push(leadership::transfer_to_better_connected(&cluster.replica, better).boxed());
+            let confirmed = contacts.book().connectivity_since(since, now);
+            if has_better(&confirmed) {
+                better_since = None;
+                pending.push(leadership::transfer_to_better_connected(cluster, confirmed).boxed());
+            }
         }
 
         let answers = async {

@@ -5,6 +5,8 @@ use bramble_health::StallCause;
 use bramble_store::members::Members;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::cluster::state::Cluster;
+use crate::cluster::state::connectivity::Connectivity;
 use crate::error::{Error, NotNow};
 use crate::replica::Replica;
 
@@ -108,7 +110,12 @@ async fn choose_successor(replica: &Replica) -> Option<u64> {
 }
 
 /// Transfers leadership to a better-connected voter, so that more members can serve clients: see `connectivity`.
-pub(crate) async fn transfer_to_better_connected(replica: &Replica, target: u64) {
+pub(crate) async fn transfer_to_better_connected(cluster: &Cluster, connectivity: Connectivity) {
+    let replica = &cluster.replica;
+    let replicated = |id| Some(replica.raft.progress(id).map_or(0, |(matched, _)| matched));
+    let voters = replica.raft.members().voters;
+    let Some(target) = connectivity.better_leader(&voters, replica.ids.member, replicated) else { return };
+
     let member = format!("{target:x}");
     tracing::warn!(
         member,

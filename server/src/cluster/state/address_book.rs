@@ -45,7 +45,7 @@ impl Process {
 #[derive(Clone, Debug)]
 pub(crate) struct ProbeResult {
     pub(crate) urls: Vec<String>,
-    /// `None` if the peer runs an earlier version, which does not identify its process.
+    /// `None` if the response does not identify the process, like that of an earlier version.
     pub(crate) process: Option<Process>,
     pub(crate) asked_at: Instant,
     pub(crate) round_trip: Duration,
@@ -226,7 +226,8 @@ impl AddressBook {
             return;
         };
         let process = Process::of(sender);
-        let is_other_process = self.route(sender.id).is_some_and(|route| route.process != Some(process));
+        let routed_process = self.route(sender.id).and_then(|route| route.process);
+        let is_other_process = routed_process.is_some_and(|routed| routed != process);
         if let Some(contact) = self.contacts.get_mut(&sender.id).filter(|_| !is_other_process) {
             contact.stranded_at = Some(hello.stranded_at.clone()).filter(|addresses| !addresses.is_empty());
         }
@@ -237,8 +238,11 @@ impl AddressBook {
             }
         }
 
+        // Without the time in transit, two members that relay a report to each other would keep it young.
+        let transit = self.route(sender.id).map_or(Duration::ZERO, |route| route.round_trip);
         for reach in hello.reach.iter().filter(|_| !is_other_process) {
-            let at = now.checked_sub(Duration::from_millis(reach.age_ms));
+            let delay = if reach.member == sender.id { Duration::ZERO } else { transit };
+            let at = now.checked_sub(Duration::from_millis(reach.age_ms).saturating_add(delay));
             if let Some((contact, at)) = self.contacts.get_mut(&reach.member).zip(at)
                 && contact.reach.as_ref().is_none_or(|(_, known)| *known <= at)
             {
@@ -362,6 +366,23 @@ impl AddressBook {
             dials.extend(reach.unreached.iter().map(|id| ((reach.member, *id), false)));
         }
         Connectivity(dials)
+    }
+
+    /// Like [`AddressBook::connectivity`], but only from what was learnt lately, and after `since`. A member that has not
+    /// been heard in that time counts as stopped, although peers with longer timeouts still report that they reach it.
+    pub(crate) fn connectivity_since(&self, since: Instant, now: Instant) -> Connectivity {
+        let is_fresh = |at: Instant| at > since && now < at + self.unreachable_after;
+        let mut connectivity = self.connectivity();
+
+        for (id, contact) in &self.contacts {
+            if !contact.reach.as_ref().is_some_and(|(_, at)| is_fresh(*at)) {
+                connectivity.forget_report_of(*id);
+            }
+            if !contact.heard_at.is_some_and(is_fresh) {
+                connectivity.mark_stopped(*id);
+            }
+        }
+        connectivity
     }
 
     /// Returns whether every member responds, and none reports an unreachable peer.
@@ -500,5 +521,46 @@ mod tests {
         assert_eq!(book.alternatives(now + UNREACHABLE_AFTER).len(), HINTS_MAX);
         book.update(members("b"), now + HINT_TTL);
         assert_eq!(book.alternatives(now + HINT_TTL), []);
+    }
+
+    fn report(member: u64, reached: &[u64], unreached: &[u64]) -> pb::Reach {
+        let reached = reached.iter().map(|id| pb::PeerRow { id: *id, ..pb::PeerRow::default() }).collect();
+        pb::Reach { member, reached, unreached: unreached.to_vec(), age_ms: 0 }
+    }
+
+    fn hello_of_second(reach: Vec<pb::Reach>) -> pb::Hello {
+        pb::Hello { sender: Some(row(2, ORIGINAL, "b")), reach, ..pb::Hello::default() }
+    }
+
+    #[test]
+    fn leadership_moves_only_for_a_member_that_was_heard_after_it_was_lost() {
+        let lost_at = Instant::now();
+        let now = lost_at + UNREACHABLE_AFTER / 2;
+        for (heard_ms_ago, expected) in [(1500, None), (500, Some(2))] {
+            let mut book = book(now);
+            let relayed = pb::Reach { age_ms: heard_ms_ago, ..report(3, &[1, 2], &[]) };
+            book.record_reports(&hello_of_second(vec![report(2, &[1, 3], &[]), relayed]), now);
+
+            let better =
+                book.connectivity_since(lost_at, now).better_leader(&[[1, 2, 3].into()], 1, |_| Some(0));
+            assert_eq!(better, expected, "heard {heard_ms_ago} ms ago");
+        }
+    }
+
+    #[test]
+    fn a_complaint_counts_only_while_its_member_repeats_it() {
+        let started = Instant::now();
+        let now = started + UNREACHABLE_AFTER / 2;
+        let mut book = book(started);
+        let complaint = hello_of_second(vec![report(2, &[3], &[1])]);
+        book.record_reports(&complaint, started);
+
+        // This is the response to a request that has passed a hello on a busy link.
+        let probe = ProbeResult { urls: urls("b"), process: None, asked_at: now, round_trip: Duration::ZERO };
+        book.record_response(2, probe, now);
+        assert!(book.connectivity_since(started, now).is_linked(1, 2));
+
+        book.record_reports(&complaint, now);
+        assert!(!book.connectivity_since(started, now).is_linked(1, 2));
     }
 }

@@ -20,6 +20,18 @@ impl Connectivity {
         self.0.get(&(from, to)).copied()
     }
 
+    /// Removes what `member` has reported.
+    pub(crate) fn forget_report_of(&mut self, member: u64) {
+        self.0.retain(|(from, _), _| *from != member);
+    }
+
+    /// Records that nobody can dial `member`, whatever they have reported.
+    pub(crate) fn mark_stopped(&mut self, member: u64) {
+        for ((_, to), dials) in &mut self.0 {
+            *dials &= *to != member;
+        }
+    }
+
     /// Returns whether two members can dial each other. If only one direction is known, it is assumed for both.
     pub(crate) fn is_linked(&self, a: u64, b: u64) -> bool {
         a == b
@@ -48,17 +60,19 @@ impl Connectivity {
 
     /// Returns the voter to which `leader` should transfer leadership; `None` if no voter that `leader` can dial would
     /// enable more members to serve clients. Among equally connected voters it takes the one that has `replicated` the
-    /// most entries, because one that lags would also be slow to win the election.
+    /// most entries, because one that lags would also be slow to win the election. `replicated` is `None` for a voter that
+    /// must not lead.
     pub(crate) fn better_leader(
         &self,
         voters: &[BTreeSet<u64>],
         leader: u64,
-        replicated: impl Fn(u64) -> u64,
+        replicated: impl Fn(u64) -> Option<u64>,
     ) -> Option<u64> {
         let must_serve = self.must_serve(voters);
         let served = |by: u64| must_serve.iter().filter(|id| self.is_linked(by, **id)).count();
         let candidates = must_serve.iter().copied().filter(|id| self.dials(leader, *id) == Some(true));
         candidates
+            .filter(|id| replicated(*id).is_some())
             .max_by_key(|id| (served(*id), replicated(*id)))
             .filter(|best| served(*best) > served(leader))
     }
@@ -93,13 +107,13 @@ mod tests {
 
         for (case, count, blocked, expected) in cases {
             let (connectivity, voters) = without(count, blocked);
-            assert_eq!(connectivity.better_leader(&voters, 1, |_| 0), expected, "{case}");
+            assert_eq!(connectivity.better_leader(&voters, 1, |_| Some(0)), expected, "{case}");
         }
     }
 
     #[test]
     fn a_lagging_voter_is_chosen_only_if_it_is_the_best_connected() {
-        let third_lags = |id| if id == 3 { 90 } else { 100 };
+        let third_lags = |id| Some(if id == 3 { 90 } else { 100 });
 
         let (both_serve, voters) = without(3, &[(2, 1), (3, 1)]);
         assert_eq!(both_serve.better_leader(&voters, 1, third_lags), Some(2));
@@ -112,14 +126,14 @@ mod tests {
     fn members_without_reports_are_not_linked_with_each_other() {
         // 2 runs an earlier version, and 3 is down.
         let connectivity = Connectivity([((1, 2), true), ((1, 3), false)].into());
-        assert_eq!(connectivity.better_leader(&[[1, 2, 3].into()], 1, |_| 0), None);
+        assert_eq!(connectivity.better_leader(&[[1, 2, 3].into()], 1, |_| Some(0)), None);
     }
 
     #[test]
     fn a_member_that_was_cut_off_is_linked_with_new_members_that_reach_it() {
         let (mut connectivity, voters) = without(5, &[(1, 3), (2, 3), (3, 1), (3, 2)]);
         connectivity.0.retain(|pair, _| !matches!(pair, (3, 4 | 5)));
-        assert_eq!(connectivity.better_leader(&voters, 1, |_| 0), Some(5));
+        assert_eq!(connectivity.better_leader(&voters, 1, |_| Some(0)), Some(5));
     }
 
     /// Every graph of links among five voters, with every leader that can dial all others.
@@ -130,11 +144,15 @@ mod tests {
             let blocked: Vec<_> =
                 (0..pairs.len()).filter(|at| bits >> at & 1 == 1).map(|at| pairs[at]).collect();
             let (connectivity, voters) = without(5, &blocked);
-            let leader = connectivity.better_leader(&voters, 1, |_| 0).unwrap_or(1);
+            let leader = connectivity.better_leader(&voters, 1, |_| Some(0)).unwrap_or(1);
             let unserved =
                 connectivity.must_serve(&voters).into_iter().find(|id| !connectivity.is_linked(leader, *id));
             assert_eq!(unserved, None, "{blocked:?}");
-            assert_eq!(connectivity.better_leader(&voters, leader, |_| 0), None, "it stays: {blocked:?}");
+            assert_eq!(
+                connectivity.better_leader(&voters, leader, |_| Some(0)),
+                None,
+                "it stays: {blocked:?}"
+            );
         }
     }
 }
