@@ -5,6 +5,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::wire::Wire;
+use bramble_tests::witness::until_status_says;
 use bramble_tests::{slow_link, tools};
 
 use super::mixed::move_leader;
@@ -82,6 +83,39 @@ async fn a_stopped_follower_does_not_move_the_leadership() {
     cluster.kill(2);
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert_eq!(status(&urls[0]).await.expect("it answers").raft_term, term, "{}", cluster.log(0));
+}
+
+#[tokio::test]
+async fn a_restart_is_not_taken_for_a_firewall() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let urls = cluster.all_endpoints();
+    move_leader(&cluster, 0).await;
+
+    for _ in 0..3 {
+        // Only a problem that has lasted for some seconds is logged.
+        cluster.kill(2);
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        cluster.restart(2);
+        serves(&urls[2]).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        let logs: String = (0..3).map(|at| cluster.log(at)).collect();
+        assert!(!logs.contains("which is running"), "{logs}");
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_restarts_behind_a_firewall_is_reported() {
+    if !tools::require_namespaces() {
+        return;
+    }
+    let mut cluster = Cluster::start_in_networks(&Setup::bramble(), 3);
+    move_leader(&cluster, 0).await;
+
+    cluster.kill(2);
+    refuse_peers(&cluster, 2);
+    cluster.restart(2);
+    until_status_says(&cluster.all_endpoints()[0], "Check the firewall of n3");
 }
 
 #[tokio::test]

@@ -18,7 +18,6 @@ use super::snapshot_backoff::{LogSample, SnapshotBackoff};
 use super::standing::Metrics;
 use super::timers::has_acknowledged;
 use super::types::{self, TypeConfig};
-use crate::peer::{Answer, PeerError};
 
 /// See the module documentation.
 pub(super) struct Lagging {
@@ -81,6 +80,13 @@ impl Consensus {
             }
         }
         wasted
+    }
+
+    /// Records that a member runs as a new process.
+    pub(crate) fn note_restart(&self, member: u64) {
+        if let Some(catch_up) = self.lagging.catching_up.lock().get_mut(&member) {
+            catch_up.backoff.note_restart(Instant::now());
+        }
     }
 }
 
@@ -164,15 +170,6 @@ impl Lagging {
 
         !replication.has_quorum_of(|one| one.matched > committed)
             && replication.has_quorum_of(|one| one.matched > committed || is_copying(one.id))
-    }
-
-    /// Records the outcome of a heartbeat. One that only times out says nothing about a restart.
-    pub(super) fn note_heartbeat(&self, member: u64, outcome: &Result<Answer, PeerError>) {
-        if !matches!(outcome, Err(PeerError::Unanswered(_)))
-            && let Some(catch_up) = self.catching_up.lock().get_mut(&member)
-        {
-            catch_up.backoff.note_heartbeat(Instant::now(), outcome.is_err());
-        }
     }
 
     fn log_sample(&self) -> LogSample {

@@ -226,10 +226,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         if let Some(heartbeats) = &self.heartbeat {
             let requests = input
                 .map(|append| self.remote.question(PeerRequest::Append(messages::append_to_proto(append))));
-            let answers = requests
-                .then(move |request| heartbeats.send(request, option.hard_ttl()))
-                .inspect(|outcome| self.lagging.note_heartbeat(self.remote.id, outcome))
-                .map(appended);
+            let answers =
+                requests.then(move |request| heartbeats.send(request, option.hard_ttl())).map(appended);
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
 

@@ -28,8 +28,6 @@ pub(super) struct LogSample {
 pub(super) struct SnapshotBackoff {
     wasted: u32,
     phase: BackoffPhase,
-    /// Whether the last heartbeat has found the member down.
-    is_down: bool,
     /// When a restart has last ended a delay.
     restart_trusted_at: Option<Instant>,
 }
@@ -125,12 +123,11 @@ impl SnapshotBackoff {
         Some(delay)
     }
 
-    /// Records the outcome of a heartbeat. A member that was down may have been repaired.
-    pub(super) fn note_heartbeat(&mut self, at: Instant, is_down: bool) {
-        let has_returned = std::mem::replace(&mut self.is_down, is_down) && !is_down;
+    /// Ends the delay, or excuses the snapshot that the restart has interrupted, because the member may have been repaired.
+    pub(super) fn note_restart(&mut self, at: Instant) {
         let is_trusted = self.restart_trusted_at.is_none_or(|last| at - last >= RESTART_TRUSTED_EVERY);
 
-        if has_returned && is_trusted && self.delayed_until().is_some() {
+        if is_trusted && self.cannot_keep_up() {
             self.phase = BackoffPhase::Ready;
             self.restart_trusted_at = Some(at);
         }
@@ -227,11 +224,24 @@ mod tests {
         let mut delays = Vec::new();
         for has_restarted in [false, true, true, true] {
             leader.waste(200, 100);
-            leader.backoff.note_heartbeat(leader.now.at, has_restarted);
-            leader.backoff.note_heartbeat(leader.now.at, false);
+            if has_restarted {
+                leader.backoff.note_restart(leader.now.at);
+            }
             delays.push(leader.wait(1000));
         }
         assert_eq!(delays, [200, 0, 900, 0]);
+    }
+
+    #[test]
+    fn a_snapshot_that_a_restart_interrupts_causes_no_delay() {
+        let mut leader = Leader::new();
+        leader.waste(200, 100);
+        leader.waste(200, 100);
+        leader.wait(1000);
+
+        leader.backoff.note_sent(leader.now, 100, Duration::from_secs(200));
+        leader.backoff.note_restart(leader.now.at);
+        assert_eq!(leader.backoff.note_needed(leader.now, 100), None);
     }
 
     #[test]

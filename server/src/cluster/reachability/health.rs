@@ -236,12 +236,11 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
 pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullReport, PeerCallError> {
     // The `hello` module keeps probing the unreachable member, so waiting for another timeout here would only delay the
     // response.
-    if let Some((.., why)) =
-        cluster.contacts.book().unreachable(Instant::now()).find(|(unreachable, ..)| *unreachable == id)
-    {
+    if let Some(why) = cluster.contacts.book().known_failure(id, Instant::now()) {
         return Err(PeerCallError::KnownUnreachable(why.to_owned()));
     }
 
+    let has_just_started = cluster.contacts.has_just_started();
     let ask = async |ask| cluster.replica.raft.ask(id, ask, cluster.contacts.unreachable_after).await;
     let answer = match ask(PeerRequest::Report(pb::GetReport {})).await? {
         PeerResponse::Declined(declined) if declined.reason() == Reason::Unknown => {
@@ -251,7 +250,16 @@ pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullRep
     };
 
     match answer {
-        PeerResponse::Report(report) => Ok(FullReport::from_json(&report.json).unwrap_or_default()),
+        PeerResponse::Report(report) => {
+            let mut full = FullReport::from_json(&report.json).unwrap_or_default();
+            // The request may have overtaken this process's first hello.
+            if has_just_started {
+                let to_this =
+                    full.report.links.iter_mut().filter(|link| link.to == cluster.replica.ids.member);
+                to_this.for_each(|link| link.failure = None);
+            }
+            Ok(full)
+        }
         PeerResponse::Condition(condition) => Ok(report_of(condition).into()),
         PeerResponse::Declined(declined)
             if matches!(declined.reason(), Reason::OtherCluster | Reason::OtherMember) =>

@@ -18,7 +18,7 @@ use super::leadership;
 use crate::cluster::call::PeerCallError;
 use crate::cluster::identity::exchange;
 use crate::cluster::state::Cluster;
-use crate::cluster::state::address_book::{ProbeResult, Process};
+use crate::cluster::state::address_book::{HelloSender, ProbeResult, Process};
 use crate::cluster::state::connectivity::Connectivity;
 use crate::cluster::state::members;
 use crate::peer::greeting::{check, greeting, unheard};
@@ -177,6 +177,11 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
 
     let (id, process) = hello.sender.as_ref().map_or((to.id, None), |row| (row.id, Some(Process::of(row))));
     let now = Instant::now();
+    if let Some(sender) = &hello.sender
+        && sender.id == to.id
+    {
+        record_sender(cluster, sender, now);
+    }
     contacts.change(|book| {
         book.record_response(
             id,
@@ -193,6 +198,15 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         exchange::stop_as_clone(cluster, &who);
     }
     Ok(())
+}
+
+/// If the sender is a new process, forgets what has failed with the earlier one.
+fn record_sender(cluster: &Cluster, row: &pb::PeerRow, now: Instant) -> HelloSender {
+    let sender = cluster.contacts.book().record_sender(row, now);
+    if sender == HelloSender::Restarted {
+        cluster.replica.raft.note_restart(row.id);
+    }
+    sender
 }
 
 fn build_hello(cluster: &Cluster, to: u64) -> pb::Hello {
@@ -215,12 +229,13 @@ pub(crate) fn answer(cluster: &Cluster, greeting: &Greeting, hello: &pb::Hello) 
     let mut twin_at = None;
 
     if let Some(sender) = hello.sender.as_ref().filter(|_| greeting.cluster == ids.cluster) {
+        if record_sender(cluster, sender, now) != HelloSender::Known {
+            contacts.wake.notify_one();
+        }
+
         let mut book = contacts.book();
         book.record_reports(hello, now);
         twin_at = book.original_of(sender, now);
-        if book.is_first_hello(sender) {
-            contacts.wake.notify_one();
-        }
     }
 
     if let Err(declined) = check(ids, greeting) {

@@ -59,8 +59,10 @@ struct PeerState {
     unanswered_since: Option<Instant>,
     /// The error of the last request.
     error: Option<String>,
-    /// The process that sent the most recent hello.
+    /// The process that sent the most recent hello, or the response to one.
     last_sender: Option<Process>,
+    /// When a new process was first heard, unless the member has responded since.
+    restarted_at: Option<Instant>,
     /// The most recent process that sent a hello but is not the process at `route`, and the arrival time of its first
     /// hello.
     suspected_clone: Option<(Process, Instant)>,
@@ -72,6 +74,25 @@ struct PeerState {
     stranded_at: Option<String>,
     /// The latest round trips, oldest first.
     round_trips: VecDeque<Duration>,
+}
+
+impl PeerState {
+    /// Returns since when requests to the member's present process have failed; `None` unless that is worth reporting. A
+    /// new process gets a whole timeout, because errors that concern the earlier one may still arrive.
+    fn failing_since(&self, timeout: Duration, now: Instant) -> Option<Instant> {
+        let since = self.restarted_at.or(self.unanswered_since)?;
+        let has_error = self.error.is_some() && self.restarted_at.is_none();
+        (has_error || now >= since + timeout).then_some(since)
+    }
+}
+
+/// Whether the process that sends a hello has been heard before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HelloSender {
+    Known,
+    /// No process of that member has been heard before.
+    First,
+    Restarted,
 }
 
 /// Routes, errors and reachability reports for all other members.
@@ -127,6 +148,12 @@ impl AddressBook {
             let since = contact.unanswered_since.filter(|since| now >= *since + self.unreachable_after)?;
             Some((*id, since, contact.error.as_deref().unwrap_or("did not answer")))
         })
+    }
+
+    /// Returns the last error of an unreachable member, unless it may concern an earlier process.
+    pub(crate) fn known_failure(&self, id: u64, now: Instant) -> Option<&str> {
+        self.contacts.get(&id)?.failing_since(self.unreachable_after, now)?;
+        self.unreachable(now).find(|(unreachable, ..)| *unreachable == id).map(|(.., why)| why)
     }
 
     /// Returns the address to dial for a member.
@@ -204,6 +231,7 @@ impl AddressBook {
             contact.heard_at = Some(now);
             contact.route = Some(probe);
             contact.unanswered_since = None;
+            contact.restarted_at = None;
             contact.error = None;
         }
     }
@@ -267,13 +295,22 @@ impl AddressBook {
             .then_some(recorded)
     }
 
-    /// Returns whether this is the first hello from the sending process. If so, that member has just started and is
-    /// sent a hello immediately.
-    pub(crate) fn is_first_hello(&mut self, sender: &pb::PeerRow) -> bool {
-        let process = Some(Process::of(sender));
-        self.contacts
-            .get_mut(&sender.id)
-            .is_some_and(|contact| std::mem::replace(&mut contact.last_sender, process) != process)
+    /// Records which process has sent a hello or its response. Call it before the rest of that message is recorded.
+    pub(crate) fn record_sender(&mut self, sender: &pb::PeerRow, now: Instant) -> HelloSender {
+        let process = Process::of(sender);
+        let Some(contact) = self.contacts.get_mut(&sender.id) else { return HelloSender::Known };
+        let before = contact.last_sender.replace(process);
+        if before == Some(process) {
+            return HelloSender::Known;
+        }
+
+        // Otherwise a member and its clone, which take turns, would hide a failure for ever.
+        let was_silent = contact.heard_at.is_none_or(|at| now >= at + self.unreachable_after);
+        if contact.restarted_at.is_none() || was_silent {
+            contact.restarted_at = Some(now);
+            contact.error = None;
+        }
+        if before.is_some() { HelloSender::Restarted } else { HelloSender::First }
     }
 
     /// Returns whether some peer reaches this process at `urls`, and no peer reaches it at the recorded URLs.
@@ -331,20 +368,18 @@ impl AddressBook {
         let connectivity = self.connectivity();
         let ago_s = |at: Instant| now.saturating_duration_since(at).as_secs_f64();
         let link = |(&to, contact): (&u64, &PeerState)| {
-            let has_failed =
-                |since: &Instant| contact.error.is_some() || now >= *since + self.unreachable_after;
             let reason = || contact.error.clone().unwrap_or_else(|| "did not answer".to_owned());
             let elsewhere = contact.route.as_ref().filter(|route| route.urls != self.recorded(to));
 
-            let is_current = contact.route.is_some()
-                || contact.unanswered_since.is_some_and(|since| now < since + RECONNECT_TIME);
+            let awaited_since = contact.restarted_at.or(contact.unanswered_since);
+            let is_current =
+                contact.route.is_some() || awaited_since.is_some_and(|since| now < since + RECONNECT_TIME);
             let round_trip = if is_current { contact.round_trips.iter().min() } else { None };
             Link {
                 to,
                 round_trip_s: round_trip.map(Duration::as_secs_f64),
                 failure: contact
-                    .unanswered_since
-                    .filter(has_failed)
+                    .failing_since(self.unreachable_after, now)
                     .map(|since| LinkFailure { reason: reason(), for_s: ago_s(since) }),
                 heard_s: contact.heard_at.map(ago_s),
                 connects_back: connectivity.dials(to, self.own_id),
@@ -562,5 +597,30 @@ mod tests {
 
         book.record_reports(&complaint, now);
         assert!(!book.connectivity_since(started, now).is_linked(1, 2));
+    }
+
+    #[test]
+    fn a_new_process_has_one_timeout_before_it_counts_as_unreachable() {
+        let stopped_at = Instant::now();
+        let mut book = book(stopped_at);
+        assert_eq!(book.record_sender(&row(2, ORIGINAL, "b"), stopped_at), HelloSender::First);
+        answers(&mut book, "b", ORIGINAL, stopped_at);
+        book.start_round(stopped_at);
+        book.record_failure(2, "refused".to_owned());
+        let failed_for_s = |book: &AddressBook, now| book.links(now)[0].failure.as_ref().map(|it| it.for_s);
+
+        let started_at = stopped_at + UNREACHABLE_AFTER * 5;
+        book.update(members("b"), started_at);
+        assert_eq!(failed_for_s(&book, started_at), Some(10.0));
+
+        assert_eq!(book.record_sender(&row(2, RESTARTED, "b"), started_at), HelloSender::Restarted);
+        book.record_failure(2, "still starting".to_owned());
+        assert_eq!((failed_for_s(&book, started_at), book.known_failure(2, started_at)), (None, None));
+
+        // A clone does not prolong that time.
+        let meanwhile = started_at + UNREACHABLE_AFTER / 2;
+        book.record_reports(&hello_of_second(vec![report(2, &[1, 3], &[])]), meanwhile);
+        book.record_sender(&row(2, ORIGINAL, "b"), meanwhile);
+        assert_eq!(failed_for_s(&book, started_at + UNREACHABLE_AFTER), Some(2.0));
     }
 }

@@ -45,6 +45,7 @@ pub(crate) struct Contacts {
     stranded_at: Mutex<Option<String>>,
     /// The arrival time of the last hello, or the last time at which this member had no peers, whichever is later.
     last_hello_at: Mutex<Instant>,
+    started_at: Instant,
 }
 
 impl Contacts {
@@ -70,6 +71,7 @@ impl Contacts {
             book: Mutex::new(AddressBook::new(own, unreachable_after)),
             own_urls: Mutex::new(own_urls),
             last_hello_at: Mutex::new(Instant::now()),
+            started_at: Instant::now(),
         }
     }
 
@@ -98,6 +100,11 @@ impl Contacts {
     /// unreachable.
     pub(crate) fn hint(&self, url: String) {
         self.book().hint(&[url], Instant::now());
+    }
+
+    /// Returns whether the peers have not had the time to reach this process yet.
+    pub(crate) fn has_just_started(&self) -> bool {
+        self.started_at.elapsed() < self.unreachable_after
     }
 
     /// Returns whether some member is unreachable.
