@@ -62,7 +62,7 @@ impl Client {
     async fn leave(&self) -> Result<Answer<Vec<Member>>, Error> {
         let mut all = self.members(&Caller::member(), Consistency::Linearizable).await?;
         // Transfers leadership first, so that the remaining members need not elect a leader.
-        leadership::resign(self.replica(), "it is being removed").await;
+        leadership::resign(&self.services.cluster, "it is being removed").await;
         changes::change(&self.services.cluster, MemberChange::Remove(self.replica().ids.member)).await?;
         all.body.retain(|member| member.id != self.replica().ids.member);
         Ok(all)

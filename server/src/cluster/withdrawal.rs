@@ -138,10 +138,11 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
         return raft.status().leader.is_some()
             || others.values().any(|condition| !condition.contacts.is_empty());
     }
+    let stalled = leadership::stalled_voters(cluster, Duration::ZERO).await;
     let Some(successor) = others
         .into_keys()
         .filter(|id| members.is_voter(*id) && available.contains(id))
-        .max_by_key(|id| raft.progress(*id))
+        .max_by_key(|id| (!stalled.contains(id), raft.progress(*id)))
     else {
         return false;
     };

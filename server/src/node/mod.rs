@@ -278,10 +278,10 @@ impl Node {
     /// in-flight requests, closes streams, seals the log and releases the data directory.
     ///
     /// Unless the disk hangs, in-flight requests delay shutdown by at most 3 s, and a stuck read by a further 5 s. The
-    /// leadership transfer takes at most 2 s plus three election timeouts, or four with a witness.
+    /// leadership transfer takes at most 2 s plus four election timeouts, or five with a witness.
     pub async fn shutdown(mut self) {
         self.services.guards.release_all().await;
-        leadership::resign(&self.services.replica, "it is shutting down").await;
+        leadership::resign(&self.services.cluster, "it is shutting down").await;
         crate::cluster::membership::witness::announce_stop(&self.services.replica).await;
         self.services.replica.stop.cancel();
         boot::refresh(&self.services.environment.dir);

@@ -5,7 +5,7 @@ use super::cluster::{machines, noise};
 use super::pausable_thread::{PausableThread, ResumeOnDrop};
 use super::*;
 
-/// Three members, the leader first.
+/// Three members, the stalled one first.
 struct StalledCluster {
     /// Dropped before the nodes.
     paused: ResumeOnDrop,
@@ -15,6 +15,11 @@ struct StalledCluster {
 impl StalledCluster {
     /// Starts a cluster, and pauses this thread of its leader.
     async fn start(thread: &'static str) -> StalledCluster {
+        StalledCluster::start_pausing(thread, |id, leader| u64::from(id == leader)).await
+    }
+
+    /// Pauses the thread of the member with the highest `rank`, which gets its id and the leader's.
+    async fn start_pausing(thread: &'static str, rank: fn(u64, u64) -> u64) -> StalledCluster {
         let machines = machines();
         let threads = [0; 3].map(|_| PausableThread::named(thread));
         // With this timeout, a busy machine causes no election.
@@ -32,7 +37,7 @@ impl StalledCluster {
         }
 
         let leader = nodes[0].client().status(&anyone()).await.expect("answered").body.leader;
-        let at = nodes.iter().position(|node| node.ids().member == leader).expect("one of them leads");
+        let at = (0..3).max_by_key(|at| rank(nodes[*at].ids().member, leader)).expect("three members");
         nodes.swap(0, at);
         threads[at].pause();
         StalledCluster { paused: ResumeOnDrop(threads[at].clone()), nodes }
@@ -124,4 +129,22 @@ async fn a_leader_that_does_not_apply_fails_only_its_own_probes() {
     put_at(&follower.client(), "k", "2").await;
 
     cluster.assert_recovers_without_writes().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_leader_passes_over_a_member_whose_store_hangs() {
+    // Among followers with the same log, the highest id would be the successor.
+    let highest_follower = |id, leader| if id == leader { 0 } else { id };
+    let cluster = StalledCluster::start_pausing("apply", highest_follower).await;
+    let [stalled, one, other] = cluster.nodes;
+    let leader = one.client().status(&anyone()).await.expect("answered").body.leader;
+    let (leader, healthy) = if leader == one.ids().member { (one, other) } else { (other, one) };
+    let _dropped_before_the_nodes = cluster.paused;
+
+    put_at(&leader.client(), "k", "v").await;
+    until_probe_says(&stalled, "/readyz/writes", "applying committed entries to its store hangs").await;
+    leader.shutdown().await;
+
+    let successor = healthy.client().status(&anyone()).await.expect("answered").body.leader;
+    assert_eq!(successor, healthy.ids().member);
 }

@@ -39,7 +39,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             update_sole_peer_urls(&cluster, &members).await;
             if let Some(reason) = stall.reason_to_resign(&cluster.replica, &members) {
                 tracing::warn!("transferring leadership, because {reason}");
-                leadership::resign(&cluster.replica, reason).await;
+                leadership::resign(&cluster, reason).await;
             }
             if members.voters.len() > 1 {
                 finish_joint_change(&cluster).await;

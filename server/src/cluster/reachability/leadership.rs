@@ -1,10 +1,13 @@
 //! Transfers leadership to another member, at an operator's request, before the leader stops, or when its disk stalls.
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bramble_health::StallCause;
 use bramble_store::members::Members;
+use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::health;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::connectivity::Connectivity;
 use crate::error::{Error, NotNow};
@@ -14,6 +17,11 @@ use crate::replica::Replica;
 const FIT_WITHIN: Duration = Duration::from_secs(3);
 /// How often a leader that resigns asks the voters whether they still run.
 const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a member may take for its report. If its disk hangs, it first waits in vain for a measurement.
+const REPORT_WITHIN: Duration = Duration::from_millis(500);
+/// How long a voter whose storage has stalled is the last choice as a successor. As a follower it may notice nothing,
+/// until its log is full.
+const STALL_REMEMBERED: Duration = Duration::from_secs(600);
 /// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
 /// unaffected, because the followers persist the writes and the leader buffers them in memory.
 const DISK_STALL_ELECTIONS: u32 = 5;
@@ -72,33 +80,58 @@ impl StallDetector {
 
 /// If this member is the leader, transfers leadership to the most up-to-date active voter, so that the cluster need not
 /// wait for an election timeout. `reason` appears in the logs.
-pub(crate) async fn resign(replica: &Replica, reason: &'static str) {
+pub(crate) async fn resign(cluster: &Cluster, reason: &'static str) {
+    let replica = &cluster.replica;
     if !replica.leads() || replica.failure.tripped() {
         return;
     }
 
-    if let Some(successor) = choose_successor(replica).await
+    let stalled = stalled_voters(cluster, STALL_REMEMBERED).await;
+    if let Some(successor) = choose_successor(replica, &stalled).await
         && let Err(error) = transfer(replica, successor, reason).await
     {
         tracing::warn!(%error, "the leadership transfer failed; the voters will elect a leader");
     }
 }
 
+/// Asks the active voters whether their storage is stalled, or has been in the last `within`. Raft cannot tell, because a
+/// member whose store hangs still acknowledges entries.
+pub(crate) async fn stalled_voters(cluster: &Cluster, within: Duration) -> BTreeSet<u64> {
+    let replica = &cluster.replica;
+    let election = replica.timing.election;
+    let patience = cluster.contacts.plus_round_trips(REPORT_WITHIN, 2).min(election);
+    let if_stalled = async |id: u64| {
+        let report = timeout(patience, health::request_report(cluster, id)).await.ok()?.ok()?;
+        (report.observations?.storage_stalled_ago_s? <= within.as_secs()).then_some(id)
+    };
+
+    let voters = voters_heard_within(replica, election * 2);
+    join_all(voters.into_iter().map(if_stalled)).await.into_iter().flatten().collect()
+}
+
+fn voters_heard_within(replica: &Replica, time: Duration) -> Vec<u64> {
+    let members = replica.raft.members();
+    let heard = replica.raft.last_heard().into_iter().filter(|(_, ago)| ago.is_some_and(|ago| ago <= time));
+    heard.map(|(id, _)| id).filter(|id| members.is_voter(*id)).collect()
+}
+
 /// Returns the most up-to-date voter that answers a new heartbeat. One that has just stopped, as in a rolling restart, is
 /// as up to date as any other, and a transfer to it would leave the cluster without a leader until the next election.
-async fn choose_successor(replica: &Replica) -> Option<u64> {
+/// One of `stalled` is chosen only if no other catches up in time.
+async fn choose_successor(replica: &Replica, stalled: &BTreeSet<u64>) -> Option<u64> {
     let raft = &replica.raft;
     let begun = Instant::now();
-    let members = raft.members();
-    let best_heard_within = |time: Duration| {
-        let heard = raft.last_heard().into_iter().filter(|(_, ago)| ago.is_some_and(|ago| ago <= time));
-        heard.map(|(id, _)| id).filter(|id| members.is_voter(*id)).max_by_key(|id| raft.progress(*id))
-    };
+    let last_index = raft.last_index();
+    let has_caught_up = |id: u64| raft.progress(id).is_some_and(|(matched, _)| matched > last_index);
+    let rank = |id: &u64| (!stalled.contains(id), raft.progress(*id));
+    let best_heard_within = |time| voters_heard_within(replica, time).into_iter().max_by_key(rank);
 
     let roll_call = async {
         while let Some(best) = best_heard_within(replica.timing.election * 2) {
-            let answered = best_heard_within(begun.elapsed());
-            if answered.is_some_and(|answered| raft.progress(answered) >= raft.progress(best)) {
+            if let Some(answered) = best_heard_within(begun.elapsed())
+                && rank(&answered) >= rank(&best)
+                && (stalled.is_empty() || has_caught_up(answered))
+            {
                 return;
             }
             raft.send_heartbeat().await;
@@ -106,13 +139,19 @@ async fn choose_successor(replica: &Replica) -> Option<u64> {
         }
     };
     let _ = timeout(replica.timing.election, roll_call).await;
-    best_heard_within(begun.elapsed())
+
+    let answered = voters_heard_within(replica, begun.elapsed()).into_iter();
+    answered.max_by_key(|id| (has_caught_up(*id) && !stalled.contains(id), raft.progress(*id)))
 }
 
 /// Transfers leadership to a better-connected voter, so that more members can serve clients: see `connectivity`.
 pub(crate) async fn transfer_to_better_connected(cluster: &Cluster, connectivity: Connectivity) {
     let replica = &cluster.replica;
-    let replicated = |id| Some(replica.raft.progress(id).map_or(0, |(matched, _)| matched));
+    let stalled = stalled_voters(cluster, Duration::ZERO).await;
+    let replicated = |id| {
+        let matched = replica.raft.progress(id).map_or(0, |(matched, _)| matched);
+        (!stalled.contains(&id)).then_some(matched)
+    };
     let voters = replica.raft.members().voters;
     let Some(target) = connectivity.better_leader(&voters, replica.ids.member, replicated) else { return };
 

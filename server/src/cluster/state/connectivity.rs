@@ -118,6 +118,12 @@ mod tests {
         let (both_serve, voters) = without(3, &[(2, 1), (3, 1)]);
         assert_eq!(both_serve.better_leader(&voters, 1, third_lags), Some(2));
 
+        assert_eq!(
+            both_serve.better_leader(&voters, 1, |id| (id == 3).then_some(90)),
+            Some(3),
+            "2 is stalled"
+        );
+
         let (third_serves_all, voters) = without(3, &[(2, 1)]);
         assert_eq!(third_serves_all.better_leader(&voters, 1, third_lags), Some(3));
     }
