@@ -7,11 +7,13 @@ use bramble_server::peer::{
     Address, Answer, Answers, Inbox, PeerError, PeerNet, PeerRequest, PeerResponse, Question, Questions,
     greeting,
 };
+use bramble_setup::internal::roll_call::{self, Sighting};
 use bramble_store::codec;
 use bramble_store::command::{Action, Command, Origin, RequestId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::pausable_thread::{PausableThread, ResumeOnDrop};
 use super::*;
 
 /// A network without other members, which keeps the function that handles the member's requests.
@@ -59,6 +61,35 @@ async fn a_write_for_another_term_is_not_made() {
         );
         assert_eq!(value_of(&node.client(), "k").await.as_deref(), Some(value));
     }
+    node.shutdown().await;
+}
+
+/// Raft's thread handles the question, so another thread must read the store, and may hang.
+#[tokio::test]
+async fn a_roll_call_does_not_wait_for_the_store() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ear = Arc::new(RecordingNet::default());
+    let readers = PausableThread::named("lookup");
+    let node = builder(dir.path()).net(ear.clone()).threads(Arc::new(readers.clone()));
+    let node = node.build().await.expect("the node starts");
+    let readers = ResumeOnDrop(readers);
+    node.ready(PATIENCE).await.expect("it leads");
+    put_at(&node.client(), "k", "v").await;
+
+    let inbox = ear.0.lock().expect("no panic").clone().expect("it listens");
+    let reported_keys = async || {
+        let greeting = Some(greeting::greeting(node.ids(), 0, 0));
+        let question = Question { greeting, ask: Some(PeerRequest::Identify(roll_call::question())) };
+        let response = within("an answer", inbox.ask(question)).await.say.expect("a response");
+        let details = Sighting::read(Vec::new(), response).and_then(|seen| seen.details).expect("details");
+        details.summary.map(|summary| summary.keys)
+    };
+
+    readers.0.pause();
+    assert_eq!(reported_keys().await, None);
+
+    readers.0.resume();
+    within("the number of keys", async { while reported_keys().await != Some(1) {} }).await;
     node.shutdown().await;
 }
 

@@ -18,6 +18,8 @@ use crate::replica::Rounds;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Applies while a member is unresponsive, there is no leader, or a machine waits.
 const URGENT_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Leaves time for the rest of an answer within [`roll_call::ANSWER_TIMEOUT`].
+const SUMMARY_WITHIN: Duration = Duration::from_millis(400);
 
 /// Tells the former peers about a recovery, so that they stop before this member accepts writes. A drill at another
 /// address tells nobody.
@@ -36,7 +38,11 @@ pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     let identity = exchange::prompt_identity(cluster).await;
     let mut situation = situation(cluster);
     let view = cluster.replica.view().ok();
-    situation.summary = view.as_ref().and_then(StoreSummary::of);
+    if let Some(view) = view.clone() {
+        // This runs on Raft's thread, whose heartbeats must not wait for the store.
+        let counted = cluster.replica.lookups.pool.work(move || StoreSummary::of(&view));
+        situation.summary = timeout(SUMMARY_WITHIN, counted).await.ok().and_then(Result::ok).flatten();
+    }
 
     let mut details = roll_call::own_details(&situation, &cluster.config);
     let backups = cluster.config.remote_backup.as_ref();
