@@ -1,5 +1,6 @@
 //! The window of a stream: small while its call waits, and as large as the message once that has its memory.
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::process::Setup;
@@ -61,61 +62,92 @@ async fn padding_does_not_use_a_window_up() {
     waits_of_a_large_put(Some(255)).await;
 }
 
-/// Sends puts of 900 kB as a proxy does that forwards frames in order: in turns, and none passes a closed window. Returns
-/// how many were stored; the others must end with a status.
-async fn stored_in_order(puts: u32) -> usize {
-    let server = Setup::bramble().in_memory().arg("--profile=pi").arg("--memory-max=128MiB").start();
-    let mut raw = Raw::connect(2, server.address(), &[]).await.expect("a connection");
-    raw.send(SETTINGS, ACK, 0, &[]).await.expect("sent");
+/// A client's puts of 900 kB, behind a proxy that forwards frames in order: none passes a closed window.
+struct InOrderProxy {
+    raw: Raw,
+    /// A call that has ended has no window.
+    windows: BTreeMap<u32, usize>,
+    stored: usize,
+    /// How often the connection has stood still for several seconds.
+    standstills: usize,
+}
 
-    // A call that has ended has no window.
-    let mut windows: BTreeMap<u32, usize> = (0..puts).map(|call| (2 * call + 1, 32 << 10)).collect();
-    let streams: Vec<u32> = windows.keys().copied().collect();
-    for stream in &streams {
-        raw.begin(*stream, PUT).await.expect("sent");
+impl InOrderProxy {
+    /// Sends the puts in turns of several frames, and waits until each has ended with a status.
+    async fn send(puts: u32, frames_per_turn: usize) -> InOrderProxy {
+        let server = Setup::bramble().in_memory().arg("--profile=pi").arg("--memory-max=128MiB").start();
+        let mut raw = Raw::connect(2, server.address(), &[]).await.expect("a connection");
+        raw.send(SETTINGS, ACK, 0, &[]).await.expect("sent");
+        let mut proxy = InOrderProxy { raw, windows: BTreeMap::new(), stored: 0, standstills: 0 };
+
+        let put = pb::PutRequest { key: "k".into(), value: vec![7; 900_000].into(), ..Default::default() };
+        let message = message(0, &put.encode_to_vec());
+        let mut frames: Vec<_> = message.chunks(FRAME_BYTES).map(|piece| (0, piece)).collect();
+        frames.last_mut().expect("a frame").0 = END_STREAM;
+
+        for (turn, frames) in frames.chunks(frames_per_turn).enumerate() {
+            for stream in (0..puts).map(|call| 2 * call + 1) {
+                if turn == 0 {
+                    proxy.raw.begin(stream, PUT).await.expect("sent");
+                    proxy.windows.insert(stream, 32 << 10);
+                }
+                for (flags, piece) in frames {
+                    proxy.forward(stream, *flags, piece).await;
+                }
+            }
+        }
+
+        while !proxy.windows.is_empty() {
+            proxy.receive().await;
+        }
+        proxy
     }
 
-    let mut stored = 0;
-    let mut receive = async |raw: &mut Raw, windows: &mut BTreeMap<u32, usize>| {
-        let frame = raw.next().await.expect("the connection is open");
+    async fn forward(&mut self, stream: u32, flags: u8, piece: &[u8]) {
+        while self.windows.get(&stream).is_some_and(|window| *window < piece.len()) {
+            self.receive().await;
+        }
+        if let Some(window) = self.windows.get_mut(&stream) {
+            *window -= piece.len();
+            self.raw.send(DATA, flags, stream, piece).await.expect("sent");
+        }
+    }
+
+    async fn receive(&mut self) {
+        let begun = Instant::now();
+        let frame = self.raw.next().await.expect("the connection is open");
+        self.standstills += usize::from(begun.elapsed().as_secs() >= 4);
+        assert!(self.standstills <= 2, "the connection stands still for each call");
+
         match frame.kind {
             WINDOW_UPDATE => {
-                windows.entry(frame.stream).and_modify(|window| *window += number(&frame.payload));
+                self.windows.entry(frame.stream).and_modify(|window| *window += number(&frame.payload));
             }
-            HEADERS if frame.flags & END_STREAM != 0 => windows.retain(|stream, _| *stream != frame.stream),
-            DATA => stored += 1,
+            HEADERS if frame.flags & END_STREAM != 0 => {
+                self.windows.retain(|stream, _| *stream != frame.stream)
+            }
+            DATA => self.stored += 1,
             _ => {}
         }
-    };
-
-    let put = pb::PutRequest { key: "k".into(), value: vec![7; 900_000].into(), ..Default::default() };
-    let message = message(0, &put.encode_to_vec());
-    let last = message.len().div_ceil(FRAME_BYTES) - 1;
-    for (at, piece) in message.chunks(FRAME_BYTES).enumerate() {
-        for stream in &streams {
-            while windows.get(stream).is_some_and(|window| *window < piece.len()) {
-                receive(&mut raw, &mut windows).await;
-            }
-            if let Some(window) = windows.get_mut(stream) {
-                *window -= piece.len();
-                raw.send(DATA, if at == last { END_STREAM } else { 0 }, *stream, piece).await.expect("sent");
-            }
-        }
     }
-
-    while !windows.is_empty() {
-        receive(&mut raw, &mut windows).await;
-    }
-    stored
 }
 
 #[tokio::test]
 async fn large_puts_pass_a_proxy_that_forwards_in_order() {
-    assert_eq!(stored_in_order(8).await, 8);
+    for frames_per_turn in [1, 4] {
+        assert_eq!(InOrderProxy::send(8, frames_per_turn).await.stored, 8);
+    }
 }
 
 #[tokio::test]
 async fn puts_that_fit_nowhere_give_way_to_the_others() {
-    let stored = stored_in_order(40).await;
+    let stored = InOrderProxy::send(40, 1).await.stored;
+    assert!((8..40).contains(&stored), "{stored}");
+}
+
+/// HAProxy takes more than a window of each stream, so each call blocks the connection before the next has begun.
+#[tokio::test]
+async fn puts_that_block_one_after_the_other_give_way_together() {
+    let stored = InOrderProxy::send(40, 4).await.stored;
     assert!((8..40).contains(&stored), "{stored}");
 }

@@ -16,6 +16,7 @@ mod arrivals;
 mod calls;
 mod elements;
 mod queue;
+mod standstill;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,7 @@ pub(crate) use calls::{CallClass, POOLED, WAITING_CALL_BYTES, WaitingCharge};
 pub(crate) use elements::{ElementMemory, ElementsRefused};
 pub(crate) use queue::SMALL_BYTES;
 use queue::WaitQueue;
+use standstill::Standstill;
 
 /// The resources that are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -260,6 +262,7 @@ pub struct Share {
     transfers: AtomicU64,
     /// The sum of its permits' `awaited_bytes`.
     awaited_bytes: AtomicUsize,
+    pub(crate) standstill: parking_lot::Mutex<Standstill>,
     /// The calls that were cancelled before they started, and that the flood guard has not counted yet.
     pub(crate) cancelled_calls: AtomicU32,
     /// Held while a call waits for a thread for large reads, so that connections take turns.
@@ -277,6 +280,7 @@ impl Share {
             waiting_bytes: AtomicUsize::new(0),
             transfers: AtomicU64::new(0),
             awaited_bytes: AtomicUsize::new(0),
+            standstill: Default::default(),
             cancelled_calls: AtomicU32::new(0),
             next_read: Mutex::new(()),
             next_login: Mutex::new(()),

@@ -8,6 +8,7 @@
 //! Some proxies forward the frames of all streams in order. A closed window then also holds back the data of the calls
 //! that have memory, and that the waiting call waits for. So if a connection stands still in that state, the waiting call
 //! takes its whole message into the memory of waiting calls. If that has no room, it fails before the others time out.
+//! The standstill is timed for the whole connection, so the next call that blocks it need not wait again.
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -19,11 +20,12 @@ use bytes::Bytes;
 use h2::RecvStream;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::own_frames::Announcements;
 use crate::limits::budget::{BudgetPermit, SMALL_BYTES, Share, WaitingCharge};
 use crate::limits::refusals::Exceeded;
-use crate::limits::stall::{STALLED_AFTER_S, StallTimer};
+use crate::limits::stall::StallTimer;
 
 /// The window that a client assumes until it has the server's settings.
 const DEFAULT_WINDOW: u64 = 65_535;
@@ -31,7 +33,6 @@ const DEFAULT_WINDOW: u64 = 65_535;
 const WINDOW_MAX: usize = 1 << 29;
 /// A sender may wait until a whole frame fits into its window.
 const FRAME_BYTES: u64 = 16 << 10;
-const GIVES_WAY_AFTER_S: u32 = STALLED_AFTER_S - 2;
 
 /// Why a stream ends before its response is complete.
 pub(super) enum Aborted {
@@ -99,7 +100,8 @@ pub(super) struct Inbound<'a> {
     granted: u64,
     /// The part of `received` for which the connection's window has reopened.
     released: u64,
-    standstill: StallTimer,
+    /// Runs while the window is closed.
+    blocked: StallTimer,
 }
 
 /// The body of a request.
@@ -125,7 +127,7 @@ impl<'a> Inbound<'a> {
             announcements,
             received: 0,
             released: 0,
-            standstill: StallTimer::default(),
+            blocked: StallTimer::default(),
             granted: announcements.stream_window.into(),
         };
         (inbound, body)
@@ -188,27 +190,36 @@ impl<'a> Inbound<'a> {
 
     fn end_standstill(&mut self, context: &mut Context<'_>) -> Result<(), Aborted> {
         if self.received + FRAME_BYTES <= self.granted {
-            self.standstill.reset();
+            self.blocked.reset();
             return Ok(());
         }
 
         let mut data = self.data.lock();
         let wanted = data.permit.upgrade().map_or(0, |permit| permit.wanted_bytes.load(Ordering::Relaxed));
-        while wanted > data.buffered_bytes
-            && let Poll::Ready(quiet_s) = self.standstill.poll_second(context, self.share)
-        {
-            if quiet_s == 0 || !self.share.awaits_data() {
-                continue;
-            }
-            if self.charge.could_hold(wanted) {
-                data.buffered_bytes = wanted;
-            } else if quiet_s >= GIVES_WAY_AFTER_S {
-                self.share.refuse(
-                    Exceeded::WaitingBytes,
-                    "large requests behind a proxy that forwards them in order",
-                );
-                return Err(Aborted::Overflow);
-            }
+        if wanted <= data.buffered_bytes {
+            return Ok(());
+        }
+
+        let mut was_quiet = false;
+        while let Poll::Ready(quiet_s) = self.blocked.poll_second(context, self.share) {
+            was_quiet = quiet_s > 0;
+        }
+        if !self.share.awaits_data() {
+            return Ok(());
+        }
+
+        let now = Instant::now();
+        let mut standstill = self.share.standstill.lock();
+        if was_quiet {
+            standstill.count_quiet_second(now);
+        }
+
+        if standstill.has_begun() && self.charge.could_hold(wanted) {
+            data.buffered_bytes = wanted;
+        } else if standstill.demands_way(now) {
+            self.share
+                .refuse(Exceeded::WaitingBytes, "large requests behind a proxy that forwards them in order");
+            return Err(Aborted::Overflow);
         }
         Ok(())
     }

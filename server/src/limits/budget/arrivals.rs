@@ -27,6 +27,9 @@ impl BudgetPermit {
             self.awaited_bytes.store(bytes, Relaxed);
             self.share.awaited_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
         }
+        if bytes < before {
+            self.share.standstill.lock().end();
+        }
     }
 
     pub(crate) fn awaited_bytes(&self) -> usize {
