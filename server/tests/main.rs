@@ -12,4 +12,5 @@ mod http_health;
 mod http_status_page;
 mod metrics_readme;
 mod node;
+mod released_notes;
 mod tls_handshake;

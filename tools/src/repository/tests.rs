@@ -277,6 +277,30 @@ async fn each_format_is_read() {
     }
 }
 
+/// Version 0.1.4 has saved this store of k3s, and a new card has then claimed its succession.
+#[tokio::test]
+async fn the_released_claims_and_records_of_k3s_are_read() {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let key = golden.join("repository.key");
+    let url = format!("file://{}", golden.join("repository-2-k3s").display());
+    let storage = Storage::open(&url).expect("a folder");
+    let backups = BackupList::find(&storage).await.expect("listed");
+    let backup = backups.choose(&url, Choice::default()).expect("a backup");
+    let folder = || ClusterFolder::beside(&storage, backup);
+
+    let identities = Identities::read(&key).expect("a key");
+    let saved = SavedSettings::newest(&[folder()], &identities).await.expect("read").expect("settings");
+    assert_eq!(saved.k3s_tokens.current(), Some("K10ab::server:first\n"));
+    let installation = saved.k3s_installation.expect("k3s's settings");
+    assert_eq!(installation.version.as_deref(), Some("v1.35.3+k3s1"));
+    assert_eq!(installation.flags["disable"], ["traefik"]);
+
+    let image = fetched(&storage, Choice::default(), Some(&key)).await.expect("its pieces are whole");
+    let incarnation = Image::open(&image[..]).expect("an image").incarnation().expect("an incarnation");
+    let claimants = Succession::new(folder(), incarnation, backup.path()).claimants().await.expect("read");
+    assert_eq!(Vec::from_iter(claimants.iter().map(|card| card.name.as_str())), ["kitchen"]);
+}
+
 /// Without a secret in the ids and without the checksum, nobody can confirm what an encrypted backup contains.
 #[tokio::test]
 async fn an_encrypted_image_of_unknown_origin_leaks_nothing() {

@@ -1,0 +1,28 @@
+//! The small files that released versions have written into data directories stay readable.
+use std::path::Path;
+
+use bramble_setup::internal::card_plan::{CardPlan, Course};
+use bramble_setup::internal::last_write;
+use bramble_store::data_dir::note;
+use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::ROSTER;
+use bramble_store::members::Roster;
+
+#[test]
+fn the_notes_of_version_0_1_4_are_read() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1.4");
+
+    let plan = CardPlan::read(&RealDisk, &dir).expect("a plan");
+    assert_eq!(plan.course, Course::FollowsClaimant);
+    let own = plan.own.expect("its member");
+    assert_eq!(own.name, "hall");
+    assert_eq!(own.peer_urls, ["https://10.77.0.2:2380"]);
+    assert!(own.access.is_some());
+
+    let roster = Roster::decode(&note::read(&RealDisk, &dir, ROSTER).expect("intact").expect("a roster"));
+    let mut names = Vec::from_iter(roster.members.iter().map(|member| member.name.as_str()));
+    names.sort_unstable();
+    assert_eq!(names, ["cellar", "hall", "kitchen"]);
+
+    assert_eq!(last_write::recorded(&RealDisk, &dir), Some(1_798_825_936));
+}
