@@ -63,7 +63,7 @@ fn alarms() {
 /// Runs on etcd, where members can be added without starting them.
 #[test]
 fn members() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     same_as(tools::etcdctl_model(), etcd, "bramblectl_members.script");
 }
 

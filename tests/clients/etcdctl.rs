@@ -73,12 +73,12 @@ fn newest_etcdctl_on_the_server() {
 
 #[test]
 fn an_old_etcdctl_gets_the_answers_of_an_old_etcd() {
-    let etcd = tools::etcd_old().map(|program| Setup::etcd_at(&program));
+    let etcd = tools::etcd_old().map(|program| Setup::plain_etcd_at(&program));
     same_as(etcd, tools::etcdctl_debian(), "etcdctl.script");
 }
 
 fn same_output(program: Option<PathBuf>, script: &str) {
-    same_as(Setup::etcd(), program, script);
+    same_as(Setup::plain_etcd(), program, script);
 }
 
 fn same_as(etcd: Option<Setup>, program: Option<PathBuf>, script: &str) {

@@ -35,12 +35,12 @@ mod session;
 
 #[test]
 fn curl_notices_no_difference() {
-    compare(Setup::etcd(), Generation::Current);
+    compare(Setup::plain_etcd(), Generation::Current);
 }
 
 #[test]
 fn old_clients_notice_no_difference() {
-    compare(tools::etcd_old().map(|program| Setup::etcd_at(&program)), Generation::Old);
+    compare(tools::etcd_old().map(|program| Setup::plain_etcd_at(&program)), Generation::Old);
 }
 
 fn compare(etcd: Option<Setup>, generation: Generation) {

@@ -22,5 +22,5 @@ mod traffic;
 /// difference between two etcds is a fault of the comparison.
 fn ours() -> Setup {
     let itself = std::env::var("BRAMBLE_CLIENTS_SELF").is_ok_and(|value| value == "1");
-    if itself { Setup::etcd().expect("etcd is there to be compared with") } else { Setup::bramble() }
+    if itself { Setup::plain_etcd().expect("etcd is there to be compared with") } else { Setup::bramble() }
 }

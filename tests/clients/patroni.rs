@@ -50,7 +50,7 @@ fn patroni_fails_over() {
 #[test]
 fn patroni_stays_primary_when_bramble_takes_the_place_of_etcd() {
     let (Some(mut programs), Some(etcd), Some(patroni)) =
-        (Programs::find(), Setup::etcd(), tools::patroni_newest())
+        (Programs::find(), Setup::plain_etcd(), tools::patroni_newest())
     else {
         return;
     };

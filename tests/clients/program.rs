@@ -43,7 +43,7 @@ impl Program {
 
     /// Runs the program against both servers and compares the output.
     pub fn same_on_both(mut self) {
-        let Some(etcd) = Setup::etcd() else { return };
+        let Some(etcd) = Setup::plain_etcd() else { return };
         let dirs = [tempfile::tempdir(), tempfile::tempdir()].map(|dir| dir.expect("a temporary directory"));
         let setups = [(etcd, &dirs[0]), (ours(), &dirs[1])].map(|(setup, dir)| {
             let setup = setup.data_dir(&dir.path().join("data"));

@@ -106,7 +106,7 @@ fn etcd_serves_the_same_traffic_and_version_0_1_0_does_not() {
         return;
     }
 
-    let Some((etcd, released)) = Setup::etcd().zip(Release::THIRD.server()) else { return };
+    let Some((etcd, released)) = Setup::plain_etcd().zip(Release::THIRD.server()) else { return };
     assert_served(etcd.clone(), Deployment { pi: false, ..PLAIN_PI }, 0);
     assert_served(etcd, Deployment { members: 3, pi: false, tls: true, auth: true, at_leader: true }, 1);
 

@@ -151,7 +151,7 @@ fn refusals_of_bramble_are_explained() {
 
 #[test]
 fn refusals_of_etcd_are_explained() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     refusals_of(etcd, "if a client certificate is revoked");
 }
 

@@ -53,7 +53,7 @@ fn keys(line: &Value) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn a_slow_read_is_written_as_etcd_writes_it() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let etcd = etcd.arg("--warning-apply-duration=1ns").start();
     let bramble = Setup::bramble().arg("--warning-apply-duration=1ns").start();
     let mut written = Vec::new();

@@ -37,7 +37,7 @@ async fn the_card_of_a_member() {
     assert!(today["writes"].as_u64() >= Some(1) && today["own_bytes"].as_u64() > Some(0), "{json}");
     drop(server);
 
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let etcd = etcd.start();
     written_to(&etcd).await;
     assert!(!status(&etcd, &[]).contains("written today"));

@@ -29,7 +29,7 @@ async fn put(wire: &Wire, key: &'static str) -> i64 {
 /// A client may close its sending direction after its last request; the watch goes on, as with etcd.
 #[tokio::test]
 async fn a_half_closed_stream_continues() {
-    for setup in [Setup::etcd(), Some(Setup::bramble())].into_iter().flatten() {
+    for setup in [Setup::plain_etcd(), Some(Setup::bramble())].into_iter().flatten() {
         let server = setup.start();
         let wire = Wire::connect(&server.url).await;
         let request = create(pb::WatchCreateRequest { key: "k".into(), ..Default::default() });

@@ -53,7 +53,7 @@ fn is_compared_with_itself() -> bool {
 fn both() -> Option<[Setup; 2]> {
     // etcd reads users from its database, which lacks writes that are still in a batch. With this flag it
     // writes at once, so that its reads are current.
-    let etcd = Setup::etcd()?.in_memory().arg("--backend-batch-limit=1");
+    let etcd = Setup::plain_etcd()?.in_memory().arg("--backend-batch-limit=1");
     let other = if is_compared_with_itself() { etcd.clone() } else { Setup::bramble().in_memory() };
     // The cheapest password hashes are enough for a comparison.
     Some([etcd, other].map(|setup| setup.arg("--bcrypt-cost=4")))

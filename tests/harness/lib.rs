@@ -11,6 +11,7 @@ pub mod cgroup;
 pub mod child;
 pub mod cluster;
 pub mod daemon;
+pub mod etcd;
 pub mod history;
 pub mod http_get;
 pub mod isolated;

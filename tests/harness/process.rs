@@ -68,13 +68,13 @@ impl Setup {
         Setup::of(Kind::Bramble, program.to_owned())
     }
 
-    /// Returns settings for etcd, if this machine has it.
-    pub fn etcd() -> Option<Self> {
+    /// Returns settings for etcd without TLS, if this machine has it. Owners run it as [`crate::etcd::Etcd`] does.
+    pub fn plain_etcd() -> Option<Self> {
         tools::etcd().map(|program| Setup::of(Kind::Etcd, program))
     }
 
     /// Returns settings for an etcd of another version.
-    pub fn etcd_at(program: &Path) -> Self {
+    pub fn plain_etcd_at(program: &Path) -> Self {
         Setup::of(Kind::Etcd, program.to_owned())
     }
 

@@ -160,7 +160,7 @@ fn cases() -> Vec<Case> {
 
 #[tokio::test]
 async fn both_servers_report_invalid_calls_alike() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let etcd = etcd.start();
     let bramble = Setup::bramble().start();
     let mut differ = Vec::new();

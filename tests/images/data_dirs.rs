@@ -79,7 +79,8 @@ async fn comes_back(program: &Path, mut rng: Rng) -> u64 {
 }
 
 fn started(program: &Path, dir: &Path, interval: &str) -> Server {
-    let setup = Setup::etcd_at(program).data_dir(dir).arg(format!("--backend-batch-interval={interval}"));
+    let setup =
+        Setup::plain_etcd_at(program).data_dir(dir).arg(format!("--backend-batch-interval={interval}"));
     setup.arg("--backend-batch-limit=100000").start()
 }
 

@@ -71,7 +71,7 @@ async fn a_single_etcd_is_continued_and_never_ignored() {
     for program in programs {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let dir = scratch.path().join("data");
-        let etcd = Setup::etcd_at(&program).data_dir(&dir).arg("--backend-batch-interval=1h");
+        let etcd = Setup::plain_etcd_at(&program).data_dir(&dir).arg("--backend-batch-interval=1h");
         let mut running = etcd.clone().start();
         let wire = Wire::connect(&running.url).await;
         changes::records(&wire, &mut Rng::from_seed(1), 100).await;
@@ -112,7 +112,7 @@ async fn a_single_etcd_is_continued_and_never_ignored() {
 
 #[test]
 fn the_log_of_etcd_is_read_in_its_wal_directory() {
-    let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
+    let (Some(_), Some(etcd)) = (Tools::found(), Setup::plain_etcd()) else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let [dir, wal, file] = ["data", "wal", "saved.db"].map(|name| scratch.path().join(name));
     let flag = format!("--wal-dir={}", wal.display());
@@ -185,7 +185,7 @@ async fn count(url: &str, prefix: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_of_killed_members_keeps_every_acknowledged_write() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let mut cluster = Cluster::start(&etcd, 3);
     let leader = cluster.leader().await;
     let behind = (leader + 1) % 3;
@@ -287,7 +287,7 @@ async fn elected_and_lost(etcd: &Setup) -> (Cluster, [usize; 3]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_repeats_the_election_and_keeps_the_first_winner_out() {
-    let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
+    let (Some(_), Some(etcd)) = (Tools::found(), Setup::plain_etcd()) else { return };
     let (mut cluster, [elected, voter, third]) = elected_and_lost(&etcd).await;
     done(
         child::command(tools::bramblectl())
@@ -305,7 +305,7 @@ async fn a_majority_repeats_the_election_and_keeps_the_first_winner_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_elected_member_neither_serves_alone_nor_replaces_later_writes_of_etcd() {
-    let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
+    let (Some(_), Some(etcd)) = (Tools::found(), Setup::plain_etcd()) else { return };
     let (mut cluster, [elected, voter, third]) = elected_and_lost(&etcd).await;
     cluster.set_setup(&etcd);
     cluster.restart(voter);
@@ -384,7 +384,7 @@ async fn members_restored_from_one_snapshot_begin_together() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_several_members_continues_alone_only_when_forced() {
-    let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
+    let (Some(_), Some(etcd)) = (Tools::found(), Setup::plain_etcd()) else { return };
     let mut cluster = Cluster::start(&etcd, 2);
     put(cluster.server(0), "etcd");
     cluster.kill(0);
@@ -407,7 +407,7 @@ async fn one_of_several_members_continues_alone_only_when_forced() {
 
 #[test]
 fn an_empty_member_that_starts_first_copies_the_data() {
-    let (Some(_), Some(etcd)) = (Tools::found(), Setup::etcd()) else { return };
+    let (Some(_), Some(etcd)) = (Tools::found(), Setup::plain_etcd()) else { return };
     let mut cluster = Cluster::start(&etcd, 3);
     (0..3).for_each(|at| put(cluster.server(at), "etcd"));
     (0..3).for_each(|at| cluster.kill(at));

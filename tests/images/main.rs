@@ -116,7 +116,7 @@ fn restored(tools: &Tools, scratch: &TempDir, file: &std::path::Path) -> Server 
     let ports = (bramble_tests::process::free_port(), bramble_tests::process::free_port());
     let dir = scratch.path().join("etcd");
     tools.restore(file, &dir, ports.1);
-    let setup = Setup::etcd().expect("it was there");
+    let setup = Setup::plain_etcd().expect("it was there");
     setup.data_dir(&dir).start_on(ports)
 }
 
@@ -144,7 +144,7 @@ async fn snapshots_go_round_every_version_of_etcd() {
         let ports = (bramble_tests::process::free_port(), bramble_tests::process::free_port());
         tools.restore(&file, &dir, ports.1);
 
-        let etcd = Setup::etcd_at(program).data_dir(&dir).start_on(ports);
+        let etcd = Setup::plain_etcd_at(program).data_dir(&dir).start_on(ports);
         tools.save(&mut rng, &etcd, &saved);
         tools.import(&saved, &back, &["--keep-revisions"]);
         let bramble = Setup::bramble().data_dir(&back).start();

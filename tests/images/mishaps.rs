@@ -334,7 +334,7 @@ fn the_next_save_repairs_what_the_last_release_has_left() {
 
 #[test]
 fn every_command_takes_every_source() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let site = Site::new();
     let etcd = etcd.start();
     site.save(&etcd, "key", "");
@@ -383,7 +383,7 @@ fn every_command_takes_every_source() {
 
 #[test]
 fn encrypted_backups_of_etcd_are_incremental() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let site = Site::new();
     let etcd = etcd.start();
     let ctl = format!("XDG_STATE_HOME=$PWD bramblectl --endpoints={}", etcd.url);

@@ -55,7 +55,7 @@ impl Past {
     }
 
     fn etcd(&self) -> Setup {
-        Setup::etcd_at(&self.versions[0])
+        Setup::plain_etcd_at(&self.versions[0])
             .arg(format!("--snapshot-count={}", self.snapshot_count))
             .arg("--strict-reconfig-check=false")
     }

@@ -68,7 +68,8 @@ fn the_flags_of_etcdutl_are_accepted() {
 
 #[test]
 fn the_status_of_a_snapshot_is_that_of_etcdutl() {
-    let (Some(etcd), Some(etcdutl), Some(_)) = (Setup::etcd(), tools::etcdutl(), tools::etcdctl_newest())
+    let (Some(etcd), Some(etcdutl), Some(_)) =
+        (Setup::plain_etcd(), tools::etcdutl(), tools::etcdctl_newest())
     else {
         return;
     };

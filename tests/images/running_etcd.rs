@@ -21,7 +21,7 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_that_runs_is_imported() {
-    let (Some(setup), Some(etcdctl)) = (Setup::etcd(), tools::etcdctl_newest()) else { return };
+    let (Some(setup), Some(etcdctl)) = (Setup::plain_etcd(), tools::etcdctl_newest()) else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let etcd = setup.in_memory().start();
     let wire = Wire::connect(&etcd.url).await;

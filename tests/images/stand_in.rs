@@ -107,7 +107,7 @@ fn the_members_are_those_that_the_restore_was_told() {
 
 #[test]
 fn a_runbook_that_takes_member_for_the_data_fails() {
-    let (Some(_), Some(real)) = (tools::etcdctl_newest(), Setup::etcd()) else { return };
+    let (Some(_), Some(real)) = (tools::etcdctl_newest(), Setup::plain_etcd()) else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let dir = scratch.path();
     let etcd = |name| Setup::bramble_at(&linked(&tools::bramble(), dir, "etcd")).data_dir(&dir.join(name));

@@ -18,7 +18,8 @@ const STOPS_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
 fn an_api_server_moves_from_etcd_to_it_and_back() {
-    let (Some(program), Some(etcd), Some(_)) = (tools::kubernetes(), Setup::etcd(), tools::etcdutl()) else {
+    let (Some(program), Some(etcd), Some(_)) = (tools::kubernetes(), Setup::plain_etcd(), tools::etcdutl())
+    else {
         return;
     };
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -120,7 +121,7 @@ fn to_etcd(mut bramble: Server, dir: &Path, certs: &Certs) -> Server {
     restore.args(["--name", "n1", "--initial-cluster", &format!("n1={peer}")]);
     restore.args(["--initial-advertise-peer-urls", &peer]);
     done(restore.args(["--bump-revision", "1000000000", "--mark-compacted"]));
-    secured(Setup::etcd().expect("it was there"), certs).data_dir(&data).start_on(bramble.ports)
+    secured(Setup::plain_etcd().expect("it was there"), certs).data_dir(&data).start_on(bramble.ports)
 }
 
 fn done(command: &mut Command) {

@@ -262,7 +262,7 @@ fn a_removed_follower_stops_even_if_the_others_stop_at_once() {
 
 #[test]
 fn a_forced_first_start_continues_the_term_of_etcd() {
-    let Some((mut machines, etcd)) = Cluster::machines(1).zip(Setup::etcd()) else { return };
+    let Some((mut machines, etcd)) = Cluster::machines(1).zip(Setup::plain_etcd()) else { return };
     let term = |machines: &Cluster| {
         let printed = retry("a write", || machines.ctl(0, "put k v -w json"));
         let answer: serde_json::Value = serde_json::from_str(&printed).expect("JSON");

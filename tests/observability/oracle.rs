@@ -19,7 +19,7 @@ const LEFT_OUT: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_of_etcd_exists_alike() {
-    let Some(etcd) = Setup::etcd() else { return };
+    let Some(etcd) = Setup::plain_etcd() else { return };
     let etcd = etcd.arg("--metrics=extensive").start();
     let bramble = Setup::bramble().arg("--metrics=extensive").start();
     some_of_everything(&etcd).await;

@@ -118,7 +118,7 @@ impl fmt::Display for Tally {
 /// Returns the server under test: `BRAMBLE_BIN`, or with `BRAMBLE_POWERCUT_SERVER=etcd` etcd, for comparison.
 fn server_under_test() -> Setup {
     match std::env::var("BRAMBLE_POWERCUT_SERVER").as_deref() {
-        Ok("etcd") => Setup::etcd().expect("the oracle was asked for"),
+        Ok("etcd") => Setup::plain_etcd().expect("the oracle was asked for"),
         _ => Setup::bramble().probing_device(),
     }
 }

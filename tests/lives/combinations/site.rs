@@ -57,7 +57,7 @@ impl Site {
         match origin {
             Origin::Flags => site.start_founders(),
             Origin::Etcd => {
-                site.machines.set_setup(&Setup::etcd()?);
+                site.machines.set_setup(&Setup::plain_etcd()?);
                 site.start_founders();
                 until("etcd serves", || site.check() == site.boards);
                 site.stop_all();
