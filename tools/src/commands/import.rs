@@ -20,9 +20,9 @@ use crate::cli::interruption::{Interruption, ReadMonitor, cancellable, length};
 use crate::cli::report::{self, Failure};
 use crate::client::Connection;
 use crate::client::download::{self, DownloadError};
-use crate::files::account;
 use crate::files::scratch_file::ScratchFile;
 use crate::files::unpack::FileKind;
+use crate::files::{account, new_store};
 use crate::kine;
 use crate::repository::{ImageOrigin, LocalImage};
 
@@ -75,7 +75,7 @@ pub async fn run(
     };
     drop(input);
 
-    replacement.commit(None)?;
+    new_store::commit(replacement, None)?;
     Ok(ImportReport::new(data_dir, imported, Vec::new()))
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod handover;
 pub(crate) mod installation;
 pub(crate) mod k3s_installation;
 pub(crate) mod k3s_tokens;
+pub(crate) mod new_store;
 pub mod owner;
 pub mod scratch_file;
 pub(crate) mod unpack;

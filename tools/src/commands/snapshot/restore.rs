@@ -27,7 +27,7 @@ use crate::client::{Connection, local_member};
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::RAISE;
-use crate::files::{account, former_witness, installation};
+use crate::files::{account, former_witness, installation, new_store};
 use crate::repository::ImageOrigin;
 
 /// Arguments of `snapshot restore`.
@@ -186,6 +186,8 @@ impl Restore {
         let former = former_peers(data_dir);
         let member = MemberRestore::begin(data_dir)?;
         let result = self.restore(data_dir, &member.path(), given, former, connection).await;
+        let result =
+            result.and_then(|report| new_store::guard_enclosing(data_dir, &member.path()).map(|()| report));
         match result {
             Ok(_) => member.finish(cluster.as_ref())?,
             Err(_) => member.clear(),

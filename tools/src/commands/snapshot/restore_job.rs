@@ -26,6 +26,7 @@ use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::commands::import;
 use crate::files::account::Acting;
+use crate::files::new_store;
 use crate::repository::{InheritedHistory, LocalImage};
 
 pub(super) struct RestoreJob {
@@ -84,7 +85,7 @@ impl RestoreJob {
         done(import::ImportReport::new(
             &self.data_dir,
             imported,
-            self.replacement.commit(Some(&self.former))?,
+            new_store::commit(self.replacement, Some(&self.former))?,
         ))
     }
 
@@ -203,7 +204,7 @@ impl RestoreJob {
         {
             plan.notes.extend(restored_settings::take_back(&self.data_dir)?);
         }
-        let old = self.replacement.commit(Some(&self.former))?;
+        let old = new_store::commit(self.replacement, Some(&self.former))?;
 
         plan.notes.extend(plan.k3s.put_back(&self.data_dir)?.map(str::to_owned));
         Ok(Committed { trust, old })
