@@ -12,6 +12,7 @@ mod auth;
 mod changes;
 mod content;
 mod data_dirs;
+mod etcd_backups;
 mod faulty_storage;
 mod in_place;
 mod interrupted;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bramble_tests::child;
+use bramble_tests::etcd::Etcd;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
 use serde_json::Value;
@@ -334,15 +335,14 @@ fn the_next_save_repairs_what_the_last_release_has_left() {
 
 #[test]
 fn every_command_takes_every_source() {
-    let Some(etcd) = Setup::plain_etcd() else { return };
+    let Some(etcd) = Etcd::start(1) else { return };
     let site = Site::new();
-    let etcd = etcd.start();
-    site.save(&etcd, "key", "");
+    let ctl = format!("bramblectl {}", etcd.flags().join(" "));
+    etcd.ask(&["put", "key", "1"]);
     let prepare = format!(
-        "bramblectl --endpoints={} snapshot save snapshot && bramblectl snapshot fetch $URL image && \
+        "{ctl} snapshot save $URL && {ctl} snapshot save snapshot && bramblectl snapshot fetch $URL image && \
          head -c -32 snapshot >db && gzip <snapshot >gzipped && xz <image >xzipped && echo text >notes && \
-         tar czf archive notes snapshot && mkdir folder && cp gzipped notes folder",
-        etcd.url
+         tar czf archive notes snapshot && mkdir folder && cp gzipped notes folder"
     );
     site.run(&prepare).expect("prepared");
 
@@ -366,11 +366,7 @@ fn every_command_takes_every_source() {
     for source in ["image", "snapshot", "db", "gzipped", "xzipped", "archive", "folder", "-", "there", "$URL"]
     {
         for (command, expected) in commands {
-            let line = format!(
-                "cat archive | bramblectl --endpoints={} {}",
-                etcd.url,
-                command.replace("SOURCE", source)
-            );
+            let line = format!("cat archive | {ctl} {}", command.replace("SOURCE", source));
             says(site.run(&line).expect(&line), expected);
         }
     }
@@ -383,10 +379,9 @@ fn every_command_takes_every_source() {
 
 #[test]
 fn encrypted_backups_of_etcd_are_incremental() {
-    let Some(etcd) = Setup::plain_etcd() else { return };
+    let Some(etcd) = Etcd::start(3) else { return };
     let site = Site::new();
-    let etcd = etcd.start();
-    let ctl = format!("XDG_STATE_HOME=$PWD bramblectl --endpoints={}", etcd.url);
+    let ctl = format!("XDG_STATE_HOME=$PWD bramblectl {}", etcd.flags().join(" "));
     let save = format!("{ctl} snapshot save $URL --encrypt-to {EXAMPLE_RECIPIENT}");
     says(site.run(&format!("{ctl} put a 1 && {save} && {save}")).expect("saved"), "unchanged since");
 }

@@ -1,4 +1,6 @@
 //! Connects to members: endpoints, TLS and timeouts, with etcdctl's flags.
+pub(crate) mod backup_member;
+pub(crate) mod backup_stream;
 mod call_options;
 mod cause;
 mod dial;

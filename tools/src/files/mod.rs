@@ -4,6 +4,7 @@ pub(crate) mod arguments;
 pub mod atomic_file;
 pub mod cluster_record;
 pub(crate) mod control;
+pub(crate) mod destination;
 pub mod fixtures;
 pub(crate) mod former_witness;
 pub(crate) mod handover;

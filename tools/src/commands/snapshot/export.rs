@@ -1,21 +1,23 @@
 //! `export`: writes an image in another format.
-use std::io::{self, BufWriter, IsTerminal, Write};
-use std::path::PathBuf;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
 
+use bramble_store::shell;
 use bramble_store::snapshot::image::{Image, export_etcd, open_image_as};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
+use super::etcd_restore::EtcdRestore;
 use super::selection::KeySelection;
 use super::{of_file, scratch};
 use crate::cli::bytes::human;
 use crate::cli::interruption::cancellable;
 use crate::cli::interruption::{InterruptibleFile, Interruption, ReadMonitor, length};
 use crate::cli::jsonl;
-use crate::cli::output::Stdout;
 use crate::cli::report::{CommandResult, Failure, Report};
 use crate::commands::command_line::USAGE_ERROR;
 use crate::files::atomic_file::AtomicFile;
+use crate::files::destination::Destination;
 use crate::kine;
 use crate::repository::ImageOrigin;
 
@@ -27,7 +29,7 @@ pub struct Export {
     /// The format to write
     #[arg(long, value_enum, default_value_t = Format::Jsonl)]
     format: Format,
-    /// The file to write; default: standard output
+    /// The file to write; default, or -: standard output
     #[arg(long)]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -53,6 +55,8 @@ struct Exported {
     path: PathBuf,
     format: Format,
     bytes: u64,
+    /// Set for etcd's format.
+    etcd_restore: Option<EtcdRestore>,
 }
 
 impl Export {
@@ -64,19 +68,23 @@ impl Export {
                 "{flag} requires --format jsonl: the other formats always contain the whole state"
             )));
         }
-        if self.to.is_none() && self.format == Format::Kine {
+
+        let destination = Destination::open(self.target())?;
+        if self.format == Format::Kine && matches!(destination, Destination::Stream(_)) {
             let text =
-                "--format kine needs --to FILE: a database cannot be written to standard output".into();
+                "--format kine needs --to FILE: a database cannot be written to standard output or a pipe"
+                    .into();
             return Err(Failure { code: USAGE_ERROR, text });
         }
+        let is_terminal = matches!(&destination, Destination::Stream(stream) if stream.is_terminal());
 
         let path = self.origin.file.display();
         let mut interruption = Interruption::catch(format!("{path} was not exported"))?;
         let local = interruption.run(self.origin.local(&self.scratch_dir)).await?;
         let export = Export { origin: ImageOrigin::of(local.path(), None), ..self.clone() };
 
-        let write = move |reading: &ReadMonitor| export.write_to_target(reading);
-        let exported = if self.to.is_none() && io::stdout().is_terminal() {
+        let write = move |reading: &ReadMonitor| export.write_to(destination, reading);
+        let exported = if is_terminal {
             // A progress bar would be interleaved with the keys.
             interruption.run(cancellable(write)).await
         } else {
@@ -86,10 +94,17 @@ impl Export {
         Ok(exported.map(|exported| Box::new(exported) as Box<dyn Report>))
     }
 
-    fn write_to_target(&self, reading: &ReadMonitor) -> Result<Option<Exported>, Failure> {
-        let Some(path) = &self.to else {
-            self.write(reading, &mut BufWriter::new(Stdout))?;
-            return Ok(None);
+    fn target(&self) -> &Path {
+        self.to.as_deref().unwrap_or(Path::new("-"))
+    }
+
+    fn write_to(&self, destination: Destination, reading: &ReadMonitor) -> Result<Option<Exported>, Failure> {
+        let path = &match destination {
+            Destination::File(path) => path,
+            Destination::Stream(stream) => {
+                self.write(reading, &mut BufWriter::new(stream))?;
+                return Ok(None);
+            }
         };
 
         if self.format == Format::Kine {
@@ -105,7 +120,15 @@ impl Export {
             self.write(reading, &mut target)?;
             target.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
         }
-        Ok(Some(Exported { path: path.clone(), format: self.format, bytes: length(path) }))
+
+        let etcd_restore =
+            (self.format == Format::Etcd).then(|| EtcdRestore::read(path, reading)).transpose()?;
+        Ok(Some(Exported {
+            path: self.target().to_owned(),
+            format: self.format,
+            bytes: length(path),
+            etcd_restore,
+        }))
     }
 
     fn write(&self, reading: &ReadMonitor, out: &mut dyn Write) -> Result<(), Failure> {
@@ -154,12 +177,17 @@ impl Write for InterruptibleWriter<'_> {
 
 impl Report for Exported {
     fn text(&self) -> String {
-        let next = match self.format {
-            Format::Jsonl => "",
-            Format::Etcd => "\nRestore it: etcdutl snapshot restore, or bramblectl import",
-            Format::Kine => "\nStop k3s, and replace its state.db with this file",
+        let next = match &self.etcd_restore {
+            Some(etcd) => {
+                let import = shell::command("bramblectl import {} --data-dir DIR", &[&self.path]);
+                format!("{}Or restore it into Bramble: {import}\n", etcd.text_for_file(&self.path, ""))
+            }
+            None if self.format == Format::Kine => {
+                "Stop k3s, and replace its state.db with this file\n".to_owned()
+            }
+            None => String::new(),
         };
-        format!("{}: exported, {}{next}\n", self.path.display(), human(self.bytes))
+        format!("{}: exported, {}\n{next}", self.path.display(), human(self.bytes))
     }
 
     fn json(&self) -> Value {

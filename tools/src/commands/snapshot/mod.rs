@@ -2,6 +2,7 @@
 mod check;
 mod cluster_keys;
 mod diff;
+mod etcd_restore;
 mod export;
 mod keys;
 mod kubernetes;

@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bramble_machine::part_file::directory_of;
 use bramble_retention::Retention;
 use bramble_setup::internal::backup_url::BackupUrl;
 use clap::Args;
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 use crate::cli::bytes::human;
 use crate::cli::interruption::{Interruption, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::files::destination::Destination;
 use crate::repository::{
     Backup, BackupList, Choice, ClusterFolder, ImageOrigin, PruneOptions, PruneReport, Pruned, Storage,
     Verification, login, url,
@@ -20,7 +22,7 @@ use crate::repository::{
 pub struct Fetch {
     #[command(flatten)]
     origin: ImageOrigin,
-    /// The file to write
+    /// The file to write; - for standard output
     to: PathBuf,
 }
 
@@ -64,6 +66,7 @@ struct FetchReport {
     url: String,
     backup: Backup,
     to: PathBuf,
+    bytes: u64,
 }
 
 struct PruneSummary {
@@ -77,11 +80,14 @@ impl Fetch {
         let from = url(&self.origin.file).ok_or_else(|| {
             Failure::new(format!("{}: expected a URL, such as s3://BUCKET/PATH", self.origin.file.display()))
         })?;
-        let parent = self.to.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let scratch = parent.map_or_else(|| PathBuf::from("."), PathBuf::from);
-        let mut interruption = Interruption::catch(format!("{} is unchanged", self.to.display()))?;
-        let backup = interruption.run(self.origin.fetch(from, &self.to, &scratch)).await?;
-        done(FetchReport { url: from.to_owned(), backup, to: self.to.clone() })
+        let destination = Destination::open_binary(&self.to)?;
+        let mut interruption = Interruption::catch(destination.left_by_interruption(&self.to))?;
+        let staged = destination.stage(&self.to)?;
+
+        let file = staged.file();
+        let backup = interruption.run(self.origin.fetch(from, file, directory_of(file))).await?;
+        let report = FetchReport { url: from.to_owned(), backup, to: self.to.clone(), bytes: length(file) };
+        interruption.run(staged.deliver()).await?.report(report)
     }
 }
 
@@ -115,7 +121,7 @@ impl Report for FetchReport {
             "{to}: the backup of {}, revision {}, {}\n",
             backup.made_at(),
             backup.revision,
-            human(length(&self.to))
+            human(self.bytes)
         )
     }
 
@@ -125,7 +131,7 @@ impl Report for FetchReport {
             "file": self.to,
             "made_at": self.backup.made_at(),
             "revision": self.backup.revision,
-            "bytes": length(&self.to),
+            "bytes": self.bytes,
         })
     }
 }

@@ -5,8 +5,6 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use bramble_proto::HISTORY_KEY;
-use bramble_proto::bramblepb::ImageRequest;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
 use bramble_setup::pasted::without_secrets;
@@ -14,17 +12,19 @@ use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
-use tonic::metadata::MetadataValue;
 
+use super::etcd_restore::EtcdRestore;
 use super::remote::VerifyPieces;
-use super::save::download_snapshot;
-use super::save::refused;
+use super::save::{download, refused};
 use super::scheduled_save::{ScheduledSave, incomplete};
 use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
+use crate::client::backup_member::BackupMember;
+use crate::client::backup_stream::{BackupStream, StreamHead};
 use crate::client::session::Session;
+use crate::files::atomic_file::AtomicFile;
 use crate::repository::ImageOrigin;
 use crate::repository::{
     Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
@@ -99,6 +99,15 @@ struct RemoteSaveReport {
     newer: Option<Backup>,
     /// For the server: the peer URLs of the members of other stores that have replaced the same one.
     successors: Vec<Vec<String>>,
+    source: SourceFacts,
+}
+
+/// What the report says about the source of a backup.
+#[derive(Default)]
+struct SourceFacts {
+    may_be_stale: bool,
+    /// Set for a backup of etcd.
+    etcd_restore: Option<EtcdRestore>,
 }
 
 /// The result returned when another save is already in progress.
@@ -126,8 +135,9 @@ impl RemoteSave {
         let storage = self.verify.open(url).await?.with_rate(self.rate);
         let mut options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
 
+        let mut source = SourceFacts::default();
         let (folder, report) = match self.from.as_deref() {
-            None => interruption.run(self.save_member(&storage, connection, options)).await?,
+            None => interruption.run(self.save_member(&storage, connection, options, &mut source)).await?,
             Some(path)
                 if path == Path::new("-")
                     && let Some(ClusterArgument(cluster)) = self.of =>
@@ -154,12 +164,18 @@ impl RemoteSave {
             }
             Some(path) => {
                 let local =
-                    interruption.run(ImageOrigin::of(path, None).local(&std::env::temp_dir())).await?;
+                    interruption.run(ImageOrigin::of(path, None).unpacked(&std::env::temp_dir())).await?;
+                if local.is_of_etcd() {
+                    let planned = interruption.run(EtcdRestore::of_file(local.path())).await;
+                    source.etcd_restore = Some(planned.map_err(|failure| local.blame(failure))?);
+                }
+                let local = interruption.run(local.converted(0)).await?;
                 interruption.run(self.save_file(&storage, &local, options)).await?
             }
         };
 
         let mut saved = RemoteSaveReport::new(storage, report);
+        saved.source = source;
         let mut interruption = Interruption::catch("the backup was saved, but old ones may remain")?;
         if let Some(keep) = self.keep.clone() {
             let mut options = PruneOptions::new(keep);
@@ -278,68 +294,61 @@ impl RemoteSave {
         self.save(storage, cluster, io::BufReader::new(File::open(local.path())?), options).await
     }
 
-    /// Saves the state of a server that has no images.
-    async fn save_etcd(
-        &self,
-        storage: &Storage,
-        session: &Session,
-        options: SaveOptions,
-    ) -> Result<(ClusterFolder, SaveReport), Failure> {
-        let status = session.step(session.maintenance().status(session.request(StatusRequest {}))).await;
-        let header = status.map_err(|status| refused(session.endpoint(), &status))?.into_inner().header;
-
-        let mut local = LocalImage::of(session.endpoint().as_ref(), &std::env::temp_dir());
-        local.path = local.folder()?.join("snapshot");
-        download_snapshot(session, &local.path).await?;
-        self.save_file(storage, &local.converted(header.unwrap_or_default().cluster_id).await?, options).await
-    }
-
     /// Saves the state of a running member.
     async fn save_member(
         &self,
         storage: &Storage,
         connection: &Connection,
         mut options: SaveOptions,
+        source: &mut SourceFacts,
     ) -> Result<(ClusterFolder, SaveReport), Failure> {
-        let session = &Session::open(connection, &connection.endpoints).await?;
+        let member = BackupMember::choose(connection).await?;
+        let session = &member.session;
         let endpoint = session.endpoint();
+        source.may_be_stale = member.may_be_stale();
         options.roster = Precedence::Replaces;
-        let mut request = session.request(ImageRequest {});
-        request.metadata_mut().insert(HISTORY_KEY, MetadataValue::from_static("wanted"));
 
-        let answer = match session.step(session.backup().image(request)).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                return self.save_etcd(storage, session, options).await;
-            }
-            answer => answer.map_err(|status| refused(endpoint, &status))?,
+        let opened = BackupStream::image_or_snapshot(session).await;
+        let mut stream = opened.map_err(|status| refused(endpoint, &status))?;
+        let StreamHead::Image { cluster, incarnation, history } = stream.head().clone() else {
+            let local = download_etcd(session, stream).await?;
+            let planned = EtcdRestore::of_file(local.path()).await.map_err(|failure| local.blame(failure))?;
+            source.etcd_restore = Some(planned.with_members(session).await);
+            let local = local.converted(cluster_id(session).await?).await?;
+            return self.save_file(storage, &local, options).await;
         };
-
-        // Members running older versions do not send their timeline history.
-        options.history =
-            answer.metadata().get(HISTORY_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
-        let mut parts = answer.into_inner();
-        let first = session.step(parts.message()).await.map_err(|status| refused(endpoint, &status))?;
-        let first = first
-            .ok_or_else(|| Failure::new(format!("{endpoint}: the member sent an empty image stream")))?;
-        let cluster = SavedCluster { id: first.cluster, incarnation: first.incarnation };
+        options.history = history;
+        let cluster = SavedCluster { id: cluster, incarnation };
         let (sender, image) = StreamedImage::new();
 
         let forward = async move {
-            let mut next = Ok(Some(first));
-            while let Ok(Some(part)) = next {
-                if sender.send(Ok(part.blob)).await.is_err() {
+            while let Some(part) = stream.next_part().await.transpose() {
+                let part = part.map_err(|status| io::Error::other(refused(endpoint, &status).text));
+                let has_failed = part.is_err();
+                // If the receiver is gone, the upload has already failed with its own error.
+                if sender.send(part).await.is_err() || has_failed {
                     return;
                 }
-                next = session.step(parts.message()).await;
-            }
-
-            if let Err(status) = next {
-                // If the receiver is gone, the upload has already failed with its own error.
-                let _ = sender.send(Err(io::Error::other(refused(endpoint, &status).text))).await;
             }
         };
         tokio::join!(self.save(storage, cluster, image, options), forward).0
     }
+}
+
+/// Downloads a snapshot of etcd into a temporary file.
+async fn download_etcd(session: &Session, stream: BackupStream<'_>) -> Result<LocalImage, Failure> {
+    let mut local = LocalImage::of(session.endpoint().as_ref(), &std::env::temp_dir());
+    local.path = local.folder()?.join("snapshot");
+    let mut target = AtomicFile::create(&local.path)?;
+    download(stream, &mut target).await?;
+    target.finish()?;
+    Ok(local)
+}
+
+async fn cluster_id(session: &Session) -> Result<u64, Failure> {
+    let status = session.step(session.maintenance().status(session.request(StatusRequest {}))).await;
+    let header = status.map_err(|status| refused(session.endpoint(), &status))?.into_inner().header;
+    Ok(header.unwrap_or_default().cluster_id)
 }
 
 /// Returns a random number that this user keeps, in place of the incarnation that etcd lacks. No restore needs it.
@@ -396,6 +405,7 @@ impl RemoteSaveReport {
             prune_error: None,
             newer: None,
             successors: Vec::new(),
+            source: SourceFacts::default(),
         }
     }
 
@@ -417,8 +427,9 @@ impl Report for RemoteSaveReport {
         } else {
             format!("saved, {} uploaded ({new} of {all} pieces are new)", human(*sent))
         };
+        let stale = if self.source.may_be_stale { ", but it may be stale" } else { "" };
         let mut lines = vec![
-            format!("{}/{}: {what}", self.storage.url(), backup.cluster()),
+            format!("{}/{}: {what}{stale}", self.storage.url(), backup.cluster()),
             format!("  revision {}, {}", backup.revision, bramble_health::text::count(*keys, "key")),
         ];
 
@@ -429,11 +440,19 @@ impl Report for RemoteSaveReport {
         lines.extend(
             self.report.warnings.iter().cloned().chain(unpruned).map(|text| format!("Warning: {text}")),
         );
+
+        let url = &self.restore_url;
         let key = if backup.needs_identity() { " --identity KEY_FILE" } else { "" };
-        lines.push(format!(
-            "Restore it: bramblectl snapshot restore {} --data-dir DIR{key}\n",
-            self.restore_url
-        ));
+        let restore = format!("bramblectl snapshot restore {url} --data-dir DIR{key}");
+        lines.push(match &self.source.etcd_restore {
+            Some(etcd) => {
+                format!(
+                    "{}Or restore it into Bramble: {restore}\n",
+                    etcd.text_for_export(&format!("{url}{key}"))
+                )
+            }
+            None => format!("Restore it: {restore}\n"),
+        });
         lines.join("\n")
     }
 
@@ -449,6 +468,7 @@ impl Report for RemoteSaveReport {
             "keys": saved.keys,
             "unchanged": saved.unchanged,
             "current": self.is_current,
+            "may_be_stale": self.source.may_be_stale,
             "bytes": saved.backup.bytes(),
             "encrypted": saved.backup.is_encrypted(),
             "bytes_sent": saved.sent,

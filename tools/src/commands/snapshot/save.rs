@@ -2,8 +2,6 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use bramble_proto::bramblepb::ImageRequest;
-use bramble_proto::etcdserverpb::SnapshotRequest;
 use bramble_store::shell;
 use bramble_store::snapshot::etcd::check_snapshot;
 use bramble_store::snapshot::image::{ImageError, Totals, open_image_as};
@@ -11,27 +9,29 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
+use super::etcd_restore::EtcdRestore;
 use super::remote_save::RemoteSave;
 use super::{format_totals, of_file};
 use crate::cli::bytes::human;
 use crate::cli::format::Format;
 use crate::cli::interruption::{Interruption, ReadMonitor};
 use crate::cli::program_name::stands_in_for_etcd;
-use crate::cli::progress::Progress;
-use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::cli::report::{CommandResult, Failure, Report};
 use crate::client::Connection;
-use crate::client::session::Session;
+use crate::client::backup_member::BackupMember;
+use crate::client::backup_stream::{BackupStream, StreamHead, is_denial};
 use crate::files::atomic_file::AtomicFile;
+use crate::files::destination::{Delivery, Destination};
 use crate::repository::url;
 
 /// Arguments of `snapshot save`.
 #[derive(Debug, Args)]
 pub struct Save {
-    /// The file to write, or a URL (s3://BUCKET/PATH and others; see `snapshot list`); an existing file is replaced once
-    /// the new one is complete
+    /// The file to write, - for standard output, or a URL (s3://BUCKET/PATH and others; see `snapshot list`); an existing
+    /// file is replaced once the new one is complete
     #[arg(value_name = "FILE|URL")]
     file: PathBuf,
-    /// Format of the backup; default: image, or etcd if the server does not support images
+    /// Format of the file; default: image, or etcd if the server does not support images
     #[arg(long, value_enum)]
     format: Option<SaveFormat>,
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub enum SaveFormat {
 #[derive(Debug)]
 struct Saved {
     path: PathBuf,
-    endpoint: String,
+    delivery: Delivery,
     download: Download,
     /// The revision and totals of an image; `None` for an etcd snapshot.
     image: Option<(i64, Totals)>,
@@ -58,10 +58,12 @@ struct Saved {
 
 #[derive(Debug)]
 struct Download {
+    endpoint: String,
+    may_be_stale: bool,
+    head: StreamHead,
     bytes: u64,
-    format: SaveFormat,
-    /// The storage version that the server reports with an etcd snapshot; else empty.
-    version: String,
+    /// Set for etcd's format.
+    etcd_restore: Option<EtcdRestore>,
 }
 
 impl Save {
@@ -71,7 +73,8 @@ impl Save {
         }
         self.remote.reject_for_file()?;
         let format = self.format.or(stands_in_for_etcd().then_some(SaveFormat::Etcd));
-        done(save(&self.file, format, connection).await?)
+        let saved = save(&self.file, format, connection).await?;
+        saved.delivery.report(saved)
     }
 }
 
@@ -85,107 +88,89 @@ pub(crate) async fn save_file(
 }
 
 async fn save(file: &Path, format: Option<SaveFormat>, connection: &Connection) -> Result<Saved, Failure> {
+    let destination = Destination::open_binary(file)?;
     // Catch signals before creating any file that an interruption would leave behind.
-    let mut interruption = Interruption::catch(format!("{} is unchanged", file.display()))?;
+    let mut interruption = Interruption::catch(destination.left_by_interruption(file))?;
     // Creates the file first, so that an unusable path fails before the download.
-    let mut target = AtomicFile::create(file)?;
-    let fetched = interruption.run(fetch(connection, format, &mut target));
-    let (endpoint, download) = fetched.await?;
-    let Download { bytes, format, .. } = download;
+    let staged = destination.stage(file)?;
+    let mut target = AtomicFile::create(staged.file())?;
+    let download = interruption.run(fetch(connection, format, &mut target)).await?;
     target.sync()?;
 
     let part = target.part().to_owned();
-    let work = (format!("verifying {}", file.display()), bytes);
-    let image = interruption.run_reading(work, move |reading| check(&part, format, reading)).await?;
+    let head = download.head.clone();
+    let work = (format!("verifying {}", file.display()), download.bytes);
+    let image = interruption.run_reading(work, move |reading| check(&part, &head, reading)).await?;
     target.finish()?;
-    Ok(Saved { path: file.to_owned(), endpoint, download, image })
+
+    let delivery = interruption.run(staged.deliver()).await?;
+    Ok(Saved { path: file.to_owned(), delivery, download, image })
 }
 
 async fn fetch(
     connection: &Connection,
     format: Option<SaveFormat>,
     target: &mut AtomicFile,
-) -> Result<(String, Download), Failure> {
-    let session = Session::open(connection, &connection.endpoints).await?;
-    let imaged = match format {
-        Some(SaveFormat::Etcd) => None,
-        format => image(&session, target, format.is_some()).await?,
+) -> Result<Download, Failure> {
+    let member = BackupMember::choose(connection).await?;
+    let session = &member.session;
+    let endpoint = session.endpoint().to_owned();
+    let opened = match format {
+        None => BackupStream::image_or_snapshot(session).await,
+        Some(SaveFormat::Image) => BackupStream::image(session).await,
+        Some(SaveFormat::Etcd) => BackupStream::snapshot(session).await,
     };
-    let download = match imaged {
-        Some(bytes) => Download { bytes, format: SaveFormat::Image, version: String::new() },
-        None => snapshot(&session, target).await?,
+    let stream = opened.map_err(|status| {
+        let mut failure = refused(&endpoint, &status);
+        if status.code() == Code::Unimplemented && format == Some(SaveFormat::Image) {
+            failure.text += "; the server does not support images: save an etcd snapshot with --format etcd";
+        }
+        failure
+    })?;
+
+    let head = stream.head().clone();
+    let bytes = download(stream, target).await?;
+    let etcd_restore = match head {
+        StreamHead::Image { .. } => None,
+        StreamHead::Snapshot { .. } => {
+            Some(EtcdRestore::of_file(target.part()).await?.with_members(session).await)
+        }
     };
-    Ok((session.endpoint().to_owned(), download))
+    Ok(Download { endpoint, may_be_stale: member.may_be_stale(), head, bytes, etcd_restore })
 }
 
-/// Downloads an image. If the member does not support images, returns `None`, or fails if `required` is set.
-async fn image(session: &Session, target: &mut AtomicFile, required: bool) -> Result<Option<u64>, Failure> {
-    let endpoint = session.endpoint();
-    let (mut parts, mut bytes) =
-        match session.step(session.backup().image(session.request(ImageRequest {}))).await {
-            Err(status) if status.code() == Code::Unimplemented && !required => return Ok(None),
-            asked => (asked.map_err(|status| refused(endpoint, &status))?.into_inner(), 0),
-        };
-    let mut progress = Progress::without_length(format!("saving {endpoint}"));
-    while let Some(part) = session.step(parts.message()).await.map_err(|status| refused(endpoint, &status))? {
-        target.write_all(&part.blob).map_err(|error| target.failed(error))?;
-        bytes += part.blob.len() as u64;
-        progress.add(part.blob.len() as u64);
+/// Writes the stream to `target`, and returns its length in bytes.
+pub(super) async fn download(mut stream: BackupStream<'_>, target: &mut AtomicFile) -> Result<u64, Failure> {
+    let endpoint = stream.endpoint();
+    let mut progress = stream.progress();
+    let mut bytes = 0;
+    while let Some(part) = stream.next_part().await.map_err(|status| refused(endpoint, &status))? {
+        target.write_all(&part).map_err(|error| target.failed(error))?;
+        bytes += part.len() as u64;
+        progress.add(part.len() as u64);
     }
-    Ok(Some(bytes))
-}
-
-pub(super) async fn download_snapshot(session: &Session, to: &Path) -> Result<(), Failure> {
-    let mut target = AtomicFile::create(to)?;
-    snapshot(session, &mut target).await?;
-    target.finish()?;
-    Ok(())
-}
-
-async fn snapshot(session: &Session, target: &mut AtomicFile) -> Result<Download, Failure> {
-    let endpoint = session.endpoint();
-    let asked = session.step(session.maintenance().snapshot(session.request(SnapshotRequest {}))).await;
-    let mut parts = asked.map_err(|status| refused(endpoint, &status))?.into_inner();
-
-    let mut progress = None;
-    let mut download = Download { bytes: 0, format: SaveFormat::Etcd, version: String::new() };
-    while let Some(part) = session.step(parts.message()).await.map_err(|status| refused(endpoint, &status))? {
-        let length = part.blob.len() as u64;
-        let progress = progress.get_or_insert_with(|| {
-            Progress::with_length(format!("saving {endpoint}"), part.remaining_bytes + length)
-        });
-        target.write_all(&part.blob).map_err(|error| target.failed(error))?;
-        download.bytes += length;
-        download.version = part.version;
-        progress.add(length);
-    }
-    Ok(download)
+    Ok(bytes)
 }
 
 pub(super) fn refused(endpoint: &str, status: &Status) -> Failure {
-    let next = match status.code() {
-        Code::Unimplemented => {
-            "; the server does not support images: save an etcd snapshot with --format etcd"
-        }
-        // etcd returns InvalidArgument for a request without a user.
-        Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
-            "; a backup needs a user with the role root (--user)"
-        }
-        _ => "",
+    let next = if is_denial(status.code(), status.message()) {
+        "; a backup needs a user with the role root (--user)"
+    } else {
+        ""
     };
     Failure::new(format!("{endpoint}: {}{next}", status.message()))
 }
 
 /// Reads the file back and verifies it. Returns the revision and totals of an image.
-fn check(part: &Path, format: SaveFormat, reading: &ReadMonitor) -> Result<Option<(i64, Totals)>, Failure> {
+fn check(part: &Path, head: &StreamHead, reading: &ReadMonitor) -> Result<Option<(i64, Totals)>, Failure> {
     let source = |file| reading.of(file);
-    match format {
-        SaveFormat::Image => {
+    match head {
+        StreamHead::Image { .. } => {
             let image = open_image_as(part, source)?;
             image.walk(|_| Ok::<(), ImageError>(())).map_err(of_file(part))?;
             Ok(Some((image.head().revision, image.ended().totals)))
         }
-        SaveFormat::Etcd => {
+        StreamHead::Snapshot { .. } => {
             check_snapshot(part, source)?;
             Ok(None)
         }
@@ -195,26 +180,33 @@ fn check(part: &Path, format: SaveFormat, reading: &ReadMonitor) -> Result<Optio
 impl Report for Saved {
     fn text(&self) -> String {
         let path = self.path.display();
+        let Download { endpoint, etcd_restore, .. } = &self.download;
         let bytes = human(self.download.bytes);
+        let stale = if self.download.may_be_stale { ", but it may be stale" } else { "" };
+        // Only the reader of a stream knows where the backup is now.
+        let file = if self.delivery == Delivery::File { self.path.as_path() } else { Path::new("FILE") };
+
         match &self.image {
             Some((revision, totals)) => format!(
-                "{path}: saved from {} and verified\n  revision {revision}, {}\n  {bytes}\nRestore it: {}\n",
-                self.endpoint,
+                "{path}: saved from {endpoint} and verified{stale}\n  revision {revision}, {}\n  {bytes}\nRestore it: {}\n",
                 format_totals(totals),
-                shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&self.path]),
+                shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&file]),
             ),
             None => format!(
-                "{path}: saved from {} in etcd's format, and verified\n  {bytes}\nRestore it: {}\n",
-                self.endpoint,
-                shell::command("bramblectl import {} --data-dir DIR", &[&self.path])
+                "{path}: saved from {endpoint} in etcd's format, and verified{stale}\n  {bytes}\n\
+                 {}Or restore it into Bramble: {}\n",
+                etcd_restore.as_ref().map(|etcd| etcd.text_for_file(file, "")).unwrap_or_default(),
+                shell::command("bramblectl import {} --data-dir DIR", &[&file])
             ),
         }
     }
 
     fn as_in_etcd(&self, _: Format) -> Option<String> {
         let mut text = format!("Snapshot saved at {}\n", self.path.display());
-        if !self.download.version.is_empty() {
-            text += &format!("Server version {}\n", self.download.version);
+        if let StreamHead::Snapshot { version, .. } = &self.download.head
+            && !version.is_empty()
+        {
+            text += &format!("Server version {version}\n");
         }
         stands_in_for_etcd().then_some(text)
     }
@@ -222,7 +214,8 @@ impl Report for Saved {
     fn json(&self) -> Value {
         json!({
             "file": self.path,
-            "endpoint": self.endpoint,
+            "endpoint": self.download.endpoint,
+            "may_be_stale": self.download.may_be_stale,
             "format": if self.image.is_some() { "image" } else { "etcd" },
             "bytes": self.download.bytes,
             "revision": self.image.as_ref().map(|(revision, _)| revision),

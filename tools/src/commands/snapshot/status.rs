@@ -10,6 +10,7 @@ use bramble_store::snapshot::etcd::{EtcdStatus, ImportError, check_snapshot};
 use bramble_store::snapshot::image::open_image;
 use serde_json::{Value, json};
 
+use super::etcd_restore::EtcdRestore;
 use super::{OnDisk, format_totals, made_at};
 use crate::cli::bytes;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
@@ -29,6 +30,9 @@ struct EtcdSnapshotStatus {
     path: PathBuf,
     status: EtcdStatus,
     has_sha256: bool,
+    /// Whether etcdutl can read `path` as it is, which rules out archives and pipes.
+    is_plain_file: bool,
+    etcd_restore: EtcdRestore,
 }
 
 /// What `etcdutl snapshot status` prints.
@@ -97,7 +101,9 @@ fn read_etcd(local: &LocalImage, reading: &ReadMonitor) -> Result<EtcdSnapshotSt
     let file = file.map_err(|error| Failure::new(format!("cannot open {shown}: {error}")))?;
     let status = Bbolt::open(reading.of(file)).map_err(ImportError::from).and_then(EtcdStatus::of);
     let status = status.map_err(|error| Failure::new(format!("{shown}: {error}; use another backup")))?;
-    Ok(EtcdSnapshotStatus { path: local.source.clone(), status, has_sha256 })
+    let etcd_restore = EtcdRestore::read(path, reading)?;
+    let is_plain_file = local.source == path;
+    Ok(EtcdSnapshotStatus { path: local.source.clone(), status, has_sha256, is_plain_file, etcd_restore })
 }
 
 impl Report for EtcdSnapshotStatus {
@@ -111,10 +117,15 @@ impl Report for EtcdSnapshotStatus {
             ("etcd database without a SHA-256; only its structure was checked", " --skip-hash-check")
         };
 
+        let into_etcd = if self.is_plain_file {
+            self.etcd_restore.text_for_file(&self.path, flag)
+        } else {
+            self.etcd_restore.text_for_export(&shell::command("{}", &[&self.path]))
+        };
         let restore = shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&self.path]);
         format!(
             "{path}: {what}\n  revision {revision}, {keys} keys\n  {bytes}, hash {hash:x}\n\
-             Restore it: {restore}{flag}\n"
+             {into_etcd}Or restore it into Bramble: {restore}{flag}\n"
         )
     }
 

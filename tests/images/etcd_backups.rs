@@ -1,0 +1,319 @@
+//! Backups of an etcd that is set up as kubeadm does it. etcdctl and etcdutl judge them, and the printed commands are run.
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, lchown, symlink};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use bramble_tests::certs::Certs;
+use bramble_tests::etcd::Etcd;
+use bramble_tests::process::Setup;
+use bramble_tests::wait::retry;
+use bramble_tests::{child, tools};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::in_place::assert_refuses;
+use crate::tools::{EXAMPLE_RECIPIENT, example_key};
+
+/// An etcd with the key `lamp`, and a shell in which `bramblectl`, `etcdctl` and `etcdutl` are installed.
+struct Operator {
+    etcd: Etcd,
+    home: TempDir,
+}
+
+impl Operator {
+    fn with_members(members: usize) -> Option<Operator> {
+        let programs = [
+            ("etcdctl", tools::etcdctl_newest()?),
+            ("etcdutl", tools::etcdutl()?),
+            ("bramblectl", tools::bramblectl()),
+        ];
+        let home = tempfile::tempdir().expect("a temporary directory");
+        for folder in ["bin", "tmp"] {
+            fs::create_dir(home.path().join(folder)).expect("a directory");
+        }
+        for (name, program) in programs {
+            symlink(program, home.path().join("bin").join(name)).expect("a link");
+        }
+
+        let etcd = Etcd::start_with(Setup::plain_etcd()?.arg("--bcrypt-cost=4"), members);
+        etcd.ask(&["put", "lamp", "on"]);
+        Some(Operator { etcd, home })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    /// Runs a line in which `$ALL` are the flags for all members, `$LOGIN` those without the endpoints, and `$URL` a
+    /// place for backups.
+    fn run(&self, line: &str) -> Output {
+        let path = format!("{}:{}", self.path("bin").display(), std::env::var("PATH").expect("a PATH"));
+        let mut shell = child::command("bash");
+        shell.args(["-o", "pipefail", "-c", line]).current_dir(self.home.path());
+        shell.env("PATH", path).env("HOME", self.home.path()).env("TMPDIR", self.path("tmp"));
+        shell.env("ETCDCTL_DIAL_TIMEOUT", "20s").env("ETCDCTL_COMMAND_TIMEOUT", "20s");
+        shell.env("ALL", self.etcd.flags().join(" ")).env("LOGIN", self.etcd.credentials().join(" "));
+        shell.env("URL", format!("file://{}", self.path("backups").display()));
+        shell.output().expect("bash runs")
+    }
+
+    /// Returns the standard output.
+    #[track_caller]
+    fn succeeds(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, reason: &str) {
+        let output = self.run(line);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(reason), "{line}: {output:?}");
+    }
+
+    fn lamp_in(&self, backup: &str) -> String {
+        self.succeeds(&format!("bramblectl cat {backup} lamp"))
+    }
+
+    /// Runs the printed commands for etcd. Each etcdutl line restores into the next of `dirs`.
+    fn follow(&self, printed: &str, dirs: &[PathBuf]) {
+        let mut dirs = dirs.iter();
+        for line in printed.lines().filter_map(|line| line.strip_prefix("  ")) {
+            if line.starts_with("bramblectl ") {
+                self.succeeds(&line.replace("KEY_FILE", &example_key().to_string_lossy()));
+            } else if line.starts_with("etcdutl ") {
+                self.succeeds(&with_dir(line, dirs.next().expect("one line for each member")));
+            }
+        }
+        assert!(dirs.next().is_none(), "{printed}");
+    }
+
+    /// Gives all members but the first the peer certificates of another CA. The first keeps serving its clients.
+    fn cut_off_first(&mut self) {
+        fs::create_dir(self.path("other")).expect("a directory");
+        let flags = [self.etcd.certs.server_flags(), Certs::make(&self.path("other")).peer_flags()].concat();
+        let setup = flags.into_iter().fold(Setup::plain_etcd().expect("it was there").https(), Setup::arg);
+
+        let cluster = &mut self.etcd.cluster;
+        cluster.set_setup(&setup);
+        (1..3).for_each(|at| cluster.kill(at));
+        (1..3).for_each(|at| cluster.restart(at));
+        cluster.wait_all();
+
+        let put = format!("etcdctl $LOGIN --endpoints={} put lamp off", self.etcd.endpoints()[1]);
+        retry("the majority writes", || {
+            self.run(&put).status.success().then_some(()).ok_or_else(String::new)
+        });
+    }
+}
+
+fn with_dir(line: &str, dir: &Path) -> String {
+    line.replace("--data-dir DIR", &format!("--data-dir {}", dir.display()))
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).expect("JSON")
+}
+
+#[test]
+fn etcd_is_saved_in_every_format_with_and_without_users() {
+    let Some(mut operator) = Operator::with_members(3) else { return };
+
+    for value in ["open", "locked"] {
+        if value == "locked" {
+            let anonymous = operator.etcd.flags().join(" ");
+            operator.etcd.enable_users();
+            for target in ["refused.db", "$URL"] {
+                operator.fails(&format!("bramblectl {anonymous} snapshot save {target}"), "the role root");
+            }
+        }
+        operator.etcd.ask(&["put", "lamp", value]);
+        let revision = json(&operator.etcd.ask(&["get", "lamp", "-w=json"]))["header"]["revision"].clone();
+
+        for format in ["", "--format etcd"] {
+            let report =
+                json(&operator.succeeds(&format!("bramblectl $ALL snapshot save a.db {format} -o json")));
+            assert_eq!((&report["format"], &report["may_be_stale"]), (&"etcd".into(), &false.into()));
+            assert_eq!(
+                json(&operator.succeeds("etcdutl snapshot status a.db -w json"))["revision"],
+                revision
+            );
+        }
+        operator.fails("bramblectl $ALL snapshot save refused.db --format image", "--format etcd");
+        assert!(!operator.path("refused.db").exists());
+
+        for format in ["", "--format etcd", "--format image"] {
+            operator.succeeds(&format!("rm -rf backups && bramblectl $ALL snapshot save $URL {format}"));
+            assert_eq!(operator.lamp_in("$URL"), value);
+        }
+        operator.succeeds("bramblectl backup check $URL && bramblectl snapshot fetch $URL a.image");
+        operator.succeeds("bramblectl export a.image --format etcd --to b.db");
+        assert_eq!(json(&operator.succeeds("etcdutl snapshot status b.db -w json"))["revision"], revision);
+    }
+}
+
+#[test]
+fn the_printed_commands_bring_etcd_back() {
+    let Some(mut operator) = Operator::with_members(3) else { return };
+    operator.etcd.enable_users();
+    let dirs: Vec<_> = (0..3).map(|at| operator.etcd.cluster.dir(at)).collect();
+
+    // The second backup has no write since the first restore, so its newest record is far behind its revision.
+    for target in ["'my backup.db'".to_owned(), format!("$URL --encrypt-to {EXAMPLE_RECIPIENT}")] {
+        let printed = operator.succeeds(&format!("bramblectl $ALL snapshot save {target}"));
+        assert!(
+            printed.find("etcdutl").expect("a command") < printed.find("into Bramble").expect("a command")
+        );
+        let lost = json(&operator.etcd.ask(&["put", "lamp", "lost", "-w=json"]))["header"].clone();
+
+        (0..3).for_each(|at| operator.etcd.cluster.wipe(at));
+        operator.follow(&printed, &dirs);
+        (0..3).for_each(|at| operator.etcd.cluster.restart(at));
+        operator.etcd.cluster.wait_all();
+
+        assert_eq!(operator.etcd.ask(&["get", "lamp", "--print-value-only"]), "on\n");
+        assert_eq!(operator.etcd.ask(&["member", "list"]).lines().count(), 3, "one cluster");
+        let header = &json(&operator.etcd.ask(&["get", "lamp", "-w=json"]))["header"];
+        assert!(header["revision"].as_i64() > lost["revision"].as_i64(), "{header}");
+        assert_ne!(header["cluster_id"], lost["cluster_id"]);
+        operator.fails(&format!("etcdctl $ALL get lamp --rev {}", lost["revision"]), "compacted");
+    }
+}
+
+#[test]
+fn commands_that_know_no_members_restore_one() {
+    let Some(operator) = Operator::with_members(1) else { return };
+    operator.succeeds("etcdctl $ALL snapshot save a.db && gzip <a.db >a.gz && head -c -32 a.db >db");
+
+    let commands = [
+        "snapshot status a.db",
+        "snapshot status a.gz",
+        "snapshot status db",
+        "export a.db --format etcd --to b.db",
+        "snapshot save $URL --from a.db",
+    ];
+    for (number, command) in commands.into_iter().enumerate() {
+        let printed = operator.succeeds(&format!("bramblectl {command}"));
+        assert!(printed.contains("--initial-cluster"), "{printed}");
+        operator.follow(&printed, &[operator.path(&format!("etcd{number}"))]);
+        assert_eq!(operator.lamp_in(&format!("etcd{number}/member/snap/db")), "on");
+    }
+}
+
+#[test]
+fn etcd_does_not_start_on_a_restored_directory() {
+    let Some(operator) = Operator::with_members(1) else { return };
+    let printed =
+        operator.succeeds("bramblectl $ALL snapshot save a.db && bramblectl $ALL snapshot save $URL");
+    let mut lines: Vec<_> =
+        printed.lines().filter_map(|line| line.strip_prefix("Or restore it into Bramble: ")).collect();
+    assert_eq!(lines.len(), 2, "{printed}");
+
+    symlink(tools::bramblectl(), operator.path("etcdutl")).expect("a link");
+    lines.push("bramblectl snapshot restore a.db --data-dir DIR");
+    lines.push("./etcdutl snapshot restore a.db --data-dir DIR");
+
+    for (number, line) in lines.into_iter().enumerate() {
+        let dir = operator.path(&format!("data{number}"));
+        operator.succeeds(&with_dir(line, &dir));
+        assert_refuses(&mut Setup::plain_etcd().expect("it was there").data_dir(&dir).spawn(), "roxy");
+
+        let bramble = Setup::bramble().data_dir(&dir).start();
+        let get = format!("etcdctl --endpoints={} get lamp --print-value-only", bramble.url);
+        assert_eq!(operator.succeeds(&get), "on\n", "{line}");
+    }
+}
+
+#[test]
+fn a_member_that_is_cut_off_is_the_last_choice() {
+    let Some(mut operator) = Operator::with_members(3) else { return };
+    operator.cut_off_first();
+    let cut_off = format!("$LOGIN --endpoints={}", operator.etcd.endpoints()[0]);
+
+    for target in ["a.db", "$URL"] {
+        let printed = operator.succeeds(&format!("bramblectl {cut_off} snapshot save {target} 2>&1"));
+        assert!(printed.contains("Warning: the backup may be stale"), "{printed}");
+        assert_eq!(operator.lamp_in(target), "on");
+
+        let printed = operator.succeeds(&format!("bramblectl $ALL snapshot save {target} 2>&1"));
+        assert!(!printed.contains("stale"), "{printed}");
+        assert_eq!(operator.lamp_in(target), "off");
+    }
+
+    // Without any quorum, the member that has seen most is the best.
+    operator.etcd.cluster.kill(2);
+    let both = operator.etcd.endpoints()[..2].join(",");
+    let save = format!("bramblectl $LOGIN --endpoints={both} snapshot save b.db -o json");
+    assert_eq!(json(&operator.succeeds(&save))["may_be_stale"], true);
+    assert_eq!(operator.lamp_in("b.db"), "off");
+}
+
+#[test]
+fn a_member_that_is_too_cut_off_for_a_login_is_passed_over() {
+    let Some(mut operator) = Operator::with_members(3) else { return };
+    operator.etcd.enable_users();
+    operator.cut_off_first();
+
+    let printed = operator.succeeds("bramblectl $ALL snapshot save a.db 2>&1");
+    assert!(!printed.contains("stale"), "{printed}");
+    assert_eq!(operator.lamp_in("a.db"), "off");
+}
+
+/// Commands that write a backup to the path that follows them.
+const WRITERS: [&str; 3] = [
+    "bramblectl $ALL snapshot save",
+    "bramblectl snapshot fetch $URL",
+    "bramblectl export $URL --format etcd --to",
+];
+
+#[test]
+fn backups_are_streamed_to_pipes() {
+    let Some(operator) = Operator::with_members(1) else { return };
+    operator.succeeds("bramblectl $ALL snapshot save $URL && mkfifo fifo && ln -s /proc/self/fd/1 stdout");
+
+    let receivers = [
+        "- | gzip >got",
+        "- -o json >got",
+        "stdout | cat >got",
+        "stdout >got",
+        "/dev/fd/3 3>&1 >/dev/null | cat >got",
+        "fifo & timeout 60 cat fifo >got; wait $!",
+    ];
+    for writer in WRITERS {
+        for receiver in receivers {
+            operator.succeeds(&format!("rm -f got; {writer} {receiver}"));
+            assert_eq!(operator.lamp_in("got"), "on", "{writer} {receiver}");
+        }
+        operator.fails(&format!("{writer} - >/dev/full"), "No space left");
+    }
+    operator.succeeds("bramblectl $ALL snapshot save - >got && etcdutl snapshot restore got --data-dir etcd");
+    operator.fails("bramblectl export $URL --format kine --to -", "needs --to FILE");
+
+    assert!(operator.path("stdout").is_symlink() && !operator.path("-").exists());
+    assert!(operator.path("fifo").metadata().expect("it is there").file_type().is_fifo());
+    assert_eq!(operator.succeeds("ls -A tmp"), "", "no copy is left");
+}
+
+#[test]
+fn only_regular_files_are_replaced() {
+    let Some(operator) = Operator::with_members(1) else { return };
+    operator.succeeds("bramblectl $ALL snapshot save $URL && mkdir links && ln -s ../real links/own");
+    let _socket = UnixListener::bind(operator.path("socket")).expect("a socket");
+
+    for writer in WRITERS {
+        operator.succeeds(&format!("echo old >real && {writer} links/own && test -L links/own"));
+        assert_eq!(operator.lamp_in("real"), "on");
+        operator.fails(&format!("{writer} socket"), "neither a regular file nor a pipe");
+    }
+
+    if tools::require_namespaces() {
+        operator.succeeds("mkfifo foreign");
+        lchown(operator.path("foreign"), Some(4321), Some(4321)).expect("this is root");
+        for writer in WRITERS {
+            operator.fails(&format!("timeout 60 {writer} foreign"), "belongs to the user 4321");
+        }
+    }
+}
