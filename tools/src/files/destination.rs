@@ -105,7 +105,7 @@ struct Spool {
 
 /// Where a backup went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Delivery {
+pub(crate) enum DeliveredTo {
     File,
     Stdout,
     OtherStream,
@@ -118,11 +118,11 @@ impl StagedBackup {
     }
 
     /// Sends the finished file to the stream, if there is one.
-    pub(crate) async fn deliver(self) -> Result<Delivery, Failure> {
-        let Some(Spool { mut stream, _folder }) = self.spool else { return Ok(Delivery::File) };
+    pub(crate) async fn deliver(self) -> Result<DeliveredTo, Failure> {
+        let Some(Spool { mut stream, _folder }) = self.spool else { return Ok(DeliveredTo::File) };
         let delivery = match stream {
-            OutputStream::Stdout => Delivery::Stdout,
-            OutputStream::Other(_) => Delivery::OtherStream,
+            OutputStream::Stdout => DeliveredTo::Stdout,
+            OutputStream::Other(_) => DeliveredTo::OtherStream,
         };
         let mut file = File::open(&self.file)?;
 
@@ -136,10 +136,10 @@ impl StagedBackup {
     }
 }
 
-impl Delivery {
+impl DeliveredTo {
     /// Keeps the report out of a standard output that carries the backup.
     pub(crate) fn report(self, report: impl Report + 'static) -> CommandResult {
-        if self == Delivery::Stdout {
+        if self == DeliveredTo::Stdout {
             eprint!("{}", report.text());
             return Ok(None);
         }

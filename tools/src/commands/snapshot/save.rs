@@ -21,7 +21,7 @@ use crate::client::Connection;
 use crate::client::backup_member::BackupMember;
 use crate::client::backup_stream::{BackupStream, StreamHead, is_denial};
 use crate::files::atomic_file::AtomicFile;
-use crate::files::destination::{Delivery, Destination};
+use crate::files::destination::{DeliveredTo, Destination};
 use crate::repository::url;
 
 /// Arguments of `snapshot save`.
@@ -50,7 +50,7 @@ pub enum SaveFormat {
 #[derive(Debug)]
 struct Saved {
     path: PathBuf,
-    delivery: Delivery,
+    delivery: DeliveredTo,
     download: Download,
     /// The revision and totals of an image; `None` for an etcd snapshot.
     image: Option<(i64, Totals)>,
@@ -184,7 +184,7 @@ impl Report for Saved {
         let bytes = human(self.download.bytes);
         let stale = if self.download.may_be_stale { ", but it may be stale" } else { "" };
         // Only the reader of a stream knows where the backup is now.
-        let file = if self.delivery == Delivery::File { self.path.as_path() } else { Path::new("FILE") };
+        let file = if self.delivery == DeliveredTo::File { self.path.as_path() } else { Path::new("FILE") };
 
         match &self.image {
             Some((revision, totals)) => format!(
