@@ -257,7 +257,7 @@ fn connects(command: &Command) -> bool {
         | Command::Etcd(_) => true,
         Command::Migrate(migrate) => migrate.needs_member(),
         Command::Connect(connect) => connect.needs_member(),
-        Command::Snapshot(snapshot::Verb::Save(_)) => true,
+        Command::Snapshot(snapshot::Verb::Save(save)) => save.needs_member(),
         Command::Snapshot(verb @ snapshot::Verb::Restore(_)) => verb.data_dir().is_none(),
         _ => false,
     }

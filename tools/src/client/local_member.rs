@@ -15,6 +15,12 @@ use crate::files::installation;
 
 const DEFAULT_DIR: &str = "default.bramble";
 const DEFAULT_PORT: u16 = 2379;
+/// Where kubeadm keeps etcd's CA, and the client certificate that it issues for use on the node.
+const KUBEADM_DIR: &str = "/etc/kubernetes/pki/etcd";
+const KUBEADM_CA: &str = "ca.crt";
+const KUBEADM_CERT: &str = "healthcheck-client.crt";
+const KUBEADM_KEY: &str = "healthcheck-client.key";
+const KUBEADM_ENDPOINT: &str = "https://127.0.0.1:2379";
 /// The timeout for probing which protocol the default endpoint speaks.
 const PROBE_WITHIN: Duration = Duration::from_secs(1);
 
@@ -27,7 +33,7 @@ const PROBE_WITHIN: Duration = Duration::from_secs(1);
 )]
 pub struct NeedsSudo(PathBuf);
 
-/// A local member, as detected from a data directory or the socket path.
+/// A local member, as detected from a data directory, the socket path or kubeadm's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum LocalMember {
     /// A member of a cluster that was created with `bramble init`.
@@ -40,6 +46,9 @@ enum LocalMember {
     /// A data directory that the current user has no permission to read. It may hold any kind of member, or none.
     ClosedDirectory(PathBuf),
     ClosedSocket,
+    /// The etcd of a control plane node, or Bramble in its place.
+    Kubeadm,
+    ClosedKubeadm,
 }
 
 /// The kind of server listening on the default endpoint.
@@ -61,7 +70,7 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
         return Ok(());
     }
 
-    let found: Vec<_> = data_dirs().filter_map(in_directory).chain(at_socket()).collect();
+    let found: Vec<_> = data_dirs().filter_map(in_directory).chain(at_socket()).chain(of_kubeadm()).collect();
     match choose(&found, probe)? {
         Some(LocalMember::Secure { dir, endpoint, .. }) => {
             connection.endpoints = vec![endpoint.clone()];
@@ -70,6 +79,14 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
             connection.key = Some(dir.join(layout::ADMIN));
         }
         Some(LocalMember::Socket) => connection.endpoints = vec![socket::ENDPOINT.to_owned()],
+        Some(LocalMember::Kubeadm) => {
+            eprintln!("Using kubeadm's certificates in {KUBEADM_DIR} to connect to {KUBEADM_ENDPOINT}");
+            let dir = Path::new(KUBEADM_DIR);
+            connection.endpoints = vec![KUBEADM_ENDPOINT.to_owned()];
+            connection.cacert = Some(dir.join(KUBEADM_CA));
+            connection.cert = Some(dir.join(KUBEADM_CERT));
+            connection.key = Some(dir.join(KUBEADM_KEY));
+        }
         _ => {}
     }
     Ok(())
@@ -112,9 +129,11 @@ fn choose(
 
     // A member in a container may be running even though its PID is not visible to this process.
     let readable = found.iter().find(|member| matches!(member, LocalMember::Secure { .. }));
+    let readable = readable.or_else(|| found.iter().find(|member| **member == LocalMember::Kubeadm));
     let closed = found.iter().find_map(|member| match member {
         LocalMember::ClosedDirectory(dir) if default == DefaultEndpoint::Tls => Some(dir.clone()),
         LocalMember::ClosedSocket => Some(socket::PATH.into()),
+        LocalMember::ClosedKubeadm => Some(Path::new(KUBEADM_DIR).join(KUBEADM_KEY)),
         _ => None,
     });
     closed.filter(|_| readable.is_none()).map_or(Ok(readable), |path| Err(NeedsSudo(path)))
@@ -154,6 +173,21 @@ fn at_socket() -> Option<LocalMember> {
     }
 }
 
+fn of_kubeadm() -> Option<LocalMember> {
+    let dir = Path::new(KUBEADM_DIR);
+    if installation::get().is_ignored() || !dir.join(KUBEADM_KEY).exists() {
+        return None;
+    }
+
+    match [KUBEADM_CA, KUBEADM_CERT, KUBEADM_KEY]
+        .into_iter()
+        .try_for_each(|name| read_found(&dir.join(name)).map(drop))
+    {
+        Ok(()) => Some(LocalMember::Kubeadm),
+        Err(error) => (error.kind() == ErrorKind::PermissionDenied).then_some(LocalMember::ClosedKubeadm),
+    }
+}
+
 fn probe() -> DefaultEndpoint {
     let first_byte = || {
         let mut stream =
@@ -174,7 +208,7 @@ fn probe() -> DefaultEndpoint {
 #[cfg(test)]
 mod tests {
     use super::DefaultEndpoint::{Nothing, Plaintext, Tls};
-    use super::LocalMember::{ClosedDirectory, ClosedSocket, Socket};
+    use super::LocalMember::{ClosedDirectory, ClosedSocket, Kubeadm, Socket};
     use super::*;
 
     #[test]
@@ -187,6 +221,10 @@ mod tests {
             (vec![secure(false)], Plaintext, Ok(None)),
             (vec![secure(false), closed()], Tls, Ok(Some(secure(false)))),
             (vec![secure(false), Socket], Nothing, Ok(Some(Socket))),
+            (vec![Kubeadm], Nothing, Ok(Some(Kubeadm))),
+            (vec![Kubeadm], Plaintext, Ok(None)),
+            (vec![secure(false), Kubeadm], Tls, Ok(Some(secure(false)))),
+            (vec![Socket, Kubeadm], Tls, Ok(Some(Socket))),
             (vec![closed()], Plaintext, Ok(None)),
             (vec![closed()], Nothing, Ok(None)),
             (vec![closed()], Tls, Err(NeedsSudo("b".into()))),

@@ -50,7 +50,7 @@ pub(super) struct RemoteSave {
     rate: Option<NonZeroU64>,
     /// For a URL: uploads this backup instead of a member's state; - for standard input
     #[arg(long, value_name = "IMAGE")]
-    from: Option<PathBuf>,
+    pub(super) from: Option<PathBuf>,
     #[command(flatten)]
     verify: VerifyPieces,
     /// The cluster of the image from standard input: its id and its incarnation, in hexadecimal

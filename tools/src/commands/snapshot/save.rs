@@ -67,6 +67,11 @@ struct Download {
 }
 
 impl Save {
+    /// Returns whether the command talks to a member. It does not if it uploads an existing backup.
+    pub fn needs_member(&self) -> bool {
+        self.remote.from.is_none()
+    }
+
     pub(super) async fn run(&self, connection: &Connection) -> CommandResult {
         if let Some(url) = url(&self.file) {
             return self.remote.run(url, connection).await;
