@@ -1,10 +1,13 @@
 //! Runs a Kubernetes API server on Bramble over TLS; `*_test.go` has the tests themselves.
 mod control_plane;
+mod deleted_object;
 mod leaders;
 mod moves;
 mod namespace;
+mod one_key;
 mod overload;
 mod small_board;
+mod terminal;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -338,7 +338,7 @@ async fn run_bramble(
         Command::Witness(verb) => verb.run(connection).await,
         Command::Snapshot(verb) => verb.run(connection).await,
         Command::Backup(verb) => verb.run().await,
-        Command::Image(command) => command.run(output).await,
+        Command::Image(command) => command.run_for(connection, output).await,
         Command::Log(verb) => verb.run(output),
         Command::Check { data_dir, log_partition } => {
             repair::run_with_keys(&data_dir, log_partition.as_deref(), false)

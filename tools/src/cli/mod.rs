@@ -11,6 +11,7 @@ pub(crate) mod format;
 pub mod interruption;
 pub mod jsonl;
 pub(crate) mod password;
+pub(crate) mod point_in_time;
 pub mod program_name;
 pub mod progress;
 pub mod report;

@@ -126,15 +126,13 @@ impl<'a> Reassembly<'a> {
         let manifest = folder.required_manifest(backup).await?;
         let backup_url = format!("{}/{}", storage.url(), backup.path());
 
-        let identities = match (self.identities.take(), &manifest.locked_key) {
-            (None, Some(locked)) => Some(passphrase::identities(locked, &backup_url)?),
-            (identities, _) => identities,
-        };
-        let secrets = manifest.secrets(identities.as_ref(), &backup_url)?;
+        if let (None, Some(locked)) = (&self.identities, &manifest.locked_key) {
+            self.identities = Some(passphrase::identities(locked, &backup_url)?);
+        }
+        let identities = self.identities.as_ref();
+        let secrets = manifest.secrets(identities, &backup_url)?;
         let damaged = || Failure::new(format!("{backup_url} is damaged; {}", backup.fallback_advice()));
         let (head, ended) = manifest.metadata(&secrets).ok_or_else(damaged)?;
-        self.identities = identities;
-        let identities = self.identities.as_ref();
         let listing = folder.list().await?;
 
         let mut provenance = Provenance::from(secrets.origin);

@@ -133,6 +133,11 @@ impl Backup {
         self.summary.as_ref().is_some_and(|summary| summary.is_encrypted)
     }
 
+    /// Returns whether the backup is known not to be encrypted.
+    pub(super) fn is_plain(&self) -> bool {
+        self.is_readable() && !self.is_encrypted()
+    }
+
     /// Returns whether only a private key opens the backup.
     pub(crate) fn needs_identity(&self) -> bool {
         self.summary.as_ref().is_some_and(|summary| summary.is_encrypted && !summary.has_passphrase)
@@ -184,6 +189,15 @@ pub struct Choice {
     pub at: Option<SystemTime>,
     /// The newest backup at or below this revision.
     pub revision: Option<i64>,
+}
+
+impl Choice {
+    /// Returns whether the backup is old enough.
+    pub(super) fn admits(self, backup: &Backup) -> bool {
+        let at_s = self.at.map(|at| at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs()));
+        at_s.is_none_or(|at_s| backup.made_at_s <= at_s)
+            && self.revision.is_none_or(|at| backup.revision <= at)
+    }
 }
 
 impl BackupList {
@@ -264,13 +278,7 @@ impl BackupList {
             _ => return Err(self.ambiguity_error(url, "has backups of several clusters or histories")),
         };
 
-        let is_wanted = |backup: &&Backup| {
-            let at_s = choice.at.map(|at| at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs()));
-            at_s.is_none_or(|at_s| backup.made_at_s <= at_s)
-                && choice.revision.is_none_or(|at| backup.revision <= at)
-        };
-
-        backups.iter().copied().find(is_wanted).ok_or_else(|| {
+        backups.iter().copied().find(|backup| choice.admits(backup)).ok_or_else(|| {
             let oldest = backups[backups.len() - 1];
             Failure::new(format!(
                 "{} has no backup that old: the oldest was made at {}, with revision {}",

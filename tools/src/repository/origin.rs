@@ -22,6 +22,7 @@ use super::{
     Storage, Succession, TrustedChoice, credentials, login, passphrase,
 };
 use crate::cli::interruption::cancellable;
+use crate::cli::point_in_time;
 use crate::cli::report::Failure;
 
 /// Where a backup comes from.
@@ -31,34 +32,19 @@ pub struct ImageOrigin {
     /// backups; or their URL (s3://BUCKET/PATH and others; see `snapshot list`). Or the data directory of a stopped server
     #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
-    /// With a URL or folder: use the newest backup created at or before this time (UTC), such as 2026-12-20T14:00
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    /// With a URL or folder: use the newest backup created at or before this time: 2026-12-20T14:00 (UTC),
+    /// 2026-12-20T15:00+01:00 or '2h ago'
+    #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     at: Option<SystemTime>,
     /// With a URL or folder: use the newest backup at or below this revision
     #[arg(long, value_name = "REVISION")]
     revision: Option<i64>,
     /// The private key for encrypted backups: a file made by age-keygen
     #[arg(long, value_name = "FILE", env = IDENTITY_VARIABLE)]
-    identity: Option<PathBuf>,
+    pub(super) identity: Option<PathBuf>,
     /// With a URL: skips damaged pieces, and reports what is lost
     #[arg(long)]
     pub(crate) accept_loss: bool,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("expected a time in UTC, such as 2026-12-20T14:00")]
-struct InvalidTime;
-
-/// Parses a date with an optional time of day, in UTC.
-fn parse_time(text: &str) -> Result<SystemTime, InvalidTime> {
-    let text = text.trim().trim_end_matches(['Z', 'z']).replace(['T', 't'], " ");
-    let whole = match text.matches(':').count() {
-        0 if text.contains(' ') => format!("{text}:00:00"),
-        0 => format!("{text} 00:00:00"),
-        1 => format!("{text}:00"),
-        _ => text,
-    };
-    humantime::parse_rfc3339_weak(&whole).map_err(|_| InvalidTime)
 }
 
 struct FetchedBackup {
@@ -135,12 +121,12 @@ impl ImageOrigin {
         }
     }
 
-    fn choice(&self) -> Choice {
+    pub(super) fn choice(&self) -> Choice {
         Choice { at: self.at, revision: self.revision }
     }
 
     /// A data directory that is also its own `--backup-dir` stands for those backups.
-    fn is_data_dir(&self) -> bool {
+    pub(super) fn is_data_dir(&self) -> bool {
         let is_store = DirectoryState::inspect(&RealDisk, &self.file).is_ok_and(|state| state.has_store());
         is_store && !has_scheduled_backups(&self.file)
     }
@@ -178,7 +164,8 @@ impl ImageOrigin {
         }
 
         let file = if self.file.is_dir() {
-            choose_in_folder(&self.file, self.choice())?
+            let backups = BackupList::in_folder(&self.file)?;
+            choose_in_folder(&self.file, &backups, self.choice())?.file.clone().unwrap_or_default()
         } else if self.at.is_some() || self.revision.is_some() {
             let file = self.file.display();
             return Err(Failure::new(format!(

@@ -161,14 +161,17 @@ impl BackupList {
     }
 }
 
-pub(super) fn choose_in_folder(folder: &Path, choice: Choice) -> Result<PathBuf, Failure> {
-    let backups = BackupList::in_folder(folder)?;
+pub(super) fn choose_in_folder<'a>(
+    folder: &Path,
+    backups: &'a BackupList,
+    choice: Choice,
+) -> Result<&'a Backup, Failure> {
     let obstacle = if backups.0.is_empty() {
         "there is no scheduled backup, image or snapshot; a data directory is read by `bramblectl import`"
     } else if choice.revision.is_some() && backups.0.iter().any(|backup| backup.revision == 0) {
         "the names of these files show no revision; use --at, or name a file"
     } else {
-        return backups.choose_file(folder, choice);
+        return backups.choose(&folder.to_string_lossy(), choice);
     };
     Err(Failure::new(format!("{}: {obstacle}", folder.display())))
 }

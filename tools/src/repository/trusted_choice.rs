@@ -17,16 +17,15 @@ impl BackupList {
         has_identity: bool,
     ) -> Result<TrustedChoice, Failure> {
         let has_key = has_identity || passphrase::from_env().is_some();
-        let is_plain = |backup: &Backup| backup.is_readable() && !backup.is_encrypted();
 
         if has_key && self.0.iter().any(Backup::is_encrypted) {
-            let encrypted = BackupList(self.0.iter().filter(|backup| !is_plain(backup)).cloned().collect());
+            let encrypted = BackupList(self.0.iter().filter(|backup| !backup.is_plain()).cloned().collect());
             let backup = encrypted.choose(url, choice).map_err(|failure| match self.choose(url, choice) {
                 Ok(_) => Failure::new(format!("{}. {TO_READ_PLAIN}", failure.text)),
                 Err(_) => failure,
             })?;
 
-            let is_skipped = self.choose(url, choice).map_or(true, is_plain);
+            let is_skipped = self.choose(url, choice).map_or(true, Backup::is_plain);
             let warning =
                 is_skipped.then(|| format!("ignoring the backups that are not encrypted. {TO_READ_PLAIN}"));
             return Ok(TrustedChoice { backup: backup.clone(), warning });
@@ -34,7 +33,7 @@ impl BackupList {
 
         let backup = self.choose(url, choice)?.clone();
         let has_encrypted = self.0.iter().any(|other| other.folder == backup.folder && other.is_encrypted());
-        let warning = match (is_plain(&backup), has_key, has_encrypted) {
+        let warning = match (backup.is_plain(), has_key, has_encrypted) {
             (true, true, _) => Some(format!("a key was given, but no backup here is encrypted. {FORGEABLE}")),
             (true, _, true) => Some(format!(
                 "this backup is not encrypted, but others are. {FORGEABLE} For the newest encrypted one, with its CAs and \

@@ -10,6 +10,7 @@ use bramble_store::types::{KeyRange, KeyValue, LeaseId};
 use serde_json::{Value, json};
 
 use super::cluster_keys::{ClusterKeys, GuardedWriter, WriteCounts};
+use super::versions::value_at;
 use super::{OnDisk, of_file};
 use crate::cli::report::{CommandResult, Failure, Report, done, printable};
 use crate::client::session::Session;
@@ -30,6 +31,8 @@ pub(super) struct LiveRestore<'a> {
     pub(super) image: &'a OnDisk,
     pub(super) path: &'a Path,
     pub(super) prefix: String,
+    /// The revision to restore, if it is not the image's newest. Only for a single key.
+    pub(super) rev: Option<i64>,
     pub(super) on_conflict: OnConflict,
     pub(super) dry_run: bool,
 }
@@ -77,12 +80,30 @@ impl LiveRestore<'_> {
             }
         }
 
+        let Plan { create, change, same, leased, .. } = &report.plan;
+        if create.is_empty() && change.is_empty() && same + leased == 0 {
+            return Err(self.nothing_selected());
+        }
+
         report.plan.extra = keys.extra;
         report.check_conflicts()?;
         if !self.dry_run {
             report.counts = self.write(session).await?;
         }
         done(report)
+    }
+
+    /// Returns the version of a key that is to be restored.
+    pub(super) fn saved(&self, key: &[u8]) -> Result<Option<KeyValue>, Failure> {
+        value_at(self.image, self.path, key, self.rev)
+    }
+
+    pub(super) fn nothing_selected(&self) -> Failure {
+        Failure::new(format!(
+            "--prefix {:?} selects no key of the backup; nothing was restored. `bramblectl keys` lists its keys, and \
+             `bramblectl history` finds a key in older backups",
+            self.prefix
+        ))
     }
 
     /// Returns an empty report.

@@ -3,7 +3,9 @@ mod check;
 mod cluster_keys;
 mod diff;
 mod etcd_restore;
+mod exact_key;
 mod export;
+mod history;
 mod keys;
 mod kubernetes;
 mod list;
@@ -23,6 +25,7 @@ mod scheduled_save;
 mod selection;
 mod status;
 mod verify;
+mod versions;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,8 +84,8 @@ pub enum ImageCommand {
     Keys(keys::Keys),
     /// Prints the value of a key in an image
     Cat(keys::Cat),
-    /// Lists all versions of a key in an image
-    History(keys::History),
+    /// Finds the versions of a key in backups, and prints the command that restores the last one
+    History(history::History),
 }
 
 impl Verb {
@@ -118,11 +121,19 @@ impl ImageCommand {
     /// # Errors
     /// The error message states the cause and the remedy.
     pub async fn run(&self, output: Output) -> CommandResult {
+        self.run_for(&Connection::default(), output).await
+    }
+
+    /// Like [`ImageCommand::run`]. The commands that it prints use `connection`.
+    ///
+    /// # Errors
+    /// The error message states the cause and the remedy.
+    pub async fn run_for(&self, connection: &Connection, output: Output) -> CommandResult {
         match self {
             ImageCommand::Export(export) => export.run().await,
             ImageCommand::Keys(keys) => keys.run(output).await,
             ImageCommand::Cat(cat) => cat.run(output).await,
-            ImageCommand::History(history) => history.run(output).await,
+            ImageCommand::History(history) => history.run(connection, output).await,
         }
     }
 }

@@ -14,6 +14,7 @@ use bramble_store::shell;
 use bramble_store::snapshot::etcd::Given;
 use clap::{ArgGroup, Args};
 
+use super::exact_key::restore_key;
 use super::kubernetes::restore_namespace;
 use super::live_restore::{LiveRestore, OnConflict};
 use super::new_card::former_peers;
@@ -32,7 +33,8 @@ use crate::repository::ImageOrigin;
 
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("selection").args(["prefix", "namespace"]).multiple(true))]
+#[command(group = ArgGroup::new("selection").args(["prefix", "namespace", "exact_key"]).multiple(true))]
+#[command(group = ArgGroup::new("objects").args(["namespace", "exact_key"]))]
 pub struct Restore {
     #[command(flatten)]
     origin: ImageOrigin,
@@ -52,7 +54,7 @@ pub struct Restore {
     /// Does nothing, with exit code 0, if the directory already contains a store: for startup scripts
     #[arg(long)]
     if_empty: bool,
-    /// Restores the keys of --prefix or --namespace into the running cluster; skips keys that are modified concurrently
+    /// Restores the keys of --prefix, --namespace or --exact-key into the running cluster; skips keys that are modified concurrently
     #[arg(long, requires = "selection", conflicts_with_all = ["bump_revision", "keep_revisions", "if_empty"])]
     live: bool,
     /// Prefix of the keys to restore; "" means all keys
@@ -61,6 +63,12 @@ pub struct Restore {
     /// The Kubernetes namespace to restore, with its objects; --prefix selects among clusters, or limits the keys
     #[arg(long, value_name = "NAME", requires = "live")]
     namespace: Option<String>,
+    /// The one key to restore; a Kubernetes object is checked as with --namespace
+    #[arg(long, value_name = "KEY", requires = "live", conflicts_with = "prefix")]
+    exact_key: Option<String>,
+    /// Restores the key's value at this revision, as listed by `history`
+    #[arg(long, requires = "exact_key", conflicts_with_all = ["prefix", "namespace"], value_parser = clap::value_parser!(i64).range(1..))]
+    rev: Option<i64>,
     /// Shows what would be written, and writes nothing
     #[arg(long, requires = "live")]
     dry_run: bool,
@@ -76,7 +84,7 @@ pub struct Restore {
     #[arg(long, requires = "live")]
     overwrite: bool,
     /// Also restores values that are encrypted with a key that the cluster may not have
-    #[arg(long, requires = "namespace")]
+    #[arg(long, requires = "objects")]
     force: bool,
     /// Creates new CAs, so that no old certificate or card works. In a new directory, makes a separate copy for a drill
     #[arg(long, conflicts_with = "live")]
@@ -135,8 +143,9 @@ impl Restore {
 
     pub(super) async fn run(&self, connection: &Connection) -> CommandResult {
         // clap accepts --live=false, and does not enforce `requires` if a flag that conflicts with --live is present.
-        if self.namespace.is_some() && !self.live {
-            let text = "--namespace needs --live: a data directory is always restored in full".into();
+        if (self.namespace.is_some() || self.exact_key.is_some()) && !self.live {
+            let text =
+                "--namespace and --exact-key need --live: a data directory is always restored in full".into();
             return Err(Failure { code: USAGE_ERROR, text });
         }
         let Some(data_dir) = self.data_dir().map(Path::to_owned) else {
@@ -240,10 +249,11 @@ impl Restore {
         };
         let session = Session::open(connection, &connection.endpoints).await?;
         let prefix = self.prefix.clone().unwrap_or_default();
-        let live = LiveRestore { image, path, prefix, on_conflict, dry_run: self.dry_run };
-        match &self.namespace {
-            Some(name) => restore_namespace(&live, &session, name, self.force).await,
-            None => live.run(&session).await,
+        let live = LiveRestore { image, path, prefix, rev: self.rev, on_conflict, dry_run: self.dry_run };
+        match (&self.namespace, &self.exact_key) {
+            (Some(name), _) => restore_namespace(&live, &session, name, self.force).await,
+            (None, Some(key)) => restore_key(&live, &session, key, self.force).await,
+            (None, None) => live.run(&session).await,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::client::session::Session;
 use crate::commands::snapshot::cluster_keys::{ClusterKeys, get};
 use crate::commands::snapshot::live_restore::LiveRestore;
 use crate::commands::snapshot::of_file;
+use crate::commands::snapshot::versions::versions;
 
 const SERVICE_ADDRESSES: [(&str, FieldPath); 4] = [
     ("cluster IP", &[SPEC, ("clusterIP", 3)]),
@@ -98,9 +99,12 @@ impl Dependencies {
         let mut blocked = HashMap::new();
         for (name, objects) in &self.definitions {
             let key = keys.key(DEFINITIONS, name);
-            // If the backup has no CRD for the resource, the resource belongs to an aggregated API server.
+            // If the backup has no CRD for the resource, not even a deleted one, the resource belongs to an
+            // aggregated API server.
             let mut saved = live.image.live_keys(KeyRange::single(key.clone()));
-            if saved.next_key().map_err(of_file(live.path))?.is_none() {
+            if saved.next_key().map_err(of_file(live.path))?.is_none()
+                && versions(live.image, live.path, key.as_bytes())?.is_empty()
+            {
                 continue;
             }
 

@@ -112,6 +112,25 @@ impl NamespaceKeys {
         Ok(found)
     }
 
+    /// Returns the selection of exactly this key; `None` if it is not the key of a Kubernetes object.
+    pub(in crate::commands::snapshot) fn of_object<S: Source>(
+        image: &Image<S>,
+        path: &Path,
+        key: &str,
+    ) -> Result<Option<NamespaceKeys>, Failure> {
+        let Some(root) = root_of(image, path, key)? else { return Ok(None) };
+        let Some(object) = ObjectKey::parse(root, key.as_bytes()) else { return Ok(None) };
+
+        let range = KeyRange::of_key(key);
+        Ok(Some(NamespaceKeys {
+            name: object.namespace.unwrap_or_default().to_owned(),
+            root: root.to_owned(),
+            prefix: key.to_owned(),
+            ranges: BTreeMap::from([(range.start.clone(), range)]),
+            cluster_wide: BTreeSet::new(),
+        }))
+    }
+
     /// Adds the range that contains this key, if the key belongs to the namespace.
     pub(super) fn include(&mut self, key: &[u8]) {
         let object = self.parse(key);
@@ -142,6 +161,18 @@ impl NamespaceKeys {
     pub(super) fn all(&self, resource: &str) -> KeyRange {
         KeyRange::prefix(self.key(resource, ""))
     }
+}
+
+/// Returns the shortest root prefix that a key begins with.
+fn root_of<'a, S: Source>(image: &Image<S>, path: &Path, key: &'a str) -> Result<Option<&'a str>, Failure> {
+    for (slash, _) in key.match_indices('/') {
+        let root = &key[..=slash];
+        let mut marker = image.live_keys(KeyRange::single(format!("{root}{ROOT_MARKER}")));
+        if marker.next_key().map_err(of_file(path))?.is_some() {
+            return Ok(Some(root));
+        }
+    }
+    Ok(None)
 }
 
 fn each_key<S: Source>(

@@ -2,6 +2,7 @@
 //!
 //! [`layout`] and [`object`] implement kube-apiserver's storage format. [`restore`] reads the image and the cluster,
 //! using [`dependencies`] for objects outside the namespace; [`plan`] decides what is written, and in which order.
+//! [`single_object`] takes the same steps for one object.
 //! Values are written back byte for byte, so objects keep their UIDs and encrypted values need no key.
 mod cbor;
 mod compression;
@@ -12,6 +13,9 @@ mod plan;
 mod read_back;
 mod report;
 mod restore;
+mod single_object;
 
 pub(super) use layout::NamespaceKeys;
+pub(super) use object::is_being_deleted;
 pub(super) use restore::restore_namespace;
+pub(super) use single_object::restore_object;

@@ -14,6 +14,7 @@ const METADATA: (&str, u64) = ("metadata", 1);
 pub(super) const SPEC: (&str, u64) = ("spec", 2);
 pub(super) const UID: FieldPath = &[METADATA, ("uid", 5)];
 pub(super) const OWNER_UIDS: FieldPath = &[METADATA, ("ownerReferences", 13), ("uid", 4)];
+pub(super) const OWNER_NAMES: FieldPath = &[METADATA, ("ownerReferences", 13), ("name", 3)];
 const DELETION_TIMESTAMP: FieldPath = &[METADATA, ("deletionTimestamp", 9)];
 
 const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
@@ -100,6 +101,11 @@ impl StoredObject<'_> {
         }
         matches!(self, StoredObject::Tree(tree) if search(tree, name))
     }
+}
+
+/// Returns whether a value is a Kubernetes object that is terminating.
+pub(in crate::commands::snapshot) fn is_being_deleted(value: &[u8]) -> bool {
+    StoredObject::decode(value).is_terminating()
 }
 
 fn in_tree(tree: &Value, path: FieldPath) -> Vec<String> {

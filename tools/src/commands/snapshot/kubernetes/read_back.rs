@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bramble_store::types::KeyRange;
 use bytes::Bytes;
 
 use super::layout::NamespaceKeys;
@@ -13,7 +12,6 @@ use crate::cli::report::{Failure, printable};
 use crate::client::session::Session;
 use crate::commands::snapshot::cluster_keys::GuardedWriter;
 use crate::commands::snapshot::live_restore::LiveRestore;
-use crate::commands::snapshot::of_file;
 
 /// The restore is complete once nothing has vanished for this long.
 const QUIET: Duration = Duration::from_secs(3);
@@ -66,9 +64,7 @@ pub(super) async fn read_back(
 async fn write_again(live: &LiveRestore<'_>, session: &Session, keys: &[&Bytes]) -> Result<(), Failure> {
     let mut writer = GuardedWriter::new(session);
     for key in keys {
-        if let Some(kv) =
-            live.image.live_keys(KeyRange::single((*key).clone())).next_kv().map_err(of_file(live.path))?
-        {
+        if let Some(kv) = live.saved(key)? {
             writer.put(0, kv).await?;
         }
     }

@@ -10,7 +10,8 @@ use crate::cli::report::Report;
 use crate::commands::snapshot::live_restore::LiveReport;
 
 pub(super) struct NamespaceReport {
-    name: String,
+    /// `None` if a single object is restored.
+    name: Option<String>,
     root: String,
     pub(super) keys: LiveReport,
     /// Whether the cluster has a namespace with the same name but a different UID.
@@ -26,8 +27,12 @@ pub(super) struct NamespaceReport {
 
 impl NamespaceReport {
     pub(super) fn new(namespace: &NamespaceKeys, keys: LiveReport) -> NamespaceReport {
+        NamespaceReport { name: Some(namespace.name.clone()), ..NamespaceReport::of_object(namespace, keys) }
+    }
+
+    pub(super) fn of_object(namespace: &NamespaceKeys, keys: LiveReport) -> NamespaceReport {
         NamespaceReport {
-            name: namespace.name.clone(),
+            name: None,
             root: namespace.root.clone(),
             keys,
             recreated: false,
@@ -56,12 +61,13 @@ impl NamespaceReport {
 }
 
 /// Returns the JSON value and the human-readable text.
-fn describe_skip(reason: &SkipReason) -> (&'static str, String) {
+pub(super) fn describe_skip(reason: &SkipReason) -> (&'static str, String) {
     match reason {
         SkipReason::Terminating => ("terminating", "already terminating in the backup".into()),
-        SkipReason::OwnerMissing => {
-            ("owner_missing", "the owner is missing or was recreated, so Kubernetes would delete them".into())
-        }
+        SkipReason::OwnerMissing => (
+            "owner_missing",
+            "the owner is missing or was recreated, so Kubernetes would delete its dependents".into(),
+        ),
         SkipReason::DefinitionMissing(name) => (
             "crd_missing",
             format!("the cluster has no CRD {name}; install it, then run again with --only-missing"),
@@ -121,7 +127,9 @@ fn describe_volume(state: VolumeState) -> (&'static str, &'static str) {
 impl Report for NamespaceReport {
     fn text(&self) -> String {
         let recreated = if self.recreated { ", recreated after the backup" } else { "" };
-        let mut lines = vec![format!("Namespace {} under {}{recreated}", self.name, self.root)];
+        let heading =
+            self.name.as_ref().map(|name| format!("Namespace {name} under {}{recreated}", self.root));
+        let mut lines = Vec::from_iter(heading);
         lines.push(self.keys.text().trim_end().to_owned());
         if self.events > 0 {
             lines.push(format!("Skipped {} events", self.events));
@@ -153,7 +161,7 @@ impl Report for NamespaceReport {
 
         if !self.related.is_empty() {
             lines.push(
-                "Cluster-wide objects are not restored; restore a missing one with --live --prefix KEY:"
+                "Cluster-wide objects are not restored; restore a missing one with --live --exact-key KEY:"
                     .into(),
             );
         }

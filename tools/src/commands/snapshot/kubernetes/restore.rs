@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_store::shell;
-use bramble_store::types::{KeyRange, LeaseId};
+use bramble_store::types::{KeyRange, KeyValue, LeaseId};
 use bytes::Bytes;
 
 use super::dependencies::{Dependencies, related_objects};
@@ -24,14 +24,17 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
     is_forced: bool,
 ) -> CommandResult {
     let mut keys = NamespaceKeys::find(&[(live.image, live.path)], name, &live.prefix)?;
+    if keys.ranges.is_empty() {
+        return Err(live.nothing_selected());
+    }
+
     let mut report = NamespaceReport::new(&keys, live.report());
     let mut inventory = Inventory::default();
     let dependencies = read_saved(live, &keys, &mut inventory, &mut report)?;
     report.related = related_objects(live, session, &keys, &mut inventory).await?;
     inventory.blocked = dependencies.blocked(live, session, &keys).await?;
     if !is_forced {
-        block_foreign_keys(live, session, &keys, &mut inventory).await?;
-        block_unused_keys(session, &keys, &mut inventory).await?;
+        block_encrypted(live, session, &keys, &mut inventory).await?;
     }
     inventory.current = read_current(session, &mut keys).await?;
     report.volumes = dependencies.volumes(session, &keys, &inventory).await?;
@@ -64,6 +67,17 @@ pub(in crate::commands::snapshot) async fn restore_namespace(
         read_back(live, session, &keys, &inventory, &plan).await?;
     }
     done(report)
+}
+
+/// Holds back the encrypted values that the API server may be unable to read.
+pub(super) async fn block_encrypted(
+    live: &LiveRestore<'_>,
+    session: &Session,
+    keys: &NamespaceKeys,
+    inventory: &mut Inventory,
+) -> Result<(), Failure> {
+    block_foreign_keys(live, session, keys, inventory).await?;
+    block_unused_keys(session, keys, inventory).await
 }
 
 /// Holds back the encrypted values of another Kubernetes cluster. k3s gives its first key the same name everywhere.
@@ -130,11 +144,7 @@ fn check_namespace(
 ) -> Result<(), Failure> {
     let why = match (terminating, action) {
         (Some(false), _) | (None, Some(ObjectAction::Create)) => return Ok(()),
-        (Some(true), _) => format!(
-            "is still terminating in the cluster, which would delete the restored objects; wait until it is gone \
-             (`{}` shows what blocks it)",
-            shell::command("kubectl describe namespace {}", &[&name])
-        ),
+        (Some(true), _) => still_terminating(name),
         (None, Some(ObjectAction::Skip(SkipReason::Terminating))) => format!(
             "was already terminating in this backup, so objects may be missing; use an older backup, or run `kubectl \
              create namespace {name}` and restore what is left with --only-missing"
@@ -149,6 +159,14 @@ fn check_namespace(
         ),
     };
     Err(Failure::new(format!("namespace {name} {why}; nothing was restored")))
+}
+
+pub(super) fn still_terminating(namespace: &str) -> String {
+    format!(
+        "is still terminating in the cluster, which would delete the restored objects; wait until it is gone (`{}` shows \
+         what blocks it)",
+        shell::command("kubectl describe namespace {}", &[&namespace])
+    )
 }
 
 fn read_saved(
@@ -166,20 +184,32 @@ fn read_saved(
             } else if kv.lease != LeaseId::NONE {
                 report.keys.plan.leased += 1;
             } else {
-                // Copy the key, because a slice would keep the whole record in memory.
-                let key = Bytes::copy_from_slice(&kv.key);
-                let object = StoredObject::decode(&kv.value);
-                match &object {
-                    StoredObject::Encrypted(with) => *report.encrypted.entry(with.clone()).or_default() += 1,
-                    StoredObject::Unreadable => report.unreadable += 1,
-                    StoredObject::Protobuf(_) | StoredObject::Tree(_) => {}
-                }
-                dependencies.add(keys, &key, &object);
-                inventory.saved.insert(key, ObjectSummary::of(&kv.value, &object, kv.mod_revision));
+                add_saved(keys, &kv, inventory, &mut dependencies, report);
             }
         }
     }
     Ok(dependencies)
+}
+
+/// Records an object of the backup that is to be restored.
+pub(super) fn add_saved(
+    keys: &NamespaceKeys,
+    kv: &KeyValue,
+    inventory: &mut Inventory,
+    dependencies: &mut Dependencies,
+    report: &mut NamespaceReport,
+) {
+    // Copy the key, because a slice would keep the whole record in memory.
+    let key = Bytes::copy_from_slice(&kv.key);
+    let object = StoredObject::decode(&kv.value);
+    match &object {
+        StoredObject::Encrypted(with) => *report.encrypted.entry(with.clone()).or_default() += 1,
+        StoredObject::Unreadable => report.unreadable += 1,
+        StoredObject::Protobuf(_) | StoredObject::Tree(_) => {}
+    }
+
+    dependencies.add(keys, &key, &object);
+    inventory.saved.insert(key, ObjectSummary::of(&kv.value, &object, kv.mod_revision));
 }
 
 /// Reads the namespace from the cluster, including resources that are not in the backup.

@@ -1,0 +1,56 @@
+//! The versions of one key in an image, which has those since its last compaction.
+use std::path::Path;
+
+use bramble_store::codec::decode_key_value;
+use bramble_store::snapshot::image::{ImageError, Item};
+use bramble_store::types::{KeyRange, KeyValue};
+use bytes::Bytes;
+
+use super::{OnDisk, of_file};
+use crate::cli::report::Failure;
+
+pub(super) struct Version {
+    pub(super) tombstone: bool,
+    /// For a tombstone, only the key and the revision are set.
+    pub(super) kv: KeyValue,
+}
+
+/// Returns all versions of a key, oldest first. Reads the whole image.
+pub(super) fn versions(image: &OnDisk, path: &Path, key: &[u8]) -> Result<Vec<Version>, Failure> {
+    let mut found = Vec::new();
+    let walked = image.walk(|item| {
+        if let Item::Record { at, tombstone, record } = item
+            && let Some(kv) = decode_key_value(&Bytes::copy_from_slice(&record))
+            && kv.key == key
+        {
+            found.push(Version { tombstone, kv: KeyValue { mod_revision: at.main, ..kv } });
+        }
+        Ok::<(), ImageError>(())
+    });
+    walked.map_err(of_file(path))?;
+    Ok(found)
+}
+
+/// Returns the key as it was at revision `rev`, or else when the image was made.
+pub(super) fn value_at(
+    image: &OnDisk,
+    path: &Path,
+    key: &[u8],
+    rev: Option<i64>,
+) -> Result<Option<KeyValue>, Failure> {
+    let Some(rev) = rev else {
+        return Ok(image.live_keys(KeyRange::of_key(key)).next_kv().map_err(of_file(path))?);
+    };
+    let found = versions(image, path, key)?.into_iter().rfind(|version| version.kv.mod_revision <= rev);
+
+    // A compaction keeps the version that is current then, so that one may be older.
+    let is_listed = found.as_ref().is_some_and(|version| version.kv.mod_revision == rev);
+    let newest = image.head().revision;
+    let oldest = image.head().compacted.max(1);
+    if !is_listed && !(oldest..=newest).contains(&rev) {
+        return Err(Failure::new(format!(
+            "revision {rev} is not in the image, which has revisions {oldest} to {newest}"
+        )));
+    }
+    Ok(found.filter(|version| !version.tombstone).map(|version| version.kv))
+}
