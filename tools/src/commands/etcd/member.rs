@@ -11,12 +11,13 @@ use bramble_proto::etcdserverpb::{
 use bramble_setup::layout;
 use bramble_store::shell;
 use serde_json::json;
+use tonic::Code;
 
 use super::arguments::text;
 use super::kv::is_serializable;
 use super::member_name::resolve;
 use super::print::Answer;
-use super::{CallFailure, Ctl};
+use super::{CallFailure, Ctl, RequestError};
 use crate::cli::report::CommandResult;
 use crate::client::Connection;
 use crate::client::session::Session;
@@ -144,7 +145,15 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
     let session = ctl.session().await?;
     let request = session.request(InviteRequest { ttl_s: ttl.as_secs().max(1) as i64 });
     let InviteResponse { peer_urls, token, ttl_s } =
-        session.with_deadline(session.invitations().invite(request)).await?;
+        match session.with_deadline(session.invitations().invite(request)).await {
+            Err(RequestError::Refused { code: Code::Unimplemented, .. }) => {
+                let why = "it is etcd, or an earlier version of Bramble; use `member add`";
+                let text = format!("{} does not support invitations: {why}", session.endpoint());
+                return Err(CallFailure::new(CallFailure::ERROR, text));
+            }
+            answer => answer?,
+        };
+
     if ctl.printer.is_json() {
         println!("{}", json!({ "peer_urls": peer_urls, "token": token, "ttl_s": ttl_s }));
         return Ok(());
