@@ -2,6 +2,7 @@
 
 use bramble_tests::process::Setup;
 
+mod background;
 mod bramblectl;
 mod bramblectl_manual;
 mod bramblectl_words;
@@ -9,10 +10,14 @@ mod etcd_names;
 mod etcdctl;
 mod gateway;
 mod go;
+mod kubeadm_commands;
 mod languages;
+mod locks;
+mod long_commands;
 mod mask;
 mod messages;
 mod out_of_service;
+mod page_relay;
 mod patroni;
 mod program;
 mod script;

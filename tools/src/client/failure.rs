@@ -4,6 +4,15 @@ use std::fmt;
 
 use tonic::{Code, Status};
 
+/// The error of a member that is behind with its work. It shares its gRPC code with a full database.
+const BUSY: &str = "etcdserver: too many requests";
+/// The errors for a token that has expired, that predates a change of users, or that is missing.
+const NO_LOGIN: [&str; 3] = [
+    "etcdserver: invalid auth token",
+    "etcdserver: revision of auth store is old",
+    "etcdserver: user name is empty",
+];
+
 /// Why a command failed.
 #[derive(Debug)]
 pub struct CallFailure {
@@ -37,6 +46,11 @@ impl CallFailure {
     /// Returns a failure for invalid arguments.
     pub fn arguments(text: impl fmt::Display) -> CallFailure {
         CallFailure::new(CallFailure::ARGUMENTS, text)
+    }
+
+    /// Returns a failure for a login that did not succeed.
+    pub(crate) fn login(error: RequestError) -> CallFailure {
+        CallFailure::new(CallFailure::CONNECTION, error)
     }
 
     /// Adds context to the message: the operation that failed.
@@ -86,9 +100,21 @@ impl RequestError {
         matches!(self, RequestError::Refused { text, .. } if text == words)
     }
 
-    /// Returns true if a retry may succeed, possibly on another member.
-    pub fn is_retryable(&self) -> bool {
-        matches!(self, RequestError::Refused { code: Code::Unavailable | Code::Internal | Code::Unknown, .. })
+    /// Returns whether the member or the connection has failed, so that a retry may succeed, possibly on another member.
+    pub fn is_transient(&self) -> bool {
+        use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
+        match self {
+            RequestError::Deadline => true,
+            RequestError::Refused { code, text } => {
+                matches!(code, Unavailable | Internal | Unknown | Cancelled | DeadlineExceeded)
+                    || text == BUSY
+            }
+        }
+    }
+
+    /// Returns whether the request lacked a valid login.
+    pub fn needs_login(&self) -> bool {
+        NO_LOGIN.iter().any(|words| self.has_text(words))
     }
 }
 

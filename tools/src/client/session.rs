@@ -17,8 +17,6 @@ use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::lease_client::LeaseClient;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use bramble_proto::etcdserverpb::watch_client::WatchClient;
-use bramble_proto::v3electionpb::election_client::ElectionClient;
-use bramble_proto::v3lockpb::lock_client::LockClient;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
@@ -55,8 +53,9 @@ impl Session {
     /// for each endpoint.
     pub async fn open(connection: &Connection, endpoints: &[String]) -> Result<Session, CallFailure> {
         let user = credentials(connection)?;
-        let (endpoint, channel) = reach(connection, endpoints, user.is_some()).await?;
-        Session { endpoint, channel, token: None, timeout: connection.command_timeout }.with_user(user).await
+        let mut session = Session::reach(connection, endpoints, user.is_some()).await?;
+        session.log_in(user).await.map_err(CallFailure::login)?;
+        Ok(session)
     }
 
     /// Uses an existing connection, and logs in if a user is given.
@@ -69,22 +68,38 @@ impl Session {
         connection: &Connection,
     ) -> Result<Session, CallFailure> {
         let user = credentials(connection)?;
-        let timeout = connection.command_timeout;
-        Session { endpoint: endpoint.to_owned(), channel, token: None, timeout }.with_user(user).await
+        let mut session = Session::new(channel, endpoint.to_owned(), connection)?;
+        session.log_in(user).await.map_err(CallFailure::login)?;
+        Ok(session)
     }
 
-    async fn with_user(mut self, user: Option<(String, String)>) -> Result<Session, CallFailure> {
+    /// Connects to the first endpoint that can be reached, and does not log in yet.
+    pub(super) async fn reach(
+        connection: &Connection,
+        endpoints: &[String],
+        has_user: bool,
+    ) -> Result<Session, CallFailure> {
+        let (endpoint, channel) = reach(connection, endpoints, has_user).await?;
+        Session::new(channel, endpoint, connection)
+    }
+
+    fn new(channel: Channel, endpoint: String, connection: &Connection) -> Result<Session, CallFailure> {
+        let given = CallOptions::get().auth_jwt_token.as_ref();
+        let token = given.map(|Secret(token)| bramble_setup::pasted::trim(token).parse()).transpose();
+        let token = token.map_err(|_| CallFailure::arguments("--auth-jwt-token is not ASCII"))?;
+        Ok(Session { endpoint, channel, token, timeout: connection.command_timeout })
+    }
+
+    /// Logs in with a name and a password, if there are any.
+    pub(super) async fn log_in(&mut self, user: Option<(String, String)>) -> Result<(), RequestError> {
         if let Some((name, password)) = user {
-            let refused = |error| CallFailure::new(CallFailure::CONNECTION, error);
-            self.token = self.log_in(name, password).await.map_err(refused)?;
-        } else if let Some(Secret(token)) = &CallOptions::get().auth_jwt_token {
-            let invalid = |_| CallFailure::arguments("--auth-jwt-token is not ASCII");
-            self.token = Some(bramble_setup::pasted::trim(token).parse().map_err(invalid)?);
+            self.token = self.authenticate(name, password).await?;
         }
-        Ok(self)
+        Ok(())
     }
 
-    async fn log_in(
+    /// Returns a token for a user, or `None` if authentication is disabled.
+    pub(crate) async fn authenticate(
         &self,
         name: String,
         password: String,
@@ -202,16 +217,6 @@ impl Session {
         WitnessClient::new(self.channel.clone())
     }
 
-    /// Returns the client for locks.
-    pub fn locks(&self) -> LockClient<Channel> {
-        LockClient::new(self.channel.clone())
-    }
-
-    /// Returns the client for elections.
-    pub fn elections(&self) -> ElectionClient<Channel> {
-        ElectionClient::new(self.channel.clone())
-    }
-
     /// Returns the client for users and roles.
     pub fn auth(&self) -> AuthClient<Channel> {
         AuthClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
@@ -280,6 +285,13 @@ fn unreached(endpoints: &[String], causes: Vec<Option<Cause>>) -> String {
     });
     let text = lines.collect::<Vec<_>>().join("; ");
     if has_waited { format!("{}: {text}", RequestError::Deadline) } else { text }
+}
+
+/// Prompts for the password if it was not given, so that the sessions of a command do not each prompt for it.
+pub(crate) fn with_password(connection: &Connection) -> Result<Connection, CallFailure> {
+    let user = credentials(connection)?.map(|(name, password)| (Secret(name), Secret(password)));
+    let (user, password) = user.unzip();
+    Ok(Connection { user, password, ..connection.clone() })
 }
 
 /// Returns the user's name and password, if both are set; prompts for a password that is not given.

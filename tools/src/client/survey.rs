@@ -12,9 +12,8 @@ use futures_util::future::join_all;
 use tonic::Code;
 
 use super::failure::RequestError;
-use super::session::{Session, credentials};
-use crate::cli::report::Failure;
-use crate::client::{ConnectError, Connection, Secret};
+use super::session::Session;
+use crate::client::{ConnectError, Connection};
 
 /// Why an endpoint returned no diagnostic data.
 #[derive(Debug, thiserror::Error)]
@@ -35,14 +34,6 @@ pub(crate) struct Survey {
     pub(crate) failures: Vec<String>,
     /// The endpoints that have a different store, each with its cluster ID.
     pub(crate) foreign: Vec<(String, u64)>,
-}
-
-/// Prompts once for the password if it was not given. Otherwise, each member connection would prompt for it
-/// concurrently.
-pub(crate) fn with_password(connection: &Connection) -> Result<Connection, Failure> {
-    let user = credentials(connection)?.map(|(name, password)| (Secret(name), Secret(password)));
-    let (user, password) = user.unzip();
-    Ok(Connection { user, password, ..connection.clone() })
 }
 
 /// Queries all endpoints concurrently.

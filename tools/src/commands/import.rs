@@ -20,6 +20,7 @@ use crate::cli::interruption::{Interruption, ReadMonitor, cancellable, length};
 use crate::cli::report::{self, Failure};
 use crate::client::Connection;
 use crate::client::download::{self, DownloadError};
+use crate::client::session::with_password;
 use crate::files::scratch_file::ScratchFile;
 use crate::files::unpack::FileKind;
 use crate::files::{account, new_store};
@@ -131,8 +132,26 @@ pub(crate) async fn build(
     })
 }
 
-/// Saves the state of a running server to a file next to `scratch`.
-async fn fetch(connection: &Connection, endpoint: &str, scratch: &Path) -> Result<ScratchFile, Failure> {
+/// Saves the state of a running server to a file next to `scratch`. `source` may list several members. A snapshot cannot
+/// be resumed, so the next member starts again.
+async fn fetch(connection: &Connection, source: &str, scratch: &Path) -> Result<ScratchFile, Failure> {
+    let is_socket = source.starts_with("unix");
+    let mut connection = with_password(connection)?;
+    connection.endpoints = source.split(|sign| sign == ',' && !is_socket).map(str::to_owned).collect();
+
+    while connection.endpoints.len() > 1 {
+        let endpoint = connection.endpoints[0].clone();
+        match fetch_from(&connection, &endpoint, scratch).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(failure) => eprintln!("Warning: trying another member: {}", failure.text),
+        }
+        connection.endpoints.retain(|other| *other != endpoint);
+    }
+    let last = connection.endpoints.first().ok_or_else(|| Failure::new("no other member is listed"))?;
+    fetch_from(&connection, last, scratch).await
+}
+
+async fn fetch_from(connection: &Connection, endpoint: &str, scratch: &Path) -> Result<ScratchFile, Failure> {
     match download::fetch(connection, endpoint, scratch).await {
         Err(DownloadError::Refused { status, .. }) if kine::makes_no_snapshots(&status) => {
             kine::list(connection, endpoint, scratch).await

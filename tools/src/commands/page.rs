@@ -2,25 +2,35 @@
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use http::uri::Authority;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use crate::cli::report::{CommandResult, Failure};
 use crate::client::Connection;
+use crate::client::failure::RequestError;
+use crate::client::long_session::LongSession;
 use crate::client::session::Session;
 
-/// Every user of this machine can connect, so nothing else is relayed.
-const PATHS: [&str; 2] = ["/", "/status.json"];
+/// The largest page accepted from a member.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The largest login form accepted from a browser.
+const FORM_BYTES_MAX: usize = 4 << 10;
 /// A browser opens up to six.
 const CONNECTIONS_MAX: usize = 64;
 
@@ -36,10 +46,13 @@ impl PageArguments {
     /// Serves until the process ends.
     ///
     /// # Errors
-    /// No member can be reached, or the port is in use.
+    /// No member can be reached, the member has no status page, or the port is in use.
     pub async fn run(&self, connection: &Connection) -> CommandResult {
-        let session = Mutex::new(Session::open(connection, &connection.endpoints).await?);
-        let member = Arc::new(PageSource { connection: connection.clone(), session });
+        let session = Mutex::new(LongSession::open(connection).await?);
+        // The time suffices for a second member if the first does not respond.
+        let member = Arc::new(PageSource { session, within: 2 * connection.command_timeout });
+        member.require_page().await?;
+
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await;
         let listener = listener.map_err(|error| {
             Failure::new(format!("cannot listen on port {}: {error}; choose another with --port", self.port))
@@ -68,51 +81,152 @@ impl PageArguments {
 }
 
 struct PageSource {
-    connection: Connection,
-    session: Mutex<Session>,
+    session: Mutex<LongSession>,
+    /// How long a browser waits for any member.
+    within: Duration,
+}
+
+/// The fields of the page's login form.
+#[derive(serde::Deserialize)]
+struct Login {
+    name: String,
+    password: String,
 }
 
 impl PageSource {
-    async fn fetch(&self, path: &'static str) -> Result<Response<Body>, String> {
-        let session = self.session.lock().clone();
-        if let Ok(response) = request(&session, path).await {
-            return Ok(response);
-        }
+    async fn require_page(&self) -> Result<(), Failure> {
+        let session = self.session.lock().current();
+        let endpoint = session.endpoint();
+        let page = get(&session, "/", HeaderMap::new()).await;
+        let page =
+            page.map_err(|error| Failure::new(format!("cannot get the status page of {endpoint}: {error}")))?;
 
-        // A new session reads the certificates again, which a rotation replaces.
-        let session = Session::open(&self.connection, &self.connection.endpoints).await;
-        let session = session.map_err(|failure| Failure::from(failure).text)?;
-        *self.session.lock() = session.clone();
-        request(&session, path).await
+        let kind = page.headers().get(header::CONTENT_TYPE);
+        if page.status().is_success() && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html")) {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "{endpoint} has no status page: it is etcd, or Bramble with --status-page=false; `bramblectl status` and \
+             `bramblectl doctor` show its state"
+        )))
+    }
+
+    /// Fetches a page as the user of the command line, or else as the one who has logged in on the page.
+    async fn fetch(&self, path: &'static str, token: Option<HeaderValue>) -> Result<Response<Bytes>, String> {
+        let logs_in = self.session.lock().has_user();
+        let attempt = move |session: Session| {
+            let token = token.clone();
+            async move {
+                let page = get(&session, path, session.request(()).metadata().clone().into_headers()).await?;
+                match (refusal(&page), token) {
+                    (Some(error), _) if logs_in && error.needs_login() => Err(error),
+                    (Some(_), Some(token)) => {
+                        get(&session, path, HeaderMap::from_iter([(header::AUTHORIZATION, token)])).await
+                    }
+                    _ => Ok(page),
+                }
+            }
+        };
+        self.ask(attempt).await
+    }
+
+    /// Answers the login form as the JSON gateway would. The gateway itself refuses a password from a client that has a
+    /// certificate.
+    async fn log_in(&self, form: Incoming) -> Result<Response<Bytes>, String> {
+        let form = timeout(self.within, Limited::new(form, FORM_BYTES_MAX).collect()).await;
+        let form = form.ok().and_then(Result::ok).map(|form| form.to_bytes()).unwrap_or_default();
+        let Ok(Login { name, password }) = serde_json::from_slice(&form) else {
+            return Ok(text(StatusCode::BAD_REQUEST, "a login needs a name and a password"));
+        };
+
+        let attempt = move |session: Session| {
+            let name = name.clone();
+            let password = password.clone();
+            async move {
+                match session.authenticate(name, password).await {
+                    Ok(token) => {
+                        let token = token.as_ref().and_then(|token| token.to_str().ok()).unwrap_or_default();
+                        Ok(text(StatusCode::OK, &json!({ "token": token }).to_string()))
+                    }
+                    Err(error) if error.is_transient() => Err(error),
+                    Err(error) => Ok(text(
+                        StatusCode::BAD_REQUEST,
+                        &json!({ "message": error.to_string() }).to_string(),
+                    )),
+                }
+            }
+        };
+        self.ask(attempt).await
+    }
+
+    /// Runs a request on any member, and keeps the session for the next request.
+    async fn ask<Attempt>(&self, attempt: impl FnMut(Session) -> Attempt) -> Result<Response<Bytes>, String>
+    where
+        Attempt: Future<Output = Result<Response<Bytes>, RequestError>>,
+    {
+        let mut session = self.session.lock().clone();
+        let answer = timeout(self.within, session.call(attempt)).await;
+        *self.session.lock() = session;
+
+        let answer = answer.map_err(|_| RequestError::Deadline.to_string())?;
+        answer.map_err(|failure| Failure::from(failure).text)
     }
 }
 
-async fn request(session: &Session, path: &'static str) -> Result<Response<Body>, String> {
+async fn get(
+    session: &Session,
+    path: &'static str,
+    headers: HeaderMap,
+) -> Result<Response<Bytes>, RequestError> {
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = http::Uri::from_static(path);
-    *request.headers_mut() = session.request(()).metadata().clone().into_headers();
-    session.channel().oneshot(request).await.map_err(|error| error.to_string())
+    *request.headers_mut() = headers;
+
+    let channel = session.channel();
+    let whole = async move {
+        let response = channel.oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.map_err(Status::from_error)?;
+        Ok(tonic::Response::new(Response::from_parts(head, body.to_bytes())))
+    };
+    session.with_deadline(whole).await
 }
 
-async fn relay(member: Arc<PageSource>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+/// Returns the member's reason if it has denied access to a page.
+fn refusal(page: &Response<Bytes>) -> Option<RequestError> {
+    if !page.status().is_client_error() {
+        return None;
+    }
+    let body: Value = serde_json::from_slice(page.body()).ok()?;
+    Some(RequestError::Refused { code: Code::PermissionDenied, text: body["message"].as_str()?.to_owned() })
+}
+
+async fn relay(
+    member: Arc<PageSource>,
+    request: Request<Incoming>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
     // A web site could point its own name at 127.0.0.1, and read the page.
     let host = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     if !host.is_some_and(|host| ["localhost", "127.0.0.1", "[::1]"].contains(&host.host())) {
-        return Ok(text(StatusCode::MISDIRECTED_REQUEST, "use the host name localhost"));
+        return Ok(text(StatusCode::MISDIRECTED_REQUEST, "use the host name localhost").map(Full::new));
     }
-    let Some(path) =
-        PATHS.into_iter().find(|path| *path == request.uri().path() && request.method() == Method::GET)
-    else {
-        return Ok(text(StatusCode::NOT_FOUND, "only the status page is served here"));
+
+    // Every user of this machine can connect, so nothing else is relayed.
+    let (head, body) = request.into_parts();
+    let token = head.headers.get(header::AUTHORIZATION).cloned();
+    let response = match (&head.method, head.uri.path()) {
+        (&Method::GET, "/") => member.fetch("/", None).await,
+        (&Method::GET, "/status.json") => member.fetch("/status.json", token).await,
+        (&Method::POST, "/v3/auth/authenticate") => member.log_in(body).await,
+        _ => Ok(text(StatusCode::NOT_FOUND, "only the status page is served here")),
     };
 
-    let response = member.fetch(path).await;
-    Ok(response
-        .unwrap_or_else(|why| text(StatusCode::BAD_GATEWAY, &format!("the member does not respond: {why}"))))
+    let failed = |why| text(StatusCode::BAD_GATEWAY, &format!("the member does not respond: {why}"));
+    Ok(response.unwrap_or_else(failed).map(Full::new))
 }
 
-fn text(status: StatusCode, line: &str) -> Response<Body> {
-    let mut response = Response::new(Body::new(format!("{line}\n")));
+fn text(status: StatusCode, line: &str) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from(format!("{line}\n")));
     *response.status_mut() = status;
     response
 }

@@ -15,6 +15,7 @@ use super::new_database::NewDatabase;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
 use crate::client::download::SILENCE_MAX;
+use crate::client::key_pages::KeyPages;
 use crate::client::{Connection, reason};
 use crate::files::scratch_file::ScratchFile;
 
@@ -57,17 +58,11 @@ pub async fn list(connection: &Connection, endpoint: &str, dir: &Path) -> Result
     let mut database = NewDatabase::begin(listed.path(), revision).map_err(failed)?;
     let mut progress = Progress::without_length(format!("reading {endpoint}"));
     for choices in BOUNDS {
-        let (begin, end) = kine.accepted_bounds(choices, revision).await;
-        let mut last_key: Option<Vec<u8>> = None;
-        let mut has_more = true;
+        let bounds = kine.accepted_bounds(choices, revision).await;
+        let mut pages = KeyPages::new(first_page(bounds, PAGE, revision));
 
-        while has_more {
-            // For PostgreSQL and MySQL, kine replaces a trailing zero byte, and would skip keys. So pages overlap.
-            let RangeResponse { mut kvs, more, .. } =
-                kine.page((last_key.as_deref().unwrap_or(begin), end), PAGE, revision).await?;
-            kvs.retain(|kv| Some(&kv.key[..]) != last_key.as_deref());
-            last_key = kvs.last().map(|last| last.key.to_vec());
-            has_more = more && last_key.is_some();
+        while let Some(request) = pages.request() {
+            let kvs = pages.advance(kine.range(request).await?);
 
             // kine also lists its internal compaction row, which has no version.
             for kv in kvs.into_iter().filter(|kv| kv.key != COMPACTION || kv.version > 0) {
@@ -93,22 +88,11 @@ impl Kine<'_> {
     async fn accepted_bounds(&mut self, choices: &[Bounds<'static>], revision: i64) -> Bounds<'static> {
         let (last, wider) = choices.split_last().expect("each range has bounds");
         for bounds in wider {
-            if self.page(*bounds, 1, revision).await.is_ok() {
+            if self.range(first_page(*bounds, 1, revision)).await.is_ok() {
                 return *bounds;
             }
         }
         *last
-    }
-
-    async fn page(
-        &mut self,
-        (begin, end): Bounds<'_>,
-        limit: i64,
-        revision: i64,
-    ) -> Result<RangeResponse, Failure> {
-        let key = begin.to_vec().into();
-        let range_end = end.to_vec().into();
-        self.range(RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() }).await
     }
 
     async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
@@ -126,6 +110,12 @@ impl Kine<'_> {
             ))),
         }
     }
+}
+
+fn first_page((begin, end): Bounds<'_>, limit: i64, revision: i64) -> RangeRequest {
+    let key = begin.to_vec().into();
+    let range_end = end.to_vec().into();
+    RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() }
 }
 
 fn without_lease(kv: mvccpb::KeyValue) -> KeyValue {

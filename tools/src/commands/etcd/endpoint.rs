@@ -12,7 +12,7 @@ use super::arguments::number;
 use super::print::{Answer, EndpointResponse, Health};
 use super::{CallFailure, Ctl};
 use crate::client::Connection;
-use crate::client::session::Session;
+use crate::client::session::{Session, with_password};
 
 /// The key that a health check reads; it need not exist.
 const ANY_KEY: &[u8] = b"health";
@@ -44,6 +44,7 @@ enum EndpointCommand {
 
 impl Endpoint {
     pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+        let ctl = &Ctl { connection: &with_password(ctl.connection)?, ..*ctl };
         let endpoints = endpoints(ctl, self.cluster).await?;
         match &self.command {
             EndpointCommand::Health => health(ctl, endpoints).await,

@@ -10,6 +10,7 @@ use bramble_proto::mvccpb::event::EventType;
 
 use super::print::{Answer, quoted};
 use super::{CallFailure, Ctl};
+use crate::client::changes::advance;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
@@ -50,9 +51,7 @@ impl Watcher {
     /// # Errors
     /// The output was closed, or the command failed.
     pub fn handle(&mut self, ctl: &Ctl<'_>, response: &WatchResponse) -> Result<(), CallFailure> {
-        if let Some(kv) = response.events.last().and_then(|event| event.kv.as_ref()) {
-            self.create.start_revision = kv.mod_revision + 1;
-        }
+        advance(&mut self.create, response);
 
         let revision = response.header.unwrap_or_default().revision;
         if response.canceled {

@@ -1,26 +1,20 @@
 //! `lease`: grant, revoke, timetolive, list, keep-alive.
 use std::ffi::OsString;
-use std::time::Duration;
 
 use bramble_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest,
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
-use tokio::sync::mpsc;
-use tokio::time::sleep;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tokio::time::{sleep, timeout};
 
 use super::arguments::{signed, text};
+use super::held_lease::{self, PATIENCE, renew_once, seconds};
 use super::print::Answer;
 use super::{CallFailure, Ctl};
 use crate::client::failure::RequestError;
-use crate::client::session::Session;
+use crate::client::long_session::LongSession;
 
 /// The number of renewals per lease TTL.
 const RENEWALS: u32 = 3;
-/// The pause before a broken stream is reopened.
-const PAUSE: Duration = Duration::from_millis(500);
 /// The error that the server returns for an unknown lease. etcdctl prints it when a lease cannot be renewed.
 const NO_LEASE: &str = "etcdserver: requested lease not found";
 
@@ -122,66 +116,32 @@ async fn list(ctl: &Ctl<'_>) -> Result<(), CallFailure> {
 }
 
 async fn renew(ctl: &Ctl<'_>, id: i64) -> Result<(), CallFailure> {
-    let mut renewals = Renewals::of(ctl.session().await?, id).await.map_err(lost)?;
-    match renewals.next().await.map_err(lost)? {
-        Some(response) => ctl.print(&Answer::KeepAlive(response)),
-        None => Err(CallFailure::new(CallFailure::CONNECTION, NO_LEASE)),
+    let renewal = timeout(ctl.connection.command_timeout, renew_once(ctl.session().await?, id)).await;
+    let response = renewal.unwrap_or(Err(RequestError::Deadline)).map_err(lost)?.response;
+    if response.ttl <= 0 {
+        return Err(CallFailure::new(CallFailure::CONNECTION, NO_LEASE));
     }
+    ctl.print(&Answer::KeepAlive(response))
 }
 
 async fn keep_alive(ctl: &Ctl<'_>, id: i64) -> Result<(), CallFailure> {
-    let mut renewals = Renewals::of(ctl.session().await?, id).await.map_err(lost)?;
+    let mut session = LongSession::open(ctl.connection).await?;
+    let mut patience = ctl.connection.command_timeout;
     loop {
-        match renewals.next().await {
-            Ok(Some(response)) => {
-                let seconds = u64::try_from(response.ttl).unwrap_or(0);
-                ctl.print(&Answer::KeepAlive(response))?;
-                sleep(Duration::from_secs(seconds) / RENEWALS).await;
-            }
-            Ok(None) if ctl.printer.is_simple() => {
-                return ctl.say(&format!("lease {id:016x} expired or revoked."));
-            }
-            Ok(None) => return Ok(()),
-            Err(error) if error.is_retryable() || error == RequestError::Deadline => {
-                sleep(PAUSE).await;
-                renewals = Renewals::of(ctl.session().await?, id).await.map_err(lost)?;
-            }
-            Err(error) => return Err(lost(error)),
+        let renewal = held_lease::renew(&mut session, id, patience).await;
+        let response =
+            renewal.map_err(|failure| CallFailure { code: CallFailure::CONNECTION, ..failure })?.response;
+        if response.ttl <= 0 {
+            break;
         }
-    }
-}
 
-/// A stream that renews one lease.
-struct Renewals {
-    session: Session,
-    requests: mpsc::Sender<LeaseKeepAliveRequest>,
-    answers: Streaming<LeaseKeepAliveResponse>,
-    id: i64,
-    asked: bool,
-}
-
-impl Renewals {
-    /// Opens the stream and sends the first request, because some servers do not respond until they receive one.
-    async fn of(session: Session, id: i64) -> Result<Renewals, RequestError> {
-        let (requests, sent) = mpsc::channel(1);
-        requests
-            .try_send(LeaseKeepAliveRequest { id })
-            .expect("the new channel has capacity for one request");
-        let request = session.request(ReceiverStream::new(sent));
-        let answers = session.with_deadline(session.lease().lease_keep_alive(request)).await?;
-        Ok(Renewals { session, requests, answers, id, asked: true })
+        let ttl = seconds(response.ttl);
+        ctl.print(&Answer::KeepAlive(response))?;
+        patience = ttl.mul_f64(PATIENCE).min(ctl.connection.command_timeout);
+        sleep(ttl / RENEWALS).await;
     }
 
-    /// Renews the lease; returns `None` if it does not exist.
-    async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, RequestError> {
-        if !self.asked && self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.is_err() {
-            return Err(RequestError::ended());
-        }
-        self.asked = false;
-        let answer = async { self.answers.message().await.map(tonic::Response::new) };
-        let response = self.session.with_deadline(answer).await?.ok_or_else(RequestError::ended)?;
-        Ok(Some(response).filter(|response| response.ttl > 0))
-    }
+    if ctl.printer.is_simple() { ctl.say(&format!("lease {id:016x} expired or revoked.")) } else { Ok(()) }
 }
 
 fn lease(words: &[OsString], number: &str) -> Result<i64, CallFailure> {

@@ -1,34 +1,31 @@
 //! `lock` and `elect`: hold a lock or lead an election while a command runs, or until interrupted.
 use std::ffi::OsString;
-use std::process::Command as Process;
-use std::time::Duration;
+use std::io;
+use std::pin::pin;
 
-use bramble_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest,
-};
-use bramble_proto::v3electionpb::{CampaignRequest, LeaderRequest};
-use bramble_proto::v3lockpb::LockRequest;
+use bramble_proto::mvccpb::KeyValue;
 use bytes::Bytes;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout_at};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::arguments::bytes;
+use super::held_lease::{HeldLease, Loss};
+use super::job::Job;
 use super::print::Answer;
+use super::queue::{Queue, revision_of};
 use super::{CallFailure, Ctl};
-use crate::client::failure::RequestError;
-use crate::client::session::Session;
+use crate::client::long_session::LongSession;
 
-/// The number of renewals per lease TTL.
-const RENEWALS: u32 = 3;
+/// The TTL of a candidate's lease in seconds, as in etcdctl.
+const ELECTION_TTL: i64 = 60;
 
 /// Holds a lock.
 #[derive(Debug, clap::Args)]
 pub struct Lock {
-    /// Name of the lock, and a command to run while holding it; its environment has ETCD_LOCK_KEY and ETCD_LOCK_REV
-    #[arg(value_name = "NAME [COMMAND]", trailing_var_arg = true)]
-    words: Vec<OsString>,
+    /// Name of the lock
+    name: Option<OsString>,
+    /// A command to run while holding the lock; its environment has ETCD_LOCK_KEY and ETCD_LOCK_REV
+    #[arg(trailing_var_arg = true)]
+    command: Vec<OsString>,
     /// Lease TTL in seconds: the lock is released this long after this process dies
     #[arg(long, default_value_t = 10)]
     ttl: i64,
@@ -47,46 +44,29 @@ pub struct Elect {
 
 impl Lock {
     pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
-        let [name, command @ ..] = self.words.as_slice() else {
+        let Some(name) = &self.name else {
             return Err(CallFailure::arguments(
                 "lock takes a lock name argument and an optional command to execute",
             ));
         };
-        let session = ctl.session().await?;
-        let lease = HeldLease::grant(&session, self.ttl).await?;
-        let request = session.request(LockRequest { name: bytes(name), lease: lease.id });
-
-        // No timeout: another client may hold the lock indefinitely.
-        let locked =
-            lease.while_it_lives(session.locks().lock(request)).await?.map_err(RequestError::from)?;
-        let key = locked.into_inner().key;
-        let held = async {
-            let key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-            let found = session.with_deadline(session.kv().range(session.request(key))).await?;
-            match found.kvs.first() {
-                None => Err(CallFailure::new(CallFailure::ERROR, "lock lost on init")),
-                Some(_) if command.is_empty() => {
-                    ctl.print(&Answer::Get(found))?;
-                    lease.until_interrupted().await
-                }
-                Some(kv) => {
-                    lease.while_it_lives(run(command, &key_text(&kv.key), kv.create_revision)).await?
-                }
-            }
-        };
-
-        let ended = held.await;
-        lease.give_back().await;
-        ended
+        Contender { name: bytes(name), value: Bytes::new(), ttl: self.ttl, command: &self.command }
+            .run(ctl)
+            .await
     }
 }
 
 impl Elect {
     pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
-        let session = ctl.session().await?;
         match (self.words.as_slice(), self.listen) {
-            ([name], true) => listen(ctl, &session, bytes(name)).await,
-            ([name, proposal], false) => campaign(ctl, &session, bytes(name), bytes(proposal)).await,
+            ([name], true) => {
+                let mut queue = Queue::new(LongSession::open(ctl.connection).await?, &bytes(name));
+                queue.observe(|leader| ctl.print(&Answer::Get(leader))).await
+            }
+            ([name, proposal], false) => {
+                Contender { name: bytes(name), value: bytes(proposal), ttl: ELECTION_TTL, command: &[] }
+                    .run(ctl)
+                    .await
+            }
             (_, true) => Err(CallFailure::arguments("elect takes one election name argument with --listen")),
             (_, false) => Err(CallFailure::arguments(
                 "elect takes one election name argument and an optional proposal argument",
@@ -95,129 +75,125 @@ impl Elect {
     }
 }
 
-async fn listen(ctl: &Ctl<'_>, session: &Session, name: Bytes) -> Result<(), CallFailure> {
-    let asked = session.elections().observe(session.request(LeaderRequest { name })).await;
-    let mut leaders = asked.map_err(RequestError::from)?.into_inner();
-    while let Some(leader) = leaders.message().await.map_err(RequestError::from)? {
-        let kvs = leader.kv.into_iter().collect();
-        ctl.print(&Answer::Get(bramble_proto::etcdserverpb::RangeResponse { kvs, ..Default::default() }))?;
-    }
-    Err(CallFailure::new(CallFailure::ERROR, "elect: observer lost"))
+/// Somebody who wants a lock or the leadership.
+struct Contender<'a> {
+    name: Bytes,
+    value: Bytes,
+    ttl: i64,
+    /// If it is empty, the winner prints its key and waits for a signal.
+    command: &'a [OsString],
 }
 
-async fn campaign(ctl: &Ctl<'_>, session: &Session, name: Bytes, value: Bytes) -> Result<(), CallFailure> {
-    let lease = HeldLease::grant(session, 60).await?;
-    let request = session.request(CampaignRequest { name, lease: lease.id, value });
-    let won =
-        lease.while_it_lives(session.elections().campaign(request)).await?.map_err(RequestError::from)?;
-    let key = won.into_inner().leader.unwrap_or_default().key;
-    let request = session.request(RangeRequest { key, ..RangeRequest::default() });
-    let found = session.with_deadline(session.kv().range(request)).await?;
-    let ended = match ctl.print(&Answer::Get(found)) {
-        Ok(()) => lease.until_interrupted().await,
-        failed => failed,
-    };
-    lease.give_back().await;
-    ended
-}
+impl Contender<'_> {
+    async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+        let mut session = LongSession::open(ctl.connection).await?;
+        let lease = HeldLease::grant(&mut session, self.ttl).await?;
+        let ended = self.win_and_hold(ctl, &mut session, &lease).await;
 
-fn key_text(key: &[u8]) -> String {
-    String::from_utf8_lossy(key).into_owned()
-}
-
-/// Runs the command and returns its exit code.
-async fn run(command: &[OsString], key: &str, revision: i64) -> Result<(), CallFailure> {
-    let (program, arguments) = command.split_first().expect("there is a command");
-    let mut process = Process::new(program);
-    process.args(arguments).env("ETCD_LOCK_KEY", key).env("ETCD_LOCK_REV", revision.to_string());
-
-    // Runs on a separate thread, so that lease renewal continues while the command runs.
-    let ended = tokio::task::spawn_blocking(move || process.status()).await;
-    let cannot = |error: std::io::Error| {
-        CallFailure::new(CallFailure::ERROR, format!("cannot run {}: {error}", program.to_string_lossy()))
-    };
-    match ended.map_err(std::io::Error::other).and_then(|status| status).map_err(cannot)? {
-        status if status.success() => Ok(()),
-        status => Err(CallFailure::silent(status.code().and_then(|code| code.try_into().ok()).unwrap_or(1))),
-    }
-}
-
-/// A lease that a background task renews.
-struct HeldLease {
-    session: Session,
-    id: i64,
-    renewing: tokio::task::JoinHandle<()>,
-}
-
-impl HeldLease {
-    async fn grant(session: &Session, ttl: i64) -> Result<HeldLease, CallFailure> {
-        let request = session.request(LeaseGrantRequest { ttl, id: 0 });
-        let granted = session.with_deadline(session.lease().lease_grant(request)).await?;
-        let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(1));
-        let renewing = tokio::spawn(renew(session.clone(), granted.id, ttl));
-        Ok(HeldLease { session: session.clone(), id: granted.id, renewing })
+        // The time suffices for a second member if the first does not respond.
+        lease.revoke(&mut session, 2 * ctl.connection.command_timeout).await;
+        ended
     }
 
-    /// Waits for `work` to complete, but fails as soon as the lease is lost.
-    async fn while_it_lives<T>(&self, work: impl Future<Output = T>) -> Result<T, CallFailure> {
-        tokio::select! {
-            done = work => Ok(done),
-            () = self.lost() => Err(CallFailure::new(CallFailure::ERROR, "session expired")),
-        }
-    }
-
-    async fn lost(&self) {
-        while !self.renewing.is_finished() {
-            sleep(Duration::from_millis(100)).await;
-        }
-    }
-
-    async fn until_interrupted(&self) -> Result<(), CallFailure> {
-        let cannot =
+    async fn win_and_hold(
+        &self,
+        ctl: &Ctl<'_>,
+        session: &mut LongSession,
+        lease: &HeldLease,
+    ) -> Result<(), CallFailure> {
+        let cannot_wait =
             |error| CallFailure::new(CallFailure::ERROR, format!("cannot wait for signals: {error}"));
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(cannot)?;
-        self.while_it_lives(async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-        })
-        .await
-    }
+        let mut signals = Signals::catch().map_err(cannot_wait)?;
+        let mut queue = Queue::new(session.clone(), &self.name);
+        let mut lease_lost = pin!(lease.keep_alive(session));
 
-    /// Revokes the lease, which releases the lock or leadership. If the request fails, the lease expires by itself.
-    async fn give_back(self) {
-        self.renewing.abort();
-        let request = self.session.request(LeaseRevokeRequest { id: self.id });
-        let _ = self.session.with_deadline(self.session.lease().lease_revoke(request)).await;
+        // No timeout: another client may hold the lock indefinitely.
+        let won = tokio::select! {
+            biased;
+            loss = &mut lease_lost => return Err(loss.into()),
+            _ = signals.next() => return Err(CallFailure::new(CallFailure::ERROR, "context canceled")),
+            won = queue.win(lease.id, self.value.clone()) => won?,
+        };
+
+        let own = won.kvs[0].clone();
+        let revision = revision_of(&won);
+        let lost = async {
+            tokio::select! {
+                loss = lease_lost => loss,
+                deleted = queue.until_deleted(&own, revision) => deleted.map_or_else(Loss::Refused, |()| Loss::Gone),
+            }
+        };
+
+        if let [program, arguments @ ..] = self.command {
+            return supervise(start(program, arguments, &own)?, lease, lost, signals).await;
+        }
+
+        ctl.print(&Answer::Get(won))?;
+        tokio::select! {
+            loss = lost => Err(loss.into()),
+            _ = signals.next() => Ok(()),
+        }
     }
 }
 
-/// Renews the lease. Stops when the lease expires or no renewal has been confirmed for a full TTL; from then on,
-/// another client may hold the lock.
-async fn renew(session: Session, id: i64, ttl: Duration) {
-    let pause = ttl / RENEWALS;
-    let mut expires = Instant::now() + ttl;
-    while Instant::now() < expires {
-        let (requests, sent) = mpsc::channel(1);
-        let request = session.request(ReceiverStream::new(sent));
-        // Send before receiving: some servers do not open the stream until the first request arrives.
-        if requests.send(LeaseKeepAliveRequest { id }).await.is_ok()
-            && let Ok(Ok(answers)) = timeout_at(expires, session.lease().lease_keep_alive(request)).await
-        {
-            let mut answers = answers.into_inner();
-            while let Ok(Ok(Some(answer))) = timeout_at(expires, answers.message()).await {
-                if answer.ttl <= 0 {
-                    return;
-                }
-                expires = Instant::now() + ttl;
-                sleep(pause).await;
-                if requests.send(LeaseKeepAliveRequest { id }).await.is_err() {
-                    break;
-                }
-            }
+fn start(program: &OsString, arguments: &[OsString], lock: &KeyValue) -> Result<Job, CallFailure> {
+    Job::start(program, arguments, lock).map_err(|error| {
+        CallFailure::new(CallFailure::ERROR, format!("cannot run {}: {error}", program.to_string_lossy()))
+    })
+}
+
+/// Waits for the end of the command, or stops it when the lock is lost. A signal does not release the lock under a
+/// command that still runs.
+async fn supervise(
+    mut job: Job,
+    lease: &HeldLease,
+    lost: impl Future<Output = Loss>,
+    mut signals: Signals,
+) -> Result<(), CallFailure> {
+    let mut lost = pin!(lost);
+    let loss = loop {
+        tokio::select! {
+            biased;
+            ended = job.ended() => return ended,
+            loss = &mut lost => break loss,
+            // The terminal sends SIGINT to the command itself.
+            kind = signals.next() => if kind == SignalKind::terminate() {
+                job.terminate();
+            },
         }
-        sleep(pause.min(Duration::from_millis(500))).await;
+    };
+
+    let left = job.stop(lease.kill_time(&loss)).await;
+    let outcome = if left.is_empty() {
+        "the command was stopped".to_owned()
+    } else {
+        let pids: Vec<String> = left.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
+        format!("the command still runs, as another user: stop the processes {}", pids.join(" "))
+    };
+
+    let failure = CallFailure::from(loss);
+    let why = failure.text.unwrap_or_default();
+    Err(CallFailure::new(failure.code, format!("{why}: the lock is lost, and {outcome}")))
+}
+
+/// SIGINT and SIGTERM.
+struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Signals {
+    fn catch() -> io::Result<Signals> {
+        Ok(Signals {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    async fn next(&mut self) -> SignalKind {
+        tokio::select! {
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
+            _ = self.terminate.recv() => SignalKind::terminate(),
+        }
     }
 }

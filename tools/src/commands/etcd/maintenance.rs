@@ -16,7 +16,7 @@ use super::{CallFailure, Ctl};
 use crate::cli::duration;
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::client::Connection;
-use crate::client::session::Session;
+use crate::client::session::{Session, with_password};
 
 /// Manages alarms.
 #[derive(Debug, clap::Args)]
@@ -79,6 +79,7 @@ pub struct Defrag {
 
 impl Defrag {
     pub(super) async fn run(&self, ctl: &Ctl<'_>) -> Result<(), CallFailure> {
+        let ctl = &Ctl { connection: &with_password(ctl.connection)?, ..*ctl };
         let mut failed = false;
         for endpoint in endpoints(ctl, self.cluster).await? {
             let begun = Instant::now();
@@ -125,6 +126,8 @@ impl MoveLeader {
         let [word] = self.words.as_slice() else {
             return Err(CallFailure::arguments("move-leader command needs 1 argument"));
         };
+
+        let ctl = &Ctl { connection: &with_password(ctl.connection)?, ..*ctl };
         for endpoint in &ctl.connection.endpoints {
             let status = status_of(ctl.connection, endpoint).await?;
             if status.header.unwrap_or_default().member_id == status.leader {

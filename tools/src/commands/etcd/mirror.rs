@@ -4,19 +4,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb::request_op::Request as Op;
-use bramble_proto::etcdserverpb::watch_request::RequestUnion;
-use bramble_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
-};
+use bramble_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use bramble_proto::mvccpb::event::EventType;
+use bramble_proto::mvccpb::{Event, KeyValue};
 use bytes::Bytes;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::Instant;
 
 use super::arguments::{OPEN_END, prefix_end, text};
 use super::{CallFailure, Ctl};
-use crate::client::failure::RequestError;
+use crate::client::changes::{RangeUpdate, ResumingWatch};
+use crate::client::key_pages::KeyPages;
+use crate::client::long_session::LongSession;
 use crate::client::session::Session;
 use crate::client::{Connection, Secret};
 
@@ -30,7 +28,7 @@ const TXN_BYTES_MAX: usize = 1 << 20;
 /// Mirrors keys to another cluster.
 #[derive(Debug, clap::Args)]
 pub struct Mirror {
-    /// Endpoint of the destination cluster
+    /// Comma-separated endpoints of the destination cluster
     #[arg(value_name = "DESTINATION")]
     words: Vec<OsString>,
     /// Mirrors only keys with this prefix
@@ -81,7 +79,7 @@ impl Mirror {
             return Err(CallFailure::arguments("make-mirror takes one destination argument"));
         };
         let there = Connection {
-            endpoints: vec![text(destination)],
+            endpoints: text(destination).split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
             cacert: self.dest_cacert.clone(),
             cert: self.dest_cert.clone(),
             key: self.dest_key.clone(),
@@ -91,15 +89,12 @@ impl Mirror {
             ..ctl.connection.clone()
         };
 
-        let from = ctl.session().await?;
-        let to = Session::open(&there, &there.endpoints).await?;
+        let mut from = LongSession::open(ctl.connection).await?;
+        let to = LongSession::open(&there).await?;
         let mut written =
-            Written { to: &to, ctl, ops_max: self.max_txn_ops as usize, keys: 0, said: Instant::now() };
-        let next = match self.rev {
-            0 => self.copy(&from, &mut written).await? + 1,
-            rev => rev,
-        };
-        self.follow(&from, &mut written, next).await
+            Written { to, ctl, ops_max: self.max_txn_ops as usize, keys: 0, said: Instant::now() };
+        let next = if self.rev > 0 { self.rev } else { self.copy(&mut from, &mut written).await? + 1 };
+        self.follow(&mut from, &mut written, next).await
     }
 
     fn range(&self) -> (Bytes, Bytes) {
@@ -118,102 +113,67 @@ impl Mirror {
         [self.dest_prefix.as_bytes(), &key[self.prefix.len()..]].concat().into()
     }
 
-    /// Copies all keys as of one revision, and returns that revision.
-    async fn copy(&self, from: &Session, written: &mut Written<'_>) -> Result<i64, CallFailure> {
-        let (mut key, range_end) = self.range();
-        let mut revision = 0;
-        loop {
-            let request = RangeRequest {
-                key,
-                range_end: range_end.clone(),
-                limit: PAGE,
-                revision,
+    fn put(&self, kv: KeyValue) -> Op {
+        Op::RequestPut(PutRequest { key: self.renamed(&kv.key), value: kv.value, ..Default::default() })
+    }
+
+    fn operation(&self, event: Event) -> Op {
+        let kind = event.r#type();
+        let kv = event.kv.unwrap_or_default();
+        match kind {
+            EventType::Put => self.put(kv),
+            EventType::Delete => Op::RequestDeleteRange(DeleteRangeRequest {
+                key: self.renamed(&kv.key),
                 ..Default::default()
-            };
-
-            let page = from
-                .step(from.kv().range(from.request(request)))
-                .await
-                .map_err(RequestError::from)?
-                .into_inner();
-            revision = revision.max(page.header.map_or(0, |header| header.revision));
-            key = page.kvs.last().map_or_else(Bytes::new, |last| [&last.key[..], &[0]].concat().into());
-
-            let put = |kv: bramble_proto::mvccpb::KeyValue| {
-                Op::RequestPut(PutRequest {
-                    key: self.renamed(&kv.key),
-                    value: kv.value,
-                    ..Default::default()
-                })
-            };
-
-            written.write(page.kvs.into_iter().map(put).collect()).await?;
-            if !page.more {
-                return Ok(revision);
-            }
+            }),
         }
     }
 
+    /// Copies all keys as of one revision, and returns that revision.
+    async fn copy(&self, from: &mut LongSession, written: &mut Written<'_>) -> Result<i64, CallFailure> {
+        let (key, range_end) = self.range();
+        let mut pages = KeyPages::new(RangeRequest { key, range_end, limit: PAGE, ..Default::default() });
+
+        while let Some(request) = &pages.request() {
+            let read = |from: Session| async move {
+                Ok(from.step(from.kv().range(from.request(request.clone()))).await?.into_inner())
+            };
+            let kvs = pages.advance(from.call(read).await?);
+            written.write(kvs.into_iter().map(|kv| self.put(kv)).collect()).await?;
+        }
+        Ok(pages.revision())
+    }
+
+    /// Copies all changes from the revision `next` on.
     async fn follow(
         &self,
-        from: &Session,
+        from: &mut LongSession,
         written: &mut Written<'_>,
-        mut next: i64,
+        next: i64,
     ) -> Result<(), CallFailure> {
+        let (key, range_end) = self.range();
+        let mut changes = ResumingWatch::new(key, range_end, next);
+
         loop {
-            let (key, range_end) = self.range();
-            let create = WatchCreateRequest { key, range_end, start_revision: next, ..Default::default() };
-            let (requests, sent) = mpsc::channel(1);
-            let ask = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-            requests.try_send(ask).expect("the new channel has capacity for one request");
-
-            let asked = from.step(from.watch().watch(from.request(ReceiverStream::new(sent)))).await;
-            let mut answers = asked.map_err(RequestError::from)?.into_inner();
-            let broke = loop {
-                let answer = match answers.message().await {
-                    Ok(Some(answer)) => answer,
-                    Ok(None) => break RequestError::ended(),
-                    Err(status) => break status.into(),
-                };
-
-                if answer.canceled {
-                    let why = match answer.compact_revision {
-                        0 => answer.cancel_reason,
-                        at => format!("history before revision {at} is compacted: start again without --rev"),
-                    };
+            match changes.next(from).await? {
+                RangeUpdate::Events(events) => {
+                    written.write(events.into_iter().map(|event| self.operation(event)).collect()).await?;
+                }
+                RangeUpdate::Compacted(at) => {
+                    let why = format!(
+                        "history before revision {at} is compacted: start again without --rev, and with a new \
+                         destination or --dest-prefix, because a copy does not remove keys that were deleted meanwhile"
+                    );
                     return Err(CallFailure::new(CallFailure::ERROR, why));
                 }
-
-                let mut operations = Vec::new();
-                for event in answer.events {
-                    let kind = event.r#type();
-                    let kv = event.kv.unwrap_or_default();
-                    next = next.max(kv.mod_revision + 1);
-                    let key = self.renamed(&kv.key);
-                    let operation = match kind {
-                        EventType::Put => {
-                            Op::RequestPut(PutRequest { key, value: kv.value, ..Default::default() })
-                        }
-                        EventType::Delete => {
-                            Op::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
-                        }
-                    };
-                    operations.push(operation);
-                }
-                written.write(operations).await?;
-            };
-
-            if !broke.is_retryable() {
-                return Err(broke.into());
             }
-            sleep(Duration::from_millis(500)).await;
         }
     }
 }
 
 /// Writes to the destination, and counts the written keys.
 struct Written<'a> {
-    to: &'a Session,
+    to: LongSession,
     ctl: &'a Ctl<'a>,
     ops_max: usize,
     keys: u64,
@@ -257,8 +217,10 @@ impl Written<'_> {
             return Ok(());
         }
         self.keys += success.len() as u64;
-        let txn = self.to.request(TxnRequest { success, ..Default::default() });
-        self.to.step(self.to.kv().txn(txn)).await.map_err(RequestError::from)?;
-        Ok(())
+
+        // A transaction that is applied twice leaves the same values.
+        let txn = &TxnRequest { success, ..Default::default() };
+        let write = |to: Session| async move { Ok(to.step(to.kv().txn(to.request(txn.clone()))).await?) };
+        self.to.call(write).await.map(drop)
     }
 }

@@ -1,31 +1,25 @@
 //! `watch`: prints changes as they happen, and can run a command for each event.
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::time::Duration;
 
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
-use bramble_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use bramble_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use bytes::Bytes;
 use clap::FromArgMatches;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
-use tonic::metadata::MetadataValue;
 
 use super::arguments::{OPEN_END, bytes, number, prefix_end};
 use super::events::{self, Watcher};
 use super::quoting::split_words;
 use super::{CallFailure, Ctl};
+use crate::client::changes::{WatchStream, cancellation};
 use crate::client::failure::RequestError;
-use crate::client::session::Session;
+use crate::client::long_session::LongSession;
+use crate::client::session::with_password;
 use crate::commands::command_line::with_etcdctl_flags;
 
-/// The maximum number of requests queued for sending.
-const REQUESTS: usize = 16;
 /// The maximum number of input lines queued for processing.
 const LINES: usize = 16;
-/// The pause before each attempt to reopen a broken stream.
-const PAUSE: Duration = Duration::from_millis(200);
 
 const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
 
@@ -82,7 +76,8 @@ impl Watch {
         let mut stream = Stream::new(ctl);
         stream.add(watcher).await?;
         while stream.is_watching() {
-            stream.next().await?;
+            let received = stream.receive().await;
+            stream.take(received).await?;
         }
         Err(CallFailure::new(CallFailure::INTERRUPTED, "watch is canceled by the server"))
     }
@@ -141,13 +136,15 @@ impl Environment {
 
 /// Runs commands from standard input until EOF.
 async fn interactive(ctl: &Ctl<'_>, environment: &Environment) -> Result<(), CallFailure> {
+    // The prompt comes first, or the reader of the commands would take the password, and print it as an invalid command.
+    let ctl = &Ctl { connection: &with_password(ctl.connection)?, ..*ctl };
     let mut lines = typed();
     let mut stream = Stream::new(ctl);
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
-            more = stream.next(), if stream.open.is_some() => {
-                more?;
+            received = stream.receive() => {
+                stream.take(received).await?;
                 continue;
             }
         };
@@ -204,17 +201,14 @@ struct Stream<'a> {
     watchers: Vec<Watcher>,
     /// Watchers that the server has not confirmed yet, oldest first. The server confirms them in order.
     asked: VecDeque<Watcher>,
-    open: Option<OpenWatch>,
-}
-
-struct OpenWatch {
-    requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
+    /// `None` until the first request.
+    session: Option<LongSession>,
+    open: Option<WatchStream>,
 }
 
 impl<'a> Stream<'a> {
     fn new(ctl: &'a Ctl<'a>) -> Stream<'a> {
-        Stream { ctl, watchers: Vec::new(), asked: VecDeque::new(), open: None }
+        Stream { ctl, watchers: Vec::new(), asked: VecDeque::new(), session: None, open: None }
     }
 
     fn is_watching(&self) -> bool {
@@ -231,65 +225,50 @@ impl<'a> Stream<'a> {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await
     }
 
-    /// Sends a request. If no stream is open, opens one with this request, because some servers do not respond until
-    /// the first request arrives.
     async fn send(&mut self, request: RequestUnion) -> Result<(), CallFailure> {
-        let request = WatchRequest { request_union: Some(request) };
-        match &self.open {
-            // If the stream is closed, the send fails silently and the next read reports the error.
-            Some(open) => drop(open.requests.send(request).await),
-            None => self.open = Some(OpenWatch::with(self.ctl.session().await?, request).await?),
-        }
+        let Some(open) = &mut self.open else { return self.open_with(vec![request]).await };
+        open.send(request).await;
         Ok(())
     }
 
-    /// Reads and prints the next response.
-    async fn next(&mut self) -> Result<(), CallFailure> {
-        let Some(open) = &mut self.open else { return self.again().await };
-        match open.responses.message().await {
-            Ok(Some(response)) => self.handle(response),
-            Ok(None) => {
-                self.open = None;
-                Ok(())
-            }
-            Err(status) => {
-                self.open = None;
-                let error = RequestError::from(status);
-                if error.is_retryable() { Ok(()) } else { self.all_end(&error) }
-            }
+    async fn open_with(&mut self, requests: Vec<RequestUnion>) -> Result<(), CallFailure> {
+        let session = match &mut self.session {
+            Some(session) => session,
+            none => none.insert(LongSession::open(self.ctl.connection).await?),
+        };
+        self.open = Some(session.call(|session| WatchStream::open(session, requests.clone())).await?);
+        Ok(())
+    }
+
+    /// Waits for the next response, or forever if no stream is open. Dropping the future loses nothing.
+    async fn receive(&mut self) -> Result<WatchResponse, RequestError> {
+        match &mut self.open {
+            Some(open) => open.next().await,
+            None => std::future::pending().await,
         }
     }
 
-    /// Opens a new stream and recreates all watchers on it. Retries until a server responds.
-    async fn again(&mut self) -> Result<(), CallFailure> {
-        self.asked.extend(std::mem::take(&mut self.watchers));
-        let creations: Vec<_> = self.asked.iter().map(Watcher::create).collect();
-        let mut said = None;
-        let session = loop {
-            tokio::time::sleep(PAUSE).await;
-            match self.ctl.session().await {
-                Ok(session) => break session,
-                Err(CallFailure { code: CallFailure::ERROR, text: Some(why) }) => {
-                    if said.as_ref() != Some(&why) {
-                        eprintln!("{}", said.insert(why));
-                    }
-                }
-                Err(failure) => return Err(failure),
+    /// Prints a response, or reopens the stream.
+    async fn take(&mut self, received: Result<WatchResponse, RequestError>) -> Result<(), CallFailure> {
+        let session = self.session.as_mut().expect("the stream has a session");
+        let error = match received {
+            Ok(response) if response.canceled && session.can_recover(&cancellation(&response)) => {
+                cancellation(&response)
             }
+            Ok(response) => return self.handle(response),
+            Err(error) => error,
         };
 
-        let mut creations = creations.into_iter().map(RequestUnion::CreateRequest);
-        let Some(first) = creations.next() else { return Ok(()) };
-        match OpenWatch::with(session, WatchRequest { request_union: Some(first) }).await {
-            Ok(open) => self.open = Some(open),
-            Err(error) if error.is_retryable() => return Ok(()),
-            Err(error) => return self.all_end(&error),
+        self.open = None;
+        if !session.can_recover(&error) {
+            return self.all_end(&error);
         }
+        session.recover(error).await?;
 
-        for creation in creations {
-            self.send(creation).await?;
-        }
-        Ok(())
+        self.asked.extend(std::mem::take(&mut self.watchers));
+        let creations: Vec<_> =
+            self.asked.iter().map(Watcher::create).map(RequestUnion::CreateRequest).collect();
+        if creations.is_empty() { Ok(()) } else { self.open_with(creations).await }
     }
 
     fn all_end(&mut self, error: &RequestError) -> Result<(), CallFailure> {
@@ -319,17 +298,5 @@ impl<'a> Stream<'a> {
             self.watchers.retain(|watcher| !watcher.is(response.watch_id));
         }
         Ok(())
-    }
-}
-
-impl OpenWatch {
-    async fn with(session: Session, first: WatchRequest) -> Result<OpenWatch, RequestError> {
-        let (requests, sent) = mpsc::channel(REQUESTS);
-        requests.try_send(first).expect("the new channel has capacity for one request");
-        let mut request = session.request(ReceiverStream::new(sent));
-        // This header makes a member close the stream when it has no leader; otherwise the watch would stall silently.
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let responses = session.with_deadline(session.watch().watch(request)).await?;
-        Ok(OpenWatch { requests, responses })
     }
 }

@@ -12,8 +12,8 @@ use super::backups::{self, Backups};
 use super::wear::{self, Wear};
 use crate::cli::bytes::human;
 use crate::cli::report::Output;
-use crate::client::session::Session;
-use crate::client::survey::{combine, facts_over, with_password};
+use crate::client::session::{Session, with_password};
+use crate::client::survey::{combine, facts_over};
 use crate::client::{ConnectError, Connection, reason};
 pub use cluster::cluster_text;
 
@@ -113,7 +113,7 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
     let connection = match with_password(connection) {
         Ok(connection) => connection,
         Err(failure) => {
-            eprintln!("Error: {}", failure.text);
+            eprintln!("Error: {}", failure.text.unwrap_or_default());
             return ExitCode::FAILURE;
         }
     };
