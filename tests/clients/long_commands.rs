@@ -254,7 +254,7 @@ fn an_import_starts_again_with_another_member() {
         let mut import = import(&format!("{lost},{}", endpoints[1..].join(",")));
         assert_eq!(exit_code(&mut import), Some(0));
         let log = import.log();
-        assert!(log.contains("trying another member"), "{log}");
+        assert!(log.contains("trying another member") && !log.contains("stale"), "{log}");
 
         // The copy has exactly the keys of one revision of the source.
         let report: serde_json::Value =
@@ -263,4 +263,17 @@ fn an_import_starts_again_with_another_member() {
         let keys = etcd.ask(&["get", "/", "--prefix", "--keys-only", &revision]);
         assert_eq!(report["keys"], keys.split_whitespace().count());
     });
+}
+
+#[test]
+fn an_import_from_a_member_without_a_quorum_warns() {
+    let Some(mut etcd) = Etcd::start(3) else { return };
+    etcd.cluster.kill(1);
+    etcd.cluster.kill(2);
+
+    let folder = Folder::new();
+    let mut import =
+        folder.start("import", etcd.bramblectl(&["import", &etcd.endpoints()[0], "--data-dir=new"]));
+    assert_eq!(exit_code(&mut import), Some(0));
+    assert!(import.log().contains("the import may be stale"), "{}", import.log());
 }

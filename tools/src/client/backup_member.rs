@@ -4,10 +4,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tonic::metadata::MetadataValue;
 
+use super::Connection;
 use super::backup_stream::is_denial;
 use super::failure::{CallFailure, RequestError};
-use super::session::{Session, credentials};
-use super::{Connection, Secret};
+use super::session::{Session, with_password};
 
 /// The member that a backup is taken from.
 pub(crate) struct BackupMember {
@@ -20,6 +20,11 @@ impl BackupMember {
     /// Prefers a member whose data is current. Without one, takes the one with the highest revision, and warns: a cluster
     /// that has lost its quorum needs a backup most.
     pub(crate) async fn choose(connection: &Connection) -> Result<BackupMember, CallFailure> {
+        BackupMember::most_current(connection).await.inspect(BackupMember::warn)
+    }
+
+    /// Like [`BackupMember::choose`], without the warning.
+    pub(crate) async fn most_current(connection: &Connection) -> Result<BackupMember, CallFailure> {
         let connection = &with_password(connection)?;
         let endpoints = &connection.endpoints;
         let first = match BackupMember::open(connection, endpoints).await {
@@ -50,7 +55,7 @@ impl BackupMember {
                 best = Ok(member);
             }
         }
-        best.inspect(BackupMember::warn)
+        best
     }
 
     pub(crate) fn may_be_stale(&self) -> bool {
@@ -59,7 +64,10 @@ impl BackupMember {
 
     /// A linearizable read succeeds only once the member has applied everything that the cluster has committed. The
     /// leader in a member's status proves less: it may be deposed, or far ahead.
-    async fn open(connection: &Connection, endpoints: &[String]) -> Result<BackupMember, CallFailure> {
+    pub(crate) async fn open(
+        connection: &Connection,
+        endpoints: &[String],
+    ) -> Result<BackupMember, CallFailure> {
         let session = Session::open(connection, endpoints).await?;
         let read = RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() };
         let mut request = session.request(read);
@@ -90,10 +98,4 @@ impl BackupMember {
             );
         }
     }
-}
-
-/// Asks for a missing password once, instead of once for each member.
-fn with_password(connection: &Connection) -> Result<Connection, CallFailure> {
-    let (user, password) = credentials(connection)?.unzip();
-    Ok(Connection { user: user.map(Secret), password: password.map(Secret), ..connection.clone() })
 }

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use crate::cli::interruption::{Interruption, ReadMonitor, cancellable, length};
 use crate::cli::report::{self, Failure};
 use crate::client::Connection;
+use crate::client::backup_member::BackupMember;
 use crate::client::download::{self, DownloadError};
 use crate::client::session::with_password;
 use crate::files::scratch_file::ScratchFile;
@@ -139,16 +140,20 @@ async fn fetch(connection: &Connection, source: &str, scratch: &Path) -> Result<
     let mut connection = with_password(connection)?;
     connection.endpoints = source.split(|sign| sign == ',' && !is_socket).map(str::to_owned).collect();
 
-    while connection.endpoints.len() > 1 {
-        let endpoint = connection.endpoints[0].clone();
-        match fetch_from(&connection, &endpoint, scratch).await {
-            Ok(fetched) => return Ok(fetched),
-            Err(failure) => eprintln!("Warning: trying another member: {}", failure.text),
-        }
+    loop {
+        let endpoint = match connection.endpoints.as_slice() {
+            [only] => only.clone(),
+            _ => BackupMember::most_current(&connection).await?.session.endpoint().to_owned(),
+        };
+
         connection.endpoints.retain(|other| *other != endpoint);
+        match fetch_from(&connection, &endpoint, scratch).await {
+            Err(failure) if !connection.endpoints.is_empty() => {
+                eprintln!("Warning: trying another member: {}", failure.text);
+            }
+            fetched => return fetched,
+        }
     }
-    let last = connection.endpoints.first().ok_or_else(|| Failure::new("no other member is listed"))?;
-    fetch_from(&connection, last, scratch).await
 }
 
 async fn fetch_from(connection: &Connection, endpoint: &str, scratch: &Path) -> Result<ScratchFile, Failure> {
@@ -156,7 +161,21 @@ async fn fetch_from(connection: &Connection, endpoint: &str, scratch: &Path) -> 
         Err(DownloadError::Refused { status, .. }) if kine::makes_no_snapshots(&status) => {
             kine::list(connection, endpoint, scratch).await
         }
-        fetched => Ok(fetched?),
+        Err(error) => Err(error.into()),
+        Ok(fetched) => {
+            warn_if_stale(connection, endpoint).await;
+            Ok(fetched)
+        }
+    }
+}
+
+async fn warn_if_stale(connection: &Connection, endpoint: &str) {
+    let member = BackupMember::open(connection, &[endpoint.to_owned()]).await;
+    if member.is_ok_and(|member| member.may_be_stale()) {
+        eprintln!(
+            "Warning: the import may be stale: no leader has confirmed the data of {endpoint}. If the cluster has a \
+             quorum elsewhere, import again from a member that belongs to it"
+        );
     }
 }
 
