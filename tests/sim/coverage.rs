@@ -21,6 +21,7 @@ pub fn required(kind: Kind) -> Vec<&'static str> {
         Kind::Witness => [WITH_WITNESS, &faults, WitnessFault::VARIANTS].concat(),
         Kind::Minutes | Kind::Hour => IN_STALLS.to_vec(),
         Kind::Sick => WITH_SICK_MINORITY.to_vec(),
+        Kind::Overload => IN_OVERLOAD.to_vec(),
     }
 }
 
@@ -153,6 +154,9 @@ const WITH_SICK_MINORITY: &[&str] = &[
     "snapshot sent",
 ];
 
+/// The events that members on saturated cards have to cover.
+const IN_OVERLOAD: &[&str] = &["large write repeated after a timeout"];
+
 /// How often each event happened.
 #[derive(Clone, Default)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
@@ -161,7 +165,9 @@ impl Coverage {
     /// Counts an event.
     pub fn hit(&mut self, what: &'static str) {
         assert!(
-            [ALL, IN_CLUSTERS, WITH_WITNESS, WITH_SICK_MINORITY].iter().any(|list| list.contains(&what)),
+            [ALL, IN_CLUSTERS, WITH_WITNESS, WITH_SICK_MINORITY, IN_OVERLOAD]
+                .iter()
+                .any(|list| list.contains(&what)),
             "{what:?} is not in the list"
         );
         self.count(what);

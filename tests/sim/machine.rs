@@ -93,6 +93,8 @@ impl Machine {
             rng: Rng::new(seed ^ 0xd15c),
             sync_ms: 0,
             slow_sync: Duration::ZERO,
+            bytes_per_s: None,
+            busy_until: Duration::ZERO,
             stall: None,
             hangs: false,
             store_hangs: false,

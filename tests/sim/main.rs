@@ -14,6 +14,7 @@
 //! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. For clusters in which cards stall and nothing else goes wrong:
 //! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour. For two members
 //! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`. For clusters with a sick minority: `BRAMBLE_SIM_SICK=160` and `s42`.
+//! For members on saturated cards: `BRAMBLE_SIM_OVERLOAD=120` and `o42`.
 mod check;
 mod clients;
 mod cluster;
@@ -71,9 +72,11 @@ pub enum Kind {
     Witness,
     /// A cluster with a sick minority, while the log wraps around many times.
     Sick,
+    /// One member or a cluster, whose clients write more than the cards can take.
+    Overload,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42` or `s42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42` or `o42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -91,18 +94,28 @@ impl Kind {
             Kind::Hour => "h",
             Kind::Witness => "w",
             Kind::Sick => "s",
+            Kind::Overload => "o",
         }
     }
 }
 
 impl WorldId {
     fn read(text: &str) -> Option<WorldId> {
-        [Kind::Member, Kind::Cluster, Kind::Long, Kind::Minutes, Kind::Hour, Kind::Witness, Kind::Sick]
-            .into_iter()
-            .find_map(|kind| {
-                let seed = text.strip_prefix(kind.letter())?.parse().ok()?;
-                Some(WorldId { kind, seed })
-            })
+        [
+            Kind::Member,
+            Kind::Cluster,
+            Kind::Long,
+            Kind::Minutes,
+            Kind::Hour,
+            Kind::Witness,
+            Kind::Sick,
+            Kind::Overload,
+        ]
+        .into_iter()
+        .find_map(|kind| {
+            let seed = text.strip_prefix(kind.letter())?.parse().ok()?;
+            Some(WorldId { kind, seed })
+        })
     }
 }
 
@@ -133,7 +146,7 @@ fn main() {
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
-            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "HOURS"]
+            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "OVERLOAD", "HOURS"]
                 .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
         ),
     }
@@ -157,6 +170,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         Kind::Cluster => runtime.block_on(cluster::live(seed, None, verbose)),
         Kind::Witness => runtime.block_on(cluster::live_with_witness(seed, verbose)),
         Kind::Sick => runtime.block_on(cluster::live_with_sick_minority(seed, verbose)),
+        Kind::Overload => runtime.block_on(cluster::live_with_overload(seed, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
         Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
         Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),

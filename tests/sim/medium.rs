@@ -24,6 +24,10 @@ pub struct DiskLatency {
     pub sync_ms: u64,
     /// The time that every sync takes in addition.
     pub slow_sync: Duration,
+    /// The rate at which the disk writes, if it is limited. It then serves one call after the other.
+    pub bytes_per_s: Option<u64>,
+    /// The world's time at which such a disk has written all that it was given.
+    pub busy_until: Duration,
     /// The next write or sync takes this long.
     pub stall: Option<Duration>,
     /// No write or sync returns while this is set.
@@ -66,6 +70,19 @@ impl Medium {
         } else if most > 0 {
             pass(Duration::from_millis(time));
         }
+    }
+
+    /// Waits until a disk with a limited rate has written what it was given before, and then these bytes.
+    fn transfer(&self, bytes: usize) {
+        let mut latency = self.latency.lock().expect("one thread runs at a time");
+        let Some(bytes_per_s) = latency.bytes_per_s else { return };
+        let now = self.invariants.now();
+        let own_time = Duration::from_micros(bytes as u64 * 1_000_000 / bytes_per_s);
+        let done_at = latency.busy_until.max(now) + own_time;
+        latency.busy_until = done_at;
+        drop(latency);
+
+        pass(done_at - now);
     }
 
     fn wait_while_hung(&self) {
@@ -143,6 +160,7 @@ impl File for MediumFile {
 
     fn write_at(&self, offset: u64, data: AlignedSlice<'_>) -> io::Result<()> {
         self.medium.take_time(false);
+        self.medium.transfer(data.len());
         let mut hash = DefaultHasher::new();
         hash.write(&data);
         let length = data.len();
@@ -158,6 +176,7 @@ impl File for MediumFile {
 
     fn sync(&self) -> io::Result<()> {
         self.medium.take_time(true);
+        self.medium.transfer(0);
         self.medium.done(format_args!("sync"), self.file.sync())
     }
 

@@ -11,13 +11,14 @@ use crate::coverage;
 use crate::{Kind, TRACE, WORLD, WorldId};
 
 /// The default numbers of seeds: for one member, for clusters, for long worlds, for minutes with stalls, with a
-/// witness, and with a sick minority.
+/// witness, with a sick minority, and with overload.
 const SEEDS: u64 = 10;
 const CLUSTERS: u64 = 40;
 const LONG: u64 = 2;
 const MINUTES: u64 = 10;
 const WITNESSED: u64 = 30;
 const SICK: u64 = 24;
+const OVERLOAD: u64 = 12;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
@@ -40,13 +41,14 @@ pub fn one(which: WorldId) {
 }
 
 /// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, with a witness, with a sick
-/// minority, and for hours. Runs all kinds but the last if none is named.
-pub fn many(asked: [Option<u64>; 7]) {
-    let [seeds, clusters, long, minutes, witnessed, sick, hours] = if asked.iter().all(Option::is_none) {
-        [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, 0]
-    } else {
-        asked.map(Option::unwrap_or_default)
-    };
+/// minority, with overload, and for hours. Runs all kinds but the last if none is named.
+pub fn many(asked: [Option<u64>; 8]) {
+    let [seeds, clusters, long, minutes, witnessed, sick, overload, hours] =
+        if asked.iter().all(Option::is_none) {
+            [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, OVERLOAD, 0]
+        } else {
+            asked.map(Option::unwrap_or_default)
+        };
     let kinds = [
         (Kind::Member, seeds),
         (Kind::Cluster, clusters),
@@ -54,6 +56,7 @@ pub fn many(asked: [Option<u64>; 7]) {
         (Kind::Minutes, minutes),
         (Kind::Witness, witnessed),
         (Kind::Sick, sick),
+        (Kind::Overload, overload),
         (Kind::Hour, hours),
     ];
 

@@ -70,7 +70,9 @@ impl Threads for SimThreads {
     }
 
     fn tasks_may_block(&self) -> bool {
-        let may = self.invariants.works_in_place();
+        // A disk call in a task takes no time, so it would escape the disk's rate.
+        let has_limited_rate = self.disk.lock().expect("one thread runs at a time").bytes_per_s.is_some();
+        let may = !has_limited_rate && self.invariants.works_in_place();
         if may {
             // The work is no turn of a thread, so the invariants are checked before any task that it wakes.
             let invariants = self.invariants.clone();

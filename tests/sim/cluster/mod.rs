@@ -16,6 +16,7 @@ mod left_behind;
 mod liveness;
 mod net;
 mod network_faults;
+mod overload;
 mod pauses;
 mod probe;
 mod raft_invariants;
@@ -33,6 +34,7 @@ mod world;
 
 pub use fault_plan::{ClusterFault, Shape};
 pub use network_faults::NetworkFault;
+pub use overload::live as live_with_overload;
 pub use pauses::Pauses;
 pub use sick_minority::live as live_with_sick_minority;
 pub use stalls::live as live_with_stalls;

@@ -147,7 +147,7 @@ async fn check_that_it_completes_the_quorum(world: &World, healthy: &BTreeSet<us
     liveness::serves(world, follower, true).await;
 }
 
-fn member(world: &World, who: usize) -> Client {
+pub fn member(world: &World, who: usize) -> Client {
     world.shared.registry.clients().remove(&who).expect("all members run")
 }
 

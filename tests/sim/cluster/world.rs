@@ -189,6 +189,11 @@ impl World {
         self.disks[who].lock().expect("one thread runs at a time").store_hangs = true;
     }
 
+    /// Limits the rate at which a machine's disk writes, until the faults end.
+    pub fn limit_disk(&self, who: usize, bytes_per_s: u64) {
+        self.disks[who].lock().expect("one thread runs at a time").bytes_per_s = Some(bytes_per_s);
+    }
+
     /// Opens all links, and ends the faults of all machines.
     pub fn end_faults(&self) {
         self.net.mend();
@@ -196,6 +201,7 @@ impl World {
             let mut disk = disk.lock().expect("one thread runs at a time");
             disk.hangs = false;
             disk.store_hangs = false;
+            disk.bytes_per_s = None;
         }
         self.order_all(Order::Calm);
     }
