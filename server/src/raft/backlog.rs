@@ -21,6 +21,11 @@ const UNFLUSHED_BYTES_MAX: usize = 3 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Consensus {
+    /// Stops or resumes the log's preallocation, which competes with the engine for the disk.
+    pub(crate) fn set_disk_needed(&self, is_needed: bool) {
+        self.log.is_disk_needed.store(is_needed, Ordering::Relaxed);
+    }
+
     /// Returns the bytes of unflushed entries that exceed the cache of the newest entries.
     pub(crate) fn log_backlog_bytes(&self) -> usize {
         self.log.visible(|visible| visible.tail.excess_bytes())

@@ -16,6 +16,7 @@
 //! the leader pipelines.
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_store::command::Entry;
@@ -119,6 +120,8 @@ pub(super) struct SharedLog {
     notifier: Arc<dyn Notifier>,
     /// Wakes [`write_in_place`].
     in_place: Notify,
+    /// Set while the engine is behind. Zero-filling then leaves the pauses between writes to it.
+    pub(super) is_disk_needed: AtomicBool,
     failure: Failure,
     reader: Reader,
     meter: LogMeter,
@@ -157,7 +160,8 @@ impl SharedLog {
         let reader = log.reader();
         let writer = std::sync::Mutex::new(None);
         let in_place = Notify::new();
-        Arc::new(SharedLog { state, writer, notifier, in_place, failure, reader, meter })
+        let is_disk_needed = AtomicBool::new(false);
+        Arc::new(SharedLog { state, writer, notifier, in_place, is_disk_needed, failure, reader, meter })
     }
 
     /// Reads or modifies the readers' view of the log.
@@ -373,7 +377,8 @@ pub(super) fn run(log: Log, shared: &SharedLog, clock: Arc<dyn Clock>, notes: No
         // After a panic in the middle of a write, nothing more may be written.
         let writer = slot.take().filter(|_| !shared.writer.is_poisoned());
         let Some(mut writer) = writer else { break };
-        let may_fill = !std::mem::take(&mut writer.written_in_place) && timed_out;
+        let is_idle = !std::mem::take(&mut writer.written_in_place) && timed_out;
+        let may_fill = is_idle && !shared.is_disk_needed.load(Ordering::Relaxed);
         if !writer.step(shared, shared.take(Executor::Thread), may_fill) {
             break;
         }

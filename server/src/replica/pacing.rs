@@ -74,6 +74,7 @@ async fn review_brakes(replica: &ReplicaState, queue: &WriteQueue, full_engines:
                 || full_engines.lock().values().any(|applied| commits.is_within_reach(*applied))
         };
 
+        replica.raft.set_disk_needed(bytes_per_s.is_some());
         queue.review(Brakes { bytes_per_s, spares_a_voter });
         sleep(REVIEW_INTERVAL).await;
     }

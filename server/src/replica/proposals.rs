@@ -184,17 +184,20 @@ impl Proposer {
     }
 
     /// Completes when a proposal should stop waiting for admission: the node stops, or its caller has no deadline and no
-    /// entry has been applied for a whole request timeout.
+    /// entry has been applied for a whole request timeout, other than because of a pause of the queue.
     async fn admission_failure(&self, permit: Option<&Arc<BudgetPermit>>) -> NotNow {
         let has_deadline = permit.is_some_and(|permit| permit.has_deadline.load(Ordering::Relaxed));
         loop {
             let applied = *self.state.position.borrow();
+            let was_pausing = self.queue.is_pausing();
             let begun = Instant::now();
             if timeout_at(self.state.deadline(), self.state.stopped()).await.is_ok() {
                 return NotNow::Stopped;
             }
 
-            if !has_deadline && *self.state.position.borrow() == applied {
+            let is_stalled =
+                *self.state.position.borrow() == applied && !was_pausing && !self.queue.is_pausing();
+            if !has_deadline && is_stalled {
                 if let Some(permit) = permit {
                     permit
                         .share()

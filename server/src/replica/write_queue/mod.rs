@@ -82,8 +82,6 @@ struct QueueState {
     lanes: [Lane; 2 * CLASS_BYTES.len()],
     window: Window,
     brakes: Brakes,
-    /// The longest time for which the brakes hold a lane.
-    pause_max: Duration,
     episodes: Episodes,
     in_flight_bytes: usize,
     waiting: usize,
@@ -111,8 +109,6 @@ impl WriteQueue {
             lanes: std::array::from_fn(|_| Lane::new(now)),
             window: Window::new(bytes_max, request_timeout, now),
             brakes: Brakes::default(),
-            // A caller without a deadline is refused if nothing is applied for a whole request timeout.
-            pause_max: request_timeout * 3 / 4,
             episodes: Episodes::new(request_timeout),
             in_flight_bytes: 0,
             waiting: 0,
@@ -192,6 +188,12 @@ impl WriteQueue {
         state.admit_waiting(Instant::now());
     }
 
+    /// Returns whether nothing is in flight only because of the brakes, whose pauses end by themselves.
+    pub(super) fn is_pausing(&self) -> bool {
+        let state = self.state.lock();
+        state.in_flight_bytes == 0 && state.brakes != Brakes::default()
+    }
+
     pub(super) fn usage(&self) -> QueueUsage {
         let state = self.state.lock();
         QueueUsage {
@@ -230,7 +232,7 @@ impl QueueState {
         }
 
         let Some(bytes_per_s) = bytes_per_s else { return Duration::ZERO };
-        Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(BYTES_PER_S_MIN)).min(self.pause_max)
+        Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(BYTES_PER_S_MIN))
     }
 
     fn charge(&mut self, lane: usize, bytes: usize, now: Instant) {

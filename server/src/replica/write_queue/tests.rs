@@ -196,6 +196,18 @@ async fn brakes_slow_large_writes_but_stop_none() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_largest_write_leaves_the_last_room_to_small_ones_but_not_for_ever() {
+    let member = Member::start(CARD);
+    *member.brakes.lock() = Brakes { bytes_per_s: Some(0.0), spares_a_voter: false };
+    member.queue.review(*member.brakes.lock());
+
+    let mut largest = std::pin::pin!(member.write(Source::Local, 1_500_000));
+    timeout(30 * SECOND, &mut largest).await.expect_err("it outlasts a flush on a slow card");
+    assert!(member.queue.is_pausing());
+    timeout(30 * SECOND, largest).await.expect("it is admitted in the end");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_many_bytes_on_a_working_disk_are_saturation() {
     let slow = Speed { flush: SECOND, ..CARD };
     let hung = Speed { flush: FOREVER, ..CARD };
