@@ -67,7 +67,7 @@ pub(crate) use rounds::Rounds;
 pub(crate) use start::{Beginning, Hooks, OpenedStore, ReplicaThreads, Setup, start};
 pub(crate) use state::{ReplicaState, View};
 pub(crate) use write_queue::Episode;
-use write_queue::Source;
+use write_queue::WriteSource;
 pub(crate) use write_wait::WriteWait;
 
 /// How often the path of a write is checked for obstacles.
@@ -166,7 +166,7 @@ impl Replica {
     /// outcome.
     pub(crate) async fn append_for_another(&self, term: u64, command: Bytes) -> Option<ConsensusError> {
         // The follower repeats the proposal, so it learns well within its request timeout that nothing was appended.
-        let admitted = self.proposer.admit(Source::Forwarded, command.len());
+        let admitted = self.proposer.admit(WriteSource::Forwarded, command.len());
         let Ok(slot) = tokio::time::timeout(self.timing.election, admitted).await else {
             return Some(ConsensusError::Busy);
         };

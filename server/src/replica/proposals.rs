@@ -17,7 +17,7 @@ use super::pending::{PendingProposals, Settled};
 use super::replies::KeptReply;
 use super::revocations::UnappliedRevocations;
 use super::state::ReplicaState;
-use super::write_queue::{Slot, Source, WriteQueue};
+use super::write_queue::{Slot, WriteQueue, WriteSource};
 use super::write_wait::{WaitTimer, WritePath, WriteRole, WriteWait};
 use crate::error::{Error, NotNow, Unknown};
 use crate::limits::budget::BudgetPermit;
@@ -143,7 +143,7 @@ impl Proposer {
         loop {
             let slot = tokio::select! {
                 biased;
-                slot = self.admit(Source::Local, proposal.bytes.len()) => Arc::new(slot),
+                slot = self.admit(WriteSource::Local, proposal.bytes.len()) => Arc::new(slot),
                 refusal = &mut admission_failure => return Err(refusal.into()),
             };
             let deadline = *timeout.get_or_insert_with(|| self.state.deadline());
@@ -177,7 +177,7 @@ impl Proposer {
     }
 
     /// Waits until a command of this size may be proposed.
-    pub(super) async fn admit(&self, source: Source, bytes: usize) -> Slot {
+    pub(super) async fn admit(&self, source: WriteSource, bytes: usize) -> Slot {
         let slot = self.queue.admit(source, bytes).await;
         self.wait_for_log_space().await;
         slot

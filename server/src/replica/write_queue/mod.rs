@@ -6,7 +6,7 @@
 //!                   `pacing`                    └── measured rate ────┘
 //! ```
 //! The rules:
-//! - The writes in flight fit into the [`Window`]: what the quorum has lately committed in a small fraction of the
+//! - The writes in flight fit into the [`CommitWindow`]: what the quorum has lately committed in a small fraction of the
 //!   request timeout. So a write that is admitted does not time out behind the others.
 //! - Each lane may always have one write in flight, or [`GUARANTEED_BYTES`]. So small writes pass large ones, and the
 //!   largest write is admitted in the end.
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use lane::{Lane, Ticket};
 pub(crate) use saturation::Episode;
 use saturation::Episodes;
-use window::Window;
+use window::CommitWindow;
 
 /// The largest write of each size class, in bytes.
 const CLASS_BYTES: [usize; 6] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, usize::MAX];
@@ -48,7 +48,7 @@ const BYTES_PER_S_MIN: f64 = 32e3;
 /// Where a write comes from. Each source has its own lanes, because a follower has already queued its writes, and a
 /// leader that does not apply its own must still commit those of the others.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Source {
+pub(super) enum WriteSource {
     Local,
     Forwarded,
 }
@@ -78,9 +78,9 @@ pub(super) struct WriteQueue {
 }
 
 struct QueueState {
-    /// The size classes of [`Source::Local`], followed by those of [`Source::Forwarded`].
+    /// The size classes of [`WriteSource::Local`], followed by those of [`WriteSource::Forwarded`].
     lanes: [Lane; 2 * CLASS_BYTES.len()],
-    window: Window,
+    window: CommitWindow,
     brakes: Brakes,
     episodes: Episodes,
     in_flight_bytes: usize,
@@ -107,7 +107,7 @@ impl WriteQueue {
         let now = Instant::now();
         let state = QueueState {
             lanes: std::array::from_fn(|_| Lane::new(now)),
-            window: Window::new(bytes_max, request_timeout, now),
+            window: CommitWindow::new(bytes_max, request_timeout, now),
             brakes: Brakes::default(),
             episodes: Episodes::new(request_timeout),
             in_flight_bytes: 0,
@@ -123,7 +123,7 @@ impl WriteQueue {
     }
 
     /// Waits until a command of this size may be proposed.
-    pub(super) async fn admit(self: &Arc<Self>, source: Source, command_bytes: usize) -> Slot {
+    pub(super) async fn admit(self: &Arc<Self>, source: WriteSource, command_bytes: usize) -> Slot {
         let now = Instant::now();
         let bytes = command_bytes + ENTRY_OVERHEAD_BYTES;
         let class = CLASS_BYTES.partition_point(|class_bytes| *class_bytes < bytes);

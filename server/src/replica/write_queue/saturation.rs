@@ -26,10 +26,10 @@ pub(crate) struct Episode {
 pub(super) struct Episodes {
     /// Evidence after a longer gap begins a new episode. The brakes cause shorter ones.
     gap_max: Duration,
-    latest: Option<Evidence>,
+    latest: Option<EvidenceSpan>,
 }
 
-struct Evidence {
+struct EvidenceSpan {
     first_at: Instant,
     last_at: Instant,
     committed_bytes: u64,
@@ -51,7 +51,7 @@ impl Episodes {
                 evidence.last_at = now;
                 evidence.committed_bytes += bytes as u64;
             }
-            _ => self.latest = Some(Evidence { first_at: now, last_at: now, committed_bytes: 0 }),
+            _ => self.latest = Some(EvidenceSpan { first_at: now, last_at: now, committed_bytes: 0 }),
         }
     }
 

@@ -72,7 +72,7 @@ impl Member {
         }
     }
 
-    async fn write(&self, source: Source, bytes: usize) {
+    async fn write(&self, source: WriteSource, bytes: usize) {
         let slot = self.queue.admit(source, bytes).await;
         let (done, committed) = oneshot::channel();
         assert!(self.log.send(Write { slot, done }).is_ok());
@@ -80,7 +80,7 @@ impl Member {
     }
 
     /// Lets clients write one value after the other for a minute. They give up after `patience`, and try again.
-    async fn load(&self, source: Source, clients: usize, bytes: usize, patience: Duration) -> Tally {
+    async fn load(&self, source: WriteSource, clients: usize, bytes: usize, patience: Duration) -> Tally {
         let tally = Arc::new(Mutex::new(Tally::default()));
         let mut tasks = JoinSet::new();
         for _ in 0..clients {
@@ -106,7 +106,7 @@ impl Member {
     }
 
     async fn renewals(&self) -> Tally {
-        self.load(Source::Local, 1, 200, 10 * SECOND).await
+        self.load(WriteSource::Local, 1, 200, 10 * SECOND).await
     }
 }
 
@@ -115,7 +115,7 @@ async fn small_writes_pass_a_flood_of_any_larger_size() {
     for (clients, bytes) in [(2000, 3_000), (200, 20_000), (20, 200_000), (20, 1_500_000)] {
         let member = Member::start(CARD);
         let (flood, small) =
-            tokio::join!(member.load(Source::Local, clients, bytes, FOREVER), member.renewals());
+            tokio::join!(member.load(WriteSource::Local, clients, bytes, FOREVER), member.renewals());
 
         let bound = SECOND + Duration::from_secs_f64(2.0 * bytes as f64 / CARD.bytes_per_s);
         assert!(small.failed == 0 && small.slowest < bound, "beside {bytes} bytes: {small:?}");
@@ -127,9 +127,9 @@ async fn small_writes_pass_a_flood_of_any_larger_size() {
 async fn neither_small_nor_forwarded_writes_starve_the_largest() {
     let member = Member::start(CARD);
     let (_, forwarded, largest) = tokio::join!(
-        member.load(Source::Local, 5000, 500, FOREVER),
-        member.load(Source::Forwarded, 20, 1_500_000, FOREVER),
-        member.load(Source::Local, 1, 1_500_000, REQUEST_TIMEOUT),
+        member.load(WriteSource::Local, 5000, 500, FOREVER),
+        member.load(WriteSource::Forwarded, 20, 1_500_000, FOREVER),
+        member.load(WriteSource::Local, 1, 1_500_000, REQUEST_TIMEOUT),
     );
     assert!(largest.failed == 0 && largest.succeeded >= 8, "{largest:?}");
     assert!(forwarded.succeeded >= 8, "{forwarded:?}");
@@ -140,8 +140,8 @@ async fn the_disk_does_not_work_for_clients_that_give_up() {
     for patience_s in [2, 5, 10] {
         let member = Member::start(CARD);
         let (impatient, patient) = tokio::join!(
-            member.load(Source::Local, 100, 200_000, patience_s * SECOND),
-            member.load(Source::Local, 1, 200_000, FOREVER),
+            member.load(WriteSource::Local, 100, 200_000, patience_s * SECOND),
+            member.load(WriteSource::Local, 1, 200_000, FOREVER),
         );
 
         assert!(impatient.succeeded + patient.succeeded > 220, "of 272, with {patience_s} s: {impatient:?}");
@@ -163,7 +163,7 @@ async fn the_window_follows_the_disk_in_both_directions() {
         *member.speed.lock() = SSD;
         assert_eq!(window_after(2).await, WINDOW_MAX);
     };
-    tokio::join!(member.load(Source::Local, 100, 200_000, FOREVER), changes);
+    tokio::join!(member.load(WriteSource::Local, 100, 200_000, FOREVER), changes);
 
     assert!(window_after(20).await < 300_000, "an old measurement counts for nothing");
     let usage = member.queue.usage();
@@ -174,7 +174,7 @@ async fn the_window_follows_the_disk_in_both_directions() {
 async fn a_long_round_trip_is_not_taken_for_a_low_rate() {
     let member = Member::start(Speed { flush: Duration::from_millis(500), ..SSD });
     member.renewals().await;
-    let large = member.load(Source::Local, 20, 200_000, FOREVER).await;
+    let large = member.load(WriteSource::Local, 20, 200_000, FOREVER).await;
     assert!(large.succeeded > 1000, "one for each round trip would be 120: {large:?}");
 }
 
@@ -188,7 +188,7 @@ async fn brakes_slow_large_writes_but_stop_none() {
         let member = Member::start(CARD);
         *member.brakes.lock() = brakes;
         let (large, small) =
-            tokio::join!(member.load(Source::Local, 20, 200_000, FOREVER), member.renewals());
+            tokio::join!(member.load(WriteSource::Local, 20, 200_000, FOREVER), member.renewals());
 
         assert!(expected.contains(&large.succeeded), "{brakes:?}: {large:?}");
         assert!(small.slowest < SECOND && small.succeeded > 1000, "{brakes:?}: {small:?}");
@@ -201,7 +201,7 @@ async fn the_largest_write_leaves_the_last_room_to_small_ones_but_not_for_ever()
     *member.brakes.lock() = Brakes { bytes_per_s: Some(0.0), spares_a_voter: false };
     member.queue.review(*member.brakes.lock());
 
-    let mut largest = std::pin::pin!(member.write(Source::Local, 1_500_000));
+    let mut largest = std::pin::pin!(member.write(WriteSource::Local, 1_500_000));
     timeout(30 * SECOND, &mut largest).await.expect_err("it outlasts a flush on a slow card");
     assert!(member.queue.is_pausing());
     timeout(30 * SECOND, largest).await.expect("it is admitted in the end");
@@ -215,7 +215,7 @@ async fn only_many_bytes_on_a_working_disk_are_saturation() {
         [(CARD, 200_000, true), (SSD, 200_000, false), (slow, 500, false), (hung, 200_000, false)]
     {
         let member = Member::start(speed);
-        member.load(Source::Local, 20, bytes, FOREVER).await;
+        member.load(WriteSource::Local, 20, bytes, FOREVER).await;
         let episode = member.queue.saturation();
         assert_eq!(
             episode.is_some_and(|it| it.ended_ago.is_none()),

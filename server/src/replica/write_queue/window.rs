@@ -22,7 +22,7 @@ const LIGHT_BYTES: f64 = 32e3;
 /// The time of such a commit counts at once if it is shorter, and with this weight if it is longer.
 const SLOWER_DIVISOR: u32 = 8;
 
-pub(super) struct Window {
+pub(super) struct CommitWindow {
     bytes_max: usize,
     request_timeout: Duration,
     /// The time that a commit takes without a queue.
@@ -34,9 +34,9 @@ pub(super) struct Window {
     is_busy: bool,
 }
 
-impl Window {
-    pub(super) fn new(bytes_max: usize, request_timeout: Duration, now: Instant) -> Window {
-        Window {
+impl CommitWindow {
+    pub(super) fn new(bytes_max: usize, request_timeout: Duration, now: Instant) -> CommitWindow {
+        CommitWindow {
             bytes_max,
             request_timeout,
             base_time: Duration::ZERO,
