@@ -67,7 +67,6 @@ pub(crate) use rounds::Rounds;
 pub(crate) use start::{Beginning, Hooks, OpenedStore, ReplicaThreads, Setup, start};
 pub(crate) use state::{ReplicaState, View};
 pub(crate) use write_queue::Episode;
-use write_queue::WriteSource;
 pub(crate) use write_wait::WriteWait;
 
 /// How often the path of a write is checked for obstacles.
@@ -165,9 +164,7 @@ impl Replica {
     /// committed or can no longer be committed. Returns the error, or `None` if applying the log will determine the
     /// outcome.
     pub(crate) async fn append_for_another(&self, term: u64, command: Bytes) -> Option<ConsensusError> {
-        // The follower repeats the proposal, so it learns well within its request timeout that nothing was appended.
-        let admitted = self.proposer.admit(WriteSource::Forwarded, command.len());
-        let Ok(slot) = tokio::time::timeout(self.timing.election, admitted).await else {
+        let Some(slot) = self.proposer.admit_forwarded(command.len()).await else {
             return Some(ConsensusError::Busy);
         };
 

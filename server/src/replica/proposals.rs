@@ -9,7 +9,7 @@ use bramble_store::codec;
 use bramble_store::command::{Action, Command, Origin, RequestId};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::admission::{Admission, admission};
 use super::engine_tasks::EngineTasks;
@@ -138,15 +138,15 @@ impl Proposer {
         // If the caller cancels, this future is dropped, and the proposal is also counted as failed.
         let mut caller = WaitingCaller::arrive(self);
         let mut admission_failure = pin!(async { Box::pin(self.admission_failure(permit)).await });
-        let mut timeout = None;
+        let mut request_deadline = None;
 
         loop {
             let slot = tokio::select! {
                 biased;
-                slot = self.admit(WriteSource::Local, proposal.bytes.len()) => Arc::new(slot),
+                slot = self.admit(proposal.bytes.len()) => Arc::new(slot),
                 refusal = &mut admission_failure => return Err(refusal.into()),
             };
-            let deadline = *timeout.get_or_insert_with(|| self.state.deadline());
+            let deadline = *request_deadline.get_or_insert_with(|| self.state.deadline());
 
             match self.attempt(&proposal, permit, slot, deadline).await? {
                 Settled::Applied(outcome) => {
@@ -158,10 +158,10 @@ impl Proposer {
                 Settled::Failed(ConsensusError::NotLeader) => sleep(RETRY_PAUSE).await,
                 // The leader has not admitted it.
                 Settled::Failed(ConsensusError::Busy) => {
-                    if let Ok(refusal) = tokio::time::timeout(HELD_PAUSE, &mut admission_failure).await {
+                    if let Ok(refusal) = timeout(HELD_PAUSE, &mut admission_failure).await {
                         return Err(refusal.into());
                     }
-                    timeout = None;
+                    request_deadline = None;
                 }
                 Settled::Failed(ConsensusError::Stopped) => return Err(NotNow::Stopped.into()),
                 Settled::Failed(ConsensusError::Lost) => {
@@ -170,17 +170,27 @@ impl Proposer {
             }
 
             self.state.alive()?;
-            if timeout.is_some_and(|deadline| Instant::now() >= deadline) {
+            if request_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Err(Unknown::TimedOut.into());
             }
         }
     }
 
     /// Waits until a command of this size may be proposed.
-    pub(super) async fn admit(&self, source: WriteSource, bytes: usize) -> Slot {
-        let slot = self.queue.admit(source, bytes).await;
+    async fn admit(&self, bytes: usize) -> Slot {
+        let slot = self.queue.admit(WriteSource::Local, bytes).await;
         self.wait_for_log_space().await;
         slot
+    }
+
+    /// Like `admit`, for a follower's command. Gives up early enough for the follower to learn within its request timeout
+    /// that nothing was appended. The follower then sends the command again, which a slow link cannot afford often.
+    pub(super) async fn admit_forwarded(&self, bytes: usize) -> Option<Slot> {
+        let election = self.state.timing.election;
+        let turn_within = self.state.request_timeout() / 2 - election;
+        let slot = timeout(turn_within, self.queue.admit(WriteSource::Forwarded, bytes)).await.ok()?;
+        timeout(election, self.wait_for_log_space()).await.ok()?;
+        Some(slot)
     }
 
     /// Completes when a proposal should stop waiting for admission: the node stops, or its caller has no deadline and no

@@ -165,7 +165,7 @@ async fn the_window_follows_the_disk_in_both_directions() {
     };
     tokio::join!(member.load(WriteSource::Local, 100, 200_000, FOREVER), changes);
 
-    assert!(window_after(20).await < 300_000, "an old measurement counts for nothing");
+    assert!(window_after(20).await < 100_000, "an old measurement counts for nothing");
     let usage = member.queue.usage();
     assert_eq!((usage.in_flight_bytes, usage.waiting), (0, 0));
 }
@@ -184,7 +184,7 @@ async fn brakes_slow_large_writes_but_stop_none() {
     let without_room = Brakes { bytes_per_s: Some(0.0), ..own };
     let sparing = Brakes { bytes_per_s: None, spares_a_voter: true };
 
-    for (brakes, expected) in [(own, 27..=32), (without_room, 8..=11), (sparing, 20..=45)] {
+    for (brakes, expected) in [(own, 27..=32), (without_room, 8..=11), (sparing, 9..=45)] {
         let member = Member::start(CARD);
         *member.brakes.lock() = brakes;
         let (large, small) =

@@ -11,14 +11,14 @@ use tokio::time::Instant;
 const TIMEOUT_DIVISOR: u32 = 24;
 /// On a slow link or a busy disk, where even one small write takes long, the window holds up to this fraction.
 const SLOW_TIMEOUT_DIVISOR: u32 = 8;
-/// Enough to batch the ordinary writes of a control plane.
-const BYTES_MIN: usize = 256 << 10;
+/// Batches a control plane's ordinary writes even if every flush takes longer than the target.
+const BYTES_MIN: usize = 64 << 10;
 /// A measurement loses a factor of e in weight during this time.
 const FADE_TIME: Duration = Duration::from_secs(1);
 /// Added to the measured time, so that a few quick commits open the window by steps.
 const ASSUMED_TIME: Duration = Duration::from_millis(100);
 /// While at most this much was committed lately, the time of a commit does not depend on the bytes.
-const LIGHT_BYTES: f64 = 32e3;
+const LIGHT_BYTES: f64 = 2.0 * BYTES_MIN as f64;
 /// The time of such a commit counts at once if it is shorter, and with this weight if it is longer.
 const SLOWER_DIVISOR: u32 = 8;
 
