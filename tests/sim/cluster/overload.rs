@@ -1,5 +1,8 @@
 //! Overload slows, and does not stop: clients ask for more than the cards can write, and repeat what times out. Each
 //! member still answers every small write, large writes go at the card's pace, and the leader stays.
+//!
+//! One member whose card is many times slower than those of a quorum is a sick minority. The others must not go at its
+//! pace, so it may fall behind and lose the leadership. It gets its share of the burst, and must catch up afterwards.
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -94,6 +97,12 @@ impl Overload {
         }
     }
 
+    /// Returns whether only the leader's card is slow, and the other voters are a quorum.
+    fn is_leader_sick(&self) -> bool {
+        self.slow_cards == SlowCards::Leader
+            && matches!(self.topology, Topology::ThreeVoters | Topology::Witness)
+    }
+
     /// Returns the time that a slow card needs for one write of each client. They may have been admitted at the fast rate.
     fn drain_time(&self) -> Duration {
         Duration::from_secs(((WRITERS * LARGE_BYTES) as u64).div_ceil(self.bytes_per_s))
@@ -161,6 +170,11 @@ async fn check(
         .await
         .map_err(|why| format!("before the burst, {why}"))?;
 
+    let mut healthy = serving.clone();
+    if overload.is_leader_sick() {
+        healthy.remove(&leader);
+    }
+
     let acknowledged = RefCell::new(BTreeMap::new());
     let members = serving.iter().cycle().take(WRITERS).enumerate();
     let writers =
@@ -172,20 +186,20 @@ async fn check(
             sleep(overload.drain_time() + RECOVERS).await;
             acknowledged.borrow_mut().clear();
         }
-        write_small(world, serving, BURST, SMALL_IN_BURST).await
+        write_small(world, &healthy, BURST, SMALL_IN_BURST).await
     };
     tokio::select! {
         biased;
         result = small_writes => result.map_err(|why| format!("during the burst, {why}"))?,
         _ = join_all(writers) => unreachable!("they never return"),
     }
-    check_large_writes(&acknowledged.take(), overload, serving)?;
+    check_large_writes(&acknowledged.take(), overload, &healthy)?;
 
     sleep(RECOVERS).await;
-    write_small(world, serving, CALM, SMALL_IN_CALM)
+    write_small(world, &healthy, CALM, SMALL_IN_CALM)
         .await
         .map_err(|why| format!("after the burst, {why}"))?;
-    if world.net.raft.terms() > terms {
+    if world.net.raft.terms() > terms && !overload.is_leader_sick() {
         return Err("the burst has caused an election".to_owned());
     }
     Ok(())
