@@ -2,18 +2,29 @@
 //!
 //! | question | module |
 //! |---|---|
-//! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does |
-//! | Which of them come back from a backup? | [`portable`] |
-//! | Where are its files and certificates? | [`layout`], [`credentials`] |
-//! | Does it serve, join, wait or refuse? | [`startup`] |
+//! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does; `installation` |
+//! | Which of them come back from a backup? | [`portable`]; `access`, for the listeners and what guards them |
+//! | Which of them must not be shown? | `secrets` |
+//! | Where are its files, certificates and socket? | [`layout`], [`credentials`], `socket` |
+//! | Where do its backups go? | `backup_url` |
+//! | Does it serve, join, wait or refuse, and what does a restore onto a new card announce? | [`startup`] |
 //! | Is its store older than its own backup? | [`rollback`] |
+//! | Which store has it given up for another? | `abandoned` |
+//!
+//! Bramble's own programs reach the private modules through `internal`.
+mod abandoned;
+mod access;
+mod backup_url;
 pub mod credentials;
+mod installation;
 #[doc(hidden)]
 pub mod internal;
 pub mod layout;
 pub mod pasted;
 pub mod portable;
 pub mod rollback;
+mod secrets;
 pub mod service;
+mod socket;
 pub mod startup;
 pub mod systemd;

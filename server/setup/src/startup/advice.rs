@@ -4,10 +4,10 @@
 use super::claims::replaces;
 use super::facts::{PeerAnswer, Situation};
 use super::force::FORCE_AGAIN_AFTER;
+use super::new_card::card_plan::Course;
+use super::new_card::survey::{MachineState, SurveyFinding};
 use super::records::YieldRecord;
 use super::summary::StoreSummary;
-use crate::internal::card_plan::Course;
-use crate::internal::survey::{MachineState, SurveyFinding};
 use crate::layout::{command, sudo};
 
 const SUCCESSOR: &str = "a cluster that was restored or recovered without this member";

@@ -3,8 +3,8 @@ use bramble_store::data_dir::DirectoryState;
 use bramble_store::members::Incarnation;
 
 use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
-use crate::internal::card_plan::RestoredStore;
-use crate::internal::roll_call::MemberNotes;
+use super::new_card::card_plan::RestoredStore;
+use super::roll_call::MemberNotes;
 
 impl Situation {
     /// Returns the incarnation that the member would serve.

@@ -8,10 +8,10 @@ use bramble_store::disk::Disk;
 use bramble_store::members::Incarnation;
 
 use super::markers::Markers;
+use super::new_card::card_plan::CardPlan;
 use super::records::{self, YieldRecord};
+use super::roll_call::MemberNotes;
 use super::summary::StoreSummary;
-use crate::internal::card_plan::CardPlan;
-use crate::internal::roll_call::MemberNotes;
 
 /// Everything that [`decide`](super::decide) considers.
 #[derive(Clone, Debug, Default)]

@@ -5,12 +5,15 @@ mod claims;
 mod facts;
 mod force;
 mod joining;
+pub(crate) mod last_write;
 mod markers;
-mod new_card;
+pub(crate) mod new_card;
 mod one_store;
 mod records;
+pub(crate) mod roll_call;
 #[cfg(test)]
 mod search;
+pub(crate) mod start_facts;
 mod summary;
 #[cfg(test)]
 mod tests;

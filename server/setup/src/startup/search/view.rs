@@ -5,7 +5,7 @@ use bramble_store::members::{RosterMember, Witness};
 use super::world::{
     BoardSet, Boards, Cuts, ForceFlag, JoinOrder, ORIGINAL, ProcessPhase, StoreId, WitnessRole,
 };
-use crate::internal::start_facts::{PeerAnswers, StartSettings};
+use crate::startup::start_facts::{PeerAnswers, StartSettings};
 use crate::startup::{Foundation, Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
 
 pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {

@@ -2,6 +2,9 @@
 //!
 //! The restore leaves the backup's roster in `FORMER`, and its [plan](CardPlan). If it has found a reason not to serve the
 //! backup, the store has yielded already. The member repeats the [survey](Survey), and may only find further reasons.
+pub(crate) mod card_plan;
+pub(crate) mod survey;
+
 use std::path::Path;
 
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
@@ -15,8 +18,8 @@ use super::claims::shares_url;
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
 use super::verdict::{Decision, RecordChange, StartVerdict};
-use crate::internal::card_plan::{CardPlan, Course, RestoredStore};
-use crate::internal::survey::{Survey, SurveyFinding, are_local};
+use card_plan::{CardPlan, Course, RestoredStore};
+use survey::{Survey, SurveyFinding, are_local};
 
 /// Returns the decision, unless the rules for all stores make it.
 pub(super) fn decide(situation: &Situation) -> Option<Decision> {

@@ -1,0 +1,34 @@
+//! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub mod abandoned {
+    pub use crate::abandoned::*;
+}
+pub mod access {
+    pub use crate::access::*;
+}
+pub mod backup_url {
+    pub use crate::backup_url::*;
+}
+pub mod card_plan {
+    pub use crate::startup::new_card::card_plan::*;
+}
+pub mod installation {
+    pub use crate::installation::*;
+}
+pub mod last_write {
+    pub use crate::startup::last_write::*;
+}
+pub mod roll_call {
+    pub use crate::startup::roll_call::*;
+}
+pub mod secrets {
+    pub use crate::secrets::*;
+}
+pub mod socket {
+    pub use crate::socket::*;
+}
+pub mod start_facts {
+    pub use crate::startup::start_facts::*;
+}
+pub mod survey {
+    pub use crate::startup::new_card::survey::*;
+}
